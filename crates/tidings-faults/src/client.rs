@@ -1,4 +1,7 @@
-//! Clients for the agent on the calling thread's machine: HTTP, DNS and the Consul API.
+//! Blocking clients for an agent's HTTP API, DNS server and Consul API.
+//!
+//! Every agent listens on the same loopback addresses, so a client reaches the agent in the calling thread's
+//! network namespace.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, ErrorKind};
@@ -18,13 +21,14 @@ pub(crate) const HTTP_ADDRESS: &str = "127.0.0.1:8435";
 pub(crate) const CONSUL_ADDRESS: &str = "127.0.0.1:8500";
 pub(crate) const DNS_ADDRESS: &str = "127.0.0.1:8600";
 
-/// Longer than any pause of an agent, so that no request takes effect after its client has given up.
+/// How long a client waits for a response. This is longer than any pause of an agent, so that no request
+/// takes effect after its client has given up.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Deserialize)]
 pub(crate) struct AgentStatus {
     pub(crate) disk: String,
-    /// Why `tidings status --check` fails.
+    /// The reasons why `tidings status --check` would fail. Empty if the check passes.
     pub(crate) reasons: Vec<String>,
 }
 
@@ -53,6 +57,7 @@ struct ConsulCheck {
     status: String,
 }
 
+/// A client for the agent in the calling thread's network namespace.
 pub(crate) struct AgentClient(ureq::Agent);
 
 impl AgentClient {
@@ -62,13 +67,20 @@ impl AgentClient {
         Self(config.timeout_recv_response(Some(RESPONSE_TIMEOUT)).build().into())
     }
 
-    pub(crate) fn get_json<T: DeserializeOwned>(&self, server: &str, path: &str) -> Result<T> {
-        let body = self.0.get(format!("http://{server}{path}")).call()?.into_body().read_to_vec()?;
+    pub(crate) fn get_json<T: DeserializeOwned>(&self, server_address: &str, path: &str) -> Result<T> {
+        let body = self.0.get(format!("http://{server_address}{path}")).call()?.into_body().read_to_vec()?;
         serde_json::from_slice(&body).with_context(|| format!("unexpected response to {path}"))
     }
 
-    pub(crate) fn send_request(&self, method: &str, server: &str, path: &str, body: &str) -> RequestOutcome {
-        let request = ureq::http::Request::builder().method(method).uri(format!("http://{server}{path}"));
+    pub(crate) fn send_request(
+        &self,
+        method: &str,
+        server_address: &str,
+        path: &str,
+        body: &str,
+    ) -> RequestOutcome {
+        let request =
+            ureq::http::Request::builder().method(method).uri(format!("http://{server_address}{path}"));
         match self.0.run(request.body(body).expect("the request is well formed")) {
             Ok(_) => RequestOutcome::Acknowledged,
             Err(ureq::Error::StatusCode(400..500)) => RequestOutcome::Refused,
@@ -85,29 +97,29 @@ impl AgentClient {
 
     /// Reads a stream of server-sent events until it ends, and passes each event's data to `on_data`.
     ///
-    /// The stream resumes after `last_id`, which is kept up to date.
+    /// The stream resumes after `last_event_id`, which this function updates with each event.
     pub(crate) fn read_events(
         &self,
         path: &str,
-        last_id: &mut String,
+        last_event_id: &mut String,
         mut on_data: impl FnMut(&str),
     ) -> Result<()> {
         let mut request = self.0.get(format!("http://{HTTP_ADDRESS}{path}"));
-        if !last_id.is_empty() {
-            request = request.header("Last-Event-ID", last_id.as_str());
+        if !last_event_id.is_empty() {
+            request = request.header("Last-Event-ID", last_event_id.as_str());
         }
-        let mut id = None;
+        let mut event_id = None;
         let mut data = String::new();
         for line in BufReader::new(request.call()?.into_body().into_reader()).lines() {
             let line = line?;
             if let Some(value) = line.strip_prefix("id: ") {
-                id = Some(value.to_owned());
+                event_id = Some(value.to_owned());
             } else if let Some(value) = line.strip_prefix("data: ") {
                 value.clone_into(&mut data);
             } else if line.is_empty() {
                 // As in a browser, an event only counts once it is complete.
-                if let Some(id) = id.take() {
-                    *last_id = id;
+                if let Some(event_id) = event_id.take() {
+                    *last_event_id = event_id;
                 }
                 if !data.is_empty() {
                     on_data(&std::mem::take(&mut data));
@@ -117,25 +129,29 @@ impl AgentClient {
         Ok(())
     }
 
-    /// Lists the instances of `service`. DNS omits those that clients should not use, and the other interfaces list all.
+    /// Looks up the instances of `service`, and returns their health by port. DNS omits the instances that
+    /// clients should not use, whereas the other interfaces list all of them.
     pub(crate) fn lookup_instances(
         &self,
         interface: LookupInterface,
         service: &str,
     ) -> Result<BTreeMap<Port, ListedHealth>> {
-        let listing = |live| if live { ListedHealth::Live } else { ListedHealth::NotLive };
+        let listed_health = |is_live| if is_live { ListedHealth::Live } else { ListedHealth::NotLive };
         match interface {
             LookupInterface::Http => {
                 let instances: Vec<InstanceResponse> =
                     self.get_json(HTTP_ADDRESS, &format!("/v1/services/{service}"))?;
-                Ok(instances.iter().map(|instance| (instance.port, listing(instance.live))).collect())
+                Ok(instances.iter().map(|instance| (instance.port, listed_health(instance.live))).collect())
             }
             LookupInterface::Consul => {
                 let entries: Vec<ConsulHealthEntry> =
                     self.get_json(CONSUL_ADDRESS, &format!("/v1/health/service/{service}"))?;
-                let passes =
+                let is_passing =
                     |entry: &ConsulHealthEntry| entry.checks.iter().all(|check| check.status == "passing");
-                Ok(entries.iter().map(|entry| (entry.service.port, listing(passes(entry)))).collect())
+                Ok(entries
+                    .iter()
+                    .map(|entry| (entry.service.port, listed_health(is_passing(entry))))
+                    .collect())
             }
             LookupInterface::Dns => resolve_srv(service),
         }
@@ -157,17 +173,17 @@ fn resolve_srv(service: &str) -> Result<BTreeMap<Port, ListedHealth>> {
     socket.set_read_timeout(Some(Duration::from_secs(5)))?;
     socket.send(query.as_slice())?;
     let mut buffer = vec![0; MAX_RESPONSE_BYTES.into()];
-    let len = socket.recv(&mut buffer)?;
+    let response_len = socket.recv(&mut buffer)?;
 
-    let response = Message::from_octets(&buffer[..len])?;
+    let response = Message::from_octets(&buffer[..response_len])?;
     let header = response.header();
     ensure!(
         [Rcode::NOERROR, Rcode::NXDOMAIN].contains(&header.rcode()) && !header.tc(),
         "{}",
         header.rcode()
     );
-    // An extended error marks an answer that contains doubtful instances.
+    // The agent adds an Extended DNS Error to an answer that contains doubtful instances.
     let is_doubtful = response.opt().is_some_and(|options| options.opt().extended_error().is_some());
-    let listing = if is_doubtful { ListedHealth::Fallback } else { ListedHealth::Live };
-    response.answer()?.limit_to::<Srv<_>>().map(|record| Ok((record?.data().port(), listing))).collect()
+    let listed_health = if is_doubtful { ListedHealth::Fallback } else { ListedHealth::Live };
+    response.answer()?.limit_to::<Srv<_>>().map(|record| Ok((record?.data().port(), listed_health))).collect()
 }

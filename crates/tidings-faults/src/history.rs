@@ -1,4 +1,8 @@
-//! The record of a run: what was true, and what the agents answered.
+//! The record of a run: what was actually true, and what the agents answered.
+//!
+//! The fault injector records the ground truth as [`Condition`]s that hold over spans of time, and the
+//! workload records every request with its result. Both write through a shared [`HistoryRecorder`]. After the
+//! run, the checker compares the two.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +12,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
-/// Seconds since the start of the run.
+/// A point in time, as the number of seconds since the start of the run.
 pub(crate) type ElapsedSecs = f64;
 
 /// A closed interval of time.
@@ -25,7 +29,8 @@ impl Span {
     }
 }
 
-/// An agent's name. The first few are the permanent hosts, and all later ones are short-lived pods.
+/// The number of an agent, from which its node name is derived. The first five are the permanent hosts, and
+/// all later ones are short-lived pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Node(pub(crate) usize);
 
@@ -37,7 +42,7 @@ impl Node {
         !HOSTS.contains(&self)
     }
 
-    /// Returns the permanent node with this name.
+    /// Returns the host whose node name is `name`, or `None` if no host has that name.
     pub(crate) fn from_host_name(name: &str) -> Option<Self> {
         HOSTS.into_iter().find(|host| host.to_string() == name)
     }
@@ -49,39 +54,41 @@ impl fmt::Display for Node {
     }
 }
 
-/// Identifies a service instance. Every instance of a run has its own port, because DNS answers contain no other ID.
+/// The port of a service instance, which also serves as its ID. Every instance of a run has its own port,
+/// because DNS answers contain no other ID.
 pub(crate) type Port = u16;
 
-/// Something that is true during parts of a run.
+/// A fact about the cluster, such as an active fault, that holds during some spans of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Condition {
-    /// The agent has been started, and not yet told to stop.
+    /// The agent has been started, and the test has not yet signalled it to stop.
     Running(Node),
-    /// The agent runs the previous release, whose own answers are not judged.
+    /// The agent runs the previous release, so the checker ignores its answers.
     PreviousRelease(Node),
-    /// The agent is stopped for longer than the failure detector has to tolerate.
+    /// The agent is suspended with SIGSTOP for longer than the failure detector has to tolerate.
     Paused(Node),
     /// The node is on the smaller side of a partition.
     Isolated(Node),
-    /// The node's link is slow, or drops long packets.
+    /// The node's link has low bandwidth, or drops large packets.
     Degraded(Node),
-    /// Packets are lost at random.
+    /// The router drops a share of all packets at random.
     PacketLoss,
-    /// The node's limits are too low to hold another node's ballast.
+    /// The node's size limit is too low to hold another node's ballast keys.
     LowLimits(Node),
-    /// The node owns megabytes of extra keys.
+    /// The node owns megabytes of extra keys (ballast), which exist only to create load.
     Ballast(Node),
-    /// The observer's status says that the owner exceeds its limits.
+    /// The observer's status reports that it rejects the owner's updates, because they exceed its size limit.
     Rejecting { observer: Node, owner: Node },
-    /// The node's journal was damaged, and the node reported it.
+    /// The node's journal was damaged and the node reported the damage, so its earlier writes may be lost.
     ReportedLoss(Node),
-    /// Another node runs at the address of this dead one.
+    /// The node is dead, and another node now runs at its address.
     Replaced(Node),
-    /// The instance is certainly registered and healthy.
+    /// The instance on this port is known to be registered and healthy.
     Healthy(Port),
-    /// The instance may be healthy. This differs from `Healthy` while a request has an unknown outcome.
+    /// The instance on this port may be healthy. This differs from `Healthy` while a request has an unknown
+    /// outcome.
     MaybeHealthy(Port),
-    /// The machine was too busy to run the test on time.
+    /// The machine that runs the test was too busy to schedule the test's threads on time.
     Stall,
 }
 
@@ -98,26 +105,27 @@ pub(crate) enum LookupInterface {
     Consul,
 }
 
-/// How an answer lists an instance.
+/// The health with which a lookup response lists an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListedHealth {
     Live,
-    /// Offered to clients in an answer that is marked as doubtful.
+    /// The instance is offered to clients in a DNS answer that is marked as doubtful.
     Fallback,
     NotLive,
 }
 
+/// One service lookup at an agent, with its result.
 #[derive(Debug)]
 pub(crate) struct Lookup {
     pub(crate) observer: Node,
     pub(crate) interface: LookupInterface,
     pub(crate) service: &'static str,
     pub(crate) time: Span,
-    /// The listed instances, or why there was no list.
+    /// The health of each listed instance by port, or the error message if the lookup failed.
     pub(crate) answer: Result<BTreeMap<Port, ListedHealth>, String>,
 }
 
-/// What a client knows about the effect of its request.
+/// The outcome of a request, as far as its client can tell whether it took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
     Acknowledged,
@@ -125,28 +133,30 @@ pub(crate) enum RequestOutcome {
     Unknown,
 }
 
-/// A value, which is its owner's unique sequence number padded to a length.
+/// The value of a test key: a sequence number that is unique for the key's owner, padded to `len` bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Value {
     pub(crate) number: u32,
     pub(crate) len: usize,
 }
 
+/// A test key, which its owner stores under the name `data/INDEX`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) owner: Node,
     pub(crate) index: u8,
 }
 
+/// One request to set or delete a test key, with its outcome.
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) time: Span,
-    /// `None` for a deletion.
+    /// The value that was written, or `None` for a deletion.
     pub(crate) value: Option<Value>,
     pub(crate) outcome: RequestOutcome,
 }
 
-/// All keys of all hosts, as one agent returned them.
+/// One read of the test keys of all hosts, as one agent returned them.
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) observer: Node,
@@ -154,21 +164,23 @@ pub(crate) struct Read {
     pub(crate) values: BTreeMap<Key, Value>,
 }
 
+/// One request to publish a message to the test topic, with its outcome.
 #[derive(Debug)]
 pub(crate) struct Publication {
     pub(crate) time: Span,
     pub(crate) outcome: RequestOutcome,
 }
 
+/// An event that a subscriber received from the test topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    /// The index of a message among its publisher's publications.
+    /// A message, identified by its index among its publisher's publications.
     Message(usize),
-    /// How many messages were missed, if that is known.
+    /// A notice that messages were missed, with their number if the agent knows it.
     Gap(Option<usize>),
 }
 
-/// The resources that an agent uses.
+/// One measurement of an agent's memory, file descriptors and disk use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample {
     pub(crate) time: ElapsedSecs,
@@ -177,7 +189,7 @@ pub(crate) struct Sample {
     pub(crate) disk_kib: u64,
 }
 
-/// A line of the timeline. An event without a node concerns all nodes.
+/// One line of the run's timeline. An event whose `node` is `None` concerns all nodes.
 #[derive(Debug)]
 pub(crate) struct TimelineEvent {
     pub(crate) time: ElapsedSecs,
@@ -185,21 +197,22 @@ pub(crate) struct TimelineEvent {
     pub(crate) text: String,
 }
 
+/// Everything that a run recorded, which is the only input of the checker.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) condition_spans: BTreeMap<Condition, Vec<Span>>,
     pub(crate) instances: BTreeMap<Port, Instance>,
     pub(crate) events: Vec<TimelineEvent>,
     pub(crate) lookups: Vec<Lookup>,
-    /// Each key has one client, which writes sequentially.
+    /// The writes to each key, in order. They never overlap, because each key has only one writing client.
     pub(crate) writes: BTreeMap<Key, Vec<Write>>,
     pub(crate) reads: Vec<Read>,
     pub(crate) publications: BTreeMap<Node, Vec<Publication>>,
-    /// What arrived and when, by subscriber and publisher.
+    /// The topic events received, each with its arrival time, keyed by subscriber and publisher.
     pub(crate) deliveries: BTreeMap<(Node, Node), Vec<(ElapsedSecs, Delivery)>>,
-    /// By node and process ID.
+    /// The resource measurements of each agent process, keyed by node and process ID.
     pub(crate) resource_samples: BTreeMap<(Node, u32), Vec<Sample>>,
-    /// Agents that exited without being told to, or that did not exit or start when told.
+    /// The cases in which an agent exited unexpectedly, ignored SIGTERM, or kept refusing a request.
     pub(crate) process_failures: Vec<TimelineEvent>,
     pub(crate) ended_at: ElapsedSecs,
 }
@@ -209,7 +222,7 @@ impl History {
     pub(crate) fn add_span(&mut self, condition: Condition, start: ElapsedSecs, end: ElapsedSecs) {
         let spans = self.condition_spans.entry(condition).or_default();
         match spans.last_mut() {
-            Some(last) if last.end >= start => last.end = last.end.max(end),
+            Some(last_span) if last_span.end >= start => last_span.end = last_span.end.max(end),
             _ => spans.push(Span { start, end }),
         }
     }
@@ -233,29 +246,32 @@ impl History {
         HOSTS.into_iter().any(|host| self.was_true_during(condition(host), window))
     }
 
-    /// Writes the history as text, with one record on each line for the sake of `grep`.
+    /// Writes the history to a text file, with one record per line so that it can be searched with `grep`.
     pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
         fn write_records(
-            out: &mut BufWriter<File>,
-            kind: &str,
+            writer: &mut BufWriter<File>,
+            record_kind: &str,
             records: impl IntoIterator<Item: fmt::Debug>,
         ) -> io::Result<()> {
-            records.into_iter().try_for_each(|record| writeln!(out, "{kind} {record:.3?}"))
+            for record in records {
+                writeln!(writer, "{record_kind} {record:.3?}")?;
+            }
+            Ok(())
         }
-        let mut out = BufWriter::new(File::create(path)?);
-        write_records(&mut out, "condition", &self.condition_spans)?;
-        write_records(&mut out, "instance", &self.instances)?;
-        write_records(&mut out, "lookup", &self.lookups)?;
-        write_records(&mut out, "writes", &self.writes)?;
-        write_records(&mut out, "read", &self.reads)?;
-        write_records(&mut out, "publications", &self.publications)?;
-        write_records(&mut out, "deliveries", &self.deliveries)?;
-        write_records(&mut out, "samples", &self.resource_samples)?;
-        out.flush()
+        let mut writer = BufWriter::new(File::create(path)?);
+        write_records(&mut writer, "condition", &self.condition_spans)?;
+        write_records(&mut writer, "instance", &self.instances)?;
+        write_records(&mut writer, "lookup", &self.lookups)?;
+        write_records(&mut writer, "writes", &self.writes)?;
+        write_records(&mut writer, "read", &self.reads)?;
+        write_records(&mut writer, "publications", &self.publications)?;
+        write_records(&mut writer, "deliveries", &self.deliveries)?;
+        write_records(&mut writer, "samples", &self.resource_samples)?;
+        writer.flush()
     }
 }
 
-/// The history and the clock, shared by all threads of a run.
+/// The history of a run and its clock, shared by all threads of the run.
 pub(crate) struct HistoryRecorder {
     started_at: Instant,
     history: Mutex<History>,
@@ -274,28 +290,28 @@ impl HistoryRecorder {
         self.history.lock().expect("a panic ends the process")
     }
 
-    /// Runs `operation`, and returns when it ran along with its result.
+    /// Runs `operation`, and returns the span of time that it took along with its result.
     pub(crate) fn run_timed<T>(&self, operation: impl FnOnce() -> T) -> (Span, T) {
         let start = self.now();
         let result = operation();
         (Span { start, end: self.now() }, result)
     }
 
-    /// Records that `condition` holds until it is ended.
+    /// Records that `condition` holds from now until [`end_condition`](Self::end_condition) is called.
     pub(crate) fn begin_condition(&self, condition: Condition) {
         self.lock_history().add_span(condition, self.now(), ElapsedSecs::INFINITY);
     }
 
     pub(crate) fn end_condition(&self, condition: Condition) {
-        if let Some(last) =
+        if let Some(last_span) =
             self.lock_history().condition_spans.get_mut(&condition).and_then(|spans| spans.last_mut())
         {
-            last.end = last.end.min(self.now());
+            last_span.end = last_span.end.min(self.now());
         }
     }
 
     pub(crate) fn is_active(&self, condition: Condition) -> bool {
-        self.lock_history().spans_for(condition).last().is_some_and(|last| last.end > self.now())
+        self.lock_history().spans_for(condition).last().is_some_and(|last_span| last_span.end > self.now())
     }
 
     pub(crate) fn log_event(&self, node: Option<Node>, text: impl Into<String>) {
@@ -307,7 +323,7 @@ impl HistoryRecorder {
         self.lock_history().process_failures.push(event);
     }
 
-    /// Allocates the port of a new instance.
+    /// Records a new instance of `service` on `node`, and returns the unique port allocated to it.
     pub(crate) fn allocate_instance(&self, node: Node, service: &'static str) -> Port {
         let instances = &mut self.lock_history().instances;
         let port = instances.last_key_value().map_or(10_000, |(port, _)| port + 1);

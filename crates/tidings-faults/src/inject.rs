@@ -22,7 +22,8 @@ use crate::process::{AgentProcess, data_dir, send_signal};
 use crate::run::{TestRun, sleep_secs};
 use crate::workload::{self, POD_SERVICES, send_until_acknowledged};
 
-/// A shorter pause is well below the default patience of two seconds, so it must have no visible effect.
+/// The longest pause of an agent that must have no visible effect, in seconds. It is well below the default
+/// `patience` of two seconds.
 const MAX_HARMLESS_PAUSE_SECS: f64 = 1.5;
 const BALLAST_KEY_COUNT: u32 = 40;
 const DATA_FILES: [&str; 10] = [
@@ -38,70 +39,77 @@ const DATA_FILES: [&str; 10] = [
     "history",
 ];
 
-/// Runs one step from beginning to end. The calling thread may be moved to another machine.
-pub(crate) fn inject_fault(run: &'static TestRun, step: &PlannedFault) -> Result<()> {
-    let PlannedFault { duration_secs: duration, seed, .. } = *step;
+/// Injects one planned fault, and returns once the fault has ended. This may move the calling thread into
+/// another network namespace.
+pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) -> Result<()> {
+    let PlannedFault { duration_secs, seed, .. } = *planned_fault;
     let mut rng = Rng::with_seed(seed);
-    let wait = || sleep_secs(duration);
-    match step.fault {
-        Fault::Crash { host, under_load: busy, kills_during_startup: repeats } => {
-            crash_agent(run, host, duration, busy, repeats, &mut rng)
+    let wait_for_fault_end = || sleep_secs(duration_secs);
+    match planned_fault.fault {
+        Fault::Crash { host, under_load, kills_during_startup } => {
+            crash_agent(run, host, duration_secs, under_load, kills_during_startup, &mut rng)
         }
         Fault::Leave { host } => restart_agent(run, host, Signal::TERM, || {
-            wait();
+            wait_for_fault_end();
             Ok(())
         }),
         Fault::PauseAgent { host } => {
-            pause_agent(run, host, duration);
+            pause_agent(run, host, duration_secs);
             Ok(())
         }
-        Fault::CorruptDataFile { host } => corrupt_data_dir(run, host, duration, &mut rng),
+        Fault::CorruptDataFile { host } => corrupt_data_dir(run, host, duration_secs, &mut rng),
         Fault::KillService { host, service } => {
             Machine::from_host(host).enter_namespace()?;
-            let mut server = run.lock_service(host, service);
-            server.kill(run)?;
-            wait();
-            server.start(run)
+            let mut service_process = run.lock_service(host, service);
+            service_process.kill(run)?;
+            wait_for_fault_end();
+            service_process.start(run)
         }
         Fault::PauseService { host, service } => {
-            run.lock_service(host, service).pause(run, duration);
+            run.lock_service(host, service).pause(run, duration_secs);
             Ok(())
         }
-        Fault::Drain { host, crashes_first: crashed } => drain_web_service(run, host, duration, crashed),
-        Fault::Maintenance { host } => run_maintenance_window(run, host, duration),
-        Fault::PodWaves { waves, pods_per_wave: pods } => {
-            (0..waves).try_for_each(|_| run_pod_wave(run, pods, duration / f64::from(waves), &mut rng))
+        Fault::Drain { host, crashes_first } => drain_web_service(run, host, duration_secs, crashes_first),
+        Fault::Maintenance { host } => run_maintenance_window(run, host, duration_secs),
+        Fault::PodWaves { waves, pods_per_wave } => {
+            for _ in 0..waves {
+                run_pod_wave(run, pods_per_wave, duration_secs / f64::from(waves), &mut rng)?;
+            }
+            Ok(())
         }
         Fault::Partition { ref hosts, blocks_outgoing, blocks_incoming } => {
-            let side: Vec<_> =
+            let isolated_addresses: Vec<_> =
                 hosts.iter().map(|&host| Machine::from_host(host).address().to_string()).collect();
-            let side = format!("{{ {} }}", side.join(", "));
-            let outgoing = blocks_outgoing.then(|| format!("ip saddr {side} ip daddr != {side}"));
-            let incoming = blocks_incoming.then(|| format!("ip daddr {side} ip saddr != {side}"));
-            let rules: Vec<_> = outgoing.into_iter().chain(incoming).collect();
+            let isolated_set = format!("{{ {} }}", isolated_addresses.join(", "));
+            let outgoing_rule =
+                blocks_outgoing.then(|| format!("ip saddr {isolated_set} ip daddr != {isolated_set}"));
+            let incoming_rule =
+                blocks_incoming.then(|| format!("ip daddr {isolated_set} ip saddr != {isolated_set}"));
+            let rules: Vec<_> = outgoing_rule.into_iter().chain(incoming_rule).collect();
             with_conditions(run, hosts.iter().copied().map(Isolated), || {
-                with_packets_dropped(seed, &rules, wait)
+                with_packets_dropped(seed, &rules, wait_for_fault_end)
             })
         }
         Fault::PacketLoss { percent } => {
             let rule = format!("numgen random mod 100 < {percent}");
-            with_conditions(run, [PacketLoss], || with_packets_dropped(seed, &[rule], wait))
+            with_conditions(run, [PacketLoss], || with_packets_dropped(seed, &[rule], wait_for_fault_end))
         }
-        Fault::LowMtu { host, max_packet_bytes: max_packet } => {
+        Fault::LowMtu { host, max_packet_bytes } => {
             let address = Machine::from_host(host).address();
-            let rules =
-                ["saddr", "daddr"].map(|end| format!("ip {end} {address} meta length > {max_packet}"));
-            with_conditions(run, [Degraded(host)], || with_packets_dropped(seed, &rules, wait))
+            let rules = ["saddr", "daddr"].map(|address_field| {
+                format!("ip {address_field} {address} meta length > {max_packet_bytes}")
+            });
+            with_conditions(run, [Degraded(host)], || with_packets_dropped(seed, &rules, wait_for_fault_end))
         }
-        Fault::LowBandwidth { host, kbit_per_sec: kbit } => with_conditions(run, [Degraded(host)], || {
-            Machine::from_host(host).limit_bandwidth(Some(kbit))?;
-            wait();
+        Fault::LowBandwidth { host, kbit_per_sec } => with_conditions(run, [Degraded(host)], || {
+            Machine::from_host(host).limit_bandwidth(Some(kbit_per_sec))?;
+            wait_for_fault_end();
             Machine::from_host(host).limit_bandwidth(None)
         }),
         Fault::Ballast { host } => {
-            with_conditions(run, [Ballast(host)], || hold_ballast_keys(run, host, duration))
+            with_conditions(run, [Ballast(host)], || hold_ballast_keys(run, host, duration_secs))
         }
-        Fault::StalledReaders { host, count } => open_stalled_readers(host, count, duration, &mut rng),
+        Fault::StalledReaders { host, count } => open_stalled_readers(host, count, duration_secs, &mut rng),
     }
 }
 
@@ -122,22 +130,23 @@ fn with_conditions(
     Ok(())
 }
 
-/// Stops a host's agent, runs `meanwhile`, and starts the agent again.
+/// Stops a host's agent with `signal`, runs `while_stopped`, and starts the agent again with the binary under
+/// test.
 fn restart_agent(
     run: &'static TestRun,
     host: Node,
-    how: Signal,
-    meanwhile: impl FnOnce() -> Result<()>,
+    signal: Signal,
+    while_stopped: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let mut agent = run.lock_agent(host);
     let is_upgrade = run.recorder.is_active(PreviousRelease(host));
-    agent.stop(run, how)?;
+    agent.stop(run, signal)?;
     if is_upgrade {
-        // The previous release may not have saved the last heartbeat.
+        // The previous release may not have saved the job's last TTL heartbeat.
         run.recorder.end_condition(Healthy(run.service_port(host, TestService::Job)));
     }
-    meanwhile()?;
+    while_stopped()?;
     *agent = AgentProcess::start(run, host, Machine::from_host(host), None)?;
     Ok(())
 }
@@ -145,75 +154,81 @@ fn restart_agent(
 fn crash_agent(
     run: &'static TestRun,
     host: Node,
-    duration: f64,
-    busy: bool,
-    repeats: u32,
+    duration_secs: f64,
+    under_load: bool,
+    kills_during_startup: u32,
     rng: &mut Rng,
 ) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    if busy && !run.recorder.is_active(PreviousRelease(host)) {
+    if under_load && !run.recorder.is_active(PreviousRelease(host)) {
         thread::spawn(move || workload::register_burst(run, host));
         sleep_secs(rng.f64() * 0.1);
     }
     restart_agent(run, host, Signal::KILL, || {
-        sleep_secs(duration);
+        sleep_secs(duration_secs);
         Ok(())
     })?;
-    for _ in 0..repeats {
+    for _ in 0..kills_during_startup {
         sleep_secs(rng.f64().powi(3) * 0.5);
         restart_agent(run, host, Signal::KILL, || Ok(()))?;
     }
     Ok(())
 }
 
-fn pause_agent(run: &TestRun, host: Node, duration: f64) {
+fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
     let agent = run.lock_agent(host);
-    let (time, ()) = run.recorder.run_timed(|| {
+    let (pause_span, ()) = run.recorder.run_timed(|| {
         send_signal(&agent.child, Signal::STOP);
-        sleep_secs(duration);
+        sleep_secs(duration_secs);
         send_signal(&agent.child, Signal::CONT);
     });
     let mut history = run.recorder.lock_history();
-    if time.end - time.start > MAX_HARMLESS_PAUSE_SECS {
-        history.add_span(Paused(host), time.start, time.end);
+    if pause_span.end - pause_span.start > MAX_HARMLESS_PAUSE_SECS {
+        history.add_span(Paused(host), pause_span.start, pause_span.end);
     }
-    // A paused agent could not have received a heartbeat, so it starts a running TTL again when it wakes.
-    let job = MaybeHealthy(run.service_port(host, TestService::Job));
-    if history.was_true_during(job, time) {
-        history.add_span(job, time.start, time.end + f64::from(workload::job_ttl_secs(host)));
+    // A paused agent cannot receive TTL heartbeats, so it restarts any running TTL when it resumes.
+    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::Job));
+    if history.was_true_during(job_maybe_healthy, pause_span) {
+        history.add_span(
+            job_maybe_healthy,
+            pause_span.start,
+            pause_span.end + f64::from(workload::job_ttl_secs(host)),
+        );
     }
 }
 
-/// Damages a file while the agent is down. Like an operator, this repairs the damage only if the agent reports it.
-fn corrupt_data_dir(run: &'static TestRun, host: Node, duration: f64, rng: &mut Rng) -> Result<()> {
+/// Kills a host's agent, damages one file in its data directory, and restarts it. Like an operator, the test
+/// registers the host's services again only if the agent reports the damage.
+fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: &mut Rng) -> Result<()> {
     if run.recorder.is_active(PreviousRelease(host)) {
         // Files of the previous release have fewer checksums, so not all damage to them can be detected.
-        return crash_agent(run, host, duration, false, 0, rng);
+        return crash_agent(run, host, duration_secs, false, 0, rng);
     }
-    let web = run.lock_service(host, TestService::Web);
-    let file = DATA_FILES[rng.usize(..DATA_FILES.len())];
-    let start = run.recorder.now();
+    let web_process = run.lock_service(host, TestService::Web);
+    let file_name = DATA_FILES[rng.usize(..DATA_FILES.len())];
+    let killed_at = run.recorder.now();
     restart_agent(run, host, Signal::KILL, || {
-        let how = corrupt_file(&data_dir(run, host).join(file), rng)?;
-        run.recorder.log_event(Some(host), format!("{file} of {host} {how}"));
-        sleep_secs(duration);
+        let damage = corrupt_file(&data_dir(run, host).join(file_name), rng)?;
+        run.recorder.log_event(Some(host), format!("{file_name} of {host} {damage}"));
+        sleep_secs(duration_secs);
         Ok(())
     })?;
-    let _no_restart = run.lock_agent(host);
+    let _agent_guard = run.lock_agent(host);
     send_until_acknowledged(run, host, "GET", HTTP_ADDRESS, "/v1/status", "");
-    let disk = AgentClient::new().status().map_or_else(|error| error.to_string(), |status| status.disk);
-    run.recorder.log_event(Some(host), format!("{host} reports its disk as {disk}"));
-    if disk == "well" {
+    let disk_status =
+        AgentClient::new().status().map_or_else(|error| error.to_string(), |status| status.disk);
+    run.recorder.log_event(Some(host), format!("{host} reports its disk as {disk_status}"));
+    if disk_status == "well" {
         return Ok(());
     }
-    if file == "journal" {
-        run.recorder.lock_history().add_span(ReportedLoss(host), start, run.recorder.now());
+    if file_name == "journal" {
+        run.recorder.lock_history().add_span(ReportedLoss(host), killed_at, run.recorder.now());
     }
     run.recorder.end_condition(Healthy(run.service_port(host, TestService::Job)));
     for service in TestService::ALL {
         workload::register_service(run, host, service, run.service_port(host, service));
     }
-    set_maintenance(run, host, web.port, "off");
+    set_maintenance(run, host, web_process.port, "off");
     expire_ballast_keys(run, host);
     Ok(())
 }
@@ -221,9 +236,9 @@ fn corrupt_data_dir(run: &'static TestRun, host: Node, duration: f64, rng: &mut 
 fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
     let Ok(mut bytes) = fs::read(path) else { return Ok("does not exist".to_owned()) };
     // The journal is preallocated, and damage to its unused part would test nothing.
-    let used = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
-    let offset = rng.usize(..used.max(1));
-    let how = match rng.u32(..5) {
+    let used_bytes = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last_index| last_index + 1);
+    let offset = rng.usize(..used_bytes.max(1));
+    let damage = match rng.u32(..5) {
         0 => {
             fs::remove_file(path)?;
             return Ok("is deleted".to_owned());
@@ -232,76 +247,83 @@ fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
             bytes.clear();
             "is emptied".to_owned()
         }
-        2 | 3 if used > 0 => {
+        2 | 3 if used_bytes > 0 => {
             bytes[offset] ^= 1 << rng.u8(..8);
-            format!("has a bit flipped at byte {offset} of {used}")
+            format!("has a bit flipped at byte {offset} of {used_bytes}")
         }
         _ => {
             bytes.truncate(offset);
-            format!("is truncated at byte {offset} of {used}")
+            format!("is truncated at byte {offset} of {used_bytes}")
         }
     };
     fs::write(path, bytes)?;
-    Ok(how)
+    Ok(damage)
 }
 
-/// Drains the web service and restarts its process, which must put it back in service.
-fn drain_web_service(run: &TestRun, host: Node, duration: f64, crashed: bool) -> Result<()> {
+/// Drains the host's `web` service and then restarts its process, which must put the instance back in
+/// service.
+fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_first: bool) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let mut server = run.lock_service(host, TestService::Web);
+    let mut web_process = run.lock_service(host, TestService::Web);
     if run.recorder.is_active(PreviousRelease(host)) {
-        // Whether a drain ends by itself is up to the instance's own agent.
+        // The instance's own agent decides whether a drain ends by itself, so this cannot be tested on the
+        // previous release.
         return Ok(());
     }
-    run.recorder.end_condition(Healthy(server.port));
-    if crashed {
-        server.kill(run)?;
+    run.recorder.end_condition(Healthy(web_process.port));
+    if crashes_first {
+        web_process.kill(run)?;
     }
-    let path = format!("/v1/services/web/{}/drain?wait=1s", server.port);
+    let path = format!("/v1/services/web/{}/drain?wait=1s", web_process.port);
     if AgentClient::new().send_request("POST", HTTP_ADDRESS, &path, "") == RequestOutcome::Acknowledged {
-        run.recorder.end_condition(MaybeHealthy(server.port));
+        run.recorder.end_condition(MaybeHealthy(web_process.port));
     }
-    sleep_secs(duration);
-    server.kill(run)?;
-    server.start(run)
+    sleep_secs(duration_secs);
+    web_process.kill(run)?;
+    web_process.start(run)
 }
 
-fn run_maintenance_window(run: &TestRun, host: Node, duration: f64) -> Result<()> {
+fn run_maintenance_window(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let server = run.lock_service(host, TestService::Web);
-    let end = run.recorder.now() + duration;
-    run.recorder.end_condition(Healthy(server.port));
-    set_maintenance(run, host, server.port, "on");
-    run.recorder.end_condition(MaybeHealthy(server.port));
-    sleep_secs(end - run.recorder.now());
-    run.recorder.begin_condition(MaybeHealthy(server.port));
-    set_maintenance(run, host, server.port, "off");
-    server.record_healthy(run);
+    let web_process = run.lock_service(host, TestService::Web);
+    let ends_at = run.recorder.now() + duration_secs;
+    run.recorder.end_condition(Healthy(web_process.port));
+    set_maintenance(run, host, web_process.port, "on");
+    run.recorder.end_condition(MaybeHealthy(web_process.port));
+    sleep_secs(ends_at - run.recorder.now());
+    run.recorder.begin_condition(MaybeHealthy(web_process.port));
+    set_maintenance(run, host, web_process.port, "off");
+    web_process.record_healthy(run);
     Ok(())
 }
 
-fn set_maintenance(run: &TestRun, host: Node, port: Port, state: &str) {
+fn set_maintenance(run: &TestRun, host: Node, port: Port, on_or_off: &str) {
     send_until_acknowledged(
         run,
         host,
         "PUT",
         HTTP_ADDRESS,
         &format!("/v1/services/web/{port}/maintenance"),
-        state,
+        on_or_off,
     );
 }
 
-/// Starts `count` pods on random machines, and stops them after `lifetime`. Most of them crash.
-fn run_pod_wave(run: &'static TestRun, count: usize, lifetime: f64, rng: &mut Rng) -> Result<()> {
+/// Starts `pod_count` pods on random machines, and stops them after `lifetime_secs`. Three of four waves end
+/// with SIGKILL, and the others with SIGTERM.
+fn run_pod_wave(run: &'static TestRun, pod_count: usize, lifetime_secs: f64, rng: &mut Rng) -> Result<()> {
     let mut machines: Vec<_> = (0..Machine::COUNT).skip(HOSTS.len()).map(Machine).collect();
     rng.shuffle(&mut machines);
     let service = POD_SERVICES[rng.usize(..POD_SERVICES.len())];
     let mut pods = run.lock_pods();
     let mut agents = Vec::new();
-    let mut replaced = Vec::new();
-    for &machine in &machines[..count] {
+    let mut replaced_conditions = Vec::new();
+    for &machine in &machines[..pod_count] {
         let pod = Node(HOSTS.len() + pods.len());
-        replaced.extend(pods.iter().filter(|(_, used)| *used == machine).map(|&(dead, _)| Replaced(dead)));
+        replaced_conditions.extend(
+            pods.iter()
+                .filter(|(_, pod_machine)| *pod_machine == machine)
+                .map(|&(dead_pod, _)| Replaced(dead_pod)),
+        );
         pods.push((pod, machine));
         machine.enter_namespace()?;
         agents.push(AgentProcess::start(run, pod, machine, None)?);
@@ -310,15 +332,18 @@ fn run_pod_wave(run: &'static TestRun, count: usize, lifetime: f64, rng: &mut Rn
         thread::spawn(move || workload::run_service_lookups(run, pod, rng));
         thread::spawn(move || workload::register_pod(run, pod, service));
     }
-    with_conditions(run, replaced, || {
-        sleep_secs(lifetime);
+    with_conditions(run, replaced_conditions, || {
+        sleep_secs(lifetime_secs);
         Ok(())
     })?;
-    let how = if rng.u32(..4) == 0 { Signal::TERM } else { Signal::KILL };
-    agents.iter_mut().try_for_each(|agent| agent.stop(run, how))
+    let signal = if rng.u32(..4) == 0 { Signal::TERM } else { Signal::KILL };
+    for agent in &mut agents {
+        agent.stop(run, signal)?;
+    }
+    Ok(())
 }
 
-fn hold_ballast_keys(run: &TestRun, host: Node, duration: f64) -> Result<()> {
+fn hold_ballast_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let client = AgentClient::new();
     for index in 0..BALLAST_KEY_COUNT {
@@ -329,12 +354,13 @@ fn hold_ballast_keys(run: &TestRun, host: Node, duration: f64) -> Result<()> {
             &"x".repeat(60_000),
         );
     }
-    sleep_secs(duration);
+    sleep_secs(duration_secs);
     expire_ballast_keys(run, host);
     Ok(())
 }
 
-/// Removes the ballast by letting it expire. Unlike a deletion, this succeeds whether or not a key exists.
+/// Removes the host's ballast keys by overwriting them with a short TTL. Unlike a deletion, this succeeds
+/// whether or not a key exists.
 fn expire_ballast_keys(run: &TestRun, host: Node) {
     for index in 0..BALLAST_KEY_COUNT {
         send_until_acknowledged(
@@ -348,7 +374,7 @@ fn expire_ballast_keys(run: &TestRun, host: Node) {
     }
 }
 
-fn open_stalled_readers(host: Node, count: u32, duration: f64, rng: &mut Rng) -> Result<()> {
+fn open_stalled_readers(host: Node, reader_count: u32, duration_secs: f64, rng: &mut Rng) -> Result<()> {
     const REQUESTS: [(&str, &str); 5] = [
         (HTTP_ADDRESS, "/v1/events"),
         (HTTP_ADDRESS, "/v1/events"),
@@ -358,15 +384,15 @@ fn open_stalled_readers(host: Node, count: u32, duration: f64, rng: &mut Rng) ->
     ];
     Machine::from_host(host).enter_namespace()?;
     let mut streams = Vec::new();
-    for _ in 0..count {
-        let (server, path) = REQUESTS[rng.usize(..REQUESTS.len())];
+    for _ in 0..reader_count {
+        let (server_address, path) = REQUESTS[rng.usize(..REQUESTS.len())];
         // The agent may be down, or may close the connection at any time.
-        if let Ok(mut stream) = TcpStream::connect(server) {
+        if let Ok(mut stream) = TcpStream::connect(server_address) {
             let _ = stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
             streams.push(stream);
         }
-        sleep_secs(duration / 2.0 / f64::from(count));
+        sleep_secs(duration_secs / 2.0 / f64::from(reader_count));
     }
-    sleep_secs(duration / 2.0);
+    sleep_secs(duration_secs / 2.0);
     Ok(())
 }

@@ -85,9 +85,9 @@ fn main() -> ExitCode {
 fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
     ensure!(rustix::process::geteuid().is_root(), "network namespaces need root; run this command with sudo");
     for binary in args.binary.iter().chain(&args.previous) {
-        let works =
+        let is_runnable =
             Command::new(binary).arg("--version").output().is_ok_and(|output| output.status.success());
-        ensure!(works, "could not run {}; give the path of a `tidings` executable", binary.display());
+        ensure!(is_runnable, "could not run {}; give the path of a `tidings` executable", binary.display());
     }
     let mut child = Command::new("unshare")
         .args(["--pid", "--fork", "--kill-child", "--mount-proc", "--net"])
@@ -98,53 +98,54 @@ fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
         .spawn()
         .context("could not run `unshare`; install util-linux")?;
     // The test ends when this pipe closes, so it never outlives this process.
-    let _lifeline = child.stdin.take();
-    let code = child.wait()?.code().and_then(|code| u8::try_from(code).ok());
-    Ok(code.unwrap_or(EXIT_INCONCLUSIVE).into())
+    let _child_stdin = child.stdin.take();
+    let exit_code = child.wait()?.code().and_then(|exit_code| u8::try_from(exit_code).ok());
+    Ok(exit_code.unwrap_or(EXIT_INCONCLUSIVE).into())
 }
 
 fn run_test(args: &Args) -> Result<ExitCode> {
     ensure!(std::process::id() == 1, "--isolated is for internal use; run the test without it");
     exit_on_panic_or_closed_stdin();
     let seed = args.seed;
-    let dir = args.out.join(format!("seed-{seed}"));
-    if dir.exists() {
-        fs::remove_dir_all(&dir)?;
+    let output_dir = args.out.join(format!("seed-{seed}"));
+    if output_dir.exists() {
+        fs::remove_dir_all(&output_dir)?;
     }
-    fs::create_dir_all(&dir).with_context(|| format!("could not create {}", dir.display()))?;
+    fs::create_dir_all(&output_dir).with_context(|| format!("could not create {}", output_dir.display()))?;
 
     let plan = FaultPlan::generate(seed, args.duration.as_secs_f64(), args.soak);
-    let FaultPlan { has_short_retention: ageing, has_unequal_limits: unequal_limits, .. } = plan;
-    let mixed = plan.has_mixed_releases && args.previous.is_some();
-    let faults = plan.steps.len();
+    let FaultPlan { has_short_retention, has_unequal_limits, .. } = plan;
+    let has_mixed_releases = plan.has_mixed_releases && args.previous.is_some();
+    let fault_count = plan.steps.len();
     println!(
-        "seed {seed}: {faults} faults, ageing: {ageing}, unequal limits: {unequal_limits}, mixed releases: {mixed}"
+        "seed {seed}: {fault_count} faults, ageing: {has_short_retention}, unequal limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}"
     );
-    let start = SystemTime::now();
-    let run = TestRun::new(args.binary.clone().expect("it is required"), dir.clone(), plan);
+    let started_at = SystemTime::now();
+    let run = TestRun::new(args.binary.clone().expect("it is required"), output_dir.clone(), plan);
     let history = run.execute(seed, args.previous.as_deref())?;
 
-    let verdict = check::check_history(&history);
-    let report = Report { history: &history, results: &verdict, started_at: start };
-    fs::write(dir.join("timeline.txt"), report.format_timeline())?;
-    history.save(&dir.join("history.txt"))?;
+    let results = check::check_history(&history);
+    let report = Report { history: &history, results: &results, started_at };
+    fs::write(output_dir.join("timeline.txt"), report.format_timeline())?;
+    history.save(&output_dir.join("history.txt"))?;
     print!("{}", report.format_summary());
-    let (result, code) = if !verdict.is_clean() {
+    let (outcome, exit_code) = if !results.is_clean() {
         ("FAILED", ExitCode::FAILURE)
     } else if check::is_inconclusive(&history) {
         ("inconclusive, because the machine kept stalling", EXIT_INCONCLUSIVE.into())
     } else {
         ("clean", ExitCode::SUCCESS)
     };
-    println!("\nseed {seed}: {result}; the logs are in {}", dir.display());
-    Ok(code)
+    println!("\nseed {seed}: {outcome}; the logs are in {}", output_dir.display());
+    Ok(exit_code)
 }
 
-/// Ends the whole process if any thread panics, since the history would be incomplete, or if the parent has gone.
+/// Arranges for the whole process to exit if any thread panics, because the history would be incomplete, or
+/// if the parent process closes stdin.
 fn exit_on_panic_or_closed_stdin() {
     let print_panic = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        print_panic(info);
+    std::panic::set_hook(Box::new(move |panic_info| {
+        print_panic(panic_info);
         std::process::exit(EXIT_INCONCLUSIVE.into());
     }));
     std::thread::spawn(|| {

@@ -1,4 +1,8 @@
-//! Turns a seed into a cluster configuration and a schedule of faults.
+//! Turns a random seed into a cluster configuration and a schedule of faults.
+//!
+//! Planning is deterministic and does no I/O, so the same seed and duration always give the same faults.
+//! Faults may overlap unless they need the same resource, such as one host's agent. The `inject` module
+//! carries them out.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,21 +11,23 @@ use fastrand::Rng;
 
 use crate::history::{ElapsedSecs, HOSTS, Node};
 
-/// The host that may have lower limits than the others. It never gets ballast, which would not fit.
+/// The host that has a lower size limit than the others in some plans. It never owns ballast keys, because
+/// they would exceed its own limit.
 pub(crate) const LOW_LIMITS_HOST: Node = HOSTS[4];
 /// The host that may start on the previous release. Its first restart upgrades it.
 pub(crate) const PREVIOUS_RELEASE_HOST: Node = HOSTS[3];
-/// The host whose agent is never restarted in a soak test, along with all lower ones.
+/// The last of the hosts whose agents are never restarted in a soak test. This also applies to all hosts with
+/// a lower number.
 const LAST_NEVER_RESTARTED_HOST: Node = HOSTS[1];
 
 /// The services that every host runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TestService {
-    /// Has an HTTP check.
+    /// A service that is registered through the native API, with an HTTP check.
     Web,
-    /// Is registered through the Consul API, with an HTTP check.
+    /// A service that is registered through the Consul API, with an HTTP check.
     Pay,
-    /// Has a TTL check, and is kept alive by heartbeats.
+    /// A service with a TTL check, which the test keeps passing by sending heartbeats.
     Job,
 }
 
@@ -37,23 +43,25 @@ impl TestService {
     }
 }
 
+/// A fault to inject, with its target and parameters.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Fault {
-    /// `kill -9`, perhaps in the middle of a burst of requests, and then several times more while the agent starts.
+    /// Kills the agent with SIGKILL, optionally during a burst of requests, and then `kills_during_startup`
+    /// more times while it restarts.
     Crash {
         host: Node,
         under_load: bool,
         kills_during_startup: u32,
     },
-    /// SIGTERM.
+    /// Stops the agent gracefully with SIGTERM, and restarts it later.
     Leave {
         host: Node,
     },
-    /// SIGSTOP.
+    /// Suspends the agent with SIGSTOP, and resumes it later.
     PauseAgent {
         host: Node,
     },
-    /// `kill -9`, then damage to one file of the data directory.
+    /// Kills the agent with SIGKILL, and damages one file in its data directory before restarting it.
     CorruptDataFile {
         host: Node,
     },
@@ -65,7 +73,8 @@ pub(crate) enum Fault {
         host: Node,
         service: TestService,
     },
-    /// Drains and restarts the web service, which may have crashed beforehand.
+    /// Drains and restarts the host's `web` service. With `crashes_first`, the service's process is killed
+    /// before the drain.
     Drain {
         host: Node,
         crashes_first: bool,
@@ -73,12 +82,13 @@ pub(crate) enum Fault {
     Maintenance {
         host: Node,
     },
-    /// Groups of pods that start, register a service and die, one group after another.
+    /// Runs successive groups of pods that start, register a service and stop.
     PodWaves {
         waves: u32,
         pods_per_wave: usize,
     },
-    /// Cuts the hosts off from all others. In a one-way partition, they can only send or only receive.
+    /// Cuts `hosts` off from all other nodes. In a one-way partition, those hosts can only send or only
+    /// receive.
     Partition {
         hosts: Vec<Node>,
         blocks_outgoing: bool,
@@ -95,18 +105,18 @@ pub(crate) enum Fault {
         host: Node,
         kbit_per_sec: u32,
     },
-    /// Megabytes of extra keys, which exceed the limits of the small host.
+    /// Makes the host own megabytes of extra keys, which exceed the size limit of [`LOW_LIMITS_HOST`].
     Ballast {
         host: Node,
     },
-    /// Clients that send a request and never read the response.
+    /// Opens `count` connections to the agent that each send a request and never read the response.
     StalledReaders {
         host: Node,
         count: u32,
     },
 }
 
-/// Something that only one fault can use at a time.
+/// A part of the test cluster that only one fault can use at a time, such as a host's agent or link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ExclusiveResource {
     Agent(Node),
@@ -122,10 +132,10 @@ enum ExclusiveResource {
 impl Fault {
     const KIND_COUNT: usize = 15;
 
-    fn random(kind: usize, rng: &mut Rng) -> Self {
+    fn random(kind_index: usize, rng: &mut Rng) -> Self {
         let host = HOSTS[rng.usize(..HOSTS.len())];
         let service = TestService::ALL[rng.usize(..TestService::ALL.len())];
-        match kind {
+        match kind_index {
             0 => Self::Crash {
                 host,
                 under_load: rng.bool(),
@@ -202,9 +212,12 @@ impl Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Crash { host, under_load: busy, kills_during_startup: repeats } => {
-                let load = if *busy { " under load" } else { "" };
-                write!(f, "{host} is killed{load}, and {repeats} more times while it starts")
+            Self::Crash { host, under_load, kills_during_startup } => {
+                let load_suffix = if *under_load { " under load" } else { "" };
+                write!(
+                    f,
+                    "{host} is killed{load_suffix}, and {kills_during_startup} more times while it starts"
+                )
             }
             Self::Leave { host } => write!(f, "{host} is stopped with SIGTERM"),
             Self::PauseAgent { host } => write!(f, "{host} is paused"),
@@ -218,24 +231,24 @@ impl fmt::Display for Fault {
                 write!(f, "web on {host} is killed, drained, and then restarted")
             }
             Self::Maintenance { host } => write!(f, "web on {host} is in maintenance"),
-            Self::PodWaves { waves, pods_per_wave: pods } => {
-                write!(f, "{waves} waves of {pods} pods come and go")
+            Self::PodWaves { waves, pods_per_wave } => {
+                write!(f, "{waves} waves of {pods_per_wave} pods come and go")
             }
             Self::Partition { hosts, blocks_outgoing, blocks_incoming } => {
-                let hosts: Vec<_> = hosts.iter().map(Node::to_string).collect();
+                let host_names: Vec<_> = hosts.iter().map(Node::to_string).collect();
                 let verb = match (blocks_outgoing, blocks_incoming) {
                     (true, true) => "send to or receive from",
                     (true, false) => "send to",
                     (false, _) => "receive from",
                 };
-                write!(f, "{} cannot {verb} the other nodes", hosts.join(" and "))
+                write!(f, "{} cannot {verb} the other nodes", host_names.join(" and "))
             }
             Self::PacketLoss { percent } => write!(f, "{percent}% of all packets are lost"),
-            Self::LowMtu { host, max_packet_bytes: max_packet } => {
-                write!(f, "{host}'s link drops packets over {max_packet} bytes")
+            Self::LowMtu { host, max_packet_bytes } => {
+                write!(f, "{host}'s link drops packets over {max_packet_bytes} bytes")
             }
-            Self::LowBandwidth { host, kbit_per_sec: kbit } => {
-                write!(f, "{host}'s link carries {kbit} kbit/s")
+            Self::LowBandwidth { host, kbit_per_sec } => {
+                write!(f, "{host}'s link carries {kbit_per_sec} kbit/s")
             }
             Self::Ballast { host } => write!(f, "{host} owns megabytes of extra keys"),
             Self::StalledReaders { host, count } => write!(f, "{count} clients of {host} never read"),
@@ -243,80 +256,85 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A fault, with its start and length in seconds.
+/// A fault together with its start time and duration, in seconds.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PlannedFault {
     pub(crate) start_at: ElapsedSecs,
     pub(crate) duration_secs: f64,
     pub(crate) fault: Fault,
-    /// Seeds the remaining choices, such as which file to damage.
+    /// The random seed for the choices made during injection, such as which file to damage.
     pub(crate) seed: u64,
 }
 
+/// The cluster configuration and the faults of one run.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FaultPlan {
     /// Whether tombstones, dead members and messages expire during the run.
     pub(crate) has_short_retention: bool,
     /// Whether [`LOW_LIMITS_HOST`] has lower limits.
     pub(crate) has_unequal_limits: bool,
-    /// Whether [`PREVIOUS_RELEASE_HOST`] starts on the previous release, if there is one.
+    /// Whether [`PREVIOUS_RELEASE_HOST`] starts on the previous release, provided that `--previous` was
+    /// given.
     pub(crate) has_mixed_releases: bool,
     pub(crate) steps: Vec<PlannedFault>,
 }
 
 impl FaultPlan {
-    /// Plans faults for `duration` seconds. A soak test uses every kind of fault, and keeps two agents running throughout.
-    pub(crate) fn generate(seed: u64, duration: f64, soak: bool) -> Self {
+    /// Generates the plan for `seed`, with faults that end within `duration_secs`. A soak test uses every
+    /// kind of fault, and keeps two agents running throughout.
+    pub(crate) fn generate(seed: u64, duration_secs: f64, is_soak: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
         let mut plan = Self {
-            has_short_retention: rng.bool() || soak,
+            has_short_retention: rng.bool() || is_soak,
             has_unequal_limits: rng.bool(),
             has_mixed_releases: rng.bool(),
             steps: Vec::new(),
         };
         // Each seed uses only some kinds of fault, so that particular combinations occur often enough.
-        let mut kinds: Vec<_> = (0..Fault::KIND_COUNT).collect();
-        rng.shuffle(&mut kinds);
-        if !soak {
-            kinds.truncate(rng.usize(5..=10));
+        let mut fault_kinds: Vec<_> = (0..Fault::KIND_COUNT).collect();
+        rng.shuffle(&mut fault_kinds);
+        if !is_soak {
+            fault_kinds.truncate(rng.usize(5..=10));
         }
         let mut busy_until = BTreeMap::new();
-        let mut at = 0.0;
-        while at < duration {
-            let fault = Fault::random(kinds[rng.usize(..kinds.len())], &mut rng);
-            let length = random_duration_secs(&mut rng).min(duration - at);
+        let mut start_at = 0.0;
+        while start_at < duration_secs {
+            let fault = Fault::random(fault_kinds[rng.usize(..fault_kinds.len())], &mut rng);
+            let fault_secs = random_duration_secs(&mut rng).min(duration_secs - start_at);
             let resources = fault.exclusive_resources();
-            let is_free =
-                resources.iter().all(|resource| busy_until.get(resource).is_none_or(|&until| until < at));
-            if is_free && !(soak && fault.restarts_stable_host()) {
+            let are_resources_free = resources.iter().all(|resource| {
+                busy_until.get(resource).is_none_or(|&busy_until_secs| busy_until_secs < start_at)
+            });
+            if are_resources_free && !(is_soak && fault.restarts_stable_host()) {
                 // The margin keeps two short pauses from adding up to a long one.
-                busy_until.extend(resources.into_iter().map(|resource| (resource, at + length + 3.0)));
+                busy_until
+                    .extend(resources.into_iter().map(|resource| (resource, start_at + fault_secs + 3.0)));
                 plan.steps.push(PlannedFault {
-                    start_at: at,
-                    duration_secs: length,
+                    start_at,
+                    duration_secs: fault_secs,
                     fault,
                     seed: rng.u64(..),
                 });
             }
-            at += rng.f64() * 6.0;
+            start_at += rng.f64() * 6.0;
         }
         plan
     }
 }
 
-/// Returns how long a fault lasts, in seconds.
+/// Returns a random duration for a fault, in seconds.
 fn random_duration_secs(rng: &mut Rng) -> f64 {
-    let (min, max) = match rng.u32(0..10) {
+    let (min_secs, max_secs) = match rng.u32(0..10) {
         // Too short for the failure detector.
         0..3 => (0.05, 1.2),
         // Ends while the cluster is reacting.
         3..6 => (2.0, 10.0),
         // Outlasts the time that the checker allows for a reaction.
         6..9 => (22.0, 40.0),
-        // Outlasts `forget_after` in a run with ageing.
+        // Outlasts `forget_after` in a run with short retention.
         _ => (65.0, 90.0),
     };
-    min + rng.f64() * (max - min)
+    min_secs + rng.f64() * (max_secs - min_secs)
 }
 
 #[cfg(test)]
@@ -335,17 +353,20 @@ mod tests {
     #[test]
     fn twenty_seeds_use_every_kind_of_fault_and_end_on_time() {
         let steps: Vec<_> = (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).steps).collect();
-        let kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
-        assert_eq!(kinds.len(), Fault::KIND_COUNT);
+        let fault_kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
+        assert_eq!(fault_kinds.len(), Fault::KIND_COUNT);
         assert!(steps.iter().all(|step| step.start_at + step.duration_secs < 180.001));
     }
 
     #[test]
     fn a_soak_test_never_restarts_the_stable_hosts() {
-        let restarts = |soak| {
-            FaultPlan::generate(1, 3_600.0, soak).steps.iter().any(|step| step.fault.restarts_stable_host())
+        let restarts_stable_host = |is_soak| {
+            FaultPlan::generate(1, 3_600.0, is_soak)
+                .steps
+                .iter()
+                .any(|step| step.fault.restarts_stable_host())
         };
-        assert!(restarts(false));
-        assert!(!restarts(true));
+        assert!(restarts_stable_host(false));
+        assert!(!restarts_stable_host(true));
     }
 }

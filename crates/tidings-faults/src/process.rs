@@ -1,4 +1,7 @@
-//! The processes under test: agents, and the small HTTP servers that stand for services.
+//! The processes under test: the agents, and the small HTTP servers that act as their services.
+//!
+//! Starting and stopping a process also records the matching conditions in the history. A monitor thread
+//! samples each agent's resource use.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -16,7 +19,8 @@ use crate::network::Machine;
 use crate::plan::{LOW_LIMITS_HOST, TestService};
 use crate::run::{TestRun, sleep_secs};
 
-/// The manual allows an agent eight seconds to leave.
+/// How long an agent may take to exit after SIGTERM, in seconds. This is a generous margin over the eight
+/// seconds that the manual allows.
 const LEAVE_TIMEOUT_SECS: f64 = 20.0;
 
 pub(crate) fn send_signal(child: &Child, signal: Signal) {
@@ -24,21 +28,23 @@ pub(crate) fn send_signal(child: &Child, signal: Signal) {
     let _ = kill_process(Pid::from_child(child), signal);
 }
 
-/// A running agent.
+/// The child process of a running agent.
 pub(crate) struct AgentProcess {
     node: Node,
     pub(crate) child: Child,
 }
 
 impl AgentProcess {
-    /// Starts an agent on the calling thread's machine, along with a thread that monitors it.
+    /// Starts an agent in the calling thread's network namespace, along with a thread that monitors it.
+    ///
+    /// Runs `previous_binary` if one is given, and the binary under test otherwise.
     pub(crate) fn start(
         run: &'static TestRun,
         node: Node,
         machine: Machine,
-        previous: Option<&Path>,
+        previous_binary: Option<&Path>,
     ) -> Result<Self> {
-        let binary = previous.unwrap_or(&run.binary);
+        let binary = previous_binary.unwrap_or(&run.binary);
         let mut command = Command::new(binary);
         command.args(["agent", "--name", &node.to_string(), "--listen", &machine.address().to_string()]);
         command.args([
@@ -62,12 +68,12 @@ impl AgentProcess {
             command.args(["--max-bytes", "512KiB"]);
             run.recorder.begin_condition(LowLimits(node));
         }
-        let log =
+        let log_file =
             File::options().create(true).append(true).open(run.output_dir.join(format!("{node}.log")))?;
-        command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log_file);
 
         run.recorder.begin_condition(Running(node));
-        if previous.is_some() {
+        if previous_binary.is_some() {
             run.recorder.begin_condition(PreviousRelease(node));
         }
         let child = command.spawn().with_context(|| format!("could not run {}", binary.display()))?;
@@ -77,9 +83,9 @@ impl AgentProcess {
     }
 
     /// Sends SIGKILL or SIGTERM, and waits for the agent to exit.
-    pub(crate) fn stop(&mut self, run: &TestRun, how: Signal) -> Result<()> {
+    pub(crate) fn stop(&mut self, run: &TestRun, signal: Signal) -> Result<()> {
         run.recorder.end_condition(Running(self.node));
-        send_signal(&self.child, how);
+        send_signal(&self.child, signal);
         let deadline = run.recorder.now() + LEAVE_TIMEOUT_SECS;
         while self.child.try_wait()?.is_none() {
             if run.recorder.now() > deadline {
@@ -98,16 +104,17 @@ pub(crate) fn data_dir(run: &TestRun, host: Node) -> PathBuf {
     run.output_dir.join(host.to_string())
 }
 
-/// Samples an agent's resources until it exits, and reports an exit that nobody asked for.
+/// Samples an agent's resource use every second until it exits, and records a failure if the test did not
+/// request that exit.
 fn monitor_agent(run: &TestRun, node: Node, pid: u32) {
-    let start = run.recorder.now();
+    let started_at = run.recorder.now();
     // Just after the spawn, the process may still show the memory of the test itself.
     sleep_secs(0.1);
     while let Some(sample) = sample_resources(run, node, pid) {
         run.recorder.lock_history().resource_samples.entry((node, pid)).or_default().push(sample);
         sleep_secs(1.0);
     }
-    let lifetime = crate::history::Span { start, end: run.recorder.now() };
+    let lifetime = crate::history::Span { start: started_at, end: run.recorder.now() };
     // `stop` collects the exit status, so a process that is still listed was not stopped by the test.
     if Path::new(&format!("/proc/{pid}")).exists()
         && run.recorder.lock_history().was_true_throughout(Running(node), lifetime)
@@ -118,17 +125,18 @@ fn monitor_agent(run: &TestRun, node: Node, pid: u32) {
 
 fn sample_resources(run: &TestRun, node: Node, pid: u32) -> Option<Sample> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    let rss_anon = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let files = fs::read_dir(data_dir(run, node)).into_iter().flatten().flatten();
     Some(Sample {
         time: run.recorder.now(),
-        memory_kib: memory.split_whitespace().next()?.parse().ok()?,
+        memory_kib: rss_anon.split_whitespace().next()?.parse().ok()?,
         descriptors: fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64,
-        disk_kib: files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>() / 1024,
+        disk_kib: files.filter_map(|entry| entry.metadata().ok()).map(|entry| entry.len()).sum::<u64>()
+            / 1024,
     })
 }
 
-/// The process of a service on a host.
+/// The HTTP server process behind one service instance on a host.
 pub(crate) struct ServiceProcess {
     service: TestService,
     pub(crate) port: Port,
@@ -140,7 +148,7 @@ impl ServiceProcess {
         Self { service, port, child: None }
     }
 
-    /// Starts the server on the calling thread's machine.
+    /// Starts the service's HTTP server in the calling thread's network namespace.
     pub(crate) fn start(&mut self, run: &TestRun) -> Result<()> {
         self.record_healthy(run);
         self.child = Some(Command::new("/proc/self/exe").args(["--serve", &self.port.to_string()]).spawn()?);
@@ -156,16 +164,17 @@ impl ServiceProcess {
         Ok(())
     }
 
-    pub(crate) fn pause(&self, run: &TestRun, duration: f64) {
+    pub(crate) fn pause(&self, run: &TestRun, duration_secs: f64) {
         let Some(child) = &self.child else { return };
         self.record_unhealthy(run);
         send_signal(child, Signal::STOP);
-        sleep_secs(duration);
+        sleep_secs(duration_secs);
         self.record_healthy(run);
         send_signal(child, Signal::CONT);
     }
 
-    /// Records that the instance is healthy. For the job, its heartbeats decide that instead.
+    /// Records that the instance is healthy from now on. Does nothing for the `job` service, whose health
+    /// depends on its TTL heartbeats.
     pub(crate) fn record_healthy(&self, run: &TestRun) {
         if self.service != TestService::Job {
             run.recorder.begin_condition(MaybeHealthy(self.port));

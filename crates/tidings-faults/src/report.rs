@@ -1,4 +1,4 @@
-//! Formats the verdict of a run, with a timeline for its violations.
+//! Formats the results of a run as a table of guarantees, followed by a timeline for each incident.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
@@ -6,63 +6,68 @@ use std::time::{Duration, SystemTime};
 use crate::check::{self, CheckResults, DEGRADED_WINDOW_SECS, Guarantee, Violation};
 use crate::history::{ElapsedSecs, History, TimelineEvent};
 
-/// How many violations of one guarantee get a timeline.
+/// The maximum number of incidents per guarantee for which the report prints a timeline.
 const MAX_EXPLAINED_INCIDENTS: usize = 3;
 const MAX_TIMELINE_EVENTS: usize = 25;
 
 pub(crate) struct Report<'a> {
     pub(crate) history: &'a History,
     pub(crate) results: &'a CheckResults,
-    /// The wall-clock time at which the run began. The agents' logs use that clock.
+    /// The wall-clock time at which the run began. The report prints wall-clock times so that they can be
+    /// matched with the agents' logs.
     pub(crate) started_at: SystemTime,
 }
 
 impl Report<'_> {
     pub(crate) fn format_summary(&self) -> String {
-        let mut text = format!("{:<36}{:>8}{:>12}\n", "GUARANTEE", "JUDGED", "VIOLATIONS");
+        let mut summary = format!("{:<36}{:>8}{:>12}\n", "GUARANTEE", "JUDGED", "VIOLATIONS");
         let mut explanations = String::new();
         for guarantee in Guarantee::ALL {
-            let (judged, violations) = self
-                .results
-                .0
-                .get(&guarantee)
-                .map_or((0, &[][..]), |tally| (tally.check_count, &tally.violations));
-            let _ = writeln!(text, "{guarantee:<36}{judged:>8}{:>12}", violations.len());
+            let (check_count, violations) = match self.results.0.get(&guarantee) {
+                Some(result) => (result.check_count, result.violations.as_slice()),
+                None => (0, &[][..]),
+            };
+            let _ = writeln!(summary, "{guarantee:<36}{check_count:>8}{:>12}", violations.len());
             for incident in group_into_incidents(violations).iter().take(MAX_EXPLAINED_INCIDENTS) {
                 let _ = write!(explanations, "\nVIOLATED: {guarantee}\n{}", self.format_incident(incident));
             }
         }
         for trend in check::resource_trends(self.history) {
             let _ = writeln!(
-                text,
+                summary,
                 "{}'s {} by quarter: {:?}",
                 trend.node, trend.resource, trend.usage_by_quarter
             );
         }
-        text + &explanations
+        summary + &explanations
     }
 
-    /// Returns every event of the run.
+    /// Formats every event of the run, one per line.
     pub(crate) fn format_timeline(&self) -> String {
         self.history.events.iter().map(|event| self.format_line(event.time, &event.text)).collect()
     }
 
-    /// Returns the recent events that concern the nodes of an incident, followed by its first and last violation.
+    /// Formats the recent events that concern the nodes of an incident, followed by the incident's first and
+    /// last violation.
     fn format_incident(&self, incident: &[&Violation]) -> String {
-        let first = incident[0];
+        let first_violation = incident[0];
         let is_relevant = |event: &&TimelineEvent| {
-            let concerns_nodes =
-                event.node.is_none_or(|node| node == first.observer || node == first.subject);
-            concerns_nodes && event.time <= first.time && event.time > first.time - 2.0 * DEGRADED_WINDOW_SECS
+            let concerns_nodes = event
+                .node
+                .is_none_or(|node| node == first_violation.observer || node == first_violation.subject);
+            concerns_nodes
+                && event.time <= first_violation.time
+                && event.time > first_violation.time - 2.0 * DEGRADED_WINDOW_SECS
         };
         let events: Vec<_> = self.history.events.iter().filter(is_relevant).collect();
-        let recent = &events[events.len().saturating_sub(MAX_TIMELINE_EVENTS)..];
-        let mut text: String = recent.iter().map(|event| self.format_line(event.time, &event.text)).collect();
-        text += &self.format_line(first.time, &format!("WRONG: {}", first.description));
-        if let [_, .., last] = incident {
+        let recent_events = &events[events.len().saturating_sub(MAX_TIMELINE_EVENTS)..];
+        let mut text: String =
+            recent_events.iter().map(|event| self.format_line(event.time, &event.text)).collect();
+        text += &self.format_line(first_violation.time, &format!("WRONG: {}", first_violation.description));
+        if let [_, .., last_violation] = incident {
             text += &self.format_line(
-                last.time,
-                &format!("the last of {} wrong answers about {}", incident.len(), first.subject),
+                last_violation.time,
+                &format!("the last of {} wrong answers about {}", incident.len(), first_violation.subject),
             );
         }
         text
@@ -78,10 +83,12 @@ impl Report<'_> {
 
 /// Groups violations that are about the same node and follow each other closely, since they usually have one cause.
 fn group_into_incidents(violations: &[Violation]) -> Vec<Vec<&Violation>> {
-    let mut sorted: Vec<_> = violations.iter().collect();
-    sorted.sort_by(|a, b| a.subject.cmp(&b.subject).then(a.time.total_cmp(&b.time)));
-    let groups = sorted.chunk_by(|a, b| a.subject == b.subject && b.time - a.time < 10.0);
+    let mut sorted_violations: Vec<_> = violations.iter().collect();
+    sorted_violations
+        .sort_by(|left, right| left.subject.cmp(&right.subject).then(left.time.total_cmp(&right.time)));
+    let groups = sorted_violations
+        .chunk_by(|earlier, later| earlier.subject == later.subject && later.time - earlier.time < 10.0);
     let mut incidents: Vec<_> = groups.map(<[_]>::to_vec).collect();
-    incidents.sort_by(|a, b| a[0].time.total_cmp(&b[0].time));
+    incidents.sort_by(|left, right| left[0].time.total_cmp(&right[0].time));
     incidents
 }

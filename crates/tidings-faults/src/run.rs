@@ -1,4 +1,8 @@
-//! One run: starts the cluster and its clients, injects the planned faults, and returns the history.
+//! Orchestrates one test run: starts the cluster and its clients, injects the planned faults, and returns the
+//! history.
+//!
+//! A background thread watches for stalls of the machine itself, so that the checker does not blame them on
+//! the agents.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,45 +23,47 @@ use crate::plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault, TestService};
 use crate::process::{AgentProcess, ServiceProcess};
 use crate::workload::{self, send_until_acknowledged};
 
-/// A thread that wakes up this many seconds late shows that the machine, not an agent, is too slow.
+/// The delay, in seconds, at which a late wakeup of the test's own thread counts as a stall of the machine
+/// rather than a fault of an agent.
 const STALL_THRESHOLD_SECS: f64 = 0.5;
-/// If tasks wait for a processor during this percentage of the time, agents deliberately probe less (D9 in PROTOCOL.md).
+/// The CPU pressure (the percentage of time in which tasks wait for a processor) above which the machine
+/// counts as stalled. Overloaded agents deliberately send fewer probes, as rule D9 of PROTOCOL.md describes.
 const MAX_CPU_PRESSURE_PERCENT: f64 = 90.0;
 
 /// The state that all threads of a run share. It lives until the process exits, which also ends the clients.
 pub(crate) struct TestRun {
     pub(crate) binary: PathBuf,
-    /// Holds the agents' logs and data directories.
+    /// The directory for the agents' logs and data directories.
     pub(crate) output_dir: PathBuf,
     pub(crate) plan: FaultPlan,
     pub(crate) recorder: HistoryRecorder,
     ports: BTreeMap<(Node, TestService), Port>,
     agents: [OnceLock<Mutex<AgentProcess>>; HOSTS.len()],
     service_processes: BTreeMap<(Node, TestService), Mutex<ServiceProcess>>,
-    /// Every pod so far, and where it ran.
+    /// Every pod started so far, with the machine that it ran on.
     pods: Mutex<Vec<(Node, Machine)>>,
 }
 
 impl TestRun {
-    pub(crate) fn new(binary: PathBuf, dir: PathBuf, plan: FaultPlan) -> &'static Self {
+    pub(crate) fn new(binary: PathBuf, output_dir: PathBuf, plan: FaultPlan) -> &'static Self {
         let recorder = HistoryRecorder::new();
         let mut ports = BTreeMap::new();
-        let mut servers = BTreeMap::new();
+        let mut service_processes = BTreeMap::new();
         for host in HOSTS {
             for service in TestService::ALL {
                 let port = recorder.allocate_instance(host, service.name());
                 ports.insert((host, service), port);
-                servers.insert((host, service), Mutex::new(ServiceProcess::new(service, port)));
+                service_processes.insert((host, service), Mutex::new(ServiceProcess::new(service, port)));
             }
         }
         let run = Self {
             binary,
-            output_dir: dir,
+            output_dir,
             plan,
             recorder,
             ports,
             agents: Default::default(),
-            service_processes: servers,
+            service_processes,
             pods: Mutex::default(),
         };
         Box::leak(Box::new(run))
@@ -67,12 +73,13 @@ impl TestRun {
         self.ports[&(host, service)]
     }
 
-    /// Locks a host's agent against other faults.
+    /// Locks a host's agent process, so that no other fault can act on it at the same time.
     pub(crate) fn lock_agent(&self, host: Node) -> MutexGuard<'_, AgentProcess> {
         lock(self.agents[host.0].wait())
     }
 
-    /// Locks a service's process against other faults. To lock an agent as well, lock the service first.
+    /// Locks a service's process, so that no other fault can act on it at the same time. A caller that also
+    /// needs the agent must lock the service first, to avoid a deadlock.
     pub(crate) fn lock_service(&self, host: Node, service: TestService) -> MutexGuard<'_, ServiceProcess> {
         lock(&self.service_processes[&(host, service)])
     }
@@ -81,25 +88,30 @@ impl TestRun {
         lock(&self.pods)
     }
 
-    /// Runs the plan. `previous` is the binary of the previous release.
-    pub(crate) fn execute(&'static self, seed: u64, previous: Option<&Path>) -> Result<History> {
+    /// Starts the cluster, injects the planned faults, waits for the cluster to recover, and returns the
+    /// history. `previous_binary` is the executable of the previous release, if there is one.
+    pub(crate) fn execute(&'static self, seed: u64, previous_binary: Option<&Path>) -> Result<History> {
         network::create_namespaces()?;
         thread::spawn(|| self.detect_stalls());
         let mut rng = Rng::with_seed(seed);
         run_in_parallel(HOSTS.map(|host| {
-            let previous = previous.filter(|_| self.plan.has_mixed_releases && host == PREVIOUS_RELEASE_HOST);
+            let previous_binary =
+                previous_binary.filter(|_| self.plan.has_mixed_releases && host == PREVIOUS_RELEASE_HOST);
             let rng = rng.fork();
-            move || self.start_host(host, previous, rng)
+            move || self.start_host(host, previous_binary, rng)
         }))?;
 
-        let start = self.recorder.now() + 5.0;
+        let faults_start_at = self.recorder.now() + 5.0;
         thread::scope(|scope| {
-            let mut faults = Vec::new();
+            let mut fault_threads = Vec::new();
             for step in &self.plan.steps {
-                sleep_secs(start + step.start_at - self.recorder.now());
-                faults.push(scope.spawn(move || self.run_step(step)));
+                sleep_secs(faults_start_at + step.start_at - self.recorder.now());
+                fault_threads.push(scope.spawn(move || self.run_step(step)));
             }
-            faults.into_iter().try_for_each(|fault| fault.join().expect("a panic ends the process"))
+            for fault_thread in fault_threads {
+                fault_thread.join().expect("a panic ends the process")?;
+            }
+            anyhow::Ok(())
         })?;
 
         self.recorder.log_event(None, "all faults have ended");
@@ -109,28 +121,28 @@ impl TestRun {
         Ok(std::mem::take(&mut *history))
     }
 
-    fn start_host(&'static self, host: Node, previous: Option<&Path>, mut rng: Rng) -> Result<()> {
+    fn start_host(&'static self, host: Node, previous_binary: Option<&Path>, mut rng: Rng) -> Result<()> {
         let machine = Machine::from_host(host);
         machine.enter_namespace()?;
-        let agent = AgentProcess::start(self, host, machine, previous)?;
+        let agent = AgentProcess::start(self, host, machine, previous_binary)?;
         self.agents[host.0].get_or_init(|| Mutex::new(agent));
-        if previous.is_some() {
+        if previous_binary.is_some() {
             self.recorder
                 .log_event(Some(host), format!("{host} runs the previous release until it restarts"));
         }
-        let [lookups, writes, messages] = std::array::from_fn(|_| rng.fork());
-        thread::spawn(move || workload::run_service_lookups(self, host, lookups));
+        let [lookup_rng, write_rng, publish_rng] = std::array::from_fn(|_| rng.fork());
+        thread::spawn(move || workload::run_service_lookups(self, host, lookup_rng));
         send_until_acknowledged(self, host, "GET", HTTP_ADDRESS, "/readyz", "");
         for service in TestService::ALL {
             workload::register_service(self, host, service, self.service_port(host, service));
             self.lock_service(host, service).start(self)?;
         }
         thread::spawn(move || workload::send_heartbeats(self, host));
-        thread::spawn(move || workload::write_keys(self, host, writes));
+        thread::spawn(move || workload::write_keys(self, host, write_rng));
         thread::spawn(move || workload::read_keys(self, host));
         thread::spawn(move || workload::watch_status(self, host));
         thread::spawn(move || workload::run_subscriber(self, host));
-        thread::spawn(move || workload::publish_messages(self, host, messages));
+        thread::spawn(move || workload::publish_messages(self, host, publish_rng));
         Ok(())
     }
 
@@ -142,15 +154,17 @@ impl TestRun {
         Ok(())
     }
 
-    /// Waits until the checker can judge every pair of nodes for a few seconds, or gives up if the machine keeps stalling.
+    /// Waits until a whole propagation window plus a few seconds has passed without a stall, so that the
+    /// checker can check every pair of nodes. Gives up after two minutes if the machine keeps stalling.
     fn wait_for_quiescence(&self) {
-        let start = self.recorder.now();
+        let started_at = self.recorder.now();
         loop {
             let now = self.recorder.now();
             let window = Span { start: now, end: now }.extend_back(PROPAGATION_WINDOW_SECS + 5.0);
-            if (window.start > start && !self.recorder.lock_history().was_true_during(Stall, window))
-                || now > start + 2.0 * DEGRADED_WINDOW_SECS
-            {
+            let has_settled =
+                window.start > started_at && !self.recorder.lock_history().was_true_during(Stall, window);
+            let has_timed_out = now > started_at + 2.0 * DEGRADED_WINDOW_SECS;
+            if has_settled || has_timed_out {
                 return;
             }
             sleep_secs(0.5);
@@ -158,20 +172,21 @@ impl TestRun {
     }
 
     fn detect_stalls(&self) {
-        let mut last = self.recorder.now();
+        let mut last_wakeup_at = self.recorder.now();
         loop {
             sleep_secs(0.05);
             let now = self.recorder.now();
-            if now - last > STALL_THRESHOLD_SECS {
-                self.recorder.lock_history().add_span(Stall, last, now);
-                self.recorder.log_event(None, format!("the machine stalled for {:.1} s", now - last));
-            } else if now.floor() > last.floor()
-                && cpu_pressure().is_some_and(|share| share > MAX_CPU_PRESSURE_PERCENT)
+            if now - last_wakeup_at > STALL_THRESHOLD_SECS {
+                self.recorder.lock_history().add_span(Stall, last_wakeup_at, now);
+                self.recorder
+                    .log_event(None, format!("the machine stalled for {:.1} s", now - last_wakeup_at));
+            } else if now.floor() > last_wakeup_at.floor()
+                && cpu_pressure().is_some_and(|percent| percent > MAX_CPU_PRESSURE_PERCENT)
             {
-                self.recorder.lock_history().add_span(Stall, last, now);
+                self.recorder.lock_history().add_span(Stall, last_wakeup_at, now);
                 self.recorder.log_event(None, "the machine is overloaded");
             }
-            last = now;
+            last_wakeup_at = now;
         }
     }
 }
@@ -194,6 +209,6 @@ fn run_in_parallel<const N: usize>(tasks: [impl FnOnce() -> Result<()> + Send; N
 
 /// Returns the percentage of the last ten seconds in which some task waited for a processor, if the kernel reports it.
 fn cpu_pressure() -> Option<f64> {
-    let report = std::fs::read_to_string("/proc/pressure/cpu").ok()?;
-    report.strip_prefix("some avg10=")?.split(' ').next()?.parse().ok()
+    let pressure_report = std::fs::read_to_string("/proc/pressure/cpu").ok()?;
+    pressure_report.strip_prefix("some avg10=")?.split(' ').next()?.parse().ok()
 }

@@ -1,4 +1,7 @@
-//! The clients that use an agent during the whole run, and record what it answers.
+//! The clients that use the agents throughout a run, and record the responses in the history.
+//!
+//! Each client runs on its own thread, in the network namespace of its agent. Together they look up and
+//! register services, write and read keys, and publish and subscribe to a topic.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -19,47 +22,61 @@ use crate::history::{
 use crate::plan::TestService;
 use crate::run::{TestRun, sleep_secs};
 
-/// The services that pods register. Often all instances of one of them are dead.
+/// The names of the services that pods register. Often all instances of one of these services are dead.
 pub(crate) const POD_SERVICES: [&str; 2] = ["blue", "green"];
-/// The service whose instances are registered in bursts, and never send a heartbeat.
+/// The name of the service whose instances are registered in bursts, and never renew their TTL.
 const BURST_SERVICE_NAME: &str = "batch";
 const KEYS_PER_HOST: u8 = 100;
 
-/// Looks up random services through random interfaces. Returns when a pod's agent has stopped.
+/// Keeps looking up random services through random interfaces. On a pod, this returns once the agent has
+/// stopped; on a host, it never returns.
 pub(crate) fn run_service_lookups(run: &TestRun, observer: Node, mut rng: Rng) {
     let client = AgentClient::new();
     let mut services = TestService::ALL.map(TestService::name).repeat(2);
     services.extend(POD_SERVICES.into_iter().chain([BURST_SERVICE_NAME]));
-    let mut answers_in_a_row = 0;
+    let mut consecutive_successes = 0;
     while !observer.is_pod() || run.recorder.is_active(Running(observer)) {
         let interface =
             [LookupInterface::Http, LookupInterface::Dns, LookupInterface::Consul][rng.usize(..3)];
         let service = services[rng.usize(..services.len())];
-        let (time, answer) = run
+        let (request_span, answer) = run
             .recorder
-            .run_timed(|| client.lookup_instances(interface, service).map_err(|e| format!("{e:#}")));
-        answers_in_a_row = if answer.is_ok() { answers_in_a_row + 1 } else { 0 };
+            .run_timed(|| client.lookup_instances(interface, service).map_err(|error| format!("{error:#}")));
+        consecutive_successes = if answer.is_ok() { consecutive_successes + 1 } else { 0 };
         if run.recorder.is_active(Running(observer)) {
-            run.recorder.lock_history().lookups.push(Lookup { observer, interface, service, time, answer });
+            run.recorder.lock_history().lookups.push(Lookup {
+                observer,
+                interface,
+                service,
+                time: request_span,
+                answer,
+            });
         }
         // An agent's first answers are the most likely to be wrong.
-        sleep_secs(if answers_in_a_row < 10 { 0.02 } else { 0.2 });
+        sleep_secs(if consecutive_successes < 10 { 0.02 } else { 0.2 });
     }
 }
 
-/// Sets and deletes the host's keys. A few values are too long for a datagram.
+/// Keeps setting and deleting random keys of `owner`. About one value in thirty is large, usually too large
+/// for a datagram.
 pub(crate) fn write_keys(run: &TestRun, owner: Node, mut rng: Rng) {
     let client = AgentClient::new();
-    for number in 0.. {
+    for sequence_number in 0.. {
         let key = Key { owner, index: rng.u8(..KEYS_PER_HOST) };
-        let len = if rng.u32(..30) == 0 { rng.usize(1_000..30_000) } else { rng.usize(10..100) };
-        let value = (rng.u32(..4) > 0).then_some(Value { number, len });
+        let value_len = if rng.u32(..30) == 0 { rng.usize(1_000..30_000) } else { rng.usize(10..100) };
+        let value = (rng.u32(..4) > 0).then_some(Value { number: sequence_number, len: value_len });
         let path = format!("/v1/kv/@self/data/{}", key.index);
-        let (time, outcome) = run.recorder.run_timed(|| match value {
-            Some(_) => client.send_request("PUT", HTTP_ADDRESS, &path, &format!("{number:x<len$}")),
+        let (request_span, outcome) = run.recorder.run_timed(|| match value {
+            Some(_) => {
+                client.send_request("PUT", HTTP_ADDRESS, &path, &format!("{sequence_number:x<value_len$}"))
+            }
             None => client.send_request("DELETE", HTTP_ADDRESS, &path, ""),
         });
-        run.recorder.lock_history().writes.entry(key).or_default().push(Write { time, value, outcome });
+        run.recorder.lock_history().writes.entry(key).or_default().push(Write {
+            time: request_span,
+            value,
+            outcome,
+        });
         sleep_secs(rng.f64());
     }
 }
@@ -80,7 +97,7 @@ struct KeyValueResponse {
 pub(crate) fn read_keys(run: &TestRun, observer: Node) {
     let client = AgentClient::new();
     loop {
-        if let (time, Ok(owners)) = run
+        if let (request_span, Ok(owners)) = run
             .recorder
             .run_timed(|| client.get_json::<Vec<OwnerKeysResponse>>(HTTP_ADDRESS, "/v1/kv?prefix=data/"))
         {
@@ -90,47 +107,52 @@ pub(crate) fn read_keys(run: &TestRun, observer: Node) {
                 for KeyValueResponse { key, value } in entries {
                     let index = key.trim_start_matches("data/").parse().expect("only this test writes keys");
                     // A corrupted value gets a number that was never written, so the checker rejects it.
-                    let number = value.trim_end_matches('x').parse().unwrap_or(u32::MAX);
-                    values.insert(Key { owner, index }, Value { number, len: value.len() });
+                    let sequence_number = value.trim_end_matches('x').parse().unwrap_or(u32::MAX);
+                    values.insert(Key { owner, index }, Value { number: sequence_number, len: value.len() });
                 }
             }
-            run.recorder.lock_history().reads.push(Read { observer, time, values });
+            run.recorder.lock_history().reads.push(Read { observer, time: request_span, values });
         }
         sleep_secs(2.0);
     }
 }
 
-/// Records when the observer's status says that it rejects an owner's updates.
+/// Polls the observer's status, and records when it reports that an owner's updates are rejected for
+/// exceeding `max_bytes`.
 pub(crate) fn watch_status(run: &TestRun, observer: Node) {
     let client = AgentClient::new();
     loop {
-        let (time, status) = run.recorder.run_timed(|| client.status());
+        let (request_span, status) = run.recorder.run_timed(|| client.status());
         let reasons = status.map(|status| status.reasons).unwrap_or_default();
         for owner in HOSTS {
-            if reasons
+            let is_rejected = reasons
                 .iter()
-                .any(|reason| reason.contains(&owner.to_string()) && reason.contains("max_bytes"))
-            {
-                run.recorder.lock_history().add_span(Rejecting { observer, owner }, time.start, time.end);
+                .any(|reason| reason.contains(&owner.to_string()) && reason.contains("max_bytes"));
+            if is_rejected {
+                run.recorder.lock_history().add_span(
+                    Rejecting { observer, owner },
+                    request_span.start,
+                    request_span.end,
+                );
             }
         }
         sleep_secs(2.0);
     }
 }
 
-/// Publishes consecutive numbers.
+/// Keeps publishing consecutive numbers to the test topic, and records the outcome of each request.
 pub(crate) fn publish_messages(run: &TestRun, publisher: Node, mut rng: Rng) {
     let client = AgentClient::new();
-    for number in 0_usize.. {
-        let (time, outcome) = run
-            .recorder
-            .run_timed(|| client.send_request("POST", HTTP_ADDRESS, "/v1/topics/news", &number.to_string()));
+    for sequence_number in 0_usize.. {
+        let (request_span, outcome) = run.recorder.run_timed(|| {
+            client.send_request("POST", HTTP_ADDRESS, "/v1/topics/news", &sequence_number.to_string())
+        });
         run.recorder
             .lock_history()
             .publications
             .entry(publisher)
             .or_default()
-            .push(Publication { time, outcome });
+            .push(Publication { time: request_span, outcome });
         sleep_secs(rng.f64());
     }
 }
@@ -142,13 +164,14 @@ struct TopicEvent {
     missed: Option<usize>,
 }
 
-/// Subscribes to the topic, and resumes the subscription whenever the connection breaks.
+/// Subscribes to the test topic and records what arrives. Resumes the subscription whenever the connection
+/// breaks.
 pub(crate) fn run_subscriber(run: &TestRun, subscriber: Node) {
     let client = AgentClient::new();
-    let mut last_id = String::new();
+    let mut last_event_id = String::new();
     loop {
         // The stream ends with an error whenever the agent is killed.
-        let _ = client.read_events("/v1/topics/news?since=1m", &mut last_id, |data| {
+        let _ = client.read_events("/v1/topics/news?since=1m", &mut last_event_id, |data| {
             let event: TopicEvent = serde_json::from_str(data).expect("events are JSON");
             let publisher = Node::from_host_name(&event.node).expect("only hosts publish");
             let delivery = match event.value {
@@ -167,21 +190,22 @@ pub(crate) fn run_subscriber(run: &TestRun, subscriber: Node) {
     }
 }
 
-/// Returns the TTL of a host's job, in seconds.
+/// Returns the TTL of the `job` service on `host`, in seconds.
 ///
-/// With the long one, an agent that forgets a heartbeat when it restarts is wrong for long enough to be caught.
+/// Every other host uses a long TTL, so that an agent that loses a heartbeat in a restart stays wrong long
+/// enough for the checker to notice.
 pub(crate) fn job_ttl_secs(host: Node) -> u32 {
     if host.0.is_multiple_of(2) { 60 } else { 5 }
 }
 
-/// Sends heartbeats for the job as long as its process answers.
+/// Keeps renewing the TTL check of the host's `job` service whenever the service's process responds.
 pub(crate) fn send_heartbeats(run: &TestRun, host: Node) {
     let port = run.service_port(host, TestService::Job);
-    let ttl = job_ttl_secs(host);
+    let ttl_secs = job_ttl_secs(host);
     loop {
-        let renewed =
-            probe_service(port).is_ok() && register_with_ttl(run, TestService::Job.name(), port, ttl);
-        sleep_secs(if renewed { f64::from(ttl) * 0.6 } else { 0.5 });
+        let was_renewed =
+            probe_service(port).is_ok() && register_with_ttl(run, TestService::Job.name(), port, ttl_secs);
+        sleep_secs(if was_renewed { f64::from(ttl_secs) * 0.6 } else { 0.5 });
     }
 }
 
@@ -192,41 +216,40 @@ fn probe_service(port: Port) -> Result<()> {
     stream.read_exact(&mut [0]).context("no response")
 }
 
-/// Registers an instance that is healthy for the next `ttl` seconds. Returns whether the agent acknowledged that.
-fn register_with_ttl(run: &TestRun, service: &str, port: Port, ttl: u32) -> bool {
-    let mut body = json!({"address": format!(":{port}"), "check": format!("ttl:{ttl}s")});
+/// Registers an instance with a TTL check, which makes it healthy for the next `ttl_secs` seconds. Returns
+/// whether the agent acknowledged the request.
+fn register_with_ttl(run: &TestRun, service: &str, port: Port, ttl_secs: u32) -> bool {
+    let mut body = json!({"address": format!(":{port}"), "check": format!("ttl:{ttl_secs}s")});
     if service == BURST_SERVICE_NAME {
         body["remove_after"] = "30s".into();
     }
     let path = format!("/v1/services/{service}/{port}");
-    let (time, outcome) = run
+    let (request_span, outcome) = run
         .recorder
         .run_timed(|| AgentClient::new().send_request("PUT", HTTP_ADDRESS, &path, &body.to_string()));
     let mut history = run.recorder.lock_history();
     if outcome != RequestOutcome::Refused {
-        history.add_span(MaybeHealthy(port), time.start, time.end + f64::from(ttl));
+        history.add_span(MaybeHealthy(port), request_span.start, request_span.end + f64::from(ttl_secs));
     }
-    if outcome == RequestOutcome::Acknowledged && time.end < time.start + f64::from(ttl) {
-        history.add_span(Healthy(port), time.end, time.start + f64::from(ttl));
+    if outcome == RequestOutcome::Acknowledged && request_span.end < request_span.start + f64::from(ttl_secs)
+    {
+        history.add_span(Healthy(port), request_span.end, request_span.start + f64::from(ttl_secs));
     }
     outcome == RequestOutcome::Acknowledged
 }
 
-/// Registers short-lived instances as fast as possible, until a request fails.
+/// Registers up to 100 short-lived instances as fast as possible, and stops at the first request that fails.
 pub(crate) fn register_burst(run: &TestRun, host: Node) {
     for _ in 0..100 {
-        if !register_with_ttl(
-            run,
-            BURST_SERVICE_NAME,
-            run.recorder.allocate_instance(host, BURST_SERVICE_NAME),
-            1,
-        ) {
+        let port = run.recorder.allocate_instance(host, BURST_SERVICE_NAME);
+        if !register_with_ttl(run, BURST_SERVICE_NAME, port, 1) {
             break;
         }
     }
 }
 
-/// Registers `web` or `pay` with an HTTP check. The job registers itself with every heartbeat.
+/// Registers the `web` or `pay` service with an HTTP check. Does nothing for `job`, which every TTL heartbeat
+/// registers anew.
 pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, port: Port) {
     let url = format!("http://127.0.0.1:{port}/");
     match service {
@@ -264,7 +287,7 @@ pub(crate) fn register_pod(run: &TestRun, pod: Node, service: &'static str) {
     let client = AgentClient::new();
     let path = format!("/v1/services/{service}/{port}");
     let body = json!({"address": format!(":{port}")}).to_string();
-    // Wait for the right agent: once this pod is dead, the next one on its machine serves the same address.
+    // Stop retrying once this pod is dead, because the next pod on its machine serves the same address.
     while run.recorder.is_active(Running(pod))
         && client.send_request("PUT", HTTP_ADDRESS, &path, &body) == RequestOutcome::Refused
     {
@@ -272,23 +295,26 @@ pub(crate) fn register_pod(run: &TestRun, pod: Node, service: &'static str) {
     }
 }
 
-/// Repeats a request until it succeeds, waiting out any fault of the host's agent.
+/// Repeats a request until the host's agent acknowledges it, waiting out any fault. Records a process failure
+/// if that takes more than 200 seconds.
 pub(crate) fn send_until_acknowledged(
     run: &TestRun,
     host: Node,
     method: &str,
-    server: &str,
+    server_address: &str,
     path: &str,
     body: &str,
 ) {
     let client = AgentClient::new();
-    // The run has failed already if the agent has, and waiting in full for each further request would take hours.
+    // If the agent has failed, so has the run, and waiting the full timeout for each further request would
+    // take hours.
     let has_failed =
         run.recorder.lock_history().process_failures.iter().any(|failure| failure.node == Some(host));
     let deadline = run.recorder.now() + if has_failed { 1.0 } else { 200.0 };
-    while client.send_request(method, server, path, body) != RequestOutcome::Acknowledged {
+    while client.send_request(method, server_address, path, body) != RequestOutcome::Acknowledged {
         if run.recorder.now() > deadline {
-            return run.recorder.record_process_failure(host, &format!("kept refusing {method} {path}"));
+            run.recorder.record_process_failure(host, &format!("kept refusing {method} {path}"));
+            return;
         }
         sleep_secs(0.05);
     }

@@ -1,11 +1,12 @@
-//! Guarantees 5 and 6: acknowledged writes survive at their owner, and reach every other node.
+//! Checks key reads against guarantees 5 and 6: acknowledged writes survive at their owner, and reach every
+//! other node.
 
 use super::Guarantee::{AcknowledgedWritesSurvive, UpdatesPropagate};
 use super::{CheckResults, Violation, connected_window};
 use crate::history::Condition::{PreviousRelease, ReportedLoss, Running};
 use crate::history::{ElapsedSecs, HOSTS, History, Node, Read, RequestOutcome, Value, Write};
 
-pub(super) fn check_reads(history: &History, verdict: &mut CheckResults) {
+pub(super) fn check_reads(history: &History, results: &mut CheckResults) {
     for read in &history.reads {
         let observer = read.observer;
         if !history.was_true_throughout(Running(observer), read.time)
@@ -14,7 +15,8 @@ pub(super) fn check_reads(history: &History, verdict: &mut CheckResults) {
             continue;
         }
         for owner in HOSTS {
-            // The owner must show a write as soon as it is acknowledged, and other nodes a window later.
+            // The owner must return a write as soon as it is acknowledged. Other nodes have one delivery
+            // window to catch up.
             let (guarantee, cutoff) = if owner == observer {
                 (AcknowledgedWritesSurvive, read.time.start)
             } else if let Some(window) = connected_window(history, observer, owner, read.time) {
@@ -23,7 +25,7 @@ pub(super) fn check_reads(history: &History, verdict: &mut CheckResults) {
                 continue;
             };
             let error = find_stale_key(history, read, owner, cutoff);
-            verdict.record_check(guarantee, error.is_none(), || Violation {
+            results.record_check(guarantee, error.is_none(), || Violation {
                 time: read.time.end,
                 observer,
                 subject: owner,
@@ -33,40 +35,39 @@ pub(super) fn check_reads(history: &History, verdict: &mut CheckResults) {
     }
 }
 
-/// Describes a key of `owner` for which `read` returned neither the last write acknowledged by `cutoff` nor a later one.
+/// Looks for a key of `owner` for which `read` returned neither the last write acknowledged by `cutoff` nor a
+/// later one. Returns a description of the first such key.
 fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSecs) -> Option<String> {
-    // After a loss that the owner reported, nothing written before it is guaranteed any more.
-    let losses = history.spans_for(ReportedLoss(owner)).iter().map(|loss| loss.start);
-    let last_loss = losses.filter(|&start| start < read.time.end).fold(0.0, ElapsedSecs::max);
+    // Once the owner has reported data loss, the writes before that loss are no longer guaranteed.
+    let loss_times = history.spans_for(ReportedLoss(owner)).iter().map(|loss| loss.start);
+    let last_loss_at = loss_times.filter(|&start| start < read.time.end).fold(0.0, ElapsedSecs::max);
     let is_required = |write: &Write| {
         write.outcome == RequestOutcome::Acknowledged
-            && write.time.start > last_loss
+            && write.time.start > last_loss_at
             && write.time.end <= cutoff
     };
     for (key, writes) in history.writes.iter().filter(|(key, _)| key.owner == owner) {
         let value = read.values.get(key).copied();
-        let required = writes.iter().rposition(is_required);
-        let mut candidates = writes[required.unwrap_or(0)..].iter();
-        let is_explained = (required.is_none() && value.is_none())
-            || candidates.any(|write| {
+        let last_required_index = writes.iter().rposition(is_required);
+        let mut candidate_writes = writes[last_required_index.unwrap_or(0)..].iter();
+        let is_explained = (last_required_index.is_none() && value.is_none())
+            || candidate_writes.any(|write| {
                 write.value == value
                     && write.outcome != RequestOutcome::Refused
                     && write.time.start <= read.time.end
             });
         if !is_explained {
-            let expected = required.map_or_else(
-                || "no such value was written".to_owned(),
-                |index| {
-                    format!(
-                        "{} was acknowledged at {:.1} s",
-                        describe_value(writes[index].value),
-                        writes[index].time.end
-                    )
-                },
-            );
-            let found = describe_value(value);
+            let expected = match last_required_index {
+                Some(index) => format!(
+                    "{} was acknowledged at {:.1} s",
+                    describe_value(writes[index].value),
+                    writes[index].time.end
+                ),
+                None => "no such value was written".to_owned(),
+            };
+            let actual = describe_value(value);
             return Some(format!(
-                "{} returns {found} for data/{} of {owner}, although {expected}",
+                "{} returns {actual} for data/{} of {owner}, although {expected}",
                 read.observer, key.index
             ));
         }

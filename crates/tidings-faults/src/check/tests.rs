@@ -1,4 +1,4 @@
-//! Small hand-made histories that show what each rule catches, and what it lets pass.
+//! Unit tests for the checker: small synthetic histories that show what each rule flags, and what it accepts.
 
 use super::Guarantee::*;
 use super::*;
@@ -11,18 +11,19 @@ use crate::history::{
 const OBSERVER: Node = HOSTS[0];
 const OWNER: Node = HOSTS[1];
 const PORT: Port = 1;
-/// When the answers under test are given.
-const NOW: ElapsedSecs = 100.0;
+/// The time at which the lookups and reads under test happen, which is also the end of the history.
+const ANSWER_TIME: ElapsedSecs = 100.0;
 
 fn brief_span_at(time: ElapsedSecs) -> Span {
     Span { start: time, end: time + 0.01 }
 }
 
-/// Returns a history in which two agents and an instance are fine throughout, except for `changes`.
-fn healthy_history_with(changes: &[(Condition, ElapsedSecs, ElapsedSecs)]) -> History {
-    let mut history = History { ended_at: NOW, ..History::default() };
+/// Returns a history in which two agents run and one instance is healthy throughout. Each entry of
+/// `conditions` gives a condition with its start and end, and replaces the default for that condition.
+fn healthy_history_with(conditions: &[(Condition, ElapsedSecs, ElapsedSecs)]) -> History {
+    let mut history = History { ended_at: ANSWER_TIME, ..History::default() };
     history.instances.insert(PORT, Instance { node: OWNER, service: "web" });
-    for &(condition, start, end) in changes {
+    for &(condition, start, end) in conditions {
         history.add_span(condition, start, end);
     }
     for condition in [Running(OBSERVER), Running(OWNER), Healthy(PORT), MaybeHealthy(PORT)] {
@@ -35,8 +36,8 @@ fn healthy_history_with(changes: &[(Condition, ElapsedSecs, ElapsedSecs)]) -> Hi
 }
 
 fn violated_guarantees(history: &History) -> Vec<Guarantee> {
-    let tallies = check_history(history).0.into_iter();
-    tallies.filter(|(_, tally)| !tally.violations.is_empty()).map(|(guarantee, _)| guarantee).collect()
+    let results = check_history(history).0.into_iter();
+    results.filter(|(_, result)| !result.violations.is_empty()).map(|(guarantee, _)| guarantee).collect()
 }
 
 fn http_lookup(time: ElapsedSecs, answer: Result<Option<ListedHealth>, &str>) -> Lookup {
@@ -51,23 +52,24 @@ fn http_lookup(time: ElapsedSecs, answer: Result<Option<ListedHealth>, &str>) ->
     }
 }
 
-/// Returns the guarantees that are violated if the observer lists the instance like this.
+/// Returns the guarantees that are violated if a lookup lists the instance as `listing`, where `None` means
+/// that the instance is absent.
 fn violations_for_listing(
-    changes: &[(Condition, ElapsedSecs, ElapsedSecs)],
+    conditions: &[(Condition, ElapsedSecs, ElapsedSecs)],
     listing: Option<ListedHealth>,
 ) -> Vec<Guarantee> {
-    let mut history = healthy_history_with(changes);
-    history.lookups.push(http_lookup(NOW, Ok(listing)));
+    let mut history = healthy_history_with(conditions);
+    history.lookups.push(http_lookup(ANSWER_TIME, Ok(listing)));
     violated_guarantees(&history)
 }
 
 #[test]
-fn a_dead_node_may_be_live_only_until_the_window_ends() {
+fn a_dead_node_may_be_listed_as_live_only_within_the_detection_window() {
     let live = Some(ListedHealth::Live);
     assert_eq!(violations_for_listing(&[(Running(OWNER), 0.0, 90.0)], live), []);
     assert_eq!(violations_for_listing(&[(Running(OWNER), 0.0, 70.0)], live), [DeadNotReportedLive]);
     assert_eq!(violations_for_listing(&[(Running(OWNER), 0.0, 70.0)], Some(ListedHealth::Fallback)), []);
-    // Neither a partition nor a recent start excuses it.
+    // Neither a partition nor a recent start of the observer excuses listing a dead node as live.
     assert_eq!(
         violations_for_listing(&[(Running(OWNER), 0.0, 70.0), (Isolated(OBSERVER), 0.0, 200.0)], live),
         [DeadNotReportedLive]
@@ -79,28 +81,31 @@ fn a_dead_node_may_be_live_only_until_the_window_ends() {
 }
 
 #[test]
-fn a_failed_instance_is_not_live_and_a_replaced_node_is_no_fallback() {
-    let failed = [(Healthy(PORT), 0.0, 70.0), (MaybeHealthy(PORT), 0.0, 70.0)];
-    assert_eq!(violations_for_listing(&failed, Some(ListedHealth::Live)), [DeadNotReportedLive]);
-    assert_eq!(violations_for_listing(&failed[..1], Some(ListedHealth::Live)), []);
-    let replaced = [(Running(OWNER), 0.0, 70.0), (Replaced(OWNER), 71.0, 200.0)];
-    assert_eq!(violations_for_listing(&replaced, Some(ListedHealth::Fallback)), [DeadNotReportedLive]);
-    assert_eq!(violations_for_listing(&replaced, None), []);
+fn flags_a_failed_instance_listed_as_live_and_a_replaced_node_listed_as_fallback() {
+    let failed_instance = [(Healthy(PORT), 0.0, 70.0), (MaybeHealthy(PORT), 0.0, 70.0)];
+    assert_eq!(violations_for_listing(&failed_instance, Some(ListedHealth::Live)), [DeadNotReportedLive]);
+    assert_eq!(violations_for_listing(&failed_instance[..1], Some(ListedHealth::Live)), []);
+    let replaced_node = [(Running(OWNER), 0.0, 70.0), (Replaced(OWNER), 71.0, 200.0)];
+    assert_eq!(violations_for_listing(&replaced_node, Some(ListedHealth::Fallback)), [DeadNotReportedLive]);
+    assert_eq!(violations_for_listing(&replaced_node, None), []);
 }
 
 #[test]
-fn a_healthy_instance_must_come_back_and_stay() {
+fn a_healthy_instance_must_become_live_and_stay_live() {
     assert_eq!(violations_for_listing(&[], Some(ListedHealth::NotLive)), [HealthyInstanceRecovers]);
     assert_eq!(violations_for_listing(&[(Healthy(PORT), 90.0, 200.0)], Some(ListedHealth::NotLive)), []);
     assert_eq!(violations_for_listing(&[(Isolated(OWNER), 0.0, 90.0)], Some(ListedHealth::NotLive)), []);
 
-    let mut lossy = healthy_history_with(&[(PacketLoss, 0.0, 200.0)]);
-    lossy.lookups = vec![http_lookup(NOW - 1.0, Ok(Some(ListedHealth::Live))), http_lookup(NOW, Ok(None))];
-    assert_eq!(violated_guarantees(&lossy), [LiveNotReportedDead]);
+    let mut lossy_history = healthy_history_with(&[(PacketLoss, 0.0, 200.0)]);
+    lossy_history.lookups = vec![
+        http_lookup(ANSWER_TIME - 1.0, Ok(Some(ListedHealth::Live))),
+        http_lookup(ANSWER_TIME, Ok(None)),
+    ];
+    assert_eq!(violated_guarantees(&lossy_history), [LiveNotReportedDead]);
 }
 
 #[test]
-fn a_stall_excuses_only_the_window_that_follows_it() {
+fn a_machine_stall_suspends_checks_for_one_window_only() {
     assert_eq!(violations_for_listing(&[(Stall, 85.0, 86.0)], None), []);
     assert_eq!(violations_for_listing(&[(Stall, 75.0, 76.0)], None), [HealthyInstanceRecovers]);
     assert!(is_inconclusive(&healthy_history_with(&[(Stall, 85.0, 86.0)])));
@@ -108,64 +113,78 @@ fn a_stall_excuses_only_the_window_that_follows_it() {
 }
 
 #[test]
-fn a_lasting_rejection_is_an_excuse_only_if_it_is_reported_and_has_a_cause() {
+fn rejected_updates_excuse_a_missing_instance_only_if_reported_and_over_the_limit() {
     let low_limits = (LowLimits(OBSERVER), 0.0, 200.0);
     let ballast = (Ballast(OWNER), 70.0, 200.0);
-    let reported = (Rejecting { observer: OBSERVER, owner: OWNER }, 90.0, 90.1);
-    assert_eq!(violations_for_listing(&[low_limits, ballast, reported], None), []);
+    let reported_rejection = (Rejecting { observer: OBSERVER, owner: OWNER }, 90.0, 90.1);
+    assert_eq!(violations_for_listing(&[low_limits, ballast, reported_rejection], None), []);
     assert_eq!(violations_for_listing(&[low_limits, ballast], None), [HealthyInstanceRecovers]);
-    assert_eq!(violations_for_listing(&[low_limits, reported], None), [HealthyInstanceRecovers]);
-    assert_eq!(violations_for_listing(&[ballast, reported], None), [HealthyInstanceRecovers]);
+    assert_eq!(violations_for_listing(&[low_limits, reported_rejection], None), [HealthyInstanceRecovers]);
+    assert_eq!(violations_for_listing(&[ballast, reported_rejection], None), [HealthyInstanceRecovers]);
 }
 
 #[test]
-fn a_newcomer_may_refuse_to_answer_for_a_while_but_never_answer_uninformed() {
-    let newcomer = [(Running(OBSERVER), 99.0, 200.0)];
-    assert_eq!(violations_for_listing(&newcomer, None), [ReadyImpliesFullState]);
-    for (changes, expected) in [(&newcomer[..], vec![]), (&[], vec![UpdatesPropagate])] {
-        let mut history = healthy_history_with(changes);
-        history.lookups.push(http_lookup(NOW, Err("503")));
+fn a_new_agent_may_fail_lookups_but_must_not_return_incomplete_answers() {
+    let just_started = [(Running(OBSERVER), 99.0, 200.0)];
+    assert_eq!(violations_for_listing(&just_started, None), [ReadyImpliesFullState]);
+    for (conditions, expected) in [(&just_started[..], vec![]), (&[], vec![UpdatesPropagate])] {
+        let mut history = healthy_history_with(conditions);
+        history.lookups.push(http_lookup(ANSWER_TIME, Err("503")));
         assert_eq!(violated_guarantees(&history), expected);
     }
 }
 
-/// The owner writes value 1 at 10 s, and value 2 at `second`. Returns what is violated if `reader` then gets `number`.
+/// Returns the guarantees that are violated if `reader` reads the value `returned_number`, or no value for
+/// `None`.
+///
+/// Before that read, the owner writes value 1 at 10 s, and value 2 with the time and outcome in
+/// `second_write`.
 fn violations_for_read(
     mut history: History,
-    second: (ElapsedSecs, RequestOutcome),
+    second_write: (ElapsedSecs, RequestOutcome),
     reader: Node,
-    number: Option<u32>,
+    returned_number: Option<u32>,
 ) -> Vec<Guarantee> {
     let key = Key { owner: OWNER, index: 0 };
-    let value = |number| Value { number, len: 10 };
-    let first =
-        Write { time: brief_span_at(10.0), value: Some(value(1)), outcome: RequestOutcome::Acknowledged };
+    let make_value = |number| Value { number, len: 10 };
+    let first_write = Write {
+        time: brief_span_at(10.0),
+        value: Some(make_value(1)),
+        outcome: RequestOutcome::Acknowledged,
+    };
     history.writes.insert(
         key,
-        vec![first, Write { time: brief_span_at(second.0), value: Some(value(2)), outcome: second.1 }],
+        vec![
+            first_write,
+            Write {
+                time: brief_span_at(second_write.0),
+                value: Some(make_value(2)),
+                outcome: second_write.1,
+            },
+        ],
     );
-    let values = number.map(|number| (key, value(number))).into_iter().collect();
-    history.reads.push(Read { observer: reader, time: brief_span_at(NOW), values });
+    let values = returned_number.map(|number| (key, make_value(number))).into_iter().collect();
+    history.reads.push(Read { observer: reader, time: brief_span_at(ANSWER_TIME), values });
     violated_guarantees(&history)
 }
 
 #[test]
-fn an_acknowledged_write_shows_at_once_at_its_owner_and_within_a_window_elsewhere() {
-    let acknowledged = |time| (time, RequestOutcome::Acknowledged);
-    assert_eq!(violations_for_read(healthy_history_with(&[]), acknowledged(99.0), OWNER, Some(2)), []);
+fn an_acknowledged_write_must_be_visible_at_once_on_its_owner_and_within_a_window_elsewhere() {
+    let acknowledged_at = |time| (time, RequestOutcome::Acknowledged);
+    assert_eq!(violations_for_read(healthy_history_with(&[]), acknowledged_at(99.0), OWNER, Some(2)), []);
     assert_eq!(
-        violations_for_read(healthy_history_with(&[]), acknowledged(99.0), OWNER, Some(1)),
+        violations_for_read(healthy_history_with(&[]), acknowledged_at(99.0), OWNER, Some(1)),
         [AcknowledgedWritesSurvive]
     );
-    assert_eq!(violations_for_read(healthy_history_with(&[]), acknowledged(99.0), OBSERVER, Some(1)), []);
+    assert_eq!(violations_for_read(healthy_history_with(&[]), acknowledged_at(99.0), OBSERVER, Some(1)), []);
     assert_eq!(
-        violations_for_read(healthy_history_with(&[]), acknowledged(70.0), OBSERVER, Some(1)),
+        violations_for_read(healthy_history_with(&[]), acknowledged_at(70.0), OBSERVER, Some(1)),
         [UpdatesPropagate]
     );
     assert_eq!(
         violations_for_read(
             healthy_history_with(&[(ReportedLoss(OWNER), 99.5, 99.6)]),
-            acknowledged(99.0),
+            acknowledged_at(99.0),
             OWNER,
             None
         ),
@@ -174,7 +193,7 @@ fn an_acknowledged_write_shows_at_once_at_its_owner_and_within_a_window_elsewher
 }
 
 #[test]
-fn a_write_without_an_answer_may_go_either_way_but_a_refused_one_may_not() {
+fn a_write_with_unknown_outcome_may_take_effect_but_a_refused_write_must_not() {
     assert_eq!(
         violations_for_read(healthy_history_with(&[]), (50.0, RequestOutcome::Unknown), OWNER, Some(1)),
         []
@@ -194,13 +213,13 @@ fn a_write_without_an_answer_may_go_either_way_but_a_refused_one_may_not() {
 }
 
 #[test]
-fn messages_come_once_and_in_order_or_with_an_exact_gap() {
+fn messages_must_arrive_once_and_in_order_or_be_covered_by_an_exact_gap() {
     use Delivery::{Gap, Message};
-    let is_accepted = |changes: &[_], deliveries: &[Delivery]| {
-        let mut history = healthy_history_with(changes);
-        let published = [30.0, 31.0, 32.0, 33.0]
+    let is_accepted = |conditions: &[_], deliveries: &[Delivery]| {
+        let mut history = healthy_history_with(conditions);
+        let publications = [30.0, 31.0, 32.0, 33.0]
             .map(|time| Publication { time: brief_span_at(time), outcome: RequestOutcome::Acknowledged });
-        history.publications.insert(OWNER, published.into());
+        history.publications.insert(OWNER, publications.into());
         history.deliveries.insert((OWNER, OWNER), (0..4).map(|number| (40.0, Message(number))).collect());
         history
             .deliveries
@@ -219,27 +238,27 @@ fn messages_come_once_and_in_order_or_with_an_exact_gap() {
 
 #[test]
 fn memory_must_stay_bounded_and_level_off() {
-    let judge_memory = |seconds: u32, memory_kib: fn(u64) -> u64| {
+    let violations_for_memory = |uptime_secs: u32, memory_kib_at: fn(u64) -> u64| {
         let mut history = healthy_history_with(&[]);
-        let sample = |time: u32| Sample {
+        let sample_at = |time: u32| Sample {
             time: time.into(),
-            memory_kib: memory_kib(time.into()),
+            memory_kib: memory_kib_at(time.into()),
             descriptors: 20,
             disk_kib: 0,
         };
-        history.resource_samples.insert((OWNER, 1), (0..seconds).map(sample).collect());
+        history.resource_samples.insert((OWNER, 1), (0..uptime_secs).map(sample_at).collect());
         violated_guarantees(&history)
     };
-    assert_eq!(judge_memory(10, |_| 200_000), [BoundedResources]);
-    assert_eq!(judge_memory(3_600, |time| 10_000 + 5 * time), [BoundedResources]);
-    assert_eq!(judge_memory(3_600, |time| 10_000 + 20 * time.min(600)), []);
+    assert_eq!(violations_for_memory(10, |_| 200_000), [BoundedResources]);
+    assert_eq!(violations_for_memory(3_600, |time| 10_000 + 5 * time), [BoundedResources]);
+    assert_eq!(violations_for_memory(3_600, |time| 10_000 + 20 * time.min(600)), []);
 }
 
 #[test]
-fn an_agent_that_exits_by_itself_is_a_violation() {
+fn an_unexpected_agent_exit_is_a_violation() {
     let mut history = healthy_history_with(&[]);
     history.process_failures.push(TimelineEvent {
-        time: NOW,
+        time: ANSWER_TIME,
         node: Some(OWNER),
         text: "exited by itself".to_owned(),
     });

@@ -1,59 +1,71 @@
-//! An epidemic among nodes whose timers run freely: each node begins an exchange once in an interval, at a moment of
-//! its own, and messages take a while. Implementations do that, and the model of synchronous rounds only comes close to
-//! it.
+//! A model of push-pull gossip with unsynchronised timers and message latency.
 //!
-//! An exchange has a SYN with a digest, an ACK and an ACK2. The ACK brings what the other node lacks, or asks for what
-//! that node has. All messages take the same time, so messages of one kind arrive in the order in which they were sent.
-//! So four queues and the timers replace a heap, which would be slower.
+//! Each node starts its exchanges once per interval, at its own random phase. Real implementations behave
+//! like this, and the synchronous rounds of `sync_epidemic` only approximate them. An exchange consists of a
+//! SYN with a digest, an ACK that carries or requests the value, and an ACK2 that carries a requested value.
+//!
+//! All messages have the same latency, so messages of one kind arrive in the order in which they were sent.
+//! Four FIFO queues and a sorted list of timers therefore replace a priority queue, which would be slower.
 
 use std::collections::VecDeque;
 
 use crate::rng::{LabRng, Probability};
 use crate::sync_epidemic::EpidemicOutcome;
 
-/// The settings of the epidemic. Nodes gossip by push-pull.
+/// The parameters of a push-pull epidemic in which each node has its own unsynchronised timer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AsyncEpidemic {
     pub(crate) nodes: usize,
-    /// How many exchanges a node begins in an interval.
+    /// The number of exchanges that each node starts per gossip interval.
     pub(crate) fanout: usize,
     pub(crate) exchange_timing: ExchangeTiming,
-    /// How long a message takes, in hundredths of the interval.
+    /// The one-way message latency, as a percentage of the gossip interval.
     pub(crate) latency_percent_of_interval: u64,
-    /// What share of messages is lost.
+    /// The probability that a message is lost.
     pub(crate) loss_probability: Probability,
 }
 
-/// When a node begins its exchanges.
+/// The way a node schedules its exchanges within a gossip interval.
+///
+/// Do not rename the variants: their `Debug` text seeds the random numbers of the `scale` experiment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExchangeTiming {
-    /// All of them at the same moment.
+    /// The node starts all of an interval's exchanges at the same moment.
     Burst,
-    /// Evenly spread over the interval.
+    /// The node spaces its exchanges evenly over the interval.
     Staggered,
 }
 
-/// A message on its way: when it arrives, which node began the exchange and with which one, and, in a SYN, whether the
-/// sender knows the value.
-type InFlightMessage = (u64, u32, u32, bool);
+/// A message that has been sent but has not yet arrived.
+struct InFlightMessage {
+    /// The arrival time, in ticks.
+    arrives_at: u64,
+    /// The node that started the exchange.
+    initiator: u32,
+    /// The node that the initiator contacted.
+    responder: u32,
+    /// Whether the initiator knew the value when it sent the SYN. Ignored in other kinds of message.
+    initiator_is_informed: bool,
+}
 
-/// The kinds of messages. Each one is the place of its queue.
+// Each kind of message is identified by the index of its queue in `EpidemicRun::in_flight_by_kind`.
 const SYN_QUEUE: usize = 0;
 const ACK_WITH_VALUE_QUEUE: usize = 1;
 const ACK_WITH_REQUEST_QUEUE: usize = 2;
 const ACK2_QUEUE: usize = 3;
 
-/// One interval, in the units of all times here.
+/// The length of one gossip interval in ticks, the time unit of this model.
 const TICKS_PER_INTERVAL: u64 = 1 << 32;
 
-/// A time that never comes.
+/// A time later than any event. Marks a node that is still uninformed, or an empty queue.
 const NEVER: u64 = u64::MAX;
 
+/// The state of one run of an [`AsyncEpidemic`]. A node is "informed" once it knows the value.
 struct EpidemicRun<'a> {
     model: AsyncEpidemic,
     latency_ticks: u64,
     rng: &'a mut LabRng,
-    /// When each node learned the value.
+    /// The tick at which each node learned the value, or [`NEVER`] if the node is still uninformed.
     informed_at: Vec<u64>,
     in_flight_by_kind: [VecDeque<InFlightMessage>; 4],
     uninformed_count: usize,
@@ -64,41 +76,42 @@ struct EpidemicRun<'a> {
 }
 
 impl AsyncEpidemic {
-    /// Lets the value spread until all nodes know it and no message is on its way.
-    pub(crate) fn run(&self, chance: &mut LabRng) -> EpidemicOutcome {
+    /// Spreads a value from node 0 until all nodes know it and no message is in flight. The outcome's times
+    /// are in gossip intervals.
+    pub(crate) fn run(&self, rng: &mut LabRng) -> EpidemicOutcome {
         match self.exchange_timing {
-            // With a fan-out of three, one exchange in each third of an interval is the same as one in each interval
-            // that is a third as long.
+            // Three staggered exchanges per interval are equivalent to one exchange per interval with an
+            // interval a third as long, so this runs that simpler model and scales its times.
             ExchangeTiming::Staggered if self.fanout > 1 => {
                 let fanout = self.fanout as f64;
-                let short = Self {
+                let scaled_model = Self {
                     fanout: 1,
                     latency_percent_of_interval: self.latency_percent_of_interval * self.fanout as u64,
                     ..*self
                 };
-                let outcome = short.run(chance);
+                let outcome = scaled_model.run(rng);
                 EpidemicOutcome {
                     time_to_last_node: outcome.time_to_last_node / fanout,
                     mean_time_to_node: outcome.mean_time_to_node / fanout,
                     ..outcome
                 }
             }
-            ExchangeTiming::Burst | ExchangeTiming::Staggered => self.run_burst(chance),
+            ExchangeTiming::Burst | ExchangeTiming::Staggered => self.run_burst(rng),
         }
     }
 
-    fn run_burst(&self, chance: &mut LabRng) -> EpidemicOutcome {
-        let number = |node: usize| u32::try_from(node).expect("fewer nodes than that");
+    fn run_burst(&self, rng: &mut LabRng) -> EpidemicOutcome {
+        let to_u32 = |node: usize| u32::try_from(node).expect("fewer nodes than that");
         let mut timers: Vec<(u64, u32)> =
-            (0..self.nodes).map(|node| (chance.next_u64() % TICKS_PER_INTERVAL, number(node))).collect();
+            (0..self.nodes).map(|node| (rng.next_u64() % TICKS_PER_INTERVAL, to_u32(node))).collect();
         timers.sort_unstable();
-        let mut learnt = vec![NEVER; self.nodes];
-        learnt[0] = 0;
+        let mut informed_at = vec![NEVER; self.nodes];
+        informed_at[0] = 0;
         let mut run = EpidemicRun {
             model: *self,
             latency_ticks: TICKS_PER_INTERVAL / 100 * self.latency_percent_of_interval,
-            rng: chance,
-            informed_at: learnt,
+            rng,
+            informed_at,
             in_flight_by_kind: Default::default(),
             uninformed_count: self.nodes - 1,
             sum_of_informed_times: 0.0,
@@ -130,60 +143,66 @@ impl AsyncEpidemic {
 }
 
 impl EpidemicRun<'_> {
-    fn start_exchanges(&mut self, now: u64, from: u32) {
+    fn start_exchanges(&mut self, now: u64, initiator: u32) {
         for _ in 0..self.model.fanout {
-            let to = self.rng.gen_index_excluding(from as usize, self.model.nodes);
-            let to = u32::try_from(to).expect("fewer nodes than that");
-            self.send(SYN_QUEUE, now, from, to, self.is_informed(from, now));
+            let responder = self.rng.gen_index_excluding(initiator as usize, self.model.nodes);
+            let responder = u32::try_from(responder).expect("fewer nodes than that");
+            self.send(SYN_QUEUE, now, initiator, responder, self.is_informed(initiator, now));
         }
     }
 
-    /// Lets all messages arrive that are due by `now`, in order.
+    /// Delivers all messages that arrive at or before `now`, in order of arrival.
     fn deliver_due_messages(&mut self, now: u64) {
         loop {
-            let due = |queue: &VecDeque<InFlightMessage>| queue.front().map_or(NEVER, |sent| sent.0);
-            // Of messages that arrive at the same moment, the one that comes latest in its exchange is first.
-            let Some(kind) = (0..4).rev().min_by_key(|&kind| due(&self.in_flight_by_kind[kind])) else {
+            let next_arrival =
+                |queue: &VecDeque<InFlightMessage>| queue.front().map_or(NEVER, |message| message.arrives_at);
+            // When messages arrive at the same tick, those from a later step of an exchange are delivered
+            // first.
+            let Some(kind) = (0..4).rev().min_by_key(|&kind| next_arrival(&self.in_flight_by_kind[kind]))
+            else {
                 return;
             };
-            if due(&self.in_flight_by_kind[kind]) > now {
+            if next_arrival(&self.in_flight_by_kind[kind]) > now {
                 return;
             }
-            let Some((at, from, to, says)) = self.in_flight_by_kind[kind].pop_front() else { return };
+            let Some(message) = self.in_flight_by_kind[kind].pop_front() else { return };
+            let InFlightMessage { arrives_at, initiator, responder, initiator_is_informed } = message;
             match kind {
-                SYN_QUEUE => self.on_syn(at, from, to, says),
-                ACK_WITH_VALUE_QUEUE => self.mark_informed(from, at),
-                ACK_WITH_REQUEST_QUEUE => self.send_value(ACK2_QUEUE, at, from, to),
-                _ => self.mark_informed(to, at),
+                SYN_QUEUE => self.on_syn(arrives_at, initiator, responder, initiator_is_informed),
+                ACK_WITH_VALUE_QUEUE => self.mark_informed(initiator, arrives_at),
+                ACK_WITH_REQUEST_QUEUE => self.send_value(ACK2_QUEUE, arrives_at, initiator, responder),
+                _ => self.mark_informed(responder, arrives_at),
             }
         }
     }
 
-    fn on_syn(&mut self, now: u64, from: u32, to: u32, says: bool) {
-        let knows = self.is_informed(to, now);
-        self.differing_exchanges += u64::from(knows != says);
-        match (says, knows) {
-            (false, true) => self.send_value(ACK_WITH_VALUE_QUEUE, now, from, to),
-            (true, false) => self.send(ACK_WITH_REQUEST_QUEUE, now, from, to, true),
+    fn on_syn(&mut self, now: u64, initiator: u32, responder: u32, initiator_is_informed: bool) {
+        let responder_is_informed = self.is_informed(responder, now);
+        self.differing_exchanges += u64::from(responder_is_informed != initiator_is_informed);
+        match (initiator_is_informed, responder_is_informed) {
+            (false, true) => self.send_value(ACK_WITH_VALUE_QUEUE, now, initiator, responder),
+            (true, false) => self.send(ACK_WITH_REQUEST_QUEUE, now, initiator, responder, true),
             (true, true) | (false, false) => {}
         }
     }
 
-    fn send_value(&mut self, kind: usize, now: u64, from: u32, to: u32) {
+    fn send_value(&mut self, kind: usize, now: u64, initiator: u32, responder: u32) {
         self.copies_sent += 1;
-        self.send(kind, now, from, to, true);
+        self.send(kind, now, initiator, responder, true);
     }
 
-    fn send(&mut self, kind: usize, now: u64, from: u32, to: u32, says: bool) {
+    fn send(&mut self, kind: usize, now: u64, initiator: u32, responder: u32, initiator_is_informed: bool) {
         if !self.rng.gen_bool(self.model.loss_probability) {
-            self.in_flight_by_kind[kind].push_back((now + self.latency_ticks, from, to, says));
+            let arrives_at = now + self.latency_ticks;
+            let message = InFlightMessage { arrives_at, initiator, responder, initiator_is_informed };
+            self.in_flight_by_kind[kind].push_back(message);
         }
     }
 
     fn mark_informed(&mut self, node: u32, now: u64) {
-        let learnt = &mut self.informed_at[node as usize];
-        if *learnt == NEVER {
-            *learnt = now;
+        let informed_at = &mut self.informed_at[node as usize];
+        if *informed_at == NEVER {
+            *informed_at = now;
             self.uninformed_count -= 1;
             self.sum_of_informed_times += now as f64;
             self.last_informed_at = now;
@@ -199,57 +218,62 @@ impl EpidemicRun<'_> {
 mod tests {
     use super::*;
 
-    fn mean(timers: AsyncEpidemic, runs: u64) -> (f64, f64) {
+    fn mean_time_and_copies(model: AsyncEpidemic, runs: u64) -> (f64, f64) {
         let outcomes: Vec<EpidemicOutcome> =
-            (0..runs).map(|number| timers.run(&mut LabRng::new(1, "timers", number))).collect();
-        let mean = |of: fn(&EpidemicOutcome) -> f64| outcomes.iter().map(of).sum::<f64>() / runs as f64;
+            (0..runs).map(|run_index| model.run(&mut LabRng::new(1, "timers", run_index))).collect();
+        let mean =
+            |metric: fn(&EpidemicOutcome) -> f64| outcomes.iter().map(metric).sum::<f64>() / runs as f64;
         (mean(|outcome| outcome.time_to_last_node), mean(|outcome| outcome.copies_per_node))
     }
 
     #[test]
-    fn a_hundred_nodes_take_as_long_as_expected() {
-        let loss = Probability::from_fraction(0.0);
-        let one = AsyncEpidemic {
+    fn time_and_copies_for_100_nodes_match_the_reference_values() {
+        let no_loss = Probability::from_fraction(0.0);
+        let baseline = AsyncEpidemic {
             nodes: 100,
             fanout: 1,
             exchange_timing: ExchangeTiming::Staggered,
             latency_percent_of_interval: 0,
-            loss_probability: loss,
+            loss_probability: no_loss,
         };
-        let expected = [
-            (one, 4.4, 0.99),
-            (AsyncEpidemic { latency_percent_of_interval: 10, ..one }, 5.2, 1.12),
+        let cases = [
+            (baseline, 4.4, 0.99),
+            (AsyncEpidemic { latency_percent_of_interval: 10, ..baseline }, 5.2, 1.12),
             (
                 AsyncEpidemic {
                     latency_percent_of_interval: 10,
                     fanout: 3,
                     exchange_timing: ExchangeTiming::Burst,
-                    ..one
+                    ..baseline
                 },
                 2.73,
                 1.82,
             ),
-            (AsyncEpidemic { latency_percent_of_interval: 10, fanout: 3, ..one }, 2.24, 1.33),
+            (AsyncEpidemic { latency_percent_of_interval: 10, fanout: 3, ..baseline }, 2.24, 1.33),
         ];
-        for (timers, last, copies) in expected {
-            let measured = mean(timers, 400);
-            assert!((measured.0 - last).abs() < 0.15, "{measured:?} for {timers:?}");
-            assert!((measured.1 - copies).abs() < 0.04 * copies, "{measured:?} for {timers:?}");
+        for (model, expected_time, expected_copies) in cases {
+            let measured = mean_time_and_copies(model, 400);
+            assert!((measured.0 - expected_time).abs() < 0.15, "{measured:?} for {model:?}");
+            assert!(
+                (measured.1 - expected_copies).abs() < 0.04 * expected_copies,
+                "{measured:?} for {model:?}"
+            );
         }
     }
 
-    /// Without loss, each exchange of two nodes that differ costs one copy, whatever the latency.
+    /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy,
+    /// whatever the latency.
     #[test]
-    fn differences_are_copies() {
-        let loss = Probability::from_fraction(0.0);
-        let timers = AsyncEpidemic {
+    fn sends_one_copy_per_differing_exchange_without_loss() {
+        let no_loss = Probability::from_fraction(0.0);
+        let model = AsyncEpidemic {
             nodes: 300,
             fanout: 3,
             exchange_timing: ExchangeTiming::Burst,
             latency_percent_of_interval: 30,
-            loss_probability: loss,
+            loss_probability: no_loss,
         };
-        let outcome = timers.run(&mut LabRng::new(1, "law", 0));
+        let outcome = model.run(&mut LabRng::new(1, "law", 0));
         assert_eq!(outcome.copies_per_node, outcome.differing_exchanges_per_node);
     }
 }

@@ -1,4 +1,9 @@
-//! How long requests wait if several callers choose among many servers by old load figures.
+//! The `balancing` experiment: how long requests wait when independent callers choose servers from stale load
+//! reports.
+//!
+//! A queueing model with Poisson arrivals and exponential service times drives the real `Picker` of
+//! `tidings-services`. Each strategy is compared with round robin and with an oracle. Stale reports make
+//! naive strategies send all requests to the same few servers (Mitzenmacher 2000; Dahlin 2000).
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,132 +17,153 @@ use crate::rng::LabRng;
 use crate::runner::Lab;
 use crate::sample::Sample;
 
-/// The number of servers, the number of callers, and the share of time for which the servers are busy.
 const SERVER_COUNT: usize = 30;
 const CALLER_COUNT: usize = 10;
+/// The fraction of time for which an average server is busy.
 const SERVER_UTILISATION: f64 = 0.8;
-/// How long a request takes on average, in microseconds.
+/// The mean time that a server needs to process a request, in microseconds.
 const MEAN_SERVICE_TIME_MICROS: f64 = 10_000.0;
-/// How many requests there are in a run. The first fifth is not counted.
+/// The number of requests in each run. The first fifth are warm-up and are not measured.
 const REQUESTS_PER_RUN: usize = 100_000;
 const RUN_COUNT: usize = 4;
-/// How old the load figures are on average, in seconds.
+/// The mean ages of load reports that the experiment compares, in seconds.
 const LOAD_REPORT_AGES_SECS: [f64; 4] = [0.0, 0.1, 1.0, 10.0];
 
-/// What chooses the server for a request.
+/// The method used to choose a server for each request.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum BalancingPolicy {
-    /// Each caller by itself.
+    /// Each caller chooses independently, using the given strategy.
     ClientSide(BalancingStrategy),
-    /// A chooser that sees all queues as they are.
+    /// An ideal balancer that sees all current queue lengths and chooses a shortest queue.
     Oracle,
 }
 
+/// Runs the `balancing` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let mean = |chooser: BalancingPolicy, age: f64| {
-        // Fresh figures are slow to simulate, and these choosers never read them.
-        let ignores_figures = matches!(
-            chooser,
+    let mean_wait = |policy: BalancingPolicy, age_secs: f64| {
+        // Fresh reports are slow to simulate, so policies that never read reports run with the oldest ones.
+        let ignores_load_reports = matches!(
+            policy,
             BalancingPolicy::Oracle
                 | BalancingPolicy::ClientSide(BalancingStrategy::RoundRobin | BalancingStrategy::Random)
         );
-        let age = if ignores_figures { LOAD_REPORT_AGES_SECS[LOAD_REPORT_AGES_SECS.len() - 1] } else { age };
-        // All choosers get the same requests.
-        let waits = lab.measure_runs("balancing", RUN_COUNT, |chance| {
-            simulate_mean_wait(chooser, age, REQUESTS_PER_RUN, chance)
+        let age_secs = if ignores_load_reports {
+            LOAD_REPORT_AGES_SECS[LOAD_REPORT_AGES_SECS.len() - 1]
+        } else {
+            age_secs
+        };
+        // All policies use the same label, and therefore start from the same random numbers.
+        let waits = lab.measure_runs("balancing", RUN_COUNT, |rng| {
+            simulate_mean_wait(policy, age_secs, REQUESTS_PER_RUN, rng)
         });
         Sample::new(waits).mean()
     };
-    let row = |by: &str, age: f64, measured: f64| {
-        let params = vec![("by", by.into()), ("age_s", age.into())];
+    let row = |policy_name: &str, age_secs: f64, measured: f64| {
+        let params = vec![("by", policy_name.into()), ("age_s", age_secs.into())];
         Row::new(Experiment::Balancing, params, measured).with_param("metric", "wait")
     };
-    let oracle = mean(BalancingPolicy::Oracle, 0.0);
-    let in_turn = mean(BalancingPolicy::ClientSide(BalancingStrategy::RoundRobin), 0.0);
-    let mut rows = vec![row("oracle", 0.0, oracle), row("round-robin", 0.0, in_turn)];
-    for by in [
+    let oracle_wait = mean_wait(BalancingPolicy::Oracle, 0.0);
+    let round_robin_wait = mean_wait(BalancingPolicy::ClientSide(BalancingStrategy::RoundRobin), 0.0);
+    let mut rows = vec![row("oracle", 0.0, oracle_wait), row("round-robin", 0.0, round_robin_wait)];
+    for strategy in [
         BalancingStrategy::Adaptive,
         BalancingStrategy::TwoChoices,
         BalancingStrategy::LeastLoad,
         BalancingStrategy::Random,
     ] {
-        for age in LOAD_REPORT_AGES_SECS {
-            let measured = row(&by.to_string(), age, mean(BalancingPolicy::ClientSide(by), age));
-            rows.push(match (by, age) {
-                (BalancingStrategy::Adaptive, 0.0) => measured.with_expected(oracle).at_most(2.0 * oracle),
-                (BalancingStrategy::Adaptive, _) => measured.with_expected(in_turn).at_most(1.05 * in_turn),
-                _ => measured,
+        for age_secs in LOAD_REPORT_AGES_SECS {
+            let wait_row = row(
+                &strategy.to_string(),
+                age_secs,
+                mean_wait(BalancingPolicy::ClientSide(strategy), age_secs),
+            );
+            rows.push(match (strategy, age_secs) {
+                (BalancingStrategy::Adaptive, 0.0) => {
+                    wait_row.with_expected(oracle_wait).at_most(2.0 * oracle_wait)
+                }
+                (BalancingStrategy::Adaptive, _) => {
+                    wait_row.with_expected(round_robin_wait).at_most(1.05 * round_robin_wait)
+                }
+                _ => wait_row,
             });
         }
     }
     Findings { experiment: Experiment::Balancing, rows, figures: Vec::new() }
 }
 
-/// How long a request waits before it is begun, as a multiple of the mean time that a request takes. Load figures are
-/// `age` seconds old on average.
-fn simulate_mean_wait(chooser: BalancingPolicy, age: f64, requests: usize, chance: &mut LabRng) -> f64 {
-    let mut world = QueueingModel::new(chooser, 2.0 * age * 1e6, chance);
-    let waits: Vec<f64> = (0..requests).map(|_| world.simulate_request()).collect();
-    let counted = &waits[requests / 5..];
-    counted.iter().sum::<f64>() / counted.len() as f64 / MEAN_SERVICE_TIME_MICROS
+/// Returns the mean time that a request waits in a queue, as a multiple of the mean service time. Load
+/// reports are `age_secs` old on average.
+fn simulate_mean_wait(policy: BalancingPolicy, age_secs: f64, request_count: usize, rng: &mut LabRng) -> f64 {
+    let mut model = QueueingModel::new(policy, 2.0 * age_secs * 1e6, rng);
+    let waits: Vec<f64> = (0..request_count).map(|_| model.simulate_request()).collect();
+    let waits_after_warm_up = &waits[request_count / 5..];
+    waits_after_warm_up.iter().sum::<f64>() / waits_after_warm_up.len() as f64 / MEAN_SERVICE_TIME_MICROS
 }
 
-/// Servers with queues, and callers that send them requests. Times are in microseconds.
+/// A simulation of servers with FIFO queues, and of the callers that send them requests. Times are in
+/// microseconds.
 struct QueueingModel {
     now: f64,
     policy: BalancingPolicy,
     callers: Vec<Picker>,
     instances: Vec<Instance>,
     queues: Vec<ServerQueue>,
-    /// The time between two load figures of a server. If it is 0, every caller always knows the present load.
+    /// The time between two load reports of a server, in microseconds. With zero, callers always know the
+    /// current load.
     load_report_interval: f64,
-    /// The requests under way: when each of them ends, its caller, and its server.
+    /// The queued and running requests, as `(completion time, caller, server)`.
     in_flight_requests: BTreeSet<(u64, usize, usize)>,
     rng: LabRng,
 }
 
-/// A server, which does one request after the other.
+/// The queue of a server that processes one request at a time.
 #[derive(Debug, Clone, Copy)]
 struct ServerQueue {
     len: usize,
     idle_at: f64,
-    /// When the server tells its next load figure.
+    /// The time of the server's next load report, in microseconds.
     next_load_report_at: f64,
 }
 
 impl QueueingModel {
-    fn new(chooser: BalancingPolicy, every: f64, chance: &mut LabRng) -> Self {
+    fn new(policy: BalancingPolicy, load_report_interval: f64, rng: &mut LabRng) -> Self {
         let label = |text: &str| Label::new(text).expect("a label");
-        let instance = |number: usize| {
-            let node = NodeName::new(&format!("node-{number:02}")).expect("a name");
+        let new_instance = |index: usize| {
+            let node = NodeName::new(&format!("node-{index:02}")).expect("a name");
             Instance::new(label("web"), label("1"), node, (Ipv4Addr::LOCALHOST, 80).into())
         };
-        let by =
-            if let BalancingPolicy::ClientSide(by) = chooser { by } else { BalancingStrategy::default() };
-        let instances: Vec<_> = (0..SERVER_COUNT).map(instance).collect();
-        let caller = || {
-            let mut caller = Picker::new(by, chance.next_u64());
-            caller.update(&instances, CALLER_COUNT, Moment::default());
-            caller
+        let strategy = match policy {
+            BalancingPolicy::ClientSide(strategy) => strategy,
+            BalancingPolicy::Oracle => BalancingStrategy::default(),
         };
-        let callers = std::iter::repeat_with(caller).take(CALLER_COUNT).collect();
-        let mut queue =
-            || ServerQueue { len: 0, idle_at: 0.0, next_load_report_at: chance.gen_unit_f64() * every };
-        let queues = (0..SERVER_COUNT).map(|_| queue()).collect();
-        let under_way = BTreeSet::new();
+        let instances: Vec<_> = (0..SERVER_COUNT).map(new_instance).collect();
+        let new_picker = || {
+            let mut picker = Picker::new(strategy, rng.next_u64());
+            picker.update(&instances, CALLER_COUNT, Moment::default());
+            picker
+        };
+        let callers = std::iter::repeat_with(new_picker).take(CALLER_COUNT).collect();
+        let mut new_queue = || ServerQueue {
+            len: 0,
+            idle_at: 0.0,
+            next_load_report_at: rng.gen_unit_f64() * load_report_interval,
+        };
+        let queues = (0..SERVER_COUNT).map(|_| new_queue()).collect();
+        let in_flight_requests = BTreeSet::new();
         Self {
             now: 0.0,
-            policy: chooser,
+            policy,
             callers,
             instances,
             queues,
-            load_report_interval: every,
-            in_flight_requests: under_way,
-            rng: chance.clone(),
+            load_report_interval,
+            in_flight_requests,
+            rng: rng.clone(),
         }
     }
 
-    /// Lets the next request come. Returns how long it waits.
+    /// Advances to the arrival of the next request, assigns the request to a server, and returns its queueing
+    /// delay in microseconds.
     fn simulate_request(&mut self) -> f64 {
         self.now +=
             self.sample_exponential(MEAN_SERVICE_TIME_MICROS / (SERVER_UTILISATION * SERVER_COUNT as f64));
@@ -145,30 +171,32 @@ impl QueueingModel {
         let caller = self.rng.gen_below(CALLER_COUNT);
         self.publish_due_load_reports(caller);
         let server = self.choose_server(caller);
-        let begins = self.queues[server].idle_at.max(self.now);
-        let end = begins + self.sample_exponential(MEAN_SERVICE_TIME_MICROS);
-        self.queues[server].idle_at = end;
+        let starts_at = self.queues[server].idle_at.max(self.now);
+        let ends_at = starts_at + self.sample_exponential(MEAN_SERVICE_TIME_MICROS);
+        self.queues[server].idle_at = ends_at;
         self.queues[server].len += 1;
-        self.in_flight_requests.insert((to_whole_micros(end), caller, server));
-        begins - self.now
+        self.in_flight_requests.insert((to_whole_micros(ends_at), caller, server));
+        starts_at - self.now
     }
 
     fn sample_exponential(&mut self, mean: f64) -> f64 {
         -libm::log(1.0 - self.rng.gen_unit_f64()) * mean
     }
 
-    /// Ends the requests that are over by now.
+    /// Removes completed requests from their servers' queues, and reports each completion to the caller's
+    /// picker.
     fn complete_finished_requests(&mut self) {
-        let left = self.in_flight_requests.split_off(&(to_whole_micros(self.now), 0, 0));
-        for (_, caller, server) in std::mem::replace(&mut self.in_flight_requests, left) {
+        let unfinished = self.in_flight_requests.split_off(&(to_whole_micros(self.now), 0, 0));
+        for (_, caller, server) in std::mem::replace(&mut self.in_flight_requests, unfinished) {
             self.queues[server].len -= 1;
             self.callers[caller].release(&self.instances[server]);
         }
     }
 
-    /// Lets servers tell their load figures, if it is time. If figures are always fresh, only `caller` needs them.
+    /// Publishes the load reports that are due, and passes them to the callers. When reports are always
+    /// fresh, only `caller` is updated, because only that caller is about to choose a server.
     fn publish_due_load_reports(&mut self, caller: usize) {
-        let mut is_news = false;
+        let mut has_new_report = false;
         for (queue, instance) in self.queues.iter_mut().zip(&mut self.instances) {
             if queue.next_load_report_at <= self.now {
                 let version = instance.load.map_or(1, |load| load.version.0 + 1);
@@ -178,13 +206,15 @@ impl QueueingModel {
                 } else {
                     0.0
                 };
-                is_news = true;
+                has_new_report = true;
             }
         }
         let now = Moment::from_micros(to_whole_micros(self.now).cast_signed());
-        let all = if self.load_report_interval > 0.0 { 0..CALLER_COUNT } else { caller..caller + 1 };
-        if is_news {
-            self.callers[all].iter_mut().for_each(|caller| caller.update(&self.instances, CALLER_COUNT, now));
+        let recipients = if self.load_report_interval > 0.0 { 0..CALLER_COUNT } else { caller..caller + 1 };
+        if has_new_report {
+            for picker in &mut self.callers[recipients] {
+                picker.update(&self.instances, CALLER_COUNT, now);
+            }
         }
     }
 
@@ -192,40 +222,55 @@ impl QueueingModel {
         let now = Moment::from_micros(to_whole_micros(self.now).cast_signed());
         if let BalancingPolicy::ClientSide(_) = self.policy {
             let picked = self.callers[caller].pick(now).expect("all are live");
-            return self.instances.iter().position(|one| one.node == picked.node).expect("it is one of them");
+            return self
+                .instances
+                .iter()
+                .position(|instance| instance.node == picked.node)
+                .expect("it is one of them");
         }
-        let least = self.queues.iter().map(|queue| queue.len).min().expect("there are some");
-        let all: Vec<_> = (0..SERVER_COUNT).filter(|server| self.queues[*server].len == least).collect();
-        all[self.rng.gen_below(all.len())]
+        let min_queue_len = self.queues.iter().map(|queue| queue.len).min().expect("there are some");
+        let shortest_queues: Vec<_> =
+            (0..SERVER_COUNT).filter(|server| self.queues[*server].len == min_queue_len).collect();
+        shortest_queues[self.rng.gen_below(shortest_queues.len())]
     }
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a run takes minutes")]
-fn to_whole_micros(time: f64) -> u64 {
-    time as u64
+fn to_whole_micros(micros: f64) -> u64 {
+    micros as u64
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// With fresh figures, the default way to choose waits at most twice as long as an oracle. With old ones, it is
-    /// hardly worse than round robin.
+    /// With fresh load reports, the default strategy waits at most twice as long as the oracle. With stale
+    /// reports, it is at most 5 % worse than round robin.
     #[test]
-    fn old_figures_pile_nothing_up() {
-        let wait =
-            |chooser, age| simulate_mean_wait(chooser, age, 40_000, &mut LabRng::new(1, "balancing", 0));
-        // Neither of these looks at figures, so they may be old. Fresh ones take long to tell.
-        let oracle = wait(BalancingPolicy::Oracle, 10.0);
-        let in_turn = wait(BalancingPolicy::ClientSide(BalancingStrategy::RoundRobin), 10.0);
-        let adaptive = LOAD_REPORT_AGES_SECS
-            .map(|age| wait(BalancingPolicy::ClientSide(BalancingStrategy::Adaptive), age));
-        let fresh = adaptive[0];
-        assert!(fresh <= 2.0 * oracle, "{fresh} with fresh figures, {oracle} with an oracle");
-        for (age, adaptive) in LOAD_REPORT_AGES_SECS.into_iter().zip(adaptive) {
-            assert!(adaptive <= 1.05 * in_turn, "{adaptive} with figures {age} s old, {in_turn} in turn");
+    fn adaptive_strategy_avoids_herding_on_stale_load_reports() {
+        let mean_wait = |policy, age_secs| {
+            simulate_mean_wait(policy, age_secs, 40_000, &mut LabRng::new(1, "balancing", 0))
+        };
+        // Neither policy reads load reports, so use old ones, which are faster to simulate.
+        let oracle_wait = mean_wait(BalancingPolicy::Oracle, 10.0);
+        let round_robin_wait = mean_wait(BalancingPolicy::ClientSide(BalancingStrategy::RoundRobin), 10.0);
+        let adaptive_waits = LOAD_REPORT_AGES_SECS
+            .map(|age_secs| mean_wait(BalancingPolicy::ClientSide(BalancingStrategy::Adaptive), age_secs));
+        let fresh_wait = adaptive_waits[0];
+        assert!(
+            fresh_wait <= 2.0 * oracle_wait,
+            "{fresh_wait} with fresh figures, {oracle_wait} with an oracle"
+        );
+        for (age_secs, adaptive_wait) in LOAD_REPORT_AGES_SECS.into_iter().zip(adaptive_waits) {
+            assert!(
+                adaptive_wait <= 1.05 * round_robin_wait,
+                "{adaptive_wait} with figures {age_secs} s old, {round_robin_wait} in turn"
+            );
         }
-        let herd = wait(BalancingPolicy::ClientSide(BalancingStrategy::LeastLoad), 1.0);
-        assert!(herd > 10.0 * in_turn, "all callers choose the same server: {herd}");
+        let least_load_wait = mean_wait(BalancingPolicy::ClientSide(BalancingStrategy::LeastLoad), 1.0);
+        assert!(
+            least_load_wait > 10.0 * round_robin_wait,
+            "all callers choose the same server: {least_load_wait}"
+        );
     }
 }

@@ -1,5 +1,7 @@
-//! The broadcast challenge of fly.io: 25 nodes on slow links, a hundred messages in a second, and limits for how soon all
-//! nodes have each one and for what that takes.
+//! The `broadcast` experiment: the workload of fly.io's broadcast challenge, run on Tidings topics.
+//!
+//! 25 nodes on links with 100 ms of latency publish 100 messages per second in total. The challenge limits
+//! both the time until all nodes have a broadcast and the number of network messages per operation.
 
 use std::time::Duration;
 
@@ -16,27 +18,28 @@ use crate::sample::Sample;
 
 const NODE_COUNT: usize = 25;
 const BROADCASTS_PER_SECOND: usize = 100;
-/// A message is a number, as in the challenge.
+/// The payload size of a broadcast. It is small because the challenge broadcasts only a number.
 const MESSAGE_BYTES: usize = 5;
 const LINK_LATENCY: Duration = Duration::from_millis(100);
 
-/// A part of the challenge, and the configuration that it is tried with.
+/// A part of fly.io's challenge. Each part has its own limits and runs with its own node configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ChallengePart {
-    /// Few messages: the default configuration.
+    /// Part 3e, which allows few messages per operation. Runs with the default configuration.
     FewMessages,
-    /// Little delay: random rumors.
+    /// Part 3d, which requires low latency. Runs with rumors pushed to random nodes.
     LowLatency,
 }
 
-/// What the links do.
+/// The latency and connectivity of the simulated network links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkModel {
     /// Each message takes 100 ms.
     ConstantLatency,
-    /// Each message takes 100 ms on the mean, by an exponential distribution.
+    /// Latencies are exponentially distributed with a mean of 100 ms.
     ExponentialLatency,
-    /// Each message takes 100 ms. For the second half of the time, no message comes from one half of the nodes to the other.
+    /// Each message takes 100 ms, and the cluster is partitioned into two halves for the second half of the
+    /// run.
     Partitioned,
 }
 
@@ -66,8 +69,8 @@ impl ChallengePart {
         }
     }
 
-    /// The limits of messages between nodes for each operation, and of the time until all nodes have it, in milliseconds: the
-    /// median and the longest.
+    /// Returns the challenge's limits as `(messages per operation, median latency, maximum latency)`. A
+    /// latency is the time in milliseconds until all nodes have a broadcast.
     fn message_and_latency_limits(self) -> (f64, f64, f64) {
         match self {
             Self::FewMessages => (20.0, 1_000.0, 2_000.0),
@@ -86,18 +89,21 @@ impl LinkModel {
     }
 }
 
+/// Runs the `broadcast` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
     let mut series = Vec::new();
     for (colour, part) in [ChallengePart::FewMessages, ChallengePart::LowLatency].into_iter().enumerate() {
-        for links in [LinkModel::ConstantLatency, LinkModel::ExponentialLatency, LinkModel::Partitioned] {
-            let (more, last) = measure_challenge_part(lab, part, links, 10 * GOSSIP_INTERVAL);
-            rows.extend(more);
-            if links == LinkModel::ConstantLatency {
+        for link_model in [LinkModel::ConstantLatency, LinkModel::ExponentialLatency, LinkModel::Partitioned]
+        {
+            let (part_rows, latencies_ms) =
+                measure_challenge_part(lab, part, link_model, 10 * GOSSIP_INTERVAL);
+            rows.extend(part_rows);
+            if link_model == LinkModel::ConstantLatency {
                 series.push(cdf_series(
                     &format!("{}, {}", part.name(), part.config_description()),
                     colour,
-                    &last,
+                    &latencies_ms,
                 ));
             }
         }
@@ -111,19 +117,21 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Broadcast, rows, figures: vec![figure] }
 }
 
-/// Lets nodes broadcast twice for `half`, and compares what came of it with the limits.
+/// Runs one part of the challenge for twice `half_duration`. Returns rows that compare the results with the
+/// challenge's limits, and the time in milliseconds that each broadcast took to reach all nodes.
 fn measure_challenge_part(
     lab: &Lab<'_>,
     part: ChallengePart,
-    links: LinkModel,
-    half: Duration,
+    link_model: LinkModel,
+    half_duration: Duration,
 ) -> (Vec<Row>, Sample) {
-    let what = format!("broadcast, {}, {}", part.name(), links.name());
-    let runs = lab.measure_runs(&what, if links == LinkModel::ConstantLatency { 2 } else { 1 }, |chance| {
-        simulate_broadcasts(part, links, half, chance)
-    });
-    let last = Sample::new(runs.iter().flat_map(|run| &run.last_subscriber_latencies_ms).copied());
-    let messages = |run: &DeliveryStats| {
+    let label = format!("broadcast, {}, {}", part.name(), link_model.name());
+    let runs =
+        lab.measure_runs(&label, if link_model == LinkModel::ConstantLatency { 2 } else { 1 }, |rng| {
+            simulate_broadcasts(part, link_model, half_duration, rng)
+        });
+    let latencies_ms = Sample::new(runs.iter().flat_map(|run| &run.last_subscriber_latencies_ms).copied());
+    let messages_per_broadcast = |run: &DeliveryStats| {
         (run.network_counts.messages() + run.network_counts.frames) as f64
             / run.last_subscriber_latencies_ms.len() as f64
     };
@@ -131,7 +139,7 @@ fn measure_challenge_part(
         let params = vec![
             ("challenge", part.name().into()),
             ("setting", part.config_description().into()),
-            ("links", links.name().into()),
+            ("links", link_model.name().into()),
             ("metric", metric.into()),
         ];
         Row::new(Experiment::Broadcast, params, measured)
@@ -139,43 +147,49 @@ fn measure_challenge_part(
     let missing: usize =
         runs.iter().map(|run| run.undelivered_messages + run.reported_gaps + run.refused_publishes).sum();
     let mut rows = vec![row("missing", missing as f64).at_most(0.0)];
-    if links != LinkModel::Partitioned {
-        let (most, median, longest) = part.message_and_latency_limits();
-        let of = [
-            row("messages_per_broadcast", Sample::new(runs.iter().map(messages)).mean()).at_most(most),
-            row("to_all_median_ms", last.median()).at_most(median),
-            row("to_all_longest_ms", last.percentile(100)).at_most(longest),
+    if link_model != LinkModel::Partitioned {
+        let (max_messages, max_median_ms, max_latency_ms) = part.message_and_latency_limits();
+        let limit_rows = [
+            row("messages_per_broadcast", Sample::new(runs.iter().map(messages_per_broadcast)).mean())
+                .at_most(max_messages),
+            row("to_all_median_ms", latencies_ms.median()).at_most(max_median_ms),
+            row("to_all_longest_ms", latencies_ms.percentile(100)).at_most(max_latency_ms),
         ];
-        // The limits are for links of 100 ms.
-        rows.extend(
-            of.map(|row| if links == LinkModel::ConstantLatency { row } else { Row { high: None, ..row } }),
-        );
+        // The challenge's limits apply only to a constant latency of 100 ms.
+        rows.extend(limit_rows.map(|row| {
+            if link_model == LinkModel::ConstantLatency { row } else { Row { high: None, ..row } }
+        }));
     }
-    (rows, last)
+    (rows, latencies_ms)
 }
 
-/// Lets all nodes together broadcast for `half`, and as long again with what the links do then.
+/// Publishes broadcasts for two periods of `half_duration`, and returns the delivery statistics. With
+/// [`LinkModel::Partitioned`], the cluster is partitioned during the second period.
 fn simulate_broadcasts(
     part: ChallengePart,
-    links: LinkModel,
-    half: Duration,
-    chance: &mut LabRng,
+    link_model: LinkModel,
+    half_duration: Duration,
+    rng: &mut LabRng,
 ) -> DeliveryStats {
-    let latency = match links {
+    let latency = match link_model {
         LinkModel::ConstantLatency | LinkModel::Partitioned => (LINK_LATENCY, Duration::ZERO),
         LinkModel::ExponentialLatency => (Duration::ZERO, LINK_LATENCY),
     };
-    let mut traffic = PublishWorkload::new(NODE_COUNT, &part.config(), latency, chance);
-    traffic.publish_for(half, BROADCASTS_PER_SECOND, MESSAGE_BYTES, chance);
-    if links == LinkModel::Partitioned {
-        let (one, other) = traffic.nodes.split_at(NODE_COUNT / 2);
-        traffic.sim.network.partition(one, other);
+    let mut workload = PublishWorkload::new(NODE_COUNT, &part.config(), latency, rng);
+    workload.publish_for(half_duration, BROADCASTS_PER_SECOND, MESSAGE_BYTES, rng);
+    if link_model == LinkModel::Partitioned {
+        let (first_half, second_half) = workload.nodes.split_at(NODE_COUNT / 2);
+        workload.sim.network.partition(first_half, second_half);
     }
-    traffic.publish_for(half, BROADCASTS_PER_SECOND, MESSAGE_BYTES, chance);
-    traffic.sim.network.heal();
+    workload.publish_for(half_duration, BROADCASTS_PER_SECOND, MESSAGE_BYTES, rng);
+    workload.sim.network.heal();
     // In the challenge, all nodes have to have all values ten seconds after the network has healed.
-    traffic.sim.run(if links == LinkModel::Partitioned { 10 * GOSSIP_INTERVAL } else { 2 * GOSSIP_INTERVAL });
-    traffic.delivery_stats()
+    workload.sim.run(if link_model == LinkModel::Partitioned {
+        10 * GOSSIP_INTERVAL
+    } else {
+        2 * GOSSIP_INTERVAL
+    });
+    workload.delivery_stats()
 }
 
 #[cfg(test)]
@@ -183,18 +197,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_parts_keep_to_their_limits() {
+    fn both_challenge_parts_meet_their_limits() {
         let lab = Lab { runs: Some(1), ..Lab::default() };
         for part in [ChallengePart::FewMessages, ChallengePart::LowLatency] {
             let (rows, _) =
                 measure_challenge_part(&lab, part, LinkModel::ConstantLatency, 3 * GOSSIP_INTERVAL);
-            let wrong: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
-            assert!(wrong.is_empty(), "{wrong:#?}");
+            let rejected_rows: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
+            assert!(rejected_rows.is_empty(), "{rejected_rows:#?}");
         }
     }
 
     #[test]
-    fn halves_have_everything_ten_seconds_after_they_meet() {
+    fn delivers_every_broadcast_within_ten_seconds_after_a_partition_heals() {
         let lab = Lab { runs: Some(1), ..Lab::default() };
         let (rows, _) = measure_challenge_part(
             &lab,

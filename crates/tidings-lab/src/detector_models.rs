@@ -1,5 +1,8 @@
-//! How soon a crash is seen, and how often living nodes are suspected: the models of two detectors, and the full
-//! protocol.
+//! The `detect` experiment: crash detection time and false suspicions of three failure detectors.
+//!
+//! It first reproduces published results with models of SWIM (Das, Gupta and Motivala 2002) and of the phi
+//! accrual detector (Hayashibara et al. 2004). It then measures how long the full protocol takes to convict a
+//! crashed node, that is, to mark it as unreachable.
 
 use tidings_core::{Config, Gossiper, MemberState, Moment};
 
@@ -14,92 +17,109 @@ use crate::sample::Sample;
 use crate::{phi_accrual, swim_probe_model};
 use tidings_world::PerMille;
 
+/// Runs the `detect` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = measure_swim_first_detection(lab);
     rows.extend(measure_swim_false_suspicions(lab));
-    let (phi, figure) = measure_phi_accrual(lab);
-    rows.extend(phi);
+    let (phi_rows, figure) = measure_phi_accrual(lab);
+    rows.extend(phi_rows);
     rows.extend(measure_protocol_crashes(lab));
     Findings { experiment: Experiment::Detect, rows, figures: vec![figure] }
 }
 
 fn result_row(detector: &str, params: Vec<(&'static str, Param)>, metric: &str, measured: f64) -> Row {
-    let mut all = vec![("detector", detector.into())];
-    all.extend(params);
-    all.push(("metric", metric.into()));
-    Row::new(Experiment::Detect, all, measured)
+    let mut all_params = vec![("detector", detector.into())];
+    all_params.extend(params);
+    all_params.push(("metric", metric.into()));
+    Row::new(Experiment::Detect, all_params, measured)
 }
 
 fn measure_swim_first_detection(lab: &Lab<'_>) -> Vec<Row> {
-    let of = |members| {
-        let what = format!("detect, SWIM, {members} members");
-        let periods = lab.measure_runs(&what, 20_000, |chance| {
-            f64::from(swim_probe_model::simulate_first_detection_period(members, chance))
+    let row_for_size = |member_count| {
+        let label = format!("detect, SWIM, {member_count} members");
+        let periods = lab.measure_runs(&label, 20_000, |rng| {
+            f64::from(swim_probe_model::simulate_first_detection_period(member_count, rng))
         });
         let row = result_row(
             "swim",
-            vec![("nodes", members.into())],
+            vec![("nodes", member_count.into())],
             "first_detection_periods",
             Sample::new(periods).mean(),
         );
-        // By section 3.1 of the paper, it is e / (e - 1) = 1.58 for many members, and less for eight.
-        match members {
-            32.. => {
-                row.with_expected(swim_probe_model::expected_detection_periods(members)).within(1.45, 1.70)
+        // Section 3.1 of the SWIM paper gives e / (e - 1) = 1.58 periods for large groups. Eight members need
+        // less.
+        match member_count {
+            32.. => row
+                .with_expected(swim_probe_model::expected_detection_periods(member_count))
+                .within(1.45, 1.70),
+            _ => {
+                row.with_absolute_tolerance(swim_probe_model::expected_detection_periods(member_count), 0.06)
             }
-            _ => row.with_absolute_tolerance(swim_probe_model::expected_detection_periods(members), 0.06),
         }
     };
-    [8, 32, 128, 1_000].map(of).into()
+    [8, 32, 128, 1_000].map(row_for_size).into()
 }
 
 fn measure_swim_false_suspicions(lab: &Lab<'_>) -> Vec<Row> {
     const PROBES_PER_RUN: usize = 100_000;
-    let of = |helpers: u8| {
-        let what = format!("detect, SWIM, {helpers} helpers");
-        let counts = lab.measure_runs(&what, 100, |chance| {
+    let row_for_helpers = |helper_count: u8| {
+        let label = format!("detect, SWIM, {helper_count} helpers");
+        let suspicion_counts = lab.measure_runs(&label, 100, |rng| {
             swim_probe_model::count_false_suspicions(
-                helpers.into(),
+                helper_count.into(),
                 Probability::from_fraction(0.1),
                 PROBES_PER_RUN,
-                chance,
+                rng,
             ) as f64
         });
-        let share = Sample::new(counts).mean() / PROBES_PER_RUN as f64;
-        let params = vec![("loss", 0.1.into()), ("helpers", usize::from(helpers).into())];
-        result_row("swim", params, "false_suspicions_per_member_and_period", share).with_relative_tolerance(
-            swim_probe_model::expected_false_suspicion_rate(helpers.into(), 0.1),
-            0.1,
-        )
+        let false_suspicion_rate = Sample::new(suspicion_counts).mean() / PROBES_PER_RUN as f64;
+        let params = vec![("loss", 0.1.into()), ("helpers", usize::from(helper_count).into())];
+        result_row("swim", params, "false_suspicions_per_member_and_period", false_suspicion_rate)
+            .with_relative_tolerance(
+                swim_probe_model::expected_false_suspicion_rate(helper_count.into(), 0.1),
+                0.1,
+            )
     };
-    [1, 3, 5].map(of).into()
+    [1, 3, 5].map(row_for_helpers).into()
 }
 
 fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
-    let traces = lab
-        .measure_runs("detect, phi accrual", 40, |chance| phi_accrual::evaluate_thresholds(200_000, chance));
-    let mean = |at: usize, of: fn(&phi_accrual::DetectorQuality) -> f64| {
-        Sample::new(traces.iter().map(|trace| of(&trace[at]))).mean()
+    let qualities_by_run =
+        lab.measure_runs("detect, phi accrual", 40, |rng| phi_accrual::evaluate_thresholds(200_000, rng));
+    let mean = |threshold_index: usize, metric: fn(&phi_accrual::DetectorQuality) -> f64| {
+        Sample::new(qualities_by_run.iter().map(|qualities| metric(&qualities[threshold_index]))).mean()
     };
     let mut rows = Vec::new();
-    let mut mistakes = Vec::new();
-    let mut detections = Vec::new();
-    // The paper's figures 8 and 9, read by eye. The trace that they are of is not available.
-    let paper = [0.09, 0.05, 0.033, 0.022, 0.0125, 0.0037, 0.0025, 0.0011]
+    let mut mistake_rates = Vec::new();
+    let mut detection_times_secs = Vec::new();
+    // Mistake rates and detection times, read by eye from figures 8 and 9 of Hayashibara et al. Their
+    // heartbeat trace is not available.
+    let published_values = [0.09, 0.05, 0.033, 0.022, 0.0125, 0.0037, 0.0025, 0.0011]
         .into_iter()
         .zip([0.26, 0.27, 0.28, 0.30, 0.36, 0.60, 1.23, 2.57]);
-    for ((at, &(threshold, _)), paper) in phi_accrual::PHI_THRESHOLDS.iter().enumerate().zip(paper) {
-        let params = || vec![("threshold", threshold.into())];
-        mistakes.push((threshold, mean(at, |watched| watched.mistakes_per_second)));
-        detections.push(mean(at, |watched| watched.detection_time_secs));
-        rows.push(result_row("phi", params(), "mistakes_per_second", mistakes[at].1).with_expected(paper.0));
-        rows.push(result_row("phi", params(), "detection_s", detections[at]).with_expected(paper.1));
+    for (index, (published_mistake_rate, published_detection_secs)) in published_values.enumerate() {
+        let (threshold, _) = phi_accrual::PHI_THRESHOLDS[index];
+        let row =
+            |metric, measured| result_row("phi", vec![("threshold", threshold.into())], metric, measured);
+        let mistake_rate = mean(index, |quality| quality.mistakes_per_second);
+        let detection_secs = mean(index, |quality| quality.detection_time_secs);
+        mistake_rates.push((threshold, mistake_rate));
+        detection_times_secs.push(detection_secs);
+        rows.push(row("mistakes_per_second", mistake_rate).with_expected(published_mistake_rate));
+        rows.push(row("detection_s", detection_secs).with_expected(published_detection_secs));
     }
-    let drop = mistakes[3].1 / mistakes[5].1;
-    rows.push(result_row("phi", Vec::new(), "mistakes_at_8_over_12", drop).with_expected(5.9).at_least(4.0));
-    let rise = detections[5] / detections[3];
+    // Indices 3 and 5 are the thresholds 8 and 12.
+    let mistake_rate_ratio = mistake_rates[3].1 / mistake_rates[5].1;
     rows.push(
-        result_row("phi", Vec::new(), "detection_at_12_over_8", rise).with_expected(2.0).within(1.0, 2.5),
+        result_row("phi", Vec::new(), "mistakes_at_8_over_12", mistake_rate_ratio)
+            .with_expected(5.9)
+            .at_least(4.0),
+    );
+    let detection_time_ratio = detection_times_secs[5] / detection_times_secs[3];
+    rows.push(
+        result_row("phi", Vec::new(), "detection_at_12_over_8", detection_time_ratio)
+            .with_expected(2.0)
+            .within(1.0, 2.5),
     );
     let figure = Figure {
         title: "Phi accrual: mistakes by threshold".to_owned(),
@@ -115,85 +135,97 @@ fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
                     .filter_map(|row| Some((row.numeric_param("threshold"), row.expected?)))
                     .collect(),
             ),
-            Series::new("measured on ours", 0, SeriesStyle::Points, mistakes),
+            Series::new("measured on ours", 0, SeriesStyle::Points, mistake_rates),
         ],
     };
     (rows, figure)
 }
 
-/// When a crash was convicted by the first and by the last of the other nodes, in intervals after the crash.
+/// The times at which the first and the last observer marked a crashed node as unreachable, in gossip
+/// intervals after the crash.
 struct ConvictionTimes {
     first_observer_intervals: f64,
     last_observer_intervals: f64,
 }
 
-/// When the first observer convicts a crash, in the median. After 0.7 intervals, a node begins an exchange with the
-/// crashed one. The patience takes two intervals, and half of the 0.3 between attempts is added. The last attempt fails
-/// after half an interval more: that is how long nodes wait for answers that take a fifth of an interval.
+/// The expected median time from a crash until the first observer marks the node as unreachable, in gossip
+/// intervals.
+///
+/// The terms are: 0.7 until some node starts an exchange with the crashed node, 2 for the `patience` setting,
+/// half of the 0.3 between probes, and 0.5 for the last probe to time out at a round-trip time of a fifth of
+/// an interval.
 const EXPECTED_FIRST_CONVICTION_INTERVALS: f64 = 0.7 + 2.0 + 0.15 + 0.5;
 
-/// Among so few nodes, each one's own attempts have to count. That takes a little longer.
+/// The largest cluster that gets a wider tolerance for detection time. With so few nodes, each node must rely
+/// on its own failed probes, which takes slightly longer.
 const SMALL_CLUSTER_MAX_NODES: usize = 8;
 
-/// The full protocol, beside what its design computed for evidence from attempts, with a patience of two intervals and
-/// answers that come at once. The first conviction then takes 2.9 intervals in the median, and 7.0 in one crash of a
-/// hundred, at any number of nodes. Until all nodes convict the crashed one, it may take as much longer as a write
-/// takes to spread.
+/// Measures crash detection in the full protocol, and compares it with the predictions of the protocol's
+/// design.
+///
+/// The design assumed a `patience` of two intervals and no latency. It predicts the first conviction after
+/// 2.9 intervals (median) and 7.0 intervals (99th percentile) at any cluster size. Conviction by all nodes
+/// may additionally take as long as a write takes to spread.
 fn measure_protocol_crashes(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (nodes, loss) in [(5, 0), (30, 0), (30, 250), (100, 0)] {
-        let what = format!("detect, the full protocol, {nodes} nodes, loss {loss} in 1000");
-        let convicted = lab.measure_runs(&what, 250, |chance| simulate_crash(nodes, PerMille(loss), chance));
-        let first = Sample::new(convicted.iter().map(|convicted| convicted.first_observer_intervals));
-        let last = Sample::new(convicted.iter().map(|convicted| convicted.last_observer_intervals));
-        let spread = model_spread_intervals(lab, nodes, f64::from(loss) / 1_000.0);
+    for (node_count, loss_permille) in [(5, 0), (30, 0), (30, 250), (100, 0)] {
+        let label = format!("detect, the full protocol, {node_count} nodes, loss {loss_permille} in 1000");
+        let conviction_times =
+            lab.measure_runs(&label, 250, |rng| simulate_crash(node_count, PerMille(loss_permille), rng));
+        let first_observer = Sample::new(conviction_times.iter().map(|times| times.first_observer_intervals));
+        let last_observer = Sample::new(conviction_times.iter().map(|times| times.last_observer_intervals));
+        let spread_intervals = model_spread_intervals(lab, node_count, f64::from(loss_permille) / 1_000.0);
         let row = |metric: &str, measured| {
-            let params = vec![("nodes", nodes.into()), ("loss", (f64::from(loss) / 1_000.0).into())];
+            let params =
+                vec![("nodes", node_count.into()), ("loss", (f64::from(loss_permille) / 1_000.0).into())];
             result_row("protocol", params, metric, measured)
         };
         rows.extend([
-            row("first_conviction_median_intervals", first.median())
+            row("first_conviction_median_intervals", first_observer.median())
                 .with_expected(EXPECTED_FIRST_CONVICTION_INTERVALS)
                 .within(
                     2.0,
                     EXPECTED_FIRST_CONVICTION_INTERVALS
-                        + if nodes <= SMALL_CLUSTER_MAX_NODES { 0.6 } else { 0.4 },
+                        + if node_count <= SMALL_CLUSTER_MAX_NODES { 0.6 } else { 0.4 },
                 ),
-            row("first_conviction_p99_intervals", first.percentile(99)).with_expected(7.0).at_most(10.0),
-            row("all_convict_median_intervals", last.median()).at_most(2.9 + spread),
-            row("all_convict_p99_intervals", last.percentile(99)),
+            row("first_conviction_p99_intervals", first_observer.percentile(99))
+                .with_expected(7.0)
+                .at_most(10.0),
+            row("all_convict_median_intervals", last_observer.median()).at_most(2.9 + spread_intervals),
+            row("all_convict_p99_intervals", last_observer.percentile(99)),
         ]);
     }
     rows
 }
 
-/// How many intervals news takes to reach all nodes, by the model of free timers.
-fn model_spread_intervals(lab: &Lab<'_>, nodes: usize, loss: f64) -> f64 {
-    let timers = AsyncEpidemic {
-        nodes,
+/// Returns the mean number of gossip intervals that an update takes to reach all nodes in the
+/// [`AsyncEpidemic`] model.
+fn model_spread_intervals(lab: &Lab<'_>, node_count: usize, loss: f64) -> f64 {
+    let model = AsyncEpidemic {
+        nodes: node_count,
         fanout: 1,
         exchange_timing: ExchangeTiming::Staggered,
         latency_percent_of_interval: 10,
         loss_probability: Probability::from_fraction(loss),
     };
-    let what = format!("detect, the model of {nodes}, loss {loss}");
-    Sample::new(lab.measure_runs(&what, 400, |chance| timers.run(chance).time_to_last_node)).mean()
+    let label = format!("detect, the model of {node_count}, loss {loss}");
+    Sample::new(lab.measure_runs(&label, 400, |rng| model.run(rng).time_to_last_node)).mean()
 }
 
-fn simulate_crash(nodes: usize, loss: PerMille, chance: &mut LabRng) -> ConvictionTimes {
-    let (mut sim, places) = full_protocol::start_warm_cluster(nodes, &Config::new("lab"), chance);
+fn simulate_crash(node_count: usize, loss: PerMille, rng: &mut LabRng) -> ConvictionTimes {
+    let (mut sim, nodes) = full_protocol::start_warm_cluster(node_count, &Config::new("lab"), rng);
     sim.network.loss = loss;
     sim.run(10 * GOSSIP_INTERVAL);
-    let victim = places[chance.gen_below(nodes)];
+    let victim = nodes[rng.gen_below(node_count)];
     sim.crash(victim);
-    let name = sim.name(victim).clone();
-    let others: Vec<_> = places.into_iter().filter(|&place| place != victim).collect();
-    let convicts = |core: &Gossiper| {
-        let state = core.state(&name, Moment::default());
+    let victim_name = sim.name(victim).clone();
+    let observers: Vec<_> = nodes.into_iter().filter(|&node| node != victim).collect();
+    let has_convicted = |core: &Gossiper| {
+        let state = core.state(&victim_name, Moment::default());
         state.is_some_and(|state| state.member.standing == MemberState::Unreachable)
     };
-    let times = sim.run_until_each(&others, 300 * GOSSIP_INTERVAL, convicts);
-    assert_eq!(times.len(), others.len(), "all convict it within 300 intervals");
+    let times = sim.run_until_each(&observers, 300 * GOSSIP_INTERVAL, has_convicted);
+    assert_eq!(times.len(), observers.len(), "all convict it within 300 intervals");
     ConvictionTimes {
         first_observer_intervals: times[0].as_secs_f64(),
         last_observer_intervals: times[times.len() - 1].as_secs_f64(),
@@ -204,29 +236,30 @@ fn simulate_crash(nodes: usize, loss: PerMille, chance: &mut LabRng) -> Convicti
 mod tests {
     use super::*;
 
-    /// Everybody accuses the crashed node here, and only some of them count.
+    /// In this cluster every node reports failed probes of the crashed node, but only some of the reports
+    /// count as evidence.
     #[test]
-    fn all_of_a_hundred_convict_where_answers_take_long() {
+    fn all_of_100_nodes_convict_a_crashed_node_despite_high_latency() {
         let lab = Lab { runs: Some(24), ..Lab::default() };
-        let convicted =
-            lab.measure_runs("detect, the full protocol, 100 nodes, loss 0 in 1000", 24, |chance| {
-                simulate_crash(100, PerMille(0), chance)
+        let conviction_times =
+            lab.measure_runs("detect, the full protocol, 100 nodes, loss 0 in 1000", 24, |rng| {
+                simulate_crash(100, PerMille(0), rng)
             });
-        let last = Sample::new(convicted.iter().map(|convicted| convicted.last_observer_intervals));
-        assert!(last.percentile(100) < 13.0, "{}", last.percentile(100));
+        let last_observer = Sample::new(conviction_times.iter().map(|times| times.last_observer_intervals));
+        assert!(last_observer.percentile(100) < 13.0, "{}", last_observer.percentile(100));
     }
 
     #[test]
-    fn a_crash_is_seen_after_the_patience_and_before_ten_intervals() {
+    fn detects_a_crash_after_the_patience_and_within_ten_intervals() {
         let lab = Lab { runs: Some(5), ..Lab::default() };
-        for convicted in lab.measure_runs("crash", 5, |chance| simulate_crash(12, PerMille(0), chance)) {
+        for times in lab.measure_runs("crash", 5, |rng| simulate_crash(12, PerMille(0), rng)) {
             assert!(
-                convicted.first_observer_intervals >= 2.0
-                    && convicted.first_observer_intervals <= convicted.last_observer_intervals,
+                times.first_observer_intervals >= 2.0
+                    && times.first_observer_intervals <= times.last_observer_intervals,
                 "{}",
-                convicted.first_observer_intervals
+                times.first_observer_intervals
             );
-            assert!(convicted.last_observer_intervals < 10.0, "{}", convicted.last_observer_intervals);
+            assert!(times.last_observer_intervals < 10.0, "{}", times.last_observer_intervals);
         }
     }
 }

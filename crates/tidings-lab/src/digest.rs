@@ -1,4 +1,9 @@
-//! In how many owners two nodes differ when they gossip, and what it takes to tell these.
+//! The `digest` experiment: how many digest entries differ between two gossiping nodes, and the cost of
+//! finding them with a sketch.
+//!
+//! It compares versions that count only writes, as in Tidings, with versions that also count heartbeats, as
+//! in Cassandra. It then measures the overhead of the rateless invertible Bloom lookup table that `sketch.rs`
+//! models.
 
 use crate::async_epidemic::{AsyncEpidemic, ExchangeTiming};
 use crate::experiment::Experiment;
@@ -11,143 +16,158 @@ use crate::sketch;
 use crate::sync_epidemic::{EpidemicOutcome, SyncEpidemic};
 use tidings_core::Mode;
 
+/// Runs the `digest` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = measure_versioned_changes(lab);
     rows.extend(measure_versioned_heartbeats(lab));
-    let (sketches, figure) = measure_sketch_overhead(lab);
-    rows.extend(sketches);
+    let (sketch_rows, figure) = measure_sketch_overhead(lab);
+    rows.extend(sketch_rows);
     Findings { experiment: Experiment::Digest, rows, figures: vec![figure] }
 }
 
-/// If U owners change in an interval, two nodes differ in d = c U / f of them when they gossip. Here f is the fan-out,
-/// and c is how many copies of each change a node is sent. This holds at any number of nodes.
+/// Checks the formula d = c U / f for the number of digest entries in which two gossiping nodes differ.
+///
+/// U is the number of owners that change per interval, f is the fan-out, and c is the number of copies of
+/// each change that a node is sent. The formula holds at any cluster size.
 fn measure_versioned_changes(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for nodes in [1_000, 10_000, 100_000] {
-        let runs = (4_000_000 / nodes).clamp(40, 2_000);
-        let loss = Probability::from_fraction(0.0);
-        let mut add = |timing: &str, fanout: usize, expected, outcomes: Vec<EpidemicOutcome>| {
+    for node_count in [1_000, 10_000, 100_000] {
+        let runs = (4_000_000 / node_count).clamp(40, 2_000);
+        let no_loss = Probability::from_fraction(0.0);
+        let mut add_rows = |timing: &str, fanout: usize, expected, outcomes: Vec<EpidemicOutcome>| {
             let row = |metric: &str, measured| {
                 let params = vec![
                     ("versioned", "changes".into()),
                     ("timing", timing.into()),
-                    ("nodes", nodes.into()),
+                    ("nodes", node_count.into()),
                     ("fanout", fanout.into()),
                 ];
                 Row::new(Experiment::Digest, params, measured).with_param("metric", metric)
             };
-            let mean = |of: fn(&EpidemicOutcome) -> f64| Sample::new(outcomes.iter().map(of)).mean();
-            let differing = mean(|outcome| outcome.differing_exchanges_per_node);
+            let mean = |metric: fn(&EpidemicOutcome) -> f64| Sample::new(outcomes.iter().map(metric)).mean();
+            let differing_exchanges = mean(|outcome| outcome.differing_exchanges_per_node);
             let copies = mean(|outcome| outcome.copies_per_node);
-            rows.push(row("f_d_per_u", differing).with_relative_tolerance(expected, 0.03));
-            rows.push(row("f_d_per_u_over_copies", differing / copies).with_relative_tolerance(1.0, 0.01));
+            rows.push(row("f_d_per_u", differing_exchanges).with_relative_tolerance(expected, 0.03));
+            rows.push(
+                row("f_d_per_u_over_copies", differing_exchanges / copies).with_relative_tolerance(1.0, 0.01),
+            );
         };
         let epidemic = SyncEpidemic {
             mode: Mode::PushPull,
-            nodes,
+            nodes: node_count,
             fanout: 1,
-            loss_probability: loss,
+            loss_probability: no_loss,
             initially_informed: 1,
         };
-        let what = format!("digest, {nodes} nodes, synchronous rounds");
-        add("sync", 1, 1.335, lab.measure_runs(&what, runs, |chance| epidemic.run(chance)));
+        let label = format!("digest, {node_count} nodes, synchronous rounds");
+        add_rows("sync", 1, 1.335, lab.measure_runs(&label, runs, |rng| epidemic.run(rng)));
         let cases = [(1, 0, 1.0), (1, 10, 1.12), (1, 30, 1.33), (3, 0, 1.52), (3, 10, 1.82), (3, 30, 2.19)];
-        for (fanout, latency, expected) in cases {
-            let timing = match (fanout, latency) {
+        for (fanout, latency_percent, expected) in cases {
+            let timing = match (fanout, latency_percent) {
                 (1, 0) => "event".to_owned(),
-                (1, _) => format!("event-0.{}T", latency / 10),
+                (1, _) => format!("event-0.{}T", latency_percent / 10),
                 (_, 0) => "burst".to_owned(),
-                (_, _) => format!("burst-0.{}T", latency / 10),
+                (_, _) => format!("burst-0.{}T", latency_percent / 10),
             };
-            let timers = AsyncEpidemic {
-                nodes,
+            let model = AsyncEpidemic {
+                nodes: node_count,
                 fanout,
                 exchange_timing: ExchangeTiming::Burst,
-                latency_percent_of_interval: latency,
-                loss_probability: loss,
+                latency_percent_of_interval: latency_percent,
+                loss_probability: no_loss,
             };
-            let what = format!("digest, {nodes} nodes, {timing}");
-            add(&timing, fanout, expected, lab.measure_runs(&what, runs, |chance| timers.run(chance)));
+            let label = format!("digest, {node_count} nodes, {timing}");
+            add_rows(&timing, fanout, expected, lab.measure_runs(&label, runs, |rng| model.run(rng)));
         }
     }
     rows
 }
 
-/// If versions count heartbeats, every owner changes in every interval, and two nodes differ in most owners. That is
-/// why Tidings keeps signs of life out of versions.
+/// Measures the fraction of digest entries that differ when versions also count heartbeats.
+///
+/// Every owner then changes in every interval, so two nodes differ in most entries. This is why Tidings keeps
+/// liveness information out of its versions.
 fn measure_versioned_heartbeats(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (fanout, expected, low, high) in [(1, 0.65, 0.60, 0.70), (3, 0.32, 0.29, 0.35)] {
-        for nodes in [100, 300, 1_000] {
-            let what = format!("digest, {nodes} nodes, heartbeats, fan-out {fanout}");
-            let shares = lab.measure_runs(&what, 4, |chance| differing_owner_fraction(nodes, fanout, chance));
+        for node_count in [100, 300, 1_000] {
+            let label = format!("digest, {node_count} nodes, heartbeats, fan-out {fanout}");
+            let differing_fractions =
+                lab.measure_runs(&label, 4, |rng| differing_owner_fraction(node_count, fanout, rng));
             let params = vec![
                 ("versioned", "heartbeats".into()),
                 ("timing", "sync".into()),
-                ("nodes", nodes.into()),
+                ("nodes", node_count.into()),
                 ("fanout", fanout.into()),
             ];
-            let row = Row::new(Experiment::Digest, params, Sample::new(shares).mean());
+            let row = Row::new(Experiment::Digest, params, Sample::new(differing_fractions).mean());
             rows.push(row.with_param("metric", "d_per_n").with_expected(expected).within(low, high));
         }
     }
     rows
 }
 
-/// In what share of all owners two nodes differ when they gossip, if each node counts its rounds in its version. The
-/// exchanges of a round happen one after the other.
-fn differing_owner_fraction(nodes: usize, fanout: usize, chance: &mut LabRng) -> f64 {
+/// Returns the mean fraction of owners whose versions differ between two gossiping nodes, when each node
+/// increments its own version every round. The exchanges of a round run sequentially.
+fn differing_owner_fraction(node_count: usize, fanout: usize, rng: &mut LabRng) -> f64 {
     const TOTAL_ROUNDS: u16 = 80;
     const WARMUP_ROUNDS: u16 = 30;
-    let mut versions = vec![vec![0_u16; nodes]; nodes];
-    let mut differing = 0;
-    let mut all = 0;
+    let mut versions_by_node = vec![vec![0_u16; node_count]; node_count];
+    let mut differing_entries = 0;
+    let mut compared_entries = 0;
     for round in 1..=TOTAL_ROUNDS {
-        for (node, versions) in versions.iter_mut().enumerate() {
-            versions[node] = round;
+        for (node, known_versions) in versions_by_node.iter_mut().enumerate() {
+            known_versions[node] = round;
         }
-        for node in 0..nodes {
+        for node in 0..node_count {
             for _ in 0..fanout {
-                let other = chance.gen_index_excluding(node, nodes);
-                let [one, other] = versions.get_disjoint_mut([node, other]).expect("two nodes");
+                let peer = rng.gen_index_excluding(node, node_count);
+                let [node_versions, peer_versions] =
+                    versions_by_node.get_disjoint_mut([node, peer]).expect("two nodes");
                 if round > WARMUP_ROUNDS {
-                    differing += one.iter().zip(&*other).filter(|(one, other)| one != other).count();
-                    all += nodes;
+                    differing_entries += node_versions
+                        .iter()
+                        .zip(&*peer_versions)
+                        .filter(|(node_version, peer_version)| node_version != peer_version)
+                        .count();
+                    compared_entries += node_count;
                 }
-                for (one, other) in one.iter_mut().zip(other) {
-                    let newest = (*one).max(*other);
-                    *one = newest;
-                    *other = newest;
+                for (node_version, peer_version) in node_versions.iter_mut().zip(peer_versions) {
+                    let newest = (*node_version).max(*peer_version);
+                    *node_version = newest;
+                    *peer_version = newest;
                 }
             }
         }
     }
-    differing as f64 / all as f64
+    differing_entries as f64 / compared_entries as f64
 }
 
-/// How many symbols of a rateless sketch it takes to tell a difference, for each element of it.
+/// Measures how many symbols a rateless sketch needs to decode a set difference, per element of the
+/// difference.
 fn measure_sketch_overhead(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
-    let expected = [(1, 1.0), (4, 1.78), (16, 1.65), (64, 1.49), (256, 1.40), (1_024, 1.38), (16_384, 1.35)];
+    let expected_overheads =
+        [(1, 1.0), (4, 1.78), (16, 1.65), (64, 1.49), (256, 1.40), (1_024, 1.38), (16_384, 1.35)];
     let mut rows = Vec::new();
-    for (elements, expected) in expected {
-        let runs = (2_000_000 / elements).clamp(40, 20_000);
-        let what = format!("digest, sketch of {elements}");
-        let symbols =
-            lab.measure_runs(&what, runs, |chance| sketch::symbols_needed_to_decode(elements, chance) as f64);
-        let overhead = Sample::new(symbols).mean() / elements as f64;
-        let params = vec![("elements", elements.into()), ("metric", "symbols_per_element".into())];
+    for (element_count, expected) in expected_overheads {
+        let runs = (2_000_000 / element_count).clamp(40, 20_000);
+        let label = format!("digest, sketch of {element_count}");
+        let symbol_counts =
+            lab.measure_runs(&label, runs, |rng| sketch::symbols_needed_to_decode(element_count, rng) as f64);
+        let overhead = Sample::new(symbol_counts).mean() / element_count as f64;
+        let params = vec![("elements", element_count.into()), ("metric", "symbols_per_element".into())];
         rows.push(Row::new(Experiment::Digest, params, overhead).with_relative_tolerance(expected, 0.03));
     }
-    let of = |of: fn(&Row) -> Option<f64>| {
-        rows.iter().filter_map(|row| Some((row.numeric_param("elements"), of(row)?))).collect()
+    let points = |y_value: fn(&Row) -> Option<f64>| {
+        rows.iter().filter_map(|row| Some((row.numeric_param("elements"), y_value(row)?))).collect()
     };
     let figure = Figure {
         title: "What a rateless sketch costs".to_owned(),
         x: Axis::log("elements of the difference"),
         y: Axis::linear("symbols per element"),
         series: vec![
-            Series::new("expected", 0, SeriesStyle::Line, of(|row| row.expected)),
-            Series::new("measured", 0, SeriesStyle::Points, of(|row| Some(row.measured))),
+            Series::new("expected", 0, SeriesStyle::Line, points(|row| row.expected)),
+            Series::new("measured", 0, SeriesStyle::Points, points(|row| Some(row.measured))),
         ],
     };
     (rows, figure)
@@ -158,14 +178,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heartbeats_in_versions_make_most_owners_differ() {
-        let share = |fanout| differing_owner_fraction(100, fanout, &mut LabRng::new(1, "heartbeats", 0));
-        assert!((0.60..0.70).contains(&share(1)), "{}", share(1));
-        assert!((0.29..0.35).contains(&share(3)), "{}", share(3));
+    fn versioned_heartbeats_make_many_digest_entries_differ() {
+        let differing_fraction =
+            |fanout| differing_owner_fraction(100, fanout, &mut LabRng::new(1, "heartbeats", 0));
+        assert!((0.60..0.70).contains(&differing_fraction(1)), "{}", differing_fraction(1));
+        assert!((0.29..0.35).contains(&differing_fraction(3)), "{}", differing_fraction(3));
     }
 
     #[test]
-    fn sketches_cost_what_the_paper_says() {
+    fn sketch_overhead_matches_the_published_values() {
         let (rows, _) = measure_sketch_overhead(&Lab { runs: Some(60), ..Lab::default() });
         for row in rows.iter().filter(|row| row.numeric_param("elements") >= 64.0) {
             let expected = row.expected.expect("a figure");

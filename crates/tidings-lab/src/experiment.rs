@@ -1,60 +1,70 @@
-//! The experiments: what each one measures, where the expected values come from, and what to make of the results.
+//! The catalogue of the lab's experiments: their command-line names and the text that reports print about
+//! them.
+//!
+//! Each description says what the experiment measures, where its expected values come from, and how to
+//! interpret the results. `runner.rs` maps each experiment to the module that runs it.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// An experiment of the lab.
+/// An experiment that [`Lab::run`](crate::Lab::run) can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Experiment {
-    /// How long one write takes to reach all nodes.
+    /// Measures how long one write takes to reach all nodes.
     Spread,
-    /// The full protocol at up to ten thousand nodes.
+    /// Measures how a write spreads in the full protocol, with up to 10,000 nodes.
     Scale,
-    /// Rumours that stop by themselves.
+    /// Reproduces the rumor mongering model of Demers et al. 1987, in which nodes eventually stop spreading a
+    /// rumor.
     Rumors,
-    /// Rumors in the full protocol.
+    /// Compares rumor mongering strategies in the full protocol.
     Mongering,
-    /// Messages on topics: how soon all subscribers have them, what that takes, and how many there may be.
+    /// Measures the latency, network cost and sustainable rate of messages published on topics.
     Messages,
-    /// The broadcast challenge of fly.io.
+    /// Runs the workload of fly.io's broadcast challenge and checks the challenge's limits.
     Broadcast,
-    /// How stale copies become if messages have too little room.
+    /// Measures how stale replicas become when updates are written faster than gossip messages can carry
+    /// them.
     Staleness,
-    /// What happens to writers that outrun the cluster, in the full protocol.
+    /// Measures how the full protocol's flow control throttles nodes that write faster than the cluster can
+    /// replicate.
     Flow,
-    /// In how many owners two nodes differ when they gossip.
+    /// Measures how many digest entries differ between two nodes when they gossip.
     Digest,
-    /// How soon a crash is seen, and how often living nodes are suspected.
+    /// Measures crash detection time and false suspicions in models of SWIM and phi accrual, and in the full
+    /// protocol.
     Detect,
-    /// How soon all nodes see a crash in the full protocol, and what bad weather does.
+    /// Measures how soon all nodes detect a crash in the full protocol, and how often bad network conditions
+    /// cause false positives.
     Detection,
-    /// What a few nodes with sick links do to all others, in the full protocol and in plain SWIM.
+    /// Measures how a few nodes with faulty links affect the rest of the cluster, in the full protocol and in
+    /// plain SWIM.
     SickLinks,
-    /// How soon all nodes agree again.
+    /// Measures how soon the cluster converges after a partition heals.
     Heal,
-    /// How soon newcomers are known.
+    /// Measures how soon a joining node and the rest of the cluster learn of each other.
     Join,
-    /// How long requests wait if callers choose servers by old load figures.
+    /// Measures how long requests wait when callers choose servers from stale load reports.
     Balancing,
 }
 
-/// There is no experiment of this name.
+/// The error for parsing a name that matches no [`Experiment`]. Holds the rejected name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownExperimentError(pub String);
 
-/// What people read about an experiment.
+/// The explanatory text that reports print beside an experiment's results.
 #[derive(Debug, Clone, Copy)]
 pub struct ExperimentDescription {
-    /// What it measures.
+    /// A summary of the setup and of the quantities that the experiment measures.
     pub what: &'static str,
-    /// Where the expected values come from.
+    /// The papers, independent computations or design goals that the expected values come from.
     pub source: &'static str,
-    /// What to make of the results: above all what does not fit, and why.
+    /// Paragraphs that interpret the results, especially those that differ from the expected values.
     pub notes: &'static [&'static str],
 }
 
 impl Experiment {
-    /// All experiments, in the order of the book.
+    /// All experiments, in the order in which reports list them.
     pub const ALL: [Self; 15] = [
         Self::Spread,
         Self::Scale,
@@ -73,7 +83,7 @@ impl Experiment {
         Self::Balancing,
     ];
 
-    /// The name of the experiment.
+    /// Returns the experiment's name as used on the command line and in reports, for example `sick-links`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -95,7 +105,7 @@ impl Experiment {
         }
     }
 
-    /// What people read about the experiment.
+    /// Returns the explanatory text that reports print for this experiment.
     #[must_use]
     pub fn description(self) -> ExperimentDescription {
         match self {
@@ -128,8 +138,8 @@ impl FromStr for Experiment {
     type Err = UnknownExperimentError;
 
     fn from_str(name: &str) -> Result<Self, UnknownExperimentError> {
-        let found = Self::ALL.into_iter().find(|experiment| experiment.name() == name);
-        found.ok_or_else(|| UnknownExperimentError(name.to_owned()))
+        let experiment = Self::ALL.into_iter().find(|experiment| experiment.name() == name);
+        experiment.ok_or_else(|| UnknownExperimentError(name.to_owned()))
     }
 }
 
@@ -419,7 +429,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn experiments_are_found_by_name() {
+    fn parses_every_experiment_name_and_rejects_unknown_names() {
         for experiment in Experiment::ALL {
             assert_eq!(experiment.name().parse(), Ok(experiment));
             assert!(!experiment.description().what.is_empty() && !experiment.description().source.is_empty());

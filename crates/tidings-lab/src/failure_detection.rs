@@ -1,4 +1,9 @@
-//! How soon all nodes see a crash, how often living nodes are convicted, and what that costs, in the full protocol.
+//! The `detection` experiment: the speed, false positives and network cost of failure detection in the full
+//! protocol.
+//!
+//! To "convict" a node is to mark it as unreachable. This module measures crashes, paused nodes and bad
+//! network conditions on a simulated LAN, for several values of the `patience` setting. It also includes the
+//! rows of `membership_incidents` and `lifeguard`.
 
 use std::time::Duration;
 
@@ -14,6 +19,7 @@ use crate::sample::Sample;
 use crate::{lifeguard, membership_incidents};
 use tidings_world::{LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, Simulation};
 
+/// Runs the `detection` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = measure_crashes(lab);
     rows.extend(measure_stalls(lab));
@@ -24,33 +30,47 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Detection, rows, figures }
 }
 
-/// A cluster on a local network, where a message takes 0.5 to 1.5 ms. Its nodes have known each other for a while, and
-/// have got used to the losses.
+/// Starts a cluster on a simulated LAN with a one-way latency of 0.5 to 1.5 ms.
+///
+/// The nodes know each other from the start. The cluster runs for 30 to 31 intervals before this returns, so
+/// that the failure detectors have adapted to the message `loss`.
 pub(crate) fn start_lan_cluster(
-    nodes: usize,
+    node_count: usize,
     config: &Config,
     loss: PerMille,
-    chance: &mut LabRng,
+    rng: &mut LabRng,
 ) -> (Simulation, Vec<NodeIndex>) {
-    let mut sim = Simulation::new(chance.next_u64());
+    let mut sim = Simulation::new(rng.next_u64());
     sim.network.latency = (GOSSIP_INTERVAL / 2_000, GOSSIP_INTERVAL * 3 / 2_000);
-    let places = sim.start_with_known_members(nodes, config);
+    let nodes = sim.start_with_known_members(node_count, config);
     sim.network.loss = loss;
-    sim.run(
-        30 * GOSSIP_INTERVAL + GOSSIP_INTERVAL * u32::try_from(chance.gen_below(1_000)).unwrap_or(0) / 1_000,
-    );
-    (sim, places)
+    sim.run(30 * GOSSIP_INTERVAL + random_phase(rng));
+    (sim, nodes)
 }
 
-pub(crate) fn result_row(what: &str, params: Vec<(&'static str, Param)>, metric: &str, measured: f64) -> Row {
-    let mut all = vec![("what", what.into())];
-    all.extend(params);
-    all.push(("metric", metric.into()));
-    Row::new(Experiment::Detection, all, measured)
+/// Returns a random fraction of the gossip interval, so that the next event is not in phase with the gossip
+/// rounds.
+fn random_phase(rng: &mut LabRng) -> Duration {
+    GOSSIP_INTERVAL * u32::try_from(rng.gen_below(1_000)).unwrap_or(0) / 1_000
 }
 
-/// When a crash was convicted by the first of the other nodes, by half of them, and by the last, in intervals. And how
-/// many datagrams each node sent in that time beside its rounds.
+/// Builds a row of the `detection` experiment, with `scenario` as its first parameter and `metric` as its
+/// last.
+pub(crate) fn result_row(
+    scenario: &str,
+    params: Vec<(&'static str, Param)>,
+    metric: &str,
+    measured: f64,
+) -> Row {
+    let mut all_params = vec![("what", scenario.into())];
+    all_params.extend(params);
+    all_params.push(("metric", metric.into()));
+    Row::new(Experiment::Detection, all_params, measured)
+}
+
+/// Measurements of one crash: when the first, the median and the last observer marked the node as
+/// unreachable, in gossip intervals after the crash, and how many datagrams each node sent meanwhile in
+/// addition to its regular rounds.
 struct CrashDetectionStats {
     first_observer_intervals: f64,
     median_observer_intervals: f64,
@@ -59,164 +79,183 @@ struct CrashDetectionStats {
 }
 
 fn measure_crashes(lab: &Lab<'_>) -> Vec<Row> {
-    let at_two = [5, 30, 128, 1_000].into_iter().flat_map(|nodes| [0, 100, 250].map(|loss| (nodes, loss, 2)));
-    let others = [0, 5].into_iter().flat_map(|patience| [0, 100, 250].map(|loss| (128, loss, patience)));
+    let default_patience_cases = [5, 30, 128, 1_000]
+        .into_iter()
+        .flat_map(|node_count| [0, 100, 250].map(|loss| (node_count, loss, 2)));
+    let other_patience_cases =
+        [0, 5].into_iter().flat_map(|patience| [0, 100, 250].map(|loss| (128, loss, patience)));
     let mut rows = Vec::new();
-    for (nodes, loss, patience) in at_two.chain(others).chain([(10_000, 0, 2)]) {
-        let what = format!("detection, a crash among {nodes}, loss {loss} in 1000, patience {patience}");
-        let runs = (8_000 / nodes).clamp(1, 60);
-        let seen =
-            lab.measure_runs(&what, runs, |chance| simulate_crashes(nodes, PerMille(loss), patience, chance));
-        let seen: Vec<_> = seen.into_iter().flatten().collect();
-        let of = |metric: &str, measured: f64| {
+    for (node_count, loss, patience) in
+        default_patience_cases.chain(other_patience_cases).chain([(10_000, 0, 2)])
+    {
+        let label =
+            format!("detection, a crash among {node_count}, loss {loss} in 1000, patience {patience}");
+        let runs = (8_000 / node_count).clamp(1, 60);
+        let stats_by_run =
+            lab.measure_runs(&label, runs, |rng| simulate_crashes(node_count, PerMille(loss), patience, rng));
+        let crash_stats: Vec<_> = stats_by_run.into_iter().flatten().collect();
+        let row = |metric: &str, measured: f64| {
             let loss = f64::from(loss) / 1_000.0;
             let patience = patience as usize;
-            let params = vec![("nodes", nodes.into()), ("loss", loss.into()), ("patience", patience.into())];
+            let params =
+                vec![("nodes", node_count.into()), ("loss", loss.into()), ("patience", patience.into())];
             result_row("crash", params, metric, measured)
         };
-        let sample = |of: fn(&CrashDetectionStats) -> f64| Sample::new(seen.iter().map(of));
-        let median = sample(|seen| seen.median_observer_intervals).median();
-        let last = sample(|seen| seen.last_observer_intervals).median();
-        let goal = patience == 2 && nodes <= 1_000;
+        let sample = |metric: fn(&CrashDetectionStats) -> f64| Sample::new(crash_stats.iter().map(metric));
+        let median_observer = sample(|stats| stats.median_observer_intervals).median();
+        let last_observer = sample(|stats| stats.last_observer_intervals).median();
+        let has_goal = patience == 2 && node_count <= 1_000;
         rows.extend([
-            of("first_observer_intervals", sample(|seen| seen.first_observer_intervals).median()),
-            if goal {
-                of("median_observer_intervals", median).with_expected(2.9).at_most(3.2)
+            row("first_observer_intervals", sample(|stats| stats.first_observer_intervals).median()),
+            if has_goal {
+                row("median_observer_intervals", median_observer).with_expected(2.9).at_most(3.2)
             } else {
-                of("median_observer_intervals", median)
+                row("median_observer_intervals", median_observer)
             },
-            if goal {
-                of("last_observer_intervals", last).with_expected(2.9).at_most(3.5)
+            if has_goal {
+                row("last_observer_intervals", last_observer).with_expected(2.9).at_most(3.5)
             } else {
-                of("last_observer_intervals", last)
+                row("last_observer_intervals", last_observer)
             },
-            of("last_observer_p90", sample(|seen| seen.last_observer_intervals).percentile(90)),
-            of(
+            row("last_observer_p90", sample(|stats| stats.last_observer_intervals).percentile(90)),
+            row(
                 "last_after_first_intervals",
-                Sample::new(seen.iter().map(|s| s.last_observer_intervals - s.first_observer_intervals))
-                    .mean(),
+                Sample::new(
+                    crash_stats
+                        .iter()
+                        .map(|stats| stats.last_observer_intervals - stats.first_observer_intervals),
+                )
+                .mean(),
             ),
-            of("messages_per_node_beside_rounds", sample(|seen| seen.extra_messages_per_node).mean()),
+            row("messages_per_node_beside_rounds", sample(|stats| stats.extra_messages_per_node).mean()),
         ]);
     }
     rows
 }
 
-/// Crashes in one cluster. A large cluster has several of them, one after the other.
+/// Starts a cluster, crashes nodes in it, and returns the measurements of each crash. A cluster of 1,000
+/// nodes or more has five crashes in sequence, and a smaller one has a single crash.
 fn simulate_crashes(
-    nodes: usize,
+    node_count: usize,
     loss: PerMille,
     patience: u32,
-    chance: &mut LabRng,
+    rng: &mut LabRng,
 ) -> Vec<CrashDetectionStats> {
     let config = Config { patience, ..Config::new("lab") };
-    let (mut sim, mut places) = start_lan_cluster(nodes, &config, loss, chance);
-    let crashes = if nodes < 1_000 { 1 } else { 5 };
-    (0..crashes).map(|_| simulate_one_crash(&mut sim, &mut places, chance)).collect()
+    let (mut sim, mut nodes) = start_lan_cluster(node_count, &config, loss, rng);
+    let crash_count = if node_count < 1_000 { 1 } else { 5 };
+    (0..crash_count).map(|_| simulate_one_crash(&mut sim, &mut nodes, rng)).collect()
 }
 
 fn simulate_one_crash(
     sim: &mut Simulation,
-    places: &mut Vec<NodeIndex>,
-    chance: &mut LabRng,
+    nodes: &mut Vec<NodeIndex>,
+    rng: &mut LabRng,
 ) -> CrashDetectionStats {
-    sim.run(GOSSIP_INTERVAL + GOSSIP_INTERVAL * u32::try_from(chance.gen_below(1_000)).unwrap_or(0) / 1_000);
-    let victim = places.swap_remove(chance.gen_below(places.len()));
-    let id = sim.id(victim);
-    let before = sim.counts();
+    sim.run(GOSSIP_INTERVAL + random_phase(rng));
+    let victim = nodes.swap_remove(rng.gen_below(nodes.len()));
+    let victim_id = sim.id(victim);
+    let counts_before = sim.counts();
     sim.crash(victim);
-    let convicts = |core: &Gossiper| core.member_state(id) == Some(MemberState::Unreachable);
-    let times = sim.run_until_each(places, 600 * GOSSIP_INTERVAL, convicts);
-    assert_eq!(times.len(), places.len(), "all convict it within 600 intervals");
-    let at = |number: usize| times[number].as_secs_f64();
-    let counts = sim.counts() - before;
-    let last = at(times.len() - 1);
-    let beside = (counts.syns + counts.help + counts.pushes) as f64 / places.len() as f64 - last;
+    let has_convicted = |core: &Gossiper| core.member_state(victim_id) == Some(MemberState::Unreachable);
+    let times = sim.run_until_each(nodes, 600 * GOSSIP_INTERVAL, has_convicted);
+    assert_eq!(times.len(), nodes.len(), "all convict it within 600 intervals");
+    let intervals_at_rank = |rank: usize| times[rank].as_secs_f64();
+    let counts = sim.counts() - counts_before;
+    let last_observer_intervals = intervals_at_rank(times.len() - 1);
+    // Each node sends one SYN per interval anyway, so subtract the number of elapsed intervals.
+    let extra_messages_per_node =
+        (counts.syns + counts.help + counts.pushes) as f64 / nodes.len() as f64 - last_observer_intervals;
     CrashDetectionStats {
-        first_observer_intervals: at(0),
-        median_observer_intervals: at(times.len() / 2),
-        last_observer_intervals: last,
-        extra_messages_per_node: beside,
+        first_observer_intervals: intervals_at_rank(0),
+        median_observer_intervals: intervals_at_rank(times.len() / 2),
+        last_observer_intervals,
+        extra_messages_per_node,
     }
 }
 
-/// How often the nodes for which `of` is true were convicted. Each observer counts.
-pub(crate) fn count_convictions(sim: &Simulation, since: Moment, of: impl Fn(NodeIndex) -> bool) -> usize {
-    count_convictions_by(sim, since, |_| true, of)
+/// Counts how often nodes selected by `is_subject` were marked as unreachable at or after `since`. Each
+/// observer's conviction counts separately.
+pub(crate) fn count_convictions(
+    sim: &Simulation,
+    since: Moment,
+    is_subject: impl Fn(NodeIndex) -> bool,
+) -> usize {
+    count_convictions_by(sim, since, |_| true, is_subject)
 }
 
-/// The same, but only the observers count for which `by` is true.
+/// Counts how often nodes selected by `is_observer` marked nodes selected by `is_subject` as unreachable, at
+/// or after `since`.
 pub(crate) fn count_convictions_by(
     sim: &Simulation,
     since: Moment,
-    by: impl Fn(NodeIndex) -> bool,
-    of: impl Fn(NodeIndex) -> bool,
+    is_observer: impl Fn(NodeIndex) -> bool,
+    is_subject: impl Fn(NodeIndex) -> bool,
 ) -> usize {
-    let subjects: Vec<_> =
-        sim.node_indices().into_iter().filter(|&place| of(place)).map(|p| sim.name(p)).collect();
-    let at = |place: NodeIndex| {
-        let events = sim.events(place).iter().filter(|(at, _)| *at >= since);
-        let convicts = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
-        events.filter(|(_, event)| convicts(&event.kind) && subjects.contains(&&event.node)).count()
+    let subject_names: Vec<_> =
+        sim.node_indices().into_iter().filter(|&node| is_subject(node)).map(|node| sim.name(node)).collect();
+    let count_by_observer = |node: NodeIndex| {
+        let events = sim.events(node).iter().filter(|(emitted_at, _)| *emitted_at >= since);
+        let is_conviction = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
+        events.filter(|(_, event)| is_conviction(&event.kind) && subject_names.contains(&&event.node)).count()
     };
-    sim.node_indices().into_iter().filter(|&place| by(place)).map(at).sum()
+    sim.node_indices().into_iter().filter(|&node| is_observer(node)).map(count_by_observer).sum()
 }
 
-/// The share of stalls that end in a conviction.
+/// Measures the fraction of temporary pauses of a node that end with the node being marked as unreachable.
 fn measure_stalls(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (patience, tenths, expected) in
+    for (patience, stall_tenths, expected) in
         [(2, 19, 0.0), (2, 25, 0.28), (2, 40, 0.84), (5, 25, 0.0), (5, 40, 0.0)]
     {
-        let what = format!("detection, stalls of {tenths} tenths, patience {patience}");
-        let ended = lab.measure_runs(&what, 8, |chance| {
-            simulate_stalls(patience, GOSSIP_INTERVAL * tenths / 10, chance)
+        let label = format!("detection, stalls of {stall_tenths} tenths, patience {patience}");
+        let convicted_fractions = lab.measure_runs(&label, 8, |rng| {
+            simulate_stalls(patience, GOSSIP_INTERVAL * stall_tenths / 10, rng)
         });
         let params = vec![
             ("nodes", 64.into()),
             ("patience", (patience as usize).into()),
-            ("stall", (f64::from(tenths) / 10.0).into()),
+            ("stall", (f64::from(stall_tenths) / 10.0).into()),
         ];
-        let row =
-            result_row("stall", params, "share_convicted", Sample::new(ended).mean()).with_expected(expected);
-        rows.push(if tenths < patience * 10 { row.at_most(0.02) } else { row });
+        let row = result_row("stall", params, "share_convicted", Sample::new(convicted_fractions).mean())
+            .with_expected(expected);
+        rows.push(if stall_tenths < patience * 10 { row.at_most(0.02) } else { row });
     }
     rows
 }
 
-fn simulate_stalls(patience: u32, length: Duration, chance: &mut LabRng) -> f64 {
+fn simulate_stalls(patience: u32, stall_duration: Duration, rng: &mut LabRng) -> f64 {
     const STALLS_PER_RUN: usize = 20;
     let config = Config { patience, ..Config::new("lab") };
-    let (mut sim, places) = start_lan_cluster(64, &config, PerMille(10), chance);
-    let mut convicted = 0;
+    let (mut sim, nodes) = start_lan_cluster(64, &config, PerMille(10), rng);
+    let mut convicted_stalls = 0;
     for _ in 0..STALLS_PER_RUN {
-        let victim = places[chance.gen_below(places.len())];
+        let victim = nodes[rng.gen_below(nodes.len())];
         let since = sim.moment();
         sim.pause(victim, PausedDelivery::Wait);
-        sim.run(length);
+        sim.run(stall_duration);
         sim.resume(victim);
-        sim.run(
-            12 * GOSSIP_INTERVAL
-                + GOSSIP_INTERVAL * u32::try_from(chance.gen_below(1_000)).unwrap_or(0) / 1_000,
-        );
-        convicted += usize::from(count_convictions(&sim, since, |place| place == victim) > 0);
+        sim.run(12 * GOSSIP_INTERVAL + random_phase(rng));
+        convicted_stalls += usize::from(count_convictions(&sim, since, |node| node == victim) > 0);
     }
-    convicted as f64 / STALLS_PER_RUN as f64
+    convicted_stalls as f64 / STALLS_PER_RUN as f64
 }
 
-/// What is wrong with the network, or with some nodes, while no node crashes.
+/// A network or node fault under which false positives are measured. No node crashes under any of them.
+///
+/// Do not rename the variants: their `Debug` text seeds the random numbers of each measurement.
 #[derive(Debug, Clone, Copy)]
 enum NetworkConditions {
-    /// Each message is lost with the same chance, in thousandths.
+    /// Each message is lost independently with this probability, in thousandths.
     Loss(u16),
-    /// For a tenth of the time, links lose everything: five messages in a row on average.
+    /// Links drop all messages for a tenth of the time, in bursts of five messages on average.
     Bursts,
-    /// One node loses four of five messages, both ways.
+    /// One node loses 80 % of the messages that it sends and receives.
     LossyNode,
-    /// Thirty links carry nothing, one way.
+    /// Thirty random links drop all messages in one direction.
     OneWay,
-    /// Four nodes stall for two and a half intervals, one after the other, again and again. What counts is whether the
-    /// other nodes are convicted.
+    /// Four nodes take turns pausing for two and a half intervals. The test is whether the other, healthy
+    /// nodes get convicted as a result.
     StalledObservers,
 }
 
@@ -241,42 +280,43 @@ impl NetworkConditions {
         }
     }
 
-    fn apply(self, sim: &mut Simulation, places: &[NodeIndex], chance: &mut LabRng) {
-        let mut impose = |links, trouble| {
-            sim.network.add_rule(Rule { links, trouble });
+    fn apply(self, sim: &mut Simulation, nodes: &[NodeIndex], rng: &mut LabRng) {
+        let mut add_fault = |links, fault| {
+            sim.network.add_rule(Rule { links, trouble: fault });
         };
         match self {
-            Self::Loss(share) => sim.network.loss = PerMille(share),
-            Self::Bursts => impose(
+            Self::Loss(loss_permille) => sim.network.loss = PerMille(loss_permille),
+            Self::Bursts => add_fault(
                 Links::All,
                 LinkFault::Bursts { begins: PerMille(22), ends: PerMille(200), loss: PerMille(1_000) },
             ),
             Self::LossyNode => {
-                let others = places[1..].iter().copied();
-                impose(Links::between([places[0]], others), LinkFault::Loss(PerMille(800)));
+                let others = nodes[1..].iter().copied();
+                add_fault(Links::between([nodes[0]], others), LinkFault::Loss(PerMille(800)));
             }
             Self::OneWay => {
                 for _ in 0..30 {
-                    let from = chance.gen_below(places.len());
-                    let to = chance.gen_index_excluding(from, places.len());
-                    impose(Links::from_to([places[from]], [places[to]]), LinkFault::Cut);
+                    let from = rng.gen_below(nodes.len());
+                    let to = rng.gen_index_excluding(from, nodes.len());
+                    add_fault(Links::from_to([nodes[from]], [nodes[to]]), LinkFault::Cut);
                 }
             }
             Self::StalledObservers => {}
         }
     }
 
-    /// Whether the node at `place` is not healthy in this weather.
-    fn is_faulty_node(self, place: NodeIndex) -> bool {
+    /// Returns whether these conditions make `node` itself faulty, so that convicting it is not a false
+    /// positive.
+    fn is_faulty_node(self, node: NodeIndex) -> bool {
         match self {
             Self::Loss(_) | Self::Bursts | Self::OneWay => false,
-            Self::LossyNode => place.0 == 0,
-            Self::StalledObservers => place.0 < 4,
+            Self::LossyNode => node.0 == 0,
+            Self::StalledObservers => node.0 < 4,
         }
     }
 }
 
-/// What a run in bad weather brought: convictions for each node-hour, and messages and bytes for each node-second.
+/// The conviction rates and network traffic of one run in which no node crashed.
 struct FalsePositiveStats {
     healthy_convictions_per_node_hour: f64,
     faulty_convictions_per_node_hour: f64,
@@ -286,17 +326,19 @@ struct FalsePositiveStats {
 
 fn measure_false_positives(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for weather in NetworkConditions::ALL {
+    for conditions in NetworkConditions::ALL {
         for patience in [0, 2, 5] {
-            let what = format!("detection, {weather:?}, patience {patience}");
-            // The rows that are judged need hours of many nodes.
+            let label = format!("detection, {conditions:?}, patience {patience}");
+            // Only the rows with a patience of 2 have an accepted range, and checking it needs many
+            // node-hours.
             let runs = if patience == 2 { 4 } else { 2 };
-            let calms =
-                lab.measure_runs(&what, runs, |chance| simulate_without_crashes(weather, patience, chance));
-            let mean = |of: fn(&FalsePositiveStats) -> f64| Sample::new(calms.iter().map(of)).mean();
-            let of = |metric: &str, measured| {
-                let loss = if let NetworkConditions::Loss(share) = weather {
-                    f64::from(share) / 1_000.0
+            let stats_by_run =
+                lab.measure_runs(&label, runs, |rng| simulate_without_crashes(conditions, patience, rng));
+            let mean =
+                |metric: fn(&FalsePositiveStats) -> f64| Sample::new(stats_by_run.iter().map(metric)).mean();
+            let row = |metric: &str, measured| {
+                let loss = if let NetworkConditions::Loss(loss_permille) = conditions {
+                    f64::from(loss_permille) / 1_000.0
                 } else {
                     0.0
                 };
@@ -305,87 +347,94 @@ fn measure_false_positives(lab: &Lab<'_>) -> Vec<Row> {
                     ("loss", loss.into()),
                     ("patience", (patience as usize).into()),
                 ];
-                result_row(weather.name(), params, metric, measured)
+                result_row(conditions.name(), params, metric, measured)
             };
-            let healthy =
-                of("false_convictions_per_node_hour", mean(|calm| calm.healthy_convictions_per_node_hour));
-            rows.push(match weather {
-                NetworkConditions::Loss(0 | 100) if patience == 2 => healthy.with_expected(0.0).at_most(0.0),
-                NetworkConditions::Loss(250) if patience == 2 => healthy.with_expected(0.0).at_most(0.01),
+            let healthy_row =
+                row("false_convictions_per_node_hour", mean(|stats| stats.healthy_convictions_per_node_hour));
+            rows.push(match conditions {
+                NetworkConditions::Loss(0 | 100) if patience == 2 => {
+                    healthy_row.with_expected(0.0).at_most(0.0)
+                }
+                NetworkConditions::Loss(250) if patience == 2 => healthy_row.with_expected(0.0).at_most(0.01),
                 NetworkConditions::Loss(_)
                 | NetworkConditions::Bursts
                 | NetworkConditions::LossyNode
                 | NetworkConditions::OneWay
-                | NetworkConditions::StalledObservers => healthy,
+                | NetworkConditions::StalledObservers => healthy_row,
             });
-            if matches!(weather, NetworkConditions::LossyNode | NetworkConditions::StalledObservers) {
-                rows.push(of(
+            if matches!(conditions, NetworkConditions::LossyNode | NetworkConditions::StalledObservers) {
+                rows.push(row(
                     "convictions_of_the_ill_per_node_hour",
-                    mean(|calm| calm.faulty_convictions_per_node_hour),
+                    mean(|stats| stats.faulty_convictions_per_node_hour),
                 ));
             }
-            rows.push(of("probes_per_node_second", mean(|calm| calm.probes_per_node_second)));
-            rows.push(of("bytes_per_node_second", mean(|calm| calm.bytes_per_node_second)));
+            rows.push(row("probes_per_node_second", mean(|stats| stats.probes_per_node_second)));
+            rows.push(row("bytes_per_node_second", mean(|stats| stats.bytes_per_node_second)));
         }
     }
     rows
 }
 
 fn simulate_without_crashes(
-    weather: NetworkConditions,
+    conditions: NetworkConditions,
     patience: u32,
-    chance: &mut LabRng,
+    rng: &mut LabRng,
 ) -> FalsePositiveStats {
     const RUN_DURATION_SECS: u32 = 900;
     let config = Config { patience, ..Config::new("lab") };
-    let (mut sim, places) = start_lan_cluster(64, &config, PerMille(0), chance);
-    weather.apply(&mut sim, &places, chance);
+    let (mut sim, nodes) = start_lan_cluster(64, &config, PerMille(0), rng);
+    conditions.apply(&mut sim, &nodes, rng);
     sim.run(30 * GOSSIP_INTERVAL);
     let since = sim.moment();
-    let before = sim.counts();
-    let mut left = RUN_DURATION_SECS;
-    while left > 0 {
-        if let NetworkConditions::StalledObservers = weather {
-            let ill = places[(left / 10 % 4) as usize];
-            sim.pause(ill, PausedDelivery::Wait);
+    let counts_before = sim.counts();
+    let mut remaining_secs = RUN_DURATION_SECS;
+    while remaining_secs > 0 {
+        if let NetworkConditions::StalledObservers = conditions {
+            let stalled_node = nodes[(remaining_secs / 10 % 4) as usize];
+            sim.pause(stalled_node, PausedDelivery::Wait);
             sim.run(GOSSIP_INTERVAL * 5 / 2);
-            sim.resume(ill);
+            sim.resume(stalled_node);
             sim.run(GOSSIP_INTERVAL * 15 / 2);
-            left = left.saturating_sub(10);
+            remaining_secs = remaining_secs.saturating_sub(10);
         } else {
-            sim.run(left * GOSSIP_INTERVAL);
-            left = 0;
+            sim.run(remaining_secs * GOSSIP_INTERVAL);
+            remaining_secs = 0;
         }
     }
-    let counts = sim.counts() - before;
-    let seconds = f64::from(RUN_DURATION_SECS) * places.len() as f64;
-    let count =
-        |is_ill: bool| count_convictions(&sim, since, |place| weather.is_faulty_node(place) == is_ill) as f64;
+    let counts = sim.counts() - counts_before;
+    let node_seconds = f64::from(RUN_DURATION_SECS) * nodes.len() as f64;
+    let conviction_count = |is_faulty: bool| {
+        count_convictions(&sim, since, |node| conditions.is_faulty_node(node) == is_faulty) as f64
+    };
     FalsePositiveStats {
-        healthy_convictions_per_node_hour: count(false) * 3_600.0 / seconds,
-        faulty_convictions_per_node_hour: count(true) * 3_600.0 / seconds,
-        probes_per_node_second: (counts.syns + counts.help) as f64 / seconds,
-        bytes_per_node_second: counts.bytes as f64 / seconds,
+        healthy_convictions_per_node_hour: conviction_count(false) * 3_600.0 / node_seconds,
+        faulty_convictions_per_node_hour: conviction_count(true) * 3_600.0 / node_seconds,
+        probes_per_node_second: (counts.syns + counts.help) as f64 / node_seconds,
+        bytes_per_node_second: counts.bytes as f64 / node_seconds,
     }
 }
 
-/// False convictions beside the time to detect a crash, by patience, for each loss.
+/// Plots the false conviction rate against the crash detection time, with one series per loss rate and one
+/// point per `patience` value.
 fn build_figure(rows: &[Row]) -> Figure {
-    let find = |what: &str, metric: &str, loss: f64, patience: f64| {
-        let is_it = |row: &&Row| {
-            let nodes = row.numeric_param("nodes");
-            row.param_equals("what", what)
+    let find_measured = |scenario: &str, metric: &str, loss: f64, patience: f64| {
+        let is_match = |row: &&Row| {
+            let node_count = row.numeric_param("nodes");
+            row.param_equals("what", scenario)
                 && row.param_equals("metric", metric)
-                && (nodes == 128.0 || nodes == 64.0)
+                && (node_count == 128.0 || node_count == 64.0)
                 && row.numeric_param("loss") == loss
                 && row.numeric_param("patience") == patience
         };
-        rows.iter().find(is_it).map(|row| row.measured)
+        rows.iter().find(is_match).map(|row| row.measured)
     };
-    let series = |(colour, loss): (usize, f64)| {
+    let series_for_loss = |(colour, loss): (usize, f64)| {
         let point = |patience: f64| {
-            let time = find("crash", "median_observer_intervals", loss, patience)?;
-            Some((time, find("loss", "false_convictions_per_node_hour", loss, patience)?))
+            let detection_intervals = find_measured("crash", "median_observer_intervals", loss, patience)?;
+            Some((
+                detection_intervals,
+                find_measured("loss", "false_convictions_per_node_hour", loss, patience)?,
+            ))
         };
         let points = [0.0, 2.0, 5.0].into_iter().filter_map(point).collect();
         Series::new(
@@ -399,7 +448,7 @@ fn build_figure(rows: &[Row]) -> Figure {
         title: "False convictions and the time to detect".to_owned(),
         x: Axis::linear("intervals until the median observer convicts a crash"),
         y: Axis::linear("false convictions per node-hour"),
-        series: [0.0, 0.1, 0.25].into_iter().enumerate().map(series).collect(),
+        series: [0.0, 0.1, 0.25].into_iter().enumerate().map(series_for_loss).collect(),
     }
 }
 
@@ -408,24 +457,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_see_a_crash_when_the_first_does() {
-        let seen = &simulate_crashes(40, PerMille(0), 2, &mut LabRng::new(1, "crash", 0))[0];
+    fn all_observers_convict_shortly_after_the_first() {
+        let stats = &simulate_crashes(40, PerMille(0), 2, &mut LabRng::new(1, "crash", 0))[0];
         assert!(
-            seen.first_observer_intervals >= 2.0
-                && seen.last_observer_intervals - seen.first_observer_intervals < 0.15,
+            stats.first_observer_intervals >= 2.0
+                && stats.last_observer_intervals - stats.first_observer_intervals < 0.15,
             "{} {}",
-            seen.first_observer_intervals,
-            seen.last_observer_intervals
+            stats.first_observer_intervals,
+            stats.last_observer_intervals
         );
     }
 
     #[test]
-    fn weather_is_counted() {
-        let calm = simulate_without_crashes(NetworkConditions::Loss(0), 2, &mut LabRng::new(1, "calm", 0));
+    fn lossless_run_counts_traffic_and_no_false_convictions() {
+        let stats = simulate_without_crashes(NetworkConditions::Loss(0), 2, &mut LabRng::new(1, "calm", 0));
         assert!(
-            calm.healthy_convictions_per_node_hour == 0.0
-                && calm.probes_per_node_second > 0.9
-                && calm.bytes_per_node_second > 100.0
+            stats.healthy_convictions_per_node_hour == 0.0
+                && stats.probes_per_node_second > 0.9
+                && stats.bytes_per_node_second > 100.0
         );
     }
 }

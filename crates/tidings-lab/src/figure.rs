@@ -1,60 +1,63 @@
-//! Pictures of results, as SVG.
+//! Charts of experiment results, rendered as SVG with `plotters`.
+//!
+//! The charts have no background, and use colours that are legible on both light and dark pages.
 
 use plotters::prelude::*;
 
 use crate::findings::format_number;
 
-/// A picture: series of points over two axes.
+/// A chart with two axes and one or more data series.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Figure {
-    /// What the picture shows.
+    /// The caption above the chart.
     pub title: String,
     /// The horizontal axis.
     pub x: Axis,
     /// The vertical axis.
     pub y: Axis,
-    /// The points. A picture has at least one series, and each series has at least one point.
+    /// The data series to plot. There must be at least one series, and each must have at least one point.
     pub series: Vec<Series>,
 }
 
-/// An axis of a picture.
+/// The label and scale of a chart's axis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Axis {
-    /// What the axis counts, and in which unit.
+    /// The axis label: the quantity and its unit.
     pub name: String,
-    /// Whether each step is ten times the one before.
+    /// Whether the scale is logarithmic (base 10) rather than linear.
     pub is_log: bool,
 }
 
-/// Points that belong together.
+/// A named set of points that a chart draws in one colour and style.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Series {
-    /// What the points are.
+    /// The name shown in the chart's legend.
     pub name: String,
-    /// The number of their colour. Measured and expected values of one thing have the same colour.
+    /// An index into the colour palette. The measured and expected series of one quantity share a colour.
     pub colour: usize,
-    /// How they are drawn.
+    /// Whether the series is drawn as a line or as separate dots.
     pub marks: SeriesStyle,
-    /// The points.
+    /// The `(x, y)` data points. Points that are not finite are skipped when drawing.
     pub points: Vec<(f64, f64)>,
 }
 
-/// How points are drawn.
+/// The way a chart draws a [`Series`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeriesStyle {
-    /// Joined by a line.
+    /// A line that joins the points.
     Line,
-    /// A mark for each point.
+    /// A separate dot for each point.
     Points,
 }
 
-/// The size of a picture, in pixels.
+/// The width and height of a chart, in pixels.
 const IMAGE_SIZE_PX: (u32, u32) = (760, 460);
 
-/// The colour of text and axes, which can be read on white and on black.
+/// The colour of text and axes: a grey that is legible on both white and black backgrounds.
 const FOREGROUND_COLOUR: RGBColor = RGBColor(0x80, 0x80, 0x80);
 
-/// Colours that can be told apart on white and on black (after Okabe and Ito 2008).
+/// The palette for data series. The colours are distinguishable on white and on black backgrounds (after
+/// Okabe and Ito 2008).
 const SERIES_COLOURS: [RGBColor; 6] = [
     RGBColor(0x00, 0x8c, 0xd0),
     RGBColor(0xd5, 0x5e, 0x00),
@@ -65,27 +68,27 @@ const SERIES_COLOURS: [RGBColor; 6] = [
 ];
 
 impl Axis {
-    /// An axis with even steps.
+    /// Creates an axis with a linear scale.
     #[must_use]
     pub fn linear(name: &str) -> Self {
         Self { name: name.to_owned(), is_log: false }
     }
 
-    /// An axis on which each step is ten times the one before.
+    /// Creates an axis with a base-10 logarithmic scale.
     #[must_use]
     pub fn log(name: &str) -> Self {
         Self { name: name.to_owned(), is_log: true }
     }
 
-    /// Where `number` is on the axis.
-    fn to_coordinate(&self, number: f64) -> f64 {
-        if self.is_log { number.log10() } else { number }
+    /// Converts a data value to a plot coordinate, which is the value's logarithm on a logarithmic axis.
+    fn to_coordinate(&self, value: f64) -> f64 {
+        if self.is_log { value.log10() } else { value }
     }
 
-    /// The label at `place`.
-    fn tick_label(&self, place: f64) -> String {
+    /// Returns the label for the tick at the plot coordinate `coordinate`.
+    fn tick_label(&self, coordinate: f64) -> String {
         if !self.is_log {
-            let text = format_number(place);
+            let text = format_number(coordinate);
             let is_fraction = text.contains('.') && !text.contains('e');
             return if is_fraction {
                 text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -94,40 +97,50 @@ impl Axis {
             };
         }
         // Only powers of ten have a label.
-        if (place - place.round()).abs() > 1e-6 {
+        if (coordinate - coordinate.round()).abs() > 1e-6 {
             return String::new();
         }
-        let power = place.round();
-        if (0.0..=3.0).contains(&power) { format!("{}", 10_f64.powf(power)) } else { format!("10^{power}") }
+        let exponent = coordinate.round();
+        if (0.0..=3.0).contains(&exponent) {
+            format!("{}", 10_f64.powf(exponent))
+        } else {
+            format!("10^{exponent}")
+        }
     }
 
-    /// The range of the axis that shows all `places`.
-    fn coordinate_range(&self, places: impl Iterator<Item = f64>) -> std::ops::Range<f64> {
-        let (mut least, mut most) = places.fold((f64::MAX, f64::MIN), |(l, m), p| (l.min(p), m.max(p)));
+    /// Returns a range that covers all `coordinates` with a small margin. A linear axis always includes zero.
+    fn coordinate_range(&self, coordinates: impl Iterator<Item = f64>) -> std::ops::Range<f64> {
+        let mut min = f64::MAX;
+        let mut max = f64::MIN;
+        for coordinate in coordinates {
+            min = min.min(coordinate);
+            max = max.max(coordinate);
+        }
         if !self.is_log {
-            least = least.min(0.0);
+            min = min.min(0.0);
         }
-        if most - least < 1e-9 {
-            most = least + 1.0;
+        if max - min < 1e-9 {
+            max = min + 1.0;
         }
-        let margin = (most - least) * 0.04;
-        least - if self.is_log { margin } else { 0.0 }..most + margin
+        let margin = (max - min) * 0.04;
+        let start = if self.is_log { min - margin } else { min };
+        start..max + margin
     }
 }
 
 impl Series {
-    /// A series in the colour of that number.
+    /// Creates a series. `colour` is an index into the colour palette, and wraps around.
     #[must_use]
-    pub fn new(name: impl Into<String>, colour: usize, marks: SeriesStyle, points: Vec<(f64, f64)>) -> Self {
-        Self { name: name.into(), colour, marks, points }
+    pub fn new(name: impl Into<String>, colour: usize, style: SeriesStyle, points: Vec<(f64, f64)>) -> Self {
+        Self { name: name.into(), colour, marks: style, points }
     }
 }
 
 impl Figure {
-    /// Draws the picture as an SVG document without a background.
+    /// Renders the chart as an SVG document with a transparent background.
     ///
     /// # Panics
-    /// If there is nothing to draw.
+    /// Panics if there is nothing to draw.
     #[must_use]
     pub fn to_svg(&self) -> String {
         let mut svg = String::new();
@@ -140,41 +153,43 @@ impl Figure {
         &self,
         area: &DrawingArea<SVGBackend<'a>, plotters::coord::Shift>,
     ) -> Result<(), DrawingAreaErrorKind<<SVGBackend<'a> as DrawingBackend>::ErrorType>> {
-        let place = |&(x, y): &(f64, f64)| (self.x.to_coordinate(x), self.y.to_coordinate(y));
-        let shown = |point: &(f64, f64)| point.0.is_finite() && point.1.is_finite();
-        let all = || self.series.iter().flat_map(|series| &series.points).map(place).filter(shown);
-        let text = |size: u32| TextStyle::from(("sans-serif", size).into_font()).color(&FOREGROUND_COLOUR);
+        let to_coordinates = |&(x, y): &(f64, f64)| (self.x.to_coordinate(x), self.y.to_coordinate(y));
+        let is_finite = |point: &(f64, f64)| point.0.is_finite() && point.1.is_finite();
+        let all_points =
+            || self.series.iter().flat_map(|series| &series.points).map(to_coordinates).filter(is_finite);
+        let text_style =
+            |size: u32| TextStyle::from(("sans-serif", size).into_font()).color(&FOREGROUND_COLOUR);
         let mut chart = ChartBuilder::on(area)
-            .caption(&self.title, text(17))
+            .caption(&self.title, text_style(17))
             .margin(10)
             .x_label_area_size(42)
             .y_label_area_size(58)
             .build_cartesian_2d(
-                self.x.coordinate_range(all().map(|point| point.0)),
-                self.y.coordinate_range(all().map(|point| point.1)),
+                self.x.coordinate_range(all_points().map(|point| point.0)),
+                self.y.coordinate_range(all_points().map(|point| point.1)),
             )?;
         chart
             .configure_mesh()
             .x_desc(&self.x.name)
             .y_desc(&self.y.name)
-            .x_label_formatter(&|&place| self.x.tick_label(place))
-            .y_label_formatter(&|&place| self.y.tick_label(place))
+            .x_label_formatter(&|&coordinate| self.x.tick_label(coordinate))
+            .y_label_formatter(&|&coordinate| self.y.tick_label(coordinate))
             .axis_style(FOREGROUND_COLOUR)
             .bold_line_style(FOREGROUND_COLOUR.mix(0.25))
             .light_line_style(TRANSPARENT)
-            .label_style(text(13))
-            .axis_desc_style(text(14))
+            .label_style(text_style(13))
+            .axis_desc_style(text_style(14))
             .draw()?;
         for series in &self.series {
             let colour = SERIES_COLOURS[series.colour % SERIES_COLOURS.len()];
-            let points: Vec<_> = series.points.iter().map(place).filter(shown).collect();
-            let drawn = match series.marks {
+            let points: Vec<_> = series.points.iter().map(to_coordinates).filter(is_finite).collect();
+            let annotation = match series.marks {
                 SeriesStyle::Line => chart.draw_series(LineSeries::new(points, colour.stroke_width(2)))?,
                 SeriesStyle::Points => chart
                     .draw_series(points.into_iter().map(|point| Circle::new(point, 4, colour.filled())))?,
             };
-            let marks = series.marks;
-            drawn.label(&series.name).legend(move |(x, y)| match marks {
+            let style = series.marks;
+            annotation.label(&series.name).legend(move |(x, y)| match style {
                 SeriesStyle::Line => {
                     PathElement::new([(x, y), (x + 16, y)], colour.stroke_width(2)).into_dyn()
                 }
@@ -184,7 +199,7 @@ impl Figure {
         chart
             .configure_series_labels()
             .position(SeriesLabelPosition::LowerRight)
-            .label_font(text(13))
+            .label_font(text_style(13))
             .border_style(FOREGROUND_COLOUR.mix(0.25))
             .draw()?;
         area.present()
@@ -196,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_is_a_picture_that_needs_nothing_else() {
+    fn renders_a_self_contained_svg_and_skips_nan_points() {
         let figure = Figure {
             title: "Rounds & nodes".to_owned(),
             x: Axis::log("nodes"),
@@ -219,15 +234,15 @@ mod tests {
     }
 
     #[test]
-    fn numbers_on_axes_are_short() {
+    fn formats_tick_labels_compactly() {
         let linear = Axis::linear("x");
         let log = Axis::log("x");
         assert_eq!(
-            [0.0, 0.5, 10.0, 5_000.0].map(|place| linear.tick_label(place)),
+            [0.0, 0.5, 10.0, 5_000.0].map(|coordinate| linear.tick_label(coordinate)),
             ["0", "0.5", "10", "5000"]
         );
         assert_eq!(
-            [0.0, 2.0, 2.5, 5.0, -4.0].map(|place| log.tick_label(place)),
+            [0.0, 2.0, 2.5, 5.0, -4.0].map(|coordinate| log.tick_label(coordinate)),
             ["1", "100", "", "10^5", "10^-4"]
         );
     }

@@ -1,124 +1,130 @@
-//! A row of a result: what was measured, and what was expected.
+//! The results of an experiment, as rows of measured and expected values.
+//!
+//! A row may have an accepted range, which turns it into a pass/fail check. This module also formats rows as
+//! table cells, for all kinds of report.
 
 use std::fmt;
 
 use crate::experiment::Experiment;
 use crate::figure::Figure;
 
-/// What an experiment found.
+/// The results of one experiment: a table of measurements, and charts.
 #[derive(Debug, Clone)]
 pub struct Findings {
-    /// Which experiment.
+    /// The experiment that produced these results.
     pub experiment: Experiment,
-    /// Measured values beside expected ones.
+    /// The measurements, each with its expected value and accepted range.
     pub rows: Vec<Row>,
-    /// Pictures of the results.
+    /// Charts of the results.
     pub figures: Vec<Figure>,
 }
 
-/// A measured value beside the expected one.
+/// One measurement, with its parameters and optionally an expected value and an accepted range.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
-    /// The experiment it belongs to.
+    /// The experiment that produced this row.
     pub experiment: Experiment,
-    /// The settings of the measurement, by name.
+    /// The parameters of the measurement as name-value pairs, for example `nodes` = 100.
     pub params: Vec<(&'static str, Param)>,
     /// The measured value.
     pub measured: f64,
-    /// The expected value. `None` if none is known.
+    /// The value that theory or a publication predicts, or `None` if there is no prediction.
     pub expected: Option<f64>,
-    /// The least value that is accepted. `None` if nothing is too little.
+    /// The inclusive lower bound of the accepted range, or `None` if there is no lower bound.
     pub low: Option<f64>,
-    /// The greatest value that is accepted. `None` if nothing is too much.
+    /// The inclusive upper bound of the accepted range, or `None` if there is no upper bound.
     pub high: Option<f64>,
 }
 
-/// A setting of a row.
+/// The value of one parameter of a [`Row`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Param {
-    /// A word.
+    /// A text value, for example a gossip mode or the name of a metric.
     Word(String),
-    /// A whole number.
+    /// A non-negative integer, for example a number of nodes.
     Whole(u64),
-    /// A share, or another number with a fraction.
+    /// A floating-point number, for example a loss rate.
     Real(f64),
 }
 
 impl Row {
-    /// A row that is not judged yet.
+    /// Creates a row with no expected value and no accepted range.
     #[must_use]
     pub fn new(experiment: Experiment, params: Vec<(&'static str, Param)>, measured: f64) -> Self {
         Self { experiment, params, measured, expected: None, low: None, high: None }
     }
 
-    /// The same row with another word among its settings.
+    /// Appends a text parameter to the row.
     #[must_use]
-    pub fn with_param(mut self, name: &'static str, word: &str) -> Self {
-        self.params.push((name, word.into()));
+    pub fn with_param(mut self, name: &'static str, value: &str) -> Self {
+        self.params.push((name, value.into()));
         self
     }
 
-    /// The same row with an expected value. That alone does not judge the row.
+    /// Sets the expected value. This value is only displayed: the accepted range decides whether the row
+    /// passes.
     #[must_use]
     pub fn with_expected(self, expected: f64) -> Self {
         Self { expected: Some(expected), ..self }
     }
 
-    /// The same row, accepted from `low` to `high`.
+    /// Sets the accepted range to `low..=high`.
     #[must_use]
     pub fn within(self, low: f64, high: f64) -> Self {
         Self { low: Some(low), high: Some(high), ..self }
     }
 
-    /// The same row, accepted up to `margin` below or above `expected`.
+    /// Sets the expected value, and accepts measurements that differ from it by at most `margin`.
     #[must_use]
     pub fn with_absolute_tolerance(self, expected: f64, margin: f64) -> Self {
         self.with_expected(expected).within(expected - margin, expected + margin)
     }
 
-    /// The same row, accepted up to a `share` of `expected` below or above it.
+    /// Sets the expected value, and accepts measurements that differ from it by at most
+    /// `expected * fraction`.
     #[must_use]
-    pub fn with_relative_tolerance(self, expected: f64, share: f64) -> Self {
-        self.with_absolute_tolerance(expected, expected * share)
+    pub fn with_relative_tolerance(self, expected: f64, fraction: f64) -> Self {
+        self.with_absolute_tolerance(expected, expected * fraction)
     }
 
-    /// The same row, accepted up to `high`.
+    /// Sets the inclusive upper bound of the accepted range.
     #[must_use]
     pub fn at_most(self, high: f64) -> Self {
         Self { high: Some(high), ..self }
     }
 
-    /// The same row, accepted from `low` on.
+    /// Sets the inclusive lower bound of the accepted range.
     #[must_use]
     pub fn at_least(self, low: f64) -> Self {
         Self { low: Some(low), ..self }
     }
 
-    /// Whether the measured value is accepted. A row that is not judged is always ok.
+    /// Returns whether the measured value is within the accepted range. A row without a range is always
+    /// accepted.
     #[must_use]
     pub fn is_accepted(&self) -> bool {
         self.low.is_none_or(|low| low <= self.measured) && self.high.is_none_or(|high| self.measured <= high)
     }
 
-    /// Whether there are values that are not accepted.
+    /// Returns whether the row has a lower or an upper bound, and can therefore fail.
     #[must_use]
     pub fn has_accepted_range(&self) -> bool {
         self.low.is_some() || self.high.is_some()
     }
 
-    /// The setting `name`.
+    /// Returns the parameter called `name`, if the row has one.
     #[must_use]
     pub fn param(&self, name: &str) -> Option<&Param> {
-        self.params.iter().find(|(other, _)| *other == name).map(|(_, param)| param)
+        self.params.iter().find(|(param_name, _)| *param_name == name).map(|(_, param)| param)
     }
 
-    /// Whether the setting `name` is the word `word`.
+    /// Returns whether the row has a text parameter called `name` that equals `value`.
     #[must_use]
-    pub fn param_equals(&self, name: &str, word: &str) -> bool {
-        matches!(self.param(name), Some(Param::Word(other)) if other == word)
+    pub fn param_equals(&self, name: &str, value: &str) -> bool {
+        matches!(self.param(name), Some(Param::Word(actual)) if actual == value)
     }
 
-    /// The setting `name` as a number. Zero if it has none.
+    /// Returns the parameter called `name` as a number, or zero if the parameter is missing or is text.
     #[must_use]
     pub fn numeric_param(&self, name: &str) -> f64 {
         match self.param(name) {
@@ -128,7 +134,8 @@ impl Row {
         }
     }
 
-    /// The accepted range, for people. Empty if the row is not judged.
+    /// Formats the accepted range for display, for example `≤ 5.00`. Returns an empty string if the row has
+    /// no range.
     #[must_use]
     pub fn format_accepted_range(&self) -> String {
         match (self.low, self.high) {
@@ -139,7 +146,7 @@ impl Row {
         }
     }
 
-    /// The result as a word.
+    /// Returns `ok` or `NOT OK`, or `not judged` if the row has no accepted range.
     #[must_use]
     pub fn verdict_label(&self) -> &'static str {
         match (self.has_accepted_range(), self.is_accepted()) {
@@ -151,14 +158,16 @@ impl Row {
 }
 
 impl Findings {
-    /// How many rows are not ok.
+    /// Returns the number of rows whose measured value is outside the accepted range.
     #[must_use]
     pub fn failure_count(&self) -> usize {
         self.rows.iter().filter(|row| !row.is_accepted()).count()
     }
 
-    /// The names of the columns: all settings in the order in which they appear, with the metric last, and then the
-    /// measured value, the expected one, the accepted range and the result.
+    /// Returns the headers of the results table.
+    ///
+    /// The parameters come first, in order of first appearance but with `metric` last. They are followed by
+    /// `measured`, `expected`, `accepted`, and an empty header for the verdict.
     #[must_use]
     pub fn column_names(&self) -> Vec<&'static str> {
         let mut columns = Vec::new();
@@ -172,20 +181,20 @@ impl Findings {
         columns
     }
 
-    /// Each row as text, in the order of the columns.
+    /// Formats each row as table cells, in the order of [`Self::column_names`].
     #[must_use]
     pub fn formatted_rows(&self) -> Vec<Vec<String>> {
         let columns = self.column_names();
-        let settings = &columns[..columns.len() - 4];
-        let line = |row: &Row| {
-            let setting = |name: &&str| row.param(name).map_or(String::new(), Param::to_string);
-            let mut line: Vec<String> = settings.iter().map(setting).collect();
-            line.push(format_number(row.measured));
-            line.push(row.expected.map_or(String::new(), format_number));
-            line.extend([row.format_accepted_range(), row.verdict_label().to_owned()]);
-            line
+        let param_columns = &columns[..columns.len() - 4];
+        let format_row = |row: &Row| {
+            let format_param = |name: &&str| row.param(name).map_or(String::new(), Param::to_string);
+            let mut cells: Vec<String> = param_columns.iter().map(format_param).collect();
+            cells.push(format_number(row.measured));
+            cells.push(row.expected.map_or(String::new(), format_number));
+            cells.extend([row.format_accepted_range(), row.verdict_label().to_owned()]);
+            cells
         };
-        self.rows.iter().map(line).collect()
+        self.rows.iter().map(format_row).collect()
     }
 }
 
@@ -217,19 +226,20 @@ impl From<f64> for Param {
     }
 }
 
-/// A number for people. Small numbers have more decimals.
+/// Formats a number for display, with more decimals for smaller magnitudes and scientific notation below
+/// 0.001.
 #[must_use]
 pub(crate) fn format_number(number: f64) -> String {
-    let size = number.abs();
-    if size == 0.0 {
+    let magnitude = number.abs();
+    if magnitude == 0.0 {
         "0".to_owned()
-    } else if size < 0.001 {
+    } else if magnitude < 0.001 {
         format!("{number:.2e}")
-    } else if size < 0.1 {
+    } else if magnitude < 0.1 {
         format!("{number:.4}")
-    } else if size < 1.0 {
+    } else if magnitude < 1.0 {
         format!("{number:.3}")
-    } else if size < 1_000.0 {
+    } else if magnitude < 1_000.0 {
         format!("{number:.2}")
     } else {
         format!("{number:.0}")
@@ -240,30 +250,30 @@ pub(crate) fn format_number(number: f64) -> String {
 mod tests {
     use super::*;
 
-    fn row(measured: f64) -> Row {
+    fn spread_row(measured: f64) -> Row {
         Row::new(Experiment::Spread, vec![("nodes", 100.into()), ("mode", "push".into())], measured)
     }
 
     #[test]
-    fn a_row_is_ok_within_its_band_alone() {
-        assert!(row(5.0).is_accepted() && !row(5.0).has_accepted_range());
-        assert!(row(5.2).with_absolute_tolerance(5.0, 0.25).is_accepted());
-        assert!(!row(5.3).with_absolute_tolerance(5.0, 0.25).is_accepted());
-        assert!(row(-9.0).at_most(5.0).is_accepted() && !row(5.1).at_most(5.0).is_accepted());
-        assert!(row(5.1).at_least(5.0).is_accepted() && !row(4.9).at_least(5.0).is_accepted());
+    fn accepts_a_row_only_within_its_accepted_range() {
+        assert!(spread_row(5.0).is_accepted() && !spread_row(5.0).has_accepted_range());
+        assert!(spread_row(5.2).with_absolute_tolerance(5.0, 0.25).is_accepted());
+        assert!(!spread_row(5.3).with_absolute_tolerance(5.0, 0.25).is_accepted());
+        assert!(spread_row(-9.0).at_most(5.0).is_accepted() && !spread_row(5.1).at_most(5.0).is_accepted());
+        assert!(spread_row(5.1).at_least(5.0).is_accepted() && !spread_row(4.9).at_least(5.0).is_accepted());
         assert!(
-            !row(f64::NAN).with_relative_tolerance(5.0, 0.1).is_accepted(),
-            "what is no number is not ok"
+            !spread_row(f64::NAN).with_relative_tolerance(5.0, 0.1).is_accepted(),
+            "NaN is never accepted"
         );
     }
 
     #[test]
-    fn people_see_each_row_as_words() {
-        let other = Row::new(Experiment::Spread, vec![("k", 2.into())], 0.000_004);
+    fn formats_rows_as_table_cells() {
+        let unjudged_row = Row::new(Experiment::Spread, vec![("k", 2.into())], 0.000_004);
         let rows = vec![
-            row(5.2).with_absolute_tolerance(5.0, 0.25),
-            other,
-            row(7.0).with_absolute_tolerance(5.0, 0.25),
+            spread_row(5.2).with_absolute_tolerance(5.0, 0.25),
+            unjudged_row,
+            spread_row(7.0).with_absolute_tolerance(5.0, 0.25),
         ];
         let findings = Findings { experiment: Experiment::Spread, rows, figures: Vec::new() };
         assert_eq!(findings.column_names(), ["nodes", "mode", "k", "measured", "expected", "accepted", ""]);

@@ -1,5 +1,9 @@
-//! How much nodes can write in the full protocol, how evenly they share it, and how stale copies become. All nodes
-//! together would write more than the cluster takes in.
+//! The `flow` experiment: write throughput, fairness and replica staleness in the full protocol under
+//! overload.
+//!
+//! Together the nodes try to write more than gossip datagrams can carry. The runs compare flow control on and
+//! off, with and without streams. The idea follows section 4 of van Renesse et al. 2008 (Scuttlebutt), whose
+//! own model is in `scuttlebutt.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,19 +19,23 @@ use crate::runner::Lab;
 use crate::sample::Sample;
 use tidings_world::{NodeIndex, Simulation, StreamFault};
 
-/// How often each setup is measured.
+/// The number of runs for each [`Setup`].
 const RUN_COUNT: usize = 2;
-/// How many keys each node writes to. There are so many that few writes are overwritten before they are told.
+/// The number of keys that each node writes to. It is large, so that few writes are overwritten before they
+/// have been gossiped.
 const KEYS_PER_NODE: usize = 250;
-/// How often in an interval each node tries to write.
+/// The number of times per gossip interval that each node tries to make its pending writes.
 const WRITE_ATTEMPTS_PER_INTERVAL: u32 = 10;
-/// How many intervals the limits have to settle, and how many are measured after that.
+/// The number of gossip intervals for the write rate limits to settle, and the number of intervals measured
+/// after that.
 const WARMUP_AND_MEASURED_INTERVALS: (usize, usize) = (120, 40);
-/// At how many nodes copies are looked at.
+/// The number of nodes whose replicas are checked for staleness.
 const OBSERVER_COUNT: usize = 8;
-/// What all nodes together would write in an interval if they did not hold back, in datagrams.
+/// The total write load that the nodes would produce without throttling, in full datagrams per gossip
+/// interval.
 const DEMAND_DATAGRAMS_PER_INTERVAL: f64 = 20.0;
 
+/// Runs the `flow` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
     let mut series = Vec::new();
@@ -42,12 +50,12 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
         Setup { streams: true, flow_control: false, ..Setup::BASELINE },
     ];
     for (colour, setup) in setups.into_iter().enumerate() {
-        let courses = lab.measure_runs(&format!("flow, {setup:?}"), RUN_COUNT, |chance| {
-            setup.run(WARMUP_AND_MEASURED_INTERVALS, chance)
+        let runs = lab.measure_runs(&format!("flow, {setup:?}"), RUN_COUNT, |rng| {
+            setup.run(WARMUP_AND_MEASURED_INTERVALS, rng)
         });
-        rows.extend(setup.result_rows(&courses));
-        let points = courses[0].staleness_by_interval.iter().enumerate();
-        let points = points.map(|(interval, &stale)| (interval as f64 + 1.0, stale)).collect();
+        rows.extend(setup.result_rows(&runs));
+        let points = runs[0].staleness_by_interval.iter().enumerate();
+        let points = points.map(|(interval, &staleness)| (interval as f64 + 1.0, staleness)).collect();
         series.push(Series::new(setup.name(), colour, SeriesStyle::Line, points));
     }
     let figure = Figure {
@@ -59,17 +67,19 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Flow, rows, figures: vec![figure] }
 }
 
-/// What is measured.
+/// The cluster size, write load and protocol settings of one flow control measurement.
+///
+/// Do not rename this type or its fields: their `Debug` text seeds the random numbers of each measurement.
 #[derive(Debug, Clone, Copy)]
 struct Setup {
     nodes: usize,
-    /// About how many writes fit a datagram.
+    /// The approximate number of writes that fit in one datagram.
     deltas: usize,
-    /// How many times its fair share the first node would write. If this is above 1, the other nodes would write a
-    /// quarter of theirs.
+    /// The first node's write demand, as a multiple of its fair share. If this is above 1, each other node
+    /// demands only a quarter of its fair share.
     greed: f64,
     flow_control: bool,
-    /// Whether streams can be opened.
+    /// Whether nodes can open streams for large transfers. If `false`, the network refuses them.
     streams: bool,
 }
 
@@ -78,34 +88,37 @@ impl Setup {
 
     fn name(self) -> String {
         let Self { nodes, deltas, greed, flow_control, streams } = self;
-        let control = if flow_control { "" } else { ", without flow control" };
-        let streams = if streams { ", with streams" } else { "" };
-        let greed = if greed > 1.0 { ", one greedy" } else { "" };
-        format!("{nodes} nodes, {deltas} writes a datagram{greed}{control}{streams}")
+        let flow_control_suffix = if flow_control { "" } else { ", without flow control" };
+        let streams_suffix = if streams { ", with streams" } else { "" };
+        let greed_suffix = if greed > 1.0 { ", one greedy" } else { "" };
+        format!(
+            "{nodes} nodes, {deltas} writes a datagram{greed_suffix}{flow_control_suffix}{streams_suffix}"
+        )
     }
 
-    fn run(self, spans: (usize, usize), chance: &mut LabRng) -> FlowRunStats {
+    fn run(self, warmup_and_measured_intervals: (usize, usize), rng: &mut LabRng) -> FlowRunStats {
         let config = Config {
             datagram: DATAGRAM_OVERHEAD_BYTES + self.deltas * BYTES_PER_DELTA,
             flow_control: self.flow_control,
             ..config_without_rumors()
         };
-        let fair = DEMAND_DATAGRAMS_PER_INTERVAL * self.deltas as f64 / self.nodes as f64;
-        // If one node is greedy, the others want about half of what they could have.
+        let fair_share = DEMAND_DATAGRAMS_PER_INTERVAL * self.deltas as f64 / self.nodes as f64;
+        // When one node is greedy, the others demand about half of the rate that flow control would allow
+        // them.
         let demand = |node| match self.greed {
-            1.0 => fair,
-            greed if node == 0 => fair * greed,
-            _ => fair / 4.0,
+            1.0 => fair_share,
+            greed if node == 0 => fair_share * greed,
+            _ => fair_share / 4.0,
         };
-        let mut writers = WriteWorkload::new(self.nodes, &config, demand, chance);
+        let mut workload = WriteWorkload::new(self.nodes, &config, demand, rng);
         if !self.streams {
-            writers.sim.network.streams = StreamFault::Refused;
+            workload.sim.network.streams = StreamFault::Refused;
         }
-        writers.warm_up_and_measure(spans, chance)
+        workload.warm_up_and_measure(warmup_and_measured_intervals, rng)
     }
 
-    fn result_rows(self, courses: &[FlowRunStats]) -> Vec<Row> {
-        let row = |metric: &str, of: &dyn Fn(&FlowRunStats) -> f64| {
+    fn result_rows(self, runs: &[FlowRunStats]) -> Vec<Row> {
+        let row = |metric: &str, metric_of: &dyn Fn(&FlowRunStats) -> f64| {
             let params = vec![
                 ("nodes", self.nodes.into()),
                 ("writes_in_a_datagram", self.deltas.into()),
@@ -113,45 +126,48 @@ impl Setup {
                 ("flow_control", (if self.flow_control { "on" } else { "off" }).into()),
                 ("streams", (if self.streams { "yes" } else { "refused" }).into()),
             ];
-            let row = Row::new(Experiment::Flow, params, Sample::new(courses.iter().map(of)).mean());
+            let row = Row::new(Experiment::Flow, params, Sample::new(runs.iter().map(metric_of)).mean());
             row.with_param("metric", metric)
         };
         vec![
             row("writes_per_interval", &FlowRunStats::total_write_rate),
-            row("datagrams_of_writes_per_interval", &|course| course.total_write_rate() / self.deltas as f64),
-            row("fairness", &|course| jain_fairness_index(&course.write_rate_by_node)),
-            row("staleness_peak_intervals", &|course| course.peak_staleness()),
-            row("staleness_settled_intervals", &|course| {
-                course.mean_staleness_after(WARMUP_AND_MEASURED_INTERVALS.0)
+            row("datagrams_of_writes_per_interval", &|stats| stats.total_write_rate() / self.deltas as f64),
+            row("fairness", &|stats| jain_fairness_index(&stats.write_rate_by_node)),
+            row("staleness_peak_intervals", &|stats| stats.peak_staleness()),
+            row("staleness_settled_intervals", &|stats| {
+                stats.mean_staleness_after(WARMUP_AND_MEASURED_INTERVALS.0)
             }),
-            row("bytes_per_node_interval", &|course| course.bytes_per_node_interval),
+            row("bytes_per_node_interval", &|stats| stats.bytes_per_node_interval),
         ]
     }
 }
 
-/// How many bytes a delta takes that writes eight bytes to a key of seven.
+/// The encoded size of a delta that writes an 8-byte value to a 7-byte key.
 const BYTES_PER_DELTA: usize = 40;
-/// How many bytes a datagram has beside its deltas.
+/// The number of bytes in a datagram that are not available for deltas.
 const DATAGRAM_OVERHEAD_BYTES: usize = 200;
 
-/// Nodes that write as much as they can.
+/// A simulated cluster in which each node writes at its desired rate, as far as flow control allows.
 struct WriteWorkload {
     sim: Simulation,
     nodes: Vec<NodeIndex>,
-    /// How much each node would write in an interval, and how much of that it has not written yet.
+    /// For each node, the number of writes per gossip interval that the node would make without throttling.
     desired_writes_per_interval: Vec<f64>,
+    /// For each node, the backlog of writes that are due but not yet made. May be fractional.
     pending_writes: Vec<f64>,
-    /// For each owner, the version that it had at the start, and when it made each later one.
+    /// For each owner, its version at the start of the run, and the time at which it wrote each later
+    /// version.
     write_history: BTreeMap<NodeId, (u64, Vec<Duration>)>,
 }
 
-/// How a run went.
+/// The measurements of one run of a [`Setup`].
 struct FlowRunStats {
-    /// How many writes each node made in a measured interval, on average.
+    /// For each node, the mean number of accepted writes per gossip interval after the warm-up.
     write_rate_by_node: Vec<f64>,
-    /// How stale the stalest copy at any viewer was, at the end of each interval.
+    /// At the end of each gossip interval, the age in intervals of the oldest write that some observer still
+    /// lacked.
     staleness_by_interval: Vec<f64>,
-    /// How many bytes each node sent in a measured interval, on average.
+    /// The mean number of bytes that a node sent per gossip interval after the warm-up.
     bytes_per_node_interval: f64,
 }
 
@@ -164,154 +180,160 @@ impl FlowRunStats {
         self.staleness_by_interval.iter().copied().fold(0.0, f64::max)
     }
 
-    /// How stale the stalest copy was on average, after the first `after` intervals.
-    fn mean_staleness_after(&self, after: usize) -> f64 {
-        Sample::new(self.staleness_by_interval[after..].iter().copied()).mean()
+    /// Returns the mean of the per-interval staleness values, ignoring the first `warmup_intervals`.
+    fn mean_staleness_after(&self, warmup_intervals: usize) -> f64 {
+        Sample::new(self.staleness_by_interval[warmup_intervals..].iter().copied()).mean()
     }
 }
 
 impl WriteWorkload {
-    fn new(nodes: usize, config: &Config, demand: impl Fn(usize) -> f64, chance: &mut LabRng) -> Self {
-        let (sim, places) = start_warm_cluster(nodes, config, chance);
-        let first =
-            |place: &NodeIndex| (sim.name(*place).id(), (sim.core(*place).own_version().0, Vec::new()));
-        let made = places.iter().map(first).collect();
-        let demand = (0..nodes).map(demand).collect();
-        Self {
-            sim,
-            nodes: places,
-            desired_writes_per_interval: demand,
-            pending_writes: vec![0.0; nodes],
-            write_history: made,
-        }
+    fn new(node_count: usize, config: &Config, demand: impl Fn(usize) -> f64, rng: &mut LabRng) -> Self {
+        let (sim, nodes) = start_warm_cluster(node_count, config, rng);
+        let initial_history =
+            |node: &NodeIndex| (sim.name(*node).id(), (sim.core(*node).own_version().0, Vec::new()));
+        let write_history = nodes.iter().map(initial_history).collect();
+        let desired_writes_per_interval = (0..node_count).map(demand).collect();
+        Self { sim, nodes, desired_writes_per_interval, pending_writes: vec![0.0; node_count], write_history }
     }
 
-    /// Lets an interval pass. Returns how many writes each node made.
-    fn run_interval(&mut self, chance: &mut LabRng) -> Vec<usize> {
-        let mut writes = vec![0; self.nodes.len()];
+    /// Runs the workload for one gossip interval, and returns the number of accepted writes of each node.
+    fn run_interval(&mut self, rng: &mut LabRng) -> Vec<usize> {
+        let mut writes_by_node = vec![0; self.nodes.len()];
         for _ in 0..WRITE_ATTEMPTS_PER_INTERVAL {
-            for (node, writes) in writes.iter_mut().enumerate() {
-                let most = self.desired_writes_per_interval[node].max(1.0);
-                self.pending_writes[node] = (self.pending_writes[node]
-                    + self.desired_writes_per_interval[node] / f64::from(WRITE_ATTEMPTS_PER_INTERVAL))
-                .min(most);
-                while self.pending_writes[node] >= 1.0 && self.try_write(node, chance) {
+            for (node, write_count) in writes_by_node.iter_mut().enumerate() {
+                let demand = self.desired_writes_per_interval[node];
+                let max_backlog = demand.max(1.0);
+                let backlog = self.pending_writes[node] + demand / f64::from(WRITE_ATTEMPTS_PER_INTERVAL);
+                self.pending_writes[node] = backlog.min(max_backlog);
+                while self.pending_writes[node] >= 1.0 && self.try_write(node, rng) {
                     self.pending_writes[node] -= 1.0;
-                    *writes += 1;
+                    *write_count += 1;
                 }
             }
             self.sim.run(GOSSIP_INTERVAL / WRITE_ATTEMPTS_PER_INTERVAL);
         }
-        writes
+        writes_by_node
     }
 
-    fn try_write(&mut self, node: usize, chance: &mut LabRng) -> bool {
-        let key = Key::new(&format!("key-{:03}", chance.gen_below(KEYS_PER_NODE))).expect("a proper key");
-        let place = self.nodes[node];
+    fn try_write(&mut self, node: usize, rng: &mut LabRng) -> bool {
+        let key = Key::new(&format!("key-{:03}", rng.gen_below(KEYS_PER_NODE))).expect("a proper key");
+        let writer = self.nodes[node];
         let now = self.sim.now();
-        let is_taken = self.sim.try_set(place, vec![(key, Value::from(&b"12345678"[..]))]).is_ok();
-        if is_taken {
-            let made =
-                self.write_history.get_mut(&self.sim.name(place).id()).expect("it was there at the start");
-            made.1.push(now);
+        let is_accepted = self.sim.try_set(writer, vec![(key, Value::from(&b"12345678"[..]))]).is_ok();
+        if is_accepted {
+            let owner = self.sim.name(writer).id();
+            let (_, write_times) =
+                self.write_history.get_mut(&owner).expect("every node has a write history");
+            write_times.push(now);
         }
-        is_taken
+        is_accepted
     }
 
-    /// The age of the oldest write that some viewer lacks, in intervals.
+    /// Returns the age of the oldest write that some observer still lacks, in gossip intervals.
     fn max_staleness_intervals(&self) -> f64 {
         let now = self.sim.now();
-        let age = |viewer: &NodeIndex, (id, (first, times)): (&NodeId, &(u64, Vec<Duration>))| {
-            let held = self.sim.core(*viewer).replica(*id).map_or(*first, |replica| replica.max_version().0);
-            let missed = usize::try_from(held.saturating_sub(*first)).ok().and_then(|next| times.get(next));
-            missed.map_or(Duration::ZERO, |&made| now.saturating_sub(made))
+        let staleness_of = |observer: &NodeIndex, (owner, history): (&NodeId, &(u64, Vec<Duration>))| {
+            let (initial_version, write_times) = history;
+            let replica = self.sim.core(*observer).replica(*owner);
+            let known_version = replica.map_or(*initial_version, |replica| replica.max_version().0);
+            let received_writes = usize::try_from(known_version.saturating_sub(*initial_version)).ok();
+            let first_missing_at = received_writes.and_then(|index| write_times.get(index));
+            first_missing_at.map_or(Duration::ZERO, |&written_at| now.saturating_sub(written_at))
         };
-        let viewers = self.nodes.iter().take(OBSERVER_COUNT);
-        let oldest =
-            viewers.flat_map(|viewer| self.write_history.iter().map(move |owner| age(viewer, owner))).max();
-        oldest.unwrap_or_default().as_secs_f64() / GOSSIP_INTERVAL.as_secs_f64()
+        let observers = self.nodes.iter().take(OBSERVER_COUNT);
+        let max_age = observers
+            .flat_map(|observer| self.write_history.iter().map(move |owner| staleness_of(observer, owner)))
+            .max();
+        max_age.unwrap_or_default().as_secs_f64() / GOSSIP_INTERVAL.as_secs_f64()
     }
 
-    /// Lets the limits settle, and then measures.
+    /// Runs the workload for `warmup_intervals`, so that the write rate limits settle, and then measures it
+    /// for `measured_intervals`.
     fn warm_up_and_measure(
         &mut self,
-        (settle, measured): (usize, usize),
-        chance: &mut LabRng,
+        (warmup_intervals, measured_intervals): (usize, usize),
+        rng: &mut LabRng,
     ) -> FlowRunStats {
-        let mut rates = vec![0.0; self.nodes.len()];
-        let mut staleness = Vec::new();
-        let mut before = self.sim.counts();
-        for interval in 0..settle + measured {
-            if interval == settle {
-                before = self.sim.counts();
+        let mut write_rate_by_node = vec![0.0; self.nodes.len()];
+        let mut staleness_by_interval = Vec::new();
+        let mut counts_before = self.sim.counts();
+        for interval in 0..warmup_intervals + measured_intervals {
+            if interval == warmup_intervals {
+                counts_before = self.sim.counts();
             }
-            let writes = self.run_interval(chance);
-            if interval >= settle {
-                let mean = |writes: usize| writes as f64 / measured as f64;
-                rates.iter_mut().zip(writes).for_each(|(rate, writes)| *rate += mean(writes));
+            let writes_by_node = self.run_interval(rng);
+            if interval >= warmup_intervals {
+                for (rate, write_count) in write_rate_by_node.iter_mut().zip(writes_by_node) {
+                    *rate += write_count as f64 / measured_intervals as f64;
+                }
             }
-            staleness.push(self.max_staleness_intervals());
+            staleness_by_interval.push(self.max_staleness_intervals());
         }
-        let counts = self.sim.counts() - before;
-        let node_intervals = (measured * self.nodes.len()) as f64;
+        let counts = self.sim.counts() - counts_before;
+        let node_intervals = (measured_intervals * self.nodes.len()) as f64;
         FlowRunStats {
-            write_rate_by_node: rates,
-            staleness_by_interval: staleness,
+            write_rate_by_node,
+            staleness_by_interval,
             bytes_per_node_interval: (counts.bytes + counts.stream_bytes) as f64 / node_intervals,
         }
     }
 }
 
-/// How evenly `rates` are shared: 1 if all are the same, and 1/n if one node has everything (Jain, Chiu and Hawe 1984).
+/// Returns Jain's fairness index of `rates`: 1 if all rates are equal, and 1/n if one node has all the
+/// throughput (Jain, Chiu and Hawe 1984).
 fn jain_fairness_index(rates: &[f64]) -> f64 {
-    let (sum, squares) =
-        rates.iter().fold((0.0, 0.0), |(sum, squares), rate| (sum + rate, squares + rate * rate));
-    sum * sum / (rates.len() as f64 * squares)
+    let sum: f64 = rates.iter().sum();
+    let sum_of_squares: f64 = rates.iter().map(|rate| rate * rate).sum();
+    sum * sum / (rates.len() as f64 * sum_of_squares)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn warm_up_and_measure(setup: Setup) -> FlowRunStats {
+    fn run_small_cluster(setup: Setup) -> FlowRunStats {
         let setup = Setup { nodes: 16, deltas: 10, ..setup };
         setup.run((50, 30), &mut LabRng::new(1, "flow", 0))
     }
 
     #[test]
-    fn writers_that_outrun_the_cluster_are_held_back_alike() {
-        let held = warm_up_and_measure(Setup::BASELINE);
-        let free = warm_up_and_measure(Setup { flow_control: false, ..Setup::BASELINE });
+    fn throttles_overloading_writers_fairly() {
+        let throttled = run_small_cluster(Setup::BASELINE);
+        let unthrottled = run_small_cluster(Setup { flow_control: false, ..Setup::BASELINE });
         assert!(
-            held.total_write_rate() < 0.8 * free.total_write_rate(),
+            throttled.total_write_rate() < 0.8 * unthrottled.total_write_rate(),
             "{} {}",
-            held.total_write_rate(),
-            free.total_write_rate()
+            throttled.total_write_rate(),
+            unthrottled.total_write_rate()
         );
-        assert!(jain_fairness_index(&held.write_rate_by_node) >= 0.95, "{:?}", held.write_rate_by_node);
-        let stale = [held.mean_staleness_after(50), free.mean_staleness_after(50)];
-        assert!(stale[0] < stale[1], "{stale:?}");
-    }
-
-    #[test]
-    fn one_who_wants_more_gets_what_the_others_leave() {
-        let course = warm_up_and_measure(Setup { greed: 10.0, ..Setup::BASELINE });
-        let others = &course.write_rate_by_node[1..];
-        let least = others.iter().copied().fold(f64::MAX, f64::min);
         assert!(
-            course.write_rate_by_node[0] >= 5.0 * least && least > 0.0,
+            jain_fairness_index(&throttled.write_rate_by_node) >= 0.95,
             "{:?}",
-            course.write_rate_by_node
+            throttled.write_rate_by_node
+        );
+        let mean_staleness = [throttled.mean_staleness_after(50), unthrottled.mean_staleness_after(50)];
+        assert!(mean_staleness[0] < mean_staleness[1], "{mean_staleness:?}");
+    }
+
+    #[test]
+    fn greedy_writer_gets_the_capacity_that_others_leave_unused() {
+        let stats = run_small_cluster(Setup { greed: 10.0, ..Setup::BASELINE });
+        let other_rates = &stats.write_rate_by_node[1..];
+        let min_other_rate = other_rates.iter().copied().fold(f64::MAX, f64::min);
+        assert!(
+            stats.write_rate_by_node[0] >= 5.0 * min_other_rate && min_other_rate > 0.0,
+            "{:?}",
+            stats.write_rate_by_node
         );
     }
 
     #[test]
-    fn where_streams_carry_it_nobody_is_held_back() {
-        let streams = Setup { streams: true, ..Setup::BASELINE };
-        let free = Setup { flow_control: false, ..streams };
+    fn does_not_throttle_when_streams_carry_the_load() {
+        let with_flow_control = Setup { streams: true, ..Setup::BASELINE };
+        let without_flow_control = Setup { flow_control: false, ..with_flow_control };
         assert_eq!(
-            warm_up_and_measure(streams).total_write_rate().to_bits(),
-            warm_up_and_measure(free).total_write_rate().to_bits()
+            run_small_cluster(with_flow_control).total_write_rate().to_bits(),
+            run_small_cluster(without_flow_control).total_write_rate().to_bits()
         );
     }
 }

@@ -1,4 +1,7 @@
-//! Measures the full protocol: real cores, real messages, virtual time.
+//! Shared setup for experiments on the full protocol.
+//!
+//! "Full protocol" means real Tidings cores that exchange encoded messages on the simulator's virtual
+//! network, as opposed to the lab's simplified models.
 
 use std::time::Duration;
 
@@ -8,54 +11,56 @@ use crate::rng::LabRng;
 use crate::sync_epidemic::EpidemicOutcome;
 use tidings_world::{NodeIndex, PerMille, Simulation};
 
-/// The gossip interval.
+/// The time between two gossip rounds of a node, and the unit in which most experiments report times.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The configuration of nodes that gossip in rounds alone, as the models do.
+/// Returns a configuration with rumors disabled, so that updates spread only through gossip rounds, as in the
+/// models.
 pub(crate) fn config_without_rumors() -> Config {
     Config { mongering: RumorSpread::Off, ..Config::new("lab") }
 }
 
-/// A cluster whose nodes have known each other for a while. A message takes a tenth of the interval.
+/// Starts a simulated cluster whose nodes already know each other, and runs it for three to four gossip
+/// intervals. The one-way latency is a tenth of the interval.
 pub(crate) fn start_warm_cluster(
-    nodes: usize,
+    node_count: usize,
     config: &Config,
-    chance: &mut LabRng,
+    rng: &mut LabRng,
 ) -> (Simulation, Vec<NodeIndex>) {
-    let mut sim = Simulation::new(chance.next_u64());
+    let mut sim = Simulation::new(rng.next_u64());
     sim.network.latency = (GOSSIP_INTERVAL / 10, GOSSIP_INTERVAL / 10);
-    let places = sim.start_warm(nodes, config);
-    // This is no whole number of intervals, so that nothing happens in step with the rounds.
-    sim.run(
-        3 * GOSSIP_INTERVAL + GOSSIP_INTERVAL * u32::try_from(chance.gen_below(1_000)).unwrap_or(0) / 1_000,
-    );
-    (sim, places)
+    let nodes = sim.start_warm(node_count, config);
+    // The random fraction of an interval keeps the experiment from starting in phase with the gossip rounds.
+    let phase = GOSSIP_INTERVAL * u32::try_from(rng.gen_below(1_000)).unwrap_or(0) / 1_000;
+    sim.run(3 * GOSSIP_INTERVAL + phase);
+    (sim, nodes)
 }
 
-/// Lets one write spread to all nodes.
+/// Writes one key at a random node, and measures how the write spreads to all nodes through gossip rounds
+/// alone.
 ///
 /// # Panics
-/// If a node does not have it after five minutes.
+/// Panics if any node still lacks the write after 300 gossip intervals.
 pub(crate) fn simulate_write_spread(
-    nodes: usize,
+    node_count: usize,
     fanout: usize,
     loss: PerMille,
-    chance: &mut LabRng,
+    rng: &mut LabRng,
 ) -> EpidemicOutcome {
-    let (mut sim, places) = start_warm_cluster(nodes, &Config { fanout, ..config_without_rumors() }, chance);
+    let (mut sim, nodes) = start_warm_cluster(node_count, &Config { fanout, ..config_without_rumors() }, rng);
     sim.network.loss = loss;
-    let writer = places[chance.gen_below(nodes)];
+    let writer = nodes[rng.gen_below(node_count)];
     let owner = sim.name(writer).clone();
-    let before = sim.counts().entries;
+    let entries_before = sim.counts().entries;
     sim.set(writer, "key", "value");
-    let times =
-        sim.run_until_each(&places, 300 * GOSSIP_INTERVAL, |core| core.value(&owner, "key").is_some());
-    assert_eq!(times.len(), nodes, "all have it within 300 intervals");
-    let others = times.iter().map(Duration::as_secs_f64);
+    let arrival_times =
+        sim.run_until_each(&nodes, 300 * GOSSIP_INTERVAL, |core| core.value(&owner, "key").is_some());
+    assert_eq!(arrival_times.len(), node_count, "all have it within 300 intervals");
+    let arrival_secs = arrival_times.iter().map(Duration::as_secs_f64);
     EpidemicOutcome {
-        time_to_last_node: others.clone().fold(0.0, f64::max),
-        mean_time_to_node: others.sum::<f64>() / (nodes - 1) as f64,
-        copies_per_node: (sim.counts().entries - before) as f64 / nodes as f64,
+        time_to_last_node: arrival_secs.clone().fold(0.0, f64::max),
+        mean_time_to_node: arrival_secs.sum::<f64>() / (node_count - 1) as f64,
+        copies_per_node: (sim.counts().entries - entries_before) as f64 / node_count as f64,
         differing_exchanges_per_node: f64::NAN,
     }
 }

@@ -1,4 +1,7 @@
-//! How soon all nodes agree again: after a share of them knew something already, and after a partition.
+//! The `heal` experiment: how quickly a cluster converges when only some of its nodes have an update.
+//!
+//! A synchronous push-pull model starts with a fraction of the nodes already informed. The full protocol is
+//! then measured after a partition into two halves has healed.
 
 use tidings_core::{Config, MemberState, Mode};
 
@@ -11,6 +14,7 @@ use crate::runner::Lab;
 use crate::sample::Sample;
 use crate::sync_epidemic::SyncEpidemic;
 
+/// Runs the `heal` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = measure_partially_informed_start(lab);
     let figure = build_figure(&rows);
@@ -18,38 +22,38 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Heal, rows, figures: vec![figure] }
 }
 
-/// How long a value takes from a share of the nodes to all of them, by synchronous push-pull.
+/// Measures how many rounds of synchronous push-pull spread a value to all nodes when a fraction of them
+/// already knows it.
 fn measure_partially_informed_start(lab: &Lab<'_>) -> Vec<Row> {
     const EXPECTED_ROUNDS_BY_INFORMED_FRACTION: [(f64, [f64; 3]); 3] =
         [(0.5, [2.6, 3.1, 3.3]), (0.1, [4.3, 5.0, 5.1]), (0.01, [6.6, 7.0, 7.1])];
-    // With three calls in a round, the three shares take two, three and four rounds, nearly every time.
+    // With a fan-out of three, the three fractions almost always take two, three and four rounds.
     const EXPECTED_ROUNDS_WITH_FANOUT_3: [f64; 3] = [2.0, 3.0, 4.0];
     let mut rows = Vec::new();
-    for ((share, expected), of_three) in
+    for ((informed_fraction, expected_by_size), expected_with_fanout_3) in
         EXPECTED_ROUNDS_BY_INFORMED_FRACTION.into_iter().zip(EXPECTED_ROUNDS_WITH_FANOUT_3)
     {
-        for (nodes, expected) in [100, 1_000, 10_000].into_iter().zip(expected) {
-            for (fanout, expected, margin) in [(1, expected, 0.2), (3, of_three, 0.4)] {
+        for (node_count, expected) in [100, 1_000, 10_000].into_iter().zip(expected_by_size) {
+            for (fanout, expected, margin) in [(1, expected, 0.2), (3, expected_with_fanout_3, 0.4)] {
                 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of few")]
-                let informed = (share * nodes as f64).round() as usize;
+                let informed_count = (informed_fraction * node_count as f64).round() as usize;
                 let epidemic = SyncEpidemic {
                     mode: Mode::PushPull,
-                    nodes,
+                    nodes: node_count,
                     fanout,
                     loss_probability: Probability::from_fraction(0.0),
-                    initially_informed: informed,
+                    initially_informed: informed_count,
                 };
-                let what = format!("heal, {informed} of {nodes} know, fan-out {fanout}");
-                let runs = (20_000_000 / nodes).clamp(40, 4_000);
-                let rounds = Sample::new(
-                    lab.measure_runs(&what, runs, |chance| epidemic.run(chance).time_to_last_node),
-                )
-                .mean();
+                let label = format!("heal, {informed_count} of {node_count} know, fan-out {fanout}");
+                let runs = (20_000_000 / node_count).clamp(40, 4_000);
+                let rounds =
+                    Sample::new(lab.measure_runs(&label, runs, |rng| epidemic.run(rng).time_to_last_node))
+                        .mean();
                 let params = vec![
                     ("model", "sync".into()),
-                    ("nodes", nodes.into()),
+                    ("nodes", node_count.into()),
                     ("fanout", fanout.into()),
-                    ("informed", share.into()),
+                    ("informed", informed_fraction.into()),
                     ("metric", "rounds".into()),
                 ];
                 rows.push(
@@ -61,77 +65,86 @@ fn measure_partially_informed_start(lab: &Lab<'_>) -> Vec<Row> {
     rows
 }
 
-/// How long it took to heal a partition, in intervals after its end.
+/// The recovery times after a partition, in gossip intervals since the network healed.
 struct HealTimes {
-    /// Until all nodes held the same.
+    /// The time until all nodes held the same state.
     intervals_to_converge: f64,
-    /// Until all nodes took each other for live.
+    /// The time until every node considered every other node live.
     intervals_to_all_live: f64,
 }
 
 fn measure_partitions(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for nodes in [10, 40] {
+    for node_count in [10, 40] {
         for (fanout, expected) in [(1, 5.0), (3, 3.0)] {
-            let what = format!("heal, the full protocol, {nodes} nodes, fan-out {fanout}");
-            let healed = lab.measure_runs(&what, 40, |chance| simulate_partition(nodes, fanout, chance));
+            let label = format!("heal, the full protocol, {node_count} nodes, fan-out {fanout}");
+            let heal_times = lab.measure_runs(&label, 40, |rng| simulate_partition(node_count, fanout, rng));
             let row = |metric: &str, measured| {
-                let params =
-                    vec![("model", "protocol".into()), ("nodes", nodes.into()), ("fanout", fanout.into())];
+                let params = vec![
+                    ("model", "protocol".into()),
+                    ("nodes", node_count.into()),
+                    ("fanout", fanout.into()),
+                ];
                 Row::new(Experiment::Heal, params, measured).with_param("metric", metric)
             };
-            let equal = Sample::new(healed.iter().map(|healed| healed.intervals_to_converge));
-            let live = Sample::new(healed.iter().map(|healed| healed.intervals_to_all_live));
+            let converged = Sample::new(heal_times.iter().map(|times| times.intervals_to_converge));
+            let all_live = Sample::new(heal_times.iter().map(|times| times.intervals_to_all_live));
             rows.extend([
-                row("intervals_to_equal", equal.mean()).with_expected(expected).at_most(expected),
-                row("intervals_to_equal_p99", equal.percentile(99)),
-                row("intervals_to_all_live", live.mean()),
+                row("intervals_to_equal", converged.mean()).with_expected(expected).at_most(expected),
+                row("intervals_to_equal_p99", converged.percentile(99)),
+                row("intervals_to_all_live", all_live.mean()),
             ]);
         }
     }
     rows
 }
 
-/// Parts a cluster into halves for sixty intervals, in which every owner writes.
-fn simulate_partition(nodes: usize, fanout: usize, chance: &mut LabRng) -> HealTimes {
-    let (mut sim, places) =
-        full_protocol::start_warm_cluster(nodes, &Config { fanout, ..Config::new("lab") }, chance);
-    let (one, other) = places.split_at(nodes / 2);
-    sim.network.partition(one, other);
+/// Partitions a cluster into two halves for 60 intervals, during which every node writes a key. Then heals
+/// the network and measures the recovery.
+fn simulate_partition(node_count: usize, fanout: usize, rng: &mut LabRng) -> HealTimes {
+    let (mut sim, nodes) =
+        full_protocol::start_warm_cluster(node_count, &Config { fanout, ..Config::new("lab") }, rng);
+    let (first_half, second_half) = nodes.split_at(node_count / 2);
+    sim.network.partition(first_half, second_half);
     sim.run(30 * GOSSIP_INTERVAL);
-    for &place in &places {
-        sim.set(place, "key", "value");
+    for &node in &nodes {
+        sim.set(node, "key", "value");
     }
     sim.run(30 * GOSSIP_INTERVAL);
     sim.network.heal();
-    let from = sim.now();
-    let equal = sim
+    let healed_at = sim.now();
+    let time_to_converge = sim
         .run_until(600 * GOSSIP_INTERVAL, |sim| sim.has_converged())
         .expect("all have the same in the end");
-    let all_live = |core: &tidings_core::Gossiper| core.member_counts()[0] == (MemberState::Live, nodes);
-    let live = sim.run_until_each(&places, 600 * GOSSIP_INTERVAL, all_live);
-    assert_eq!(live.len(), nodes, "all believe that all run in the end");
-    let since = |took: std::time::Duration| took.as_secs_f64();
-    HealTimes { intervals_to_converge: since(equal), intervals_to_all_live: (sim.now() - from).as_secs_f64() }
+    let sees_all_live =
+        |core: &tidings_core::Gossiper| core.member_counts()[0] == (MemberState::Live, node_count);
+    let all_live_times = sim.run_until_each(&nodes, 600 * GOSSIP_INTERVAL, sees_all_live);
+    assert_eq!(all_live_times.len(), node_count, "all believe that all run in the end");
+    HealTimes {
+        intervals_to_converge: time_to_converge.as_secs_f64(),
+        intervals_to_all_live: (sim.now() - healed_at).as_secs_f64(),
+    }
 }
 
 fn build_figure(rows: &[Row]) -> Figure {
     let mut series = Vec::new();
-    for (colour, share) in [0.5, 0.1, 0.01].into_iter().enumerate() {
-        let of = |of: fn(&Row) -> Option<f64>| -> Vec<(f64, f64)> {
+    for (colour, informed_fraction) in [0.5, 0.1, 0.01].into_iter().enumerate() {
+        let points = |y_value: fn(&Row) -> Option<f64>| -> Vec<(f64, f64)> {
             rows.iter()
-                .filter(|row| row.numeric_param("informed") == share && row.numeric_param("fanout") == 1.0)
-                .filter_map(|row| Some((row.numeric_param("nodes"), of(row)?)))
+                .filter(|row| {
+                    row.numeric_param("informed") == informed_fraction && row.numeric_param("fanout") == 1.0
+                })
+                .filter_map(|row| Some((row.numeric_param("nodes"), y_value(row)?)))
                 .collect()
         };
-        let name = format!("{} % know at the beginning", share * 100.0);
+        let name = format!("{} % know at the beginning", informed_fraction * 100.0);
         series.push(Series::new(
             format!("{name}, expected"),
             colour,
             SeriesStyle::Line,
-            of(|row| row.expected),
+            points(|row| row.expected),
         ));
-        series.push(Series::new(name, colour, SeriesStyle::Points, of(|row| Some(row.measured))));
+        series.push(Series::new(name, colour, SeriesStyle::Points, points(|row| Some(row.measured))));
     }
     Figure {
         title: "Synchronous rounds from a share that knows to all".to_owned(),
@@ -146,21 +159,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_who_lack_it_soon_have_it() {
+    fn partially_informed_start_takes_the_expected_rounds() {
         let rows = measure_partially_informed_start(&Lab { runs: Some(300), ..Lab::default() });
-        let wrong: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
-        assert!(wrong.is_empty(), "{wrong:#?}");
+        let rejected_rows: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
+        assert!(rejected_rows.is_empty(), "{rejected_rows:#?}");
     }
 
     #[test]
-    fn halves_that_were_parted_find_each_other() {
-        let healed = simulate_partition(6, 1, &mut LabRng::new(1, "halves", 0));
+    fn cluster_converges_after_a_partition_heals() {
+        let times = simulate_partition(6, 1, &mut LabRng::new(1, "halves", 0));
         assert!(
-            healed.intervals_to_converge <= healed.intervals_to_all_live
-                && healed.intervals_to_all_live < 60.0,
+            times.intervals_to_converge <= times.intervals_to_all_live && times.intervals_to_all_live < 60.0,
             "{} {}",
-            healed.intervals_to_converge,
-            healed.intervals_to_all_live
+            times.intervals_to_converge,
+            times.intervals_to_all_live
         );
     }
 }

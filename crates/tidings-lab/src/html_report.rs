@@ -1,21 +1,25 @@
-//! The report: an HTML page that needs no other file, in light and in dark.
+//! Renders experiment results as one self-contained HTML page, with inline SVG charts and light and dark
+//! themes.
+//!
+//! This is the report that `tidings sim lab` writes.
 
 use std::fmt::Write as _;
 
 use crate::findings::Findings;
 
-/// The findings as an HTML page that refers to nothing outside of it.
+/// Renders `all_findings` as an HTML page that loads no external resources. `seed` is the lab's random seed,
+/// which the page displays.
 #[must_use]
-pub fn render_html_report(findings: &[Findings], seed: u64) -> String {
+pub fn render_html_report(all_findings: &[Findings], seed: u64) -> String {
     let mut page = String::from(HTML_HEADER);
-    let rows: usize = findings.iter().map(|findings| findings.rows.len()).sum();
-    let failures: usize = findings.iter().map(Findings::failure_count).sum();
+    let row_count: usize = all_findings.iter().map(|findings| findings.rows.len()).sum();
+    let failure_count: usize = all_findings.iter().map(Findings::failure_count).sum();
     let _ = writeln!(
         page,
-        "<p>Measured beside expected: {rows} rows, {failures} of them not ok. Seed {seed}, tidings {}.</p>",
+        "<p>Measured beside expected: {row_count} rows, {failure_count} of them not ok. Seed {seed}, tidings {}.</p>",
         env!("CARGO_PKG_VERSION")
     );
-    for findings in findings {
+    for findings in all_findings {
         write_experiment_section(&mut page, findings);
     }
     page.push_str("</main></body></html>\n");
@@ -23,9 +27,10 @@ pub fn render_html_report(findings: &[Findings], seed: u64) -> String {
 }
 
 fn write_experiment_section(page: &mut String, findings: &Findings) {
-    let text = findings.experiment.description();
-    let _ = writeln!(page, "<section><h2>{}</h2><p>{}</p>", findings.experiment, prose_to_html(text.what));
-    let _ = writeln!(page, "<p><b>Expected</b>: {}</p>", prose_to_html(text.source));
+    let description = findings.experiment.description();
+    let _ =
+        writeln!(page, "<section><h2>{}</h2><p>{}</p>", findings.experiment, prose_to_html(description.what));
+    let _ = writeln!(page, "<p><b>Expected</b>: {}</p>", prose_to_html(description.source));
     for figure in &findings.figures {
         let _ = writeln!(page, "<figure>{}</figure>", figure.to_svg());
     }
@@ -34,39 +39,39 @@ fn write_experiment_section(page: &mut String, findings: &Findings) {
         let _ = write!(page, "<th>{column}</th>");
     }
     page.push_str("</tr></thead><tbody>\n");
-    for (row, line) in findings.rows.iter().zip(findings.formatted_rows()) {
+    for (row, cells) in findings.rows.iter().zip(findings.formatted_rows()) {
         let class = match (row.has_accepted_range(), row.is_accepted()) {
             (false, _) => "told",
             (true, true) => "ok",
             (true, false) => "bad",
         };
         let _ = write!(page, "<tr class=\"{class}\">");
-        for word in line {
-            let _ = write!(page, "<td>{}</td>", escape_html(&word));
+        for cell in cells {
+            let _ = write!(page, "<td>{}</td>", escape_html(&cell));
         }
         page.push_str("</tr>\n");
     }
     page.push_str("</tbody></table></div>\n");
-    for note in text.notes {
+    for note in description.notes {
         let _ = writeln!(page, "<p>{}</p>", prose_to_html(note));
     }
     page.push_str("</section>\n");
 }
 
-/// Escapes `text`, and shows what stands between backticks as code.
+/// Escapes `text` for HTML, and wraps each span between backticks in a `<code>` element.
 fn prose_to_html(text: &str) -> String {
-    let parts = escape_html(text);
-    let part = |(place, part): (usize, &str)| {
-        if place % 2 == 0 { part.to_owned() } else { format!("<code>{part}</code>") }
+    let escaped = escape_html(text);
+    let render_part = |(index, render_part): (usize, &str)| {
+        if index % 2 == 0 { render_part.to_owned() } else { format!("<code>{render_part}</code>") }
     };
-    parts.split('`').enumerate().map(part).collect()
+    escaped.split('`').enumerate().map(render_part).collect()
 }
 
 fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// The beginning of the page, up to its first words.
+/// The start of the report page, including its style sheet and main heading.
 const HTML_HEADER: &str = r#"<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">
 <title>tidings sim lab</title>
@@ -99,7 +104,7 @@ mod tests {
     use crate::findings::Row;
 
     #[test]
-    fn the_page_refers_to_nothing_outside() {
+    fn report_is_self_contained_and_shows_failed_rows() {
         let row = |measured| {
             Row::new(Experiment::Heal, vec![("mode", "<pull>".into())], measured)
                 .with_relative_tolerance(5.0, 0.1)
@@ -110,8 +115,8 @@ mod tests {
         let rows = vec![row(5.0), row(9.0)];
         let page =
             render_html_report(&[Findings { experiment: Experiment::Heal, rows, figures: vec![figure] }], 7);
-        for outside in ["src=", "href", "@import", "url("] {
-            assert!(!page.contains(outside), "{outside}");
+        for external_reference in ["src=", "href", "@import", "url("] {
+            assert!(!page.contains(external_reference), "{external_reference}");
         }
         assert!(page.contains("2 rows, 1 of them not ok. Seed 7"), "{page}");
         assert!(page.contains("<td>&lt;pull&gt;</td>") && page.contains("A title"), "{page}");

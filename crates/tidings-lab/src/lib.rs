@@ -1,12 +1,13 @@
-//! The theory lab: measured values beside those that the literature on epidemics expects.
+//! Experiments that compare measured gossip behaviour with the values that the literature predicts.
 //!
-//! Each [`Experiment`] gives [`Findings`]: rows of measured and expected values, and pictures of them. Most experiments
-//! run small models of one idea from one paper, with up to a million nodes. Some run the full protocol, and compare it
-//! with the models. The same tools first reproduce published results. Only then do their results about Tidings mean
-//! something.
+//! Each [`Experiment`] produces [`Findings`]: rows of measured and expected values, and charts. Most
+//! experiments run a small model of one idea from one paper, with up to a million nodes. Some also run the
+//! full protocol (the real Tidings core on a simulated network) and compare it with the model. The lab first
+//! reproduces published results, because that validates the tools that it then applies to Tidings.
 //!
-//! All chance comes from one seed. Each run has a stream of its own, so results depend neither on the number of threads
-//! nor on the machine. Nothing that decides a course of events uses the mathematics library of a platform.
+//! All randomness derives from one seed. Each run has its own random stream, so results depend neither on the
+//! number of threads nor on the machine. For the same reason, no decision in a simulation uses the platform's
+//! maths library.
 //!
 //! ```
 //! use tidings_lab::{Experiment, Lab};
@@ -73,7 +74,7 @@ pub use markdown::{render_markdown_page, render_page_figures};
 pub use runner::{Lab, Progress};
 pub use spread::SpreadSettings;
 
-// Earlier names, which programs may still use.
+// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {
     ExperimentDescription as Text, SeriesStyle as Marks, SpreadSettings as Spread,

@@ -1,6 +1,10 @@
-//! The full protocol beside plain SWIM with as much patience, in the interval experiment of Dadgar, Phillips and Currey
-//! 2018 (Lifeguard). The messages of some members wait while their clocks run on. Such mute members convict healthy
-//! ones. A second measurement tells how soon a crash is seen.
+//! Compares the full protocol with plain SWIM, using the "interval" experiment of Dadgar, Phillips and Currey
+//! 2018 (Lifeguard).
+//!
+//! Some nodes have their messages delayed in both directions while their timers keep running, which makes
+//! them convict healthy nodes in plain SWIM. Reports call these nodes "mute". A second measurement compares
+//! crash detection time and idle traffic. SWIM's suspicion timeout always equals the protocol's `patience`.
+//! The rows are part of the `detection` experiment.
 
 use std::time::Duration;
 
@@ -16,9 +20,10 @@ use crate::swim_cluster::{self, SwimCluster};
 use tidings_world::{LinkFault, Links, NodeIndex, PerMille, Rule};
 
 const NODE_COUNT: usize = 128;
-/// For how many intervals a cluster with mute nodes is watched.
+/// The length of a run with delayed nodes, in gossip intervals.
 const OBSERVED_INTERVALS: u32 = 120;
 
+/// Compares false convictions and crash detection with plain SWIM, at a `patience` of 2 and of 10 intervals.
 pub(crate) fn measure_against_swim(lab: &Lab<'_>) -> Vec<Row> {
     [2, 10]
         .into_iter()
@@ -31,47 +36,60 @@ pub(crate) fn measure_against_swim(lab: &Lab<'_>) -> Vec<Row> {
 fn detector_result_row(
     detector: &str,
     patience: u32,
-    ill: Option<usize>,
+    faulty_count: Option<usize>,
     metric: &str,
     measured: f64,
 ) -> Row {
     let mut params = vec![("nodes", NODE_COUNT.into()), ("patience", (patience as usize).into())];
-    params.extend(ill.map(|ill| ("ill", ill.into())));
+    params.extend(faulty_count.map(|faulty_count| ("ill", faulty_count.into())));
     params.push(("detector", detector.into()));
-    result_row(if ill.is_some() { "mute nodes" } else { "crash beside SWIM" }, params, metric, measured)
+    result_row(
+        if faulty_count.is_some() { "mute nodes" } else { "crash beside SWIM" },
+        params,
+        metric,
+        measured,
+    )
 }
 
-/// How often healthy nodes were convicted: by all nodes, and by healthy ones.
+/// The number of convictions of healthy nodes, as `[by any observer, by healthy observers]`.
 type FalseConvictionCounts = [f64; 2];
 
-/// Some nodes turn mute and speak again, each time for a random time. As in the paper, the total over all numbers of
-/// mute nodes is judged.
+/// Measures false convictions while some nodes alternate between normal operation and delayed messages, for
+/// random durations. As in the Lifeguard paper, the limit applies to the total over all numbers of faulty
+/// nodes.
 fn measure_delayed_nodes(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut totals = [[0.0; 2]; 2];
-    for ill in [1, 4, 16, 32] {
-        let what = format!("detection, {ill} of {NODE_COUNT} are mute, patience {patience}");
-        let both = lab.measure_runs(&what, 3, |chance| {
-            let turns = random_delay_schedule(ill, chance);
+    for faulty_count in [1, 4, 16, 32] {
+        let label = format!("detection, {faulty_count} of {NODE_COUNT} are mute, patience {patience}");
+        let counts_by_run = lab.measure_runs(&label, 3, |rng| {
+            let schedule = random_delay_schedule(faulty_count, rng);
             [
-                simulate_swim_delays(patience, &turns, chance),
-                simulate_protocol_delays(patience, &turns, chance),
+                simulate_swim_delays(patience, &schedule, rng),
+                simulate_protocol_delays(patience, &schedule, rng),
             ]
         });
-        for (at, detector) in ["swim", "protocol"].into_iter().enumerate() {
-            for (by, metric) in FALSE_CONVICTION_METRICS.into_iter().enumerate() {
-                let count = Sample::new(both.iter().map(|both| both[at][by])).mean();
-                totals[at][by] += count;
-                rows.push(detector_result_row(detector, patience, Some(ill), metric, count));
+        for (detector_index, detector) in ["swim", "protocol"].into_iter().enumerate() {
+            for (metric_index, metric) in FALSE_CONVICTION_METRICS.into_iter().enumerate() {
+                let count =
+                    Sample::new(counts_by_run.iter().map(|counts| counts[detector_index][metric_index]))
+                        .mean();
+                totals[detector_index][metric_index] += count;
+                rows.push(detector_result_row(detector, patience, Some(faulty_count), metric, count));
             }
         }
     }
     let [swim, protocol] = totals;
-    // The paper has 1.53 % and 1.89 % for what it adds to SWIM.
-    for ((by, metric), most) in FALSE_CONVICTION_METRICS.into_iter().enumerate().zip([0.03, 0.04]) {
-        let share = if swim[by] > 0.0 { protocol[by] / swim[by] } else { f64::NAN };
+    // The paper reports that Lifeguard reduces these two counts to 1.53 % and 1.89 % of plain SWIM's.
+    for ((metric_index, metric), max_ratio) in
+        FALSE_CONVICTION_METRICS.into_iter().enumerate().zip([0.03, 0.04])
+    {
+        let ratio_to_swim =
+            if swim[metric_index] > 0.0 { protocol[metric_index] / swim[metric_index] } else { f64::NAN };
         let metric = format!("{metric}, share of SWIM's");
-        rows.push(detector_result_row("protocol", patience, Some(32), &metric, share).at_most(most));
+        rows.push(
+            detector_result_row("protocol", patience, Some(32), &metric, ratio_to_swim).at_most(max_ratio),
+        );
     }
     rows
 }
@@ -79,81 +97,82 @@ fn measure_delayed_nodes(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
 const FALSE_CONVICTION_METRICS: [&str; 2] =
     ["convictions_of_the_healthy", "convictions_of_the_healthy_by_the_healthy"];
 
-/// When a node turns mute, which one it is, and until when it is mute. Times are in milliseconds, and turns are in
-/// order of time.
-fn random_delay_schedule(ill: usize, chance: &mut LabRng) -> Vec<(u64, usize, u64)> {
-    let mut turns = Vec::new();
-    for node in 0..ill {
-        let mut at = 0;
-        while at < u64::from(OBSERVED_INTERVALS) * 1_000 {
-            let well = 128 << chance.gen_below(9);
-            let mute = 128 << chance.gen_below(9);
-            turns.push((at + well, node, at + well + mute));
-            at += well + mute;
+/// Returns the periods during which each of the first `faulty_count` nodes has its messages delayed, as
+/// `(start, node, end)` in milliseconds, sorted by start time.
+fn random_delay_schedule(faulty_count: usize, rng: &mut LabRng) -> Vec<(u64, usize, u64)> {
+    let mut schedule = Vec::new();
+    for node in 0..faulty_count {
+        let mut time_ms = 0;
+        while time_ms < u64::from(OBSERVED_INTERVALS) * 1_000 {
+            let healthy_ms = 128 << rng.gen_below(9);
+            let delayed_ms = 128 << rng.gen_below(9);
+            schedule.push((time_ms + healthy_ms, node, time_ms + healthy_ms + delayed_ms));
+            time_ms += healthy_ms + delayed_ms;
         }
     }
-    turns.sort_unstable();
-    turns.retain(|&(at, _, _)| at < u64::from(OBSERVED_INTERVALS) * 1_000);
-    turns
+    schedule.sort_unstable();
+    schedule.retain(|&(start_ms, _, _)| start_ms < u64::from(OBSERVED_INTERVALS) * 1_000);
+    schedule
 }
 
-/// How many nodes turn mute at some time. They are the first ones.
-fn faulty_node_count(turns: &[(u64, usize, u64)]) -> usize {
-    turns.iter().map(|&(_, node, _)| node + 1).max().unwrap_or(0)
+/// Returns the number of nodes that `schedule` delays. These are always the nodes with the lowest indices.
+fn faulty_node_count(schedule: &[(u64, usize, u64)]) -> usize {
+    schedule.iter().map(|&(_, node, _)| node + 1).max().unwrap_or(0)
 }
 
 fn simulate_swim_delays(
     patience: u32,
-    turns: &[(u64, usize, u64)],
-    chance: &mut LabRng,
+    schedule: &[(u64, usize, u64)],
+    rng: &mut LabRng,
 ) -> FalseConvictionCounts {
     const WARMUP_MS: u64 = 30_000;
-    let mut swim =
-        SwimCluster::new(NODE_COUNT, u64::from(patience) * swim_cluster::MICROS_PER_SECOND, chance);
-    for &(at, node, until) in turns {
-        swim.run_until((WARMUP_MS + at) * 1_000);
-        swim.delay_messages(node, (WARMUP_MS + until) * 1_000);
+    let mut swim = SwimCluster::new(NODE_COUNT, u64::from(patience) * swim_cluster::MICROS_PER_SECOND, rng);
+    for &(start_ms, node, end_ms) in schedule {
+        swim.run_until((WARMUP_MS + start_ms) * 1_000);
+        swim.delay_messages(node, (WARMUP_MS + end_ms) * 1_000);
     }
     swim.run_until((WARMUP_MS + u64::from(OBSERVED_INTERVALS) * 1_000) * 1_000);
-    let ill = faulty_node_count(turns);
-    let wrong = swim.convictions.iter().filter(|&&(_, _, of)| of >= ill);
-    let by_the_healthy = wrong.clone().filter(|&&(_, by, _)| by >= ill);
-    [wrong.count() as f64, by_the_healthy.count() as f64]
+    let faulty_count = faulty_node_count(schedule);
+    let false_convictions = swim.convictions.iter().filter(|&&(_, _, subject)| subject >= faulty_count);
+    let by_healthy_observers =
+        false_convictions.clone().filter(|&&(_, observer, _)| observer >= faulty_count);
+    [false_convictions.count() as f64, by_healthy_observers.count() as f64]
 }
 
 fn simulate_protocol_delays(
     patience: u32,
-    turns: &[(u64, usize, u64)],
-    chance: &mut LabRng,
+    schedule: &[(u64, usize, u64)],
+    rng: &mut LabRng,
 ) -> FalseConvictionCounts {
-    let (mut sim, places) =
-        start_lan_cluster(NODE_COUNT, &Config { patience, ..Config::new("lab") }, PerMille(0), chance);
+    let (mut sim, nodes) =
+        start_lan_cluster(NODE_COUNT, &Config { patience, ..Config::new("lab") }, PerMille(0), rng);
     let since = sim.moment();
-    let begin = sim.now();
-    let mut rules = vec![None; NODE_COUNT];
-    for &(at, node, until) in turns {
-        sim.run((begin + Duration::from_millis(at)).saturating_sub(sim.now()));
-        if let Some(rule) = rules[node].take() {
+    let started_at = sim.now();
+    let mut rule_by_node = vec![None; NODE_COUNT];
+    for &(start_ms, node, end_ms) in schedule {
+        sim.run((started_at + Duration::from_millis(start_ms)).saturating_sub(sim.now()));
+        if let Some(rule) = rule_by_node[node].take() {
             sim.network.remove_rule(rule);
         }
-        let links = Links::between([places[node]], places.iter().copied());
-        let trouble = LinkFault::Wait { until: begin + Duration::from_millis(until) };
-        rules[node] = Some(sim.network.add_rule(Rule { links, trouble }));
+        let links = Links::between([nodes[node]], nodes.iter().copied());
+        let fault = LinkFault::Wait { until: started_at + Duration::from_millis(end_ms) };
+        rule_by_node[node] = Some(sim.network.add_rule(Rule { links, trouble: fault }));
     }
-    sim.run((begin + OBSERVED_INTERVALS * GOSSIP_INTERVAL).saturating_sub(sim.now()));
-    let ill = faulty_node_count(turns);
-    let healthy: Vec<_> = places[ill..].iter().map(|&place| sim.name(place)).collect();
-    let wrong = |by: &NodeIndex| {
-        let events = sim.events(*by).iter().filter(|(at, _)| *at >= since);
-        let is_wrong = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
-        events.filter(|(_, event)| is_wrong(&event.kind) && healthy.contains(&&event.node)).count()
+    sim.run((started_at + OBSERVED_INTERVALS * GOSSIP_INTERVAL).saturating_sub(sim.now()));
+    let faulty_count = faulty_node_count(schedule);
+    let healthy_names: Vec<_> = nodes[faulty_count..].iter().map(|&node| sim.name(node)).collect();
+    let count_by_observer = |observer: &NodeIndex| {
+        let events = sim.events(*observer).iter().filter(|(emitted_at, _)| *emitted_at >= since);
+        let is_conviction = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
+        events.filter(|(_, event)| is_conviction(&event.kind) && healthy_names.contains(&&event.node)).count()
     };
-    let count = |by: &[NodeIndex]| by.iter().map(wrong).sum::<usize>() as f64;
-    [count(&places), count(&places[ill..])]
+    let count_by_observers =
+        |observers: &[NodeIndex]| observers.iter().map(count_by_observer).sum::<usize>() as f64;
+    [count_by_observers(&nodes), count_by_observers(&nodes[faulty_count..])]
 }
 
-/// When the first and the last node saw a crash, and how many messages each node sends in a second while nothing
-/// happens.
+/// The times at which the first and the last observer detected a crash, and the message rate of the idle
+/// cluster before the crash.
 struct CrashComparisonStats {
     first_detection_secs: f64,
     last_detection_secs: f64,
@@ -162,24 +181,24 @@ struct CrashComparisonStats {
 
 fn measure_crash_detection(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
     let mut rows = Vec::new();
-    let what = |detector| format!("detection, a crash beside SWIM, {detector}, patience {patience}");
-    let swim = lab.measure_runs(&what("swim"), 100, |chance| simulate_swim_crash(patience, chance));
-    let protocol =
-        lab.measure_runs(&what("protocol"), 40, |chance| simulate_protocol_crash(patience, chance));
-    let all = |seen: &[CrashComparisonStats]| {
-        let of = |of: fn(&CrashComparisonStats) -> f64| Sample::new(seen.iter().map(of));
-        let first = of(|seen| seen.first_detection_secs);
-        let last = of(|seen| seen.last_detection_secs);
+    let label = |detector| format!("detection, a crash beside SWIM, {detector}, patience {patience}");
+    let swim_runs = lab.measure_runs(&label("swim"), 100, |rng| simulate_swim_crash(patience, rng));
+    let protocol_runs =
+        lab.measure_runs(&label("protocol"), 40, |rng| simulate_protocol_crash(patience, rng));
+    let summarise = |runs: &[CrashComparisonStats]| {
+        let sample = |metric: fn(&CrashComparisonStats) -> f64| Sample::new(runs.iter().map(metric));
+        let first_detection = sample(|stats| stats.first_detection_secs);
+        let last_detection = sample(|stats| stats.last_detection_secs);
         [
-            first.median(),
-            first.percentile(99),
-            last.median(),
-            last.percentile(99),
-            of(|seen| seen.idle_messages_per_node_second).mean(),
+            first_detection.median(),
+            first_detection.percentile(99),
+            last_detection.median(),
+            last_detection.percentile(99),
+            sample(|stats| stats.idle_messages_per_node_second).mean(),
         ]
     };
-    let swim = all(&swim);
-    let protocol = all(&protocol);
+    let swim = summarise(&swim_runs);
+    let protocol = summarise(&protocol_runs);
     let metrics = [
         "first_observer",
         "first_observer_p99",
@@ -187,56 +206,59 @@ fn measure_crash_detection(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
         "last_observer_p99",
         "messages_per_node_second",
     ];
-    // What the paper adds to SWIM takes as long in the median, a tenth longer in one run of a hundred, and 11 % more
-    // messages.
-    for ((metric, swim), (protocol, most)) in
-        metrics.into_iter().zip(swim).zip(protocol.into_iter().zip([1.02, 1.1, 1.02, 1.1, 1.15]))
-    {
-        rows.push(detector_result_row("swim", patience, None, metric, swim));
-        rows.push(detector_result_row("protocol", patience, None, metric, protocol).at_most(swim * most));
+    // Compared with plain SWIM, Lifeguard has the same median detection time, a 10 % longer 99th percentile,
+    // and 11 %
+    // more messages.
+    let max_ratios = [1.02, 1.1, 1.02, 1.1, 1.15];
+    for (index, metric) in metrics.into_iter().enumerate() {
+        let limit = swim[index] * max_ratios[index];
+        rows.push(detector_result_row("swim", patience, None, metric, swim[index]));
+        rows.push(detector_result_row("protocol", patience, None, metric, protocol[index]).at_most(limit));
     }
     rows
 }
 
-fn simulate_swim_crash(patience: u32, chance: &mut LabRng) -> CrashComparisonStats {
-    let begin = 30 * swim_cluster::MICROS_PER_SECOND + chance.next_u64() % swim_cluster::MICROS_PER_SECOND;
-    let victim = chance.gen_below(NODE_COUNT);
-    let mut swim =
-        SwimCluster::new(NODE_COUNT, u64::from(patience) * swim_cluster::MICROS_PER_SECOND, chance);
-    swim.run_until(begin);
-    let messages = swim.messages_sent as f64
+fn simulate_swim_crash(patience: u32, rng: &mut LabRng) -> CrashComparisonStats {
+    let crashed_at = 30 * swim_cluster::MICROS_PER_SECOND + rng.next_u64() % swim_cluster::MICROS_PER_SECOND;
+    let victim = rng.gen_below(NODE_COUNT);
+    let mut swim = SwimCluster::new(NODE_COUNT, u64::from(patience) * swim_cluster::MICROS_PER_SECOND, rng);
+    swim.run_until(crashed_at);
+    let idle_message_rate = swim.messages_sent as f64
         / NODE_COUNT as f64
-        / (begin as f64 / swim_cluster::MICROS_PER_SECOND as f64);
+        / (crashed_at as f64 / swim_cluster::MICROS_PER_SECOND as f64);
     swim.crash(victim);
-    swim.run_until(begin + 120 * swim_cluster::MICROS_PER_SECOND);
-    let times = swim.convictions.iter().filter(|&&(_, _, of)| of == victim);
-    let times: Vec<_> =
-        times.map(|&(at, _, _)| (at - begin) as f64 / swim_cluster::MICROS_PER_SECOND as f64).collect();
+    swim.run_until(crashed_at + 120 * swim_cluster::MICROS_PER_SECOND);
+    let victim_convictions = swim.convictions.iter().filter(|&&(_, _, subject)| subject == victim);
+    let times: Vec<_> = victim_convictions
+        .map(|&(convicted_at, _, _)| {
+            (convicted_at - crashed_at) as f64 / swim_cluster::MICROS_PER_SECOND as f64
+        })
+        .collect();
     assert!(times.len() >= NODE_COUNT - 1, "all see it within two minutes");
     CrashComparisonStats {
         first_detection_secs: times[0],
         last_detection_secs: times[NODE_COUNT - 2],
-        idle_messages_per_node_second: messages,
+        idle_messages_per_node_second: idle_message_rate,
     }
 }
 
-fn simulate_protocol_crash(patience: u32, chance: &mut LabRng) -> CrashComparisonStats {
-    let (mut sim, places) =
-        start_lan_cluster(NODE_COUNT, &Config { patience, ..Config::new("lab") }, PerMille(0), chance);
-    let before = sim.counts();
+fn simulate_protocol_crash(patience: u32, rng: &mut LabRng) -> CrashComparisonStats {
+    let (mut sim, nodes) =
+        start_lan_cluster(NODE_COUNT, &Config { patience, ..Config::new("lab") }, PerMille(0), rng);
+    let counts_before = sim.counts();
     sim.run(10 * GOSSIP_INTERVAL);
-    let messages = (sim.counts() - before).messages() as f64 / NODE_COUNT as f64 / 10.0;
-    let victim = places[chance.gen_below(NODE_COUNT)];
-    let id = sim.id(victim);
-    let others = places.into_iter().filter(|&place| place != victim).collect::<Vec<_>>();
+    let idle_message_rate = (sim.counts() - counts_before).messages() as f64 / NODE_COUNT as f64 / 10.0;
+    let victim = nodes[rng.gen_below(NODE_COUNT)];
+    let victim_id = sim.id(victim);
+    let observers = nodes.into_iter().filter(|&node| node != victim).collect::<Vec<_>>();
     sim.crash(victim);
-    let convicts = |core: &Gossiper| core.member_state(id) == Some(MemberState::Unreachable);
-    let times = sim.run_until_each(&others, 600 * GOSSIP_INTERVAL, convicts);
-    assert_eq!(times.len(), others.len(), "all see it");
+    let has_convicted = |core: &Gossiper| core.member_state(victim_id) == Some(MemberState::Unreachable);
+    let times = sim.run_until_each(&observers, 600 * GOSSIP_INTERVAL, has_convicted);
+    assert_eq!(times.len(), observers.len(), "all see it");
     CrashComparisonStats {
         first_detection_secs: times[0].as_secs_f64(),
-        last_detection_secs: times[others.len() - 1].as_secs_f64(),
-        idle_messages_per_node_second: messages,
+        last_detection_secs: times[observers.len() - 1].as_secs_f64(),
+        idle_messages_per_node_second: idle_message_rate,
     }
 }
 
@@ -245,13 +267,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mute_harm_others_in_plain_swim_alone() {
-        let chance = &mut LabRng::new(1, "mute", 0);
-        let turns = random_delay_schedule(4, chance);
-        let swim = simulate_swim_delays(2, &turns, chance);
-        let protocol = simulate_protocol_delays(2, &turns, chance);
-        // A node that hears no other one for long takes all others for unreachable, once. The other nodes convict no
-        // healthy node.
+    fn delayed_nodes_cause_many_false_convictions_only_in_plain_swim() {
+        let rng = &mut LabRng::new(1, "mute", 0);
+        let schedule = random_delay_schedule(4, rng);
+        let swim = simulate_swim_delays(2, &schedule, rng);
+        let protocol = simulate_protocol_delays(2, &schedule, rng);
+        // In the full protocol, a node that receives nothing for a long time marks all others as unreachable,
+        // once. Healthy nodes never convict a healthy node.
         assert!(swim[0] > 20.0 && protocol[0] <= swim[0] * 0.05, "{swim:?} {protocol:?}");
         assert!(protocol[1] == 0.0, "{protocol:?}");
     }

@@ -1,4 +1,7 @@
-//! The page of the manual: one table for each question that a reader has, made of the measured rows.
+//! Renders experiment results as the manual's page `docs/lab.md`.
+//!
+//! `page_layout.rs` declares the page's sections and tables, and this module fills them with measured rows.
+//! Unlike the HTML report, the page shows only a selection of the rows.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,11 +10,15 @@ use crate::figure::Figure;
 use crate::findings::{Findings, Param, Row};
 use crate::page_layout::{CellFormat, ColumnSpec, PAGE_SECTIONS, PageSection, TableSpec};
 
-/// The findings as Markdown: what answers a question, and how much was compared with published results. All rows are in
-/// the report. The pictures are in the folder `pictures`, with the names that [`pictures`] gives them.
+/// Renders `all_findings` as the Markdown page of the manual.
+///
+/// The page has one section per question about performance, and ends with a count of the rows that were
+/// checked against an accepted range. Sections without results are omitted. `seed` is the lab's random seed,
+/// which the page states. Images link into `figures_dir`, using the file names that [`render_page_figures`]
+/// returns.
 #[must_use]
-pub fn render_markdown_page(findings: &[Findings], seed: u64, pictures: &str) -> String {
-    let mut book = format!(
+pub fn render_markdown_page(all_findings: &[Findings], seed: u64, figures_dir: &str) -> String {
+    let mut page = format!(
         "# Measured in the simulator\n\n\
          How soon and at what cost Tidings does its work, at which size and under which faults. The simulator runs the real \
          protocol with its real encoding in virtual time: no figure depends on a machine, and none counts the time to \
@@ -22,90 +29,101 @@ pub fn render_markdown_page(findings: &[Findings], seed: u64, pictures: &str) ->
          sources, accepted ranges and charts. `tidings sim lab all --docs docs/lab.md` generates this page. Random seed {seed} \
          gives these figures on every machine; a new release can change them a little.\n"
     );
-    for question in PAGE_SECTIONS {
-        write_section(&mut book, question, findings, pictures);
+    for section in PAGE_SECTIONS {
+        write_section(&mut page, section, all_findings, figures_dir);
     }
-    write_range_check_summary(&mut book, findings);
-    book
+    write_range_check_summary(&mut page, all_findings);
+    page
 }
 
-/// The pictures that the page shows, as SVG, each with the name of its file.
+/// Renders the charts that the Markdown page links to, as `(file name, SVG document)` pairs.
 #[must_use]
-pub fn render_page_figures(findings: &[Findings]) -> Vec<(String, String)> {
-    let shown = PAGE_SECTIONS.iter().filter_map(|question| section_figure(question, findings));
-    shown.map(|(name, figure)| (name, figure.to_svg())).collect()
+pub fn render_page_figures(all_findings: &[Findings]) -> Vec<(String, String)> {
+    let figures = PAGE_SECTIONS.iter().filter_map(|section| section_figure(section, all_findings));
+    figures.map(|(name, figure)| (name, figure.to_svg())).collect()
 }
 
-fn section_figure<'a>(question: &PageSection, findings: &'a [Findings]) -> Option<(String, &'a Figure)> {
-    let (experiment, number) = question.figure?;
-    let found = findings.iter().find(|findings| findings.experiment == experiment)?;
-    Some((found.figure_file_name(number), found.figures.get(number)?))
+fn section_figure<'a>(section: &PageSection, all_findings: &'a [Findings]) -> Option<(String, &'a Figure)> {
+    let (experiment, figure_index) = section.figure?;
+    let findings = all_findings.iter().find(|findings| findings.experiment == experiment)?;
+    Some((findings.figure_file_name(figure_index), findings.figures.get(figure_index)?))
 }
 
-/// Writes the section of a question, if anything of it was measured.
-fn write_section(book: &mut String, question: &PageSection, findings: &[Findings], pictures: &str) {
-    let of = |table: &TableSpec| findings.iter().find(|findings| findings.experiment == table.experiment);
-    let tables =
-        question.tables.iter().filter_map(|table| Some((table, table_rows(table, &of(table)?.rows))));
-    let tables: Vec<_> = tables.filter(|(_, lines)| !lines.is_empty()).collect();
+/// Appends `section` to `page`, unless none of the section's tables has any measurements.
+fn write_section(page: &mut String, section: &PageSection, all_findings: &[Findings], figures_dir: &str) {
+    let findings_for =
+        |table: &TableSpec| all_findings.iter().find(|findings| findings.experiment == table.experiment);
+    let tables = section
+        .tables
+        .iter()
+        .filter_map(|table| Some((table, table_rows(table, &findings_for(table)?.rows))));
+    let tables: Vec<_> = tables.filter(|(_, body_rows)| !body_rows.is_empty()).collect();
     if tables.is_empty() {
         return;
     }
-    let _ = writeln!(book, "\n## {}\n\n{}", question.title, question.introduction);
-    for (table, lines) in &tables {
+    let _ = writeln!(page, "\n## {}\n\n{}", section.title, section.introduction);
+    for (table, body_rows) in &tables {
         if !table.introduction.is_empty() {
-            let _ = writeln!(book, "\n{}", table.introduction);
+            let _ = writeln!(page, "\n{}", table.introduction);
         }
-        let names = table.row_params.iter().map(|(_, heading)| *heading);
-        let heads: Vec<_> = names.chain(table.columns.iter().map(|column| column.heading)).collect();
-        let marks = "---|".repeat(table.row_params.len()) + &"--:|".repeat(table.columns.len());
-        let _ = writeln!(book, "\n| {} |\n|{marks}", heads.join(" | "));
-        for line in lines {
-            let _ = writeln!(book, "| {} |", line.join(" | "));
+        let param_headings = table.row_params.iter().map(|(_, heading)| *heading);
+        let headings: Vec<_> =
+            param_headings.chain(table.columns.iter().map(|column| column.heading)).collect();
+        let alignment_row = "---|".repeat(table.row_params.len()) + &"--:|".repeat(table.columns.len());
+        let _ = writeln!(page, "\n| {} |\n|{alignment_row}", headings.join(" | "));
+        for cells in body_rows {
+            let _ = writeln!(page, "| {} |", cells.join(" | "));
         }
     }
-    if let Some((name, figure)) = section_figure(question, findings) {
-        let _ = writeln!(book, "\n![{}]({pictures}/{name})", figure.title);
+    if let Some((name, figure)) = section_figure(section, all_findings) {
+        let _ = writeln!(page, "\n![{}]({figures_dir}/{name})", figure.title);
     }
-    let mut names: Vec<_> = tables.iter().map(|(table, _)| table.experiment.name()).collect();
-    names.dedup();
-    let commands: Vec<_> = names.iter().map(|name| format!("`tidings sim lab {name}`")).collect();
-    let _ = writeln!(book, "\n{}", commands.join(", "));
+    let mut experiment_names: Vec<_> = tables.iter().map(|(table, _)| table.experiment.name()).collect();
+    experiment_names.dedup();
+    let commands: Vec<_> = experiment_names.iter().map(|name| format!("`tidings sim lab {name}`")).collect();
+    let _ = writeln!(page, "\n{}", commands.join(", "));
 }
 
-/// The lines of a table: one for each combination of the settings by which they differ, in the order of the rows.
+/// Returns the cells of a table's body. There is one table row for each distinct combination of the table's
+/// `row_params`, in order of first appearance in `rows`.
 fn table_rows(table: &TableSpec, rows: &[Row]) -> Vec<Vec<String>> {
-    let has = |row: &Row, (name, value): &(&str, &str)| {
+    let has_param = |row: &Row, (name, value): &(&str, &str)| {
         row.param(name).map(Param::to_string).unwrap_or_default() == *value
     };
-    let is_in = |row: &Row, column: &ColumnSpec| {
+    let belongs_to = |row: &Row, column: &ColumnSpec| {
         row.param_equals("metric", column.metric)
-            && column.column_params.iter().all(|setting| has(row, setting))
+            && column.column_params.iter().all(|param| has_param(row, param))
     };
-    let mut order = Vec::new();
+    let mut row_keys = Vec::new();
     let mut cells = BTreeMap::new();
-    for row in rows.iter().filter(|row| table.required_params.iter().all(|setting| has(row, setting))) {
-        let line: Vec<_> = table.row_params.iter().map(|(name, _)| format_param(row, name)).collect();
-        for (number, _) in table.columns.iter().enumerate().filter(|(_, column)| is_in(row, column)) {
-            if !order.contains(&line) {
-                order.push(line.clone());
+    for row in rows.iter().filter(|row| table.required_params.iter().all(|param| has_param(row, param))) {
+        let row_key: Vec<_> = table.row_params.iter().map(|(name, _)| format_param(row, name)).collect();
+        for (column_index, _) in
+            table.columns.iter().enumerate().filter(|(_, column)| belongs_to(row, column))
+        {
+            if !row_keys.contains(&row_key) {
+                row_keys.push(row_key.clone());
             }
-            cells.insert((line.clone(), number), format_cell(row, table.columns[number].cell_format));
+            cells.insert(
+                (row_key.clone(), column_index),
+                format_cell(row, table.columns[column_index].cell_format),
+            );
         }
     }
-    let whole = |mut line: Vec<String>| {
-        let cell = |number| cells.get(&(line.clone(), number)).cloned().unwrap_or_default();
-        let figures: Vec<_> = (0..table.columns.len()).map(cell).collect();
-        line.extend(figures);
-        line
+    let append_cells = |mut row_key: Vec<String>| {
+        let cell = |column_index| cells.get(&(row_key.clone(), column_index)).cloned().unwrap_or_default();
+        let values: Vec<_> = (0..table.columns.len()).map(cell).collect();
+        row_key.extend(values);
+        row_key
     };
-    order.into_iter().map(whole).collect()
+    row_keys.into_iter().map(append_cells).collect()
 }
 
-/// A setting of a row, for people.
+/// Formats the parameter `name` of `row` for the manual, for example a loss of 0.25 as `25 %`. Returns an
+/// empty string if the row has no such parameter.
 fn format_param(row: &Row, name: &str) -> String {
     match row.param(name) {
-        Some(Param::Real(share)) if name == "loss" => format!("{:.0} %", share * 100.0),
+        Some(Param::Real(loss_rate)) if name == "loss" => format!("{:.0} %", loss_rate * 100.0),
         Some(Param::Whole(number)) => group_thousands(&number.to_string()),
         Some(Param::Word(word)) if word == "protocol" => "Tidings".to_owned(),
         Some(Param::Word(word)) if word == "swim" => "SWIM".to_owned(),
@@ -114,8 +132,8 @@ fn format_param(row: &Row, name: &str) -> String {
     }
 }
 
-fn format_cell(row: &Row, shown: CellFormat) -> String {
-    match (shown, row.expected) {
+fn format_cell(row: &Row, cell_format: CellFormat) -> String {
+    match (cell_format, row.expected) {
         (CellFormat::MeasuredAndExpected, Some(expected)) => format!(
             "{} ({})",
             format_three_significant_digits(row.measured),
@@ -125,10 +143,11 @@ fn format_cell(row: &Row, shown: CellFormat) -> String {
     }
 }
 
-/// A number with three digits that count.
+/// Formats `number` with about three significant digits. Large numbers keep all their integer digits, and
+/// numbers below 0.001 use scientific notation with one digit.
 fn format_three_significant_digits(number: f64) -> String {
-    let size = number.abs();
-    let digits = match size {
+    let magnitude = number.abs();
+    let decimals = match magnitude {
         0.0 | 99.95.. => 0,
         9.995.. => 1,
         0.9995.. => 2,
@@ -136,15 +155,15 @@ fn format_three_significant_digits(number: f64) -> String {
         0.001.. => 4,
         _ => return format!("{number:.0e}"),
     };
-    let text = format!("{number:.digits$}");
-    if size < 999.5 { text } else { group_thousands(&text) }
+    let text = format!("{number:.decimals$}");
+    if magnitude < 999.5 { text } else { group_thousands(&text) }
 }
 
-/// Digits with a comma before each three.
+/// Inserts commas as thousands separators into a string of digits.
 fn group_thousands(digits: &str) -> String {
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -152,35 +171,40 @@ fn group_thousands(digits: &str) -> String {
     text
 }
 
-/// How many figures have an accepted range, and how many are within it.
-fn write_range_check_summary(book: &mut String, findings: &[Findings]) {
+/// Appends a table that counts, for each experiment, all rows, the rows with an accepted range, and the rows
+/// within that range.
+fn write_range_check_summary(page: &mut String, all_findings: &[Findings]) {
     let _ = write!(
-        book,
+        page,
         "\n## How much is checked\n\n\
          Where a published result, a formula or a goal says what to expect, the lab accepts a range, and the command fails \
          outside of it. The report names the sources. Two published figures are not reproduced: the mean delay of rumor \
          mongering (Demers et al. 1987, tables 1 and 2), and the stalest copy of Scuttlebutt, which is staler here.\n\n\
          | experiment | figures | with a range | within it |\n|---|--:|--:|--:|\n"
     );
-    for findings in findings {
-        let judged = findings.rows.iter().filter(|row| row.has_accepted_range()).count();
-        let within = judged - findings.failure_count();
-        let _ =
-            writeln!(book, "| `{}` | {} | {judged} | {within} |", findings.experiment, findings.rows.len());
+    for findings in all_findings {
+        let checked_count = findings.rows.iter().filter(|row| row.has_accepted_range()).count();
+        let accepted_count = checked_count - findings.failure_count();
+        let _ = writeln!(
+            page,
+            "| `{}` | {} | {checked_count} | {accepted_count} |",
+            findings.experiment,
+            findings.rows.len()
+        );
     }
 }
 
 impl Findings {
-    /// The name of the file for picture `number` of the findings, counted from zero.
-    fn figure_file_name(&self, number: usize) -> String {
-        format!("{}-{}.svg", self.experiment, number + 1)
+    /// Returns the SVG file name for the chart at `figure_index`, for example `spread-1.svg` for index 0.
+    fn figure_file_name(&self, figure_index: usize) -> String {
+        format!("{}-{}.svg", self.experiment, figure_index + 1)
     }
 
-    /// All pictures as SVG, each with the name of its file.
+    /// Renders all of the experiment's charts, as `(file name, SVG document)` pairs.
     #[must_use]
     pub fn render_figures(&self) -> Vec<(String, String)> {
         let figures = self.figures.iter().enumerate();
-        figures.map(|(number, figure)| (self.figure_file_name(number), figure.to_svg())).collect()
+        figures.map(|(figure_index, figure)| (self.figure_file_name(figure_index), figure.to_svg())).collect()
     }
 }
 
@@ -189,7 +213,7 @@ mod tests {
     use super::*;
     use crate::experiment::Experiment;
 
-    fn row(loss: f64, metric: &str, measured: f64) -> Row {
+    fn ring_row(loss: f64, metric: &str, measured: f64) -> Row {
         let params = vec![("way", "ring".into()), ("nodes", 1_000.into()), ("loss", loss.into())];
         Row::new(Experiment::Mongering, params, measured)
             .with_param("trouble", "none")
@@ -197,12 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_answered_by_what_was_measured() {
+    fn page_contains_only_sections_with_measurements() {
         let rows = vec![
-            row(0.0, "last_ms", 47.38),
-            row(0.25, "last_ms", 197.16).at_most(200.0),
-            row(0.25, "bytes", 1_081.4),
-            row(0.25, "late", 0.0),
+            ring_row(0.0, "last_ms", 47.38),
+            ring_row(0.25, "last_ms", 197.16).at_most(200.0),
+            ring_row(0.25, "bytes", 1_081.4),
+            ring_row(0.25, "late", 0.0),
         ];
         let findings = Findings { experiment: Experiment::Mongering, rows, figures: Vec::new() };
         let page = render_markdown_page(&[findings], 7, "lab");
@@ -215,9 +239,9 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_three_digits_that_count() {
+    fn formats_numbers_with_three_significant_digits() {
         let numbers = [0.0, 4e-6, 0.0372, 0.996, 9.996, 41.26, 391.81, 1_877.4, 1_000_000.0];
-        let texts = ["0", "4e-6", "0.0372", "0.996", "10.0", "41.3", "392", "1,877", "1,000,000"];
-        assert_eq!(numbers.map(format_three_significant_digits), texts);
+        let expected = ["0", "4e-6", "0.0372", "0.996", "10.0", "41.3", "392", "1,877", "1,000,000"];
+        assert_eq!(numbers.map(format_three_significant_digits), expected);
     }
 }

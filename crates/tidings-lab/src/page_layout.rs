@@ -1,44 +1,52 @@
-//! What readers of the manual ask, and which measured figures answer it.
+//! The layout of the manual's page `docs/lab.md`: its sections, their text, and which measured rows go into
+//! each table.
+//!
+//! Each section answers one question that a user might ask. `markdown.rs` renders the page from these
+//! declarations.
 
 use crate::experiment::Experiment;
 
-/// A section of the page.
+/// A section of the manual's lab page: a question as the title, and tables that answer it.
 pub(crate) struct PageSection {
     pub(crate) title: &'static str,
-    /// What the tables have in common, and what to make of them.
+    /// The paragraph below the title, which explains the setup that the section's tables share.
     pub(crate) introduction: &'static str,
     pub(crate) tables: &'static [TableSpec],
-    /// The picture below the tables: the number of one of an experiment's, counted from zero.
+    /// The chart below the tables, as an experiment and a zero-based index into its charts, or `None` for no
+    /// chart.
     pub(crate) figure: Option<(Experiment, usize)>,
 }
 
-/// A table: one line for each combination of some settings.
+/// The definition of a table: which result rows of an experiment it shows, and how they map to table rows and
+/// columns.
 pub(crate) struct TableSpec {
     pub(crate) experiment: Experiment,
-    /// What is said above the table, if there is more to say than above all of them.
+    /// The paragraph above this table, or an empty string if the section's introduction is enough.
     pub(crate) introduction: &'static str,
-    /// The settings that all rows of the table have, with their values.
+    /// The `(name, value)` parameters that a result row must have to appear in this table.
     pub(crate) required_params: &'static [(&'static str, &'static str)],
-    /// The settings by which the lines differ, with their headings.
+    /// The parameters that form the leading columns, as `(name, heading)` pairs. Each distinct combination of
+    /// their values becomes one table row.
     pub(crate) row_params: &'static [(&'static str, &'static str)],
     pub(crate) columns: &'static [ColumnSpec],
 }
 
-/// A column of figures.
+/// The definition of a table column that shows the measured values of one metric.
 pub(crate) struct ColumnSpec {
     pub(crate) heading: &'static str,
     pub(crate) metric: &'static str,
-    /// The settings of this column alone.
+    /// The `(name, value)` parameters that a result row must have to appear in this column, in addition to
+    /// the table's `required_params`.
     pub(crate) column_params: &'static [(&'static str, &'static str)],
     pub(crate) cell_format: CellFormat,
 }
 
-/// What stands in a cell.
+/// The choice of values that a table cell shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CellFormat {
-    /// What was measured.
+    /// Only the measured value.
     MeasuredOnly,
-    /// What was measured, and in brackets what was expected.
+    /// The measured value, followed by the expected value in parentheses if there is one.
     MeasuredAndExpected,
 }
 
@@ -49,23 +57,23 @@ const fn column(heading: &'static str, metric: &'static str) -> ColumnSpec {
 const fn filtered_column(
     heading: &'static str,
     metric: &'static str,
-    with: &'static [(&'static str, &'static str)],
+    column_params: &'static [(&'static str, &'static str)],
 ) -> ColumnSpec {
-    ColumnSpec { heading, metric, column_params: with, cell_format: CellFormat::MeasuredOnly }
+    ColumnSpec { heading, metric, column_params, cell_format: CellFormat::MeasuredOnly }
 }
 
 const fn column_with_expected(
     heading: &'static str,
     metric: &'static str,
-    with: &'static [(&'static str, &'static str)],
+    column_params: &'static [(&'static str, &'static str)],
 ) -> ColumnSpec {
-    ColumnSpec { heading, metric, column_params: with, cell_format: CellFormat::MeasuredAndExpected }
+    ColumnSpec { heading, metric, column_params, cell_format: CellFormat::MeasuredAndExpected }
 }
 
 const LOSS_ROW_PARAM: (&str, &str) = ("loss", "messages lost");
 const NODES_ROW_PARAM: (&str, &str) = ("nodes", "nodes");
 
-/// All sections, in the order of the page.
+/// All sections of the manual's lab page, in order.
 pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
     PageSection {
         title: "How soon does a write reach all nodes?",

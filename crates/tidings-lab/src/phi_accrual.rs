@@ -1,20 +1,26 @@
-//! The phi accrual detector of Hayashibara, Défago, Yared and Katayama 2004. It fits a normal distribution to the last
-//! thousand intervals between heartbeats.
+//! A model of the phi accrual failure detector (Hayashibara, Défago, Yared and Katayama 2004), for the
+//! `detect` experiment.
+//!
+//! The detector fits a normal distribution to the last 1,000 intervals between heartbeats. The paper's
+//! recorded heartbeat trace is not available, so this module generates a trace with the same mean interval
+//! and loss pattern.
 
 use std::collections::VecDeque;
 
 use crate::rng::LabRng;
 
-/// How a detector did on a trace of heartbeats.
+/// The accuracy and speed of a phi accrual detector with one threshold, measured on a trace of heartbeats.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DetectorQuality {
-    /// How often it suspected the living sender, per second.
+    /// The number of times per second that the detector wrongly suspected the running sender.
     pub(crate) mistakes_per_second: f64,
-    /// After how many seconds it detects a crash, as the mean over all moments at which the sender can crash.
+    /// The time from a crash until the detector suspects the sender, in seconds, averaged over all possible
+    /// crash times.
     pub(crate) detection_time_secs: f64,
 }
 
-/// Thresholds. For each, the number of deviations above the mean at which a normal distribution reaches it.
+/// The thresholds to evaluate, as `(phi, z)` pairs. Phi reaches the threshold when a heartbeat is `z`
+/// standard deviations later than the mean interval.
 pub(crate) const PHI_THRESHOLDS: [(f64, f64); 8] = [
     (1.0, 1.2816),
     (2.0, 2.3263),
@@ -26,66 +32,73 @@ pub(crate) const PHI_THRESHOLDS: [(f64, f64); 8] = [
     (16.0, 8.2221),
 ];
 
-/// The heartbeat interval of the paper's trace, in seconds.
+/// The mean heartbeat interval in the paper's trace, in seconds.
 const HEARTBEAT_INTERVAL_SECS: f64 = 0.1039;
 
-/// How early or late a heartbeat is: a standard deviation, in seconds. That of the interval between two heartbeats is
-/// larger by a factor of root two. The paper gives 0.104 s, which comes from its outages. This value is chosen so that
-/// the gap after a single loss is beyond threshold 8 and within threshold 12. That is how the paper explains its cliff.
+/// The standard deviation of a heartbeat's arrival time, in seconds. That of the interval between two
+/// heartbeats is √2 times as large.
+///
+/// The paper reports 0.104 s, but that figure comes from network outages. This value puts the gap after a
+/// single lost heartbeat above threshold 8 and below threshold 12, which is how the paper explains the sharp
+/// drop in mistakes between them.
 const HEARTBEAT_JITTER_SECS: f64 = 0.013;
 
-/// How many intervals the detector remembers.
+/// The number of recent heartbeat intervals from which the detector estimates their distribution.
 const WINDOW_SIZE: usize = 1_000;
 
-/// Of a thousand heartbeats, four are lost: two one by one, and two in bursts. As in the paper, a burst has 28.7
-/// heartbeats on average: it goes on with a chance of 277 in 287.
+/// The probability that an isolated heartbeat is lost, as `(numerator, denominator)`.
 const SINGLE_LOSS_RATIO: (usize, usize) = (2, 1_000);
+/// The probability that a burst of losses starts at a heartbeat, as `(numerator, denominator)`.
+///
+/// As in the paper, a burst lasts 28.7 heartbeats on average, because it continues with a probability of
+/// 277/287. Bursts
+/// therefore lose another two of every thousand heartbeats.
 const BURST_START_RATIO: (usize, usize) = (2_000, 28_700_000);
 
-/// Watches a trace with each of the thresholds. `heartbeats` is the length of the trace.
-pub(crate) fn evaluate_thresholds(heartbeats: usize, chance: &mut LabRng) -> Vec<DetectorQuality> {
+/// Generates a trace of `heartbeat_count` heartbeats, and returns the detector's quality on that trace for
+/// each of [`PHI_THRESHOLDS`].
+pub(crate) fn evaluate_thresholds(heartbeat_count: usize, rng: &mut LabRng) -> Vec<DetectorQuality> {
     let mut window = ArrivalWindow::default();
-    let mut mistakes = [0_u32; PHI_THRESHOLDS.len()];
-    let mut waits = [0.0; PHI_THRESHOLDS.len()];
-    let mut last = 0.0;
-    let mut heard = 0_u32;
+    let mut mistake_counts = [0_u32; PHI_THRESHOLDS.len()];
+    let mut timeout_sums = [0.0; PHI_THRESHOLDS.len()];
+    let mut last_arrival_secs = 0.0;
+    let mut evaluated_heartbeats = 0_u32;
     let mut in_burst = false;
-    for number in 1..=heartbeats {
+    for sequence_number in 1..=heartbeat_count {
         in_burst = if in_burst {
-            chance.gen_below(287) < 277
+            rng.gen_below(287) < 277
         } else {
-            chance.gen_below(BURST_START_RATIO.1) < BURST_START_RATIO.0
+            rng.gen_below(BURST_START_RATIO.1) < BURST_START_RATIO.0
         };
-        if in_burst || chance.gen_below(SINGLE_LOSS_RATIO.1) < SINGLE_LOSS_RATIO.0 {
+        if in_burst || rng.gen_below(SINGLE_LOSS_RATIO.1) < SINGLE_LOSS_RATIO.0 {
             continue;
         }
-        let now =
-            number as f64 * HEARTBEAT_INTERVAL_SECS + HEARTBEAT_JITTER_SECS * chance.gen_standard_normal();
-        let gap = now - last;
-        last = now;
-        // A detector counts only once its window is full.
+        let now = sequence_number as f64 * HEARTBEAT_INTERVAL_SECS
+            + HEARTBEAT_JITTER_SECS * rng.gen_standard_normal();
+        let inter_arrival_secs = now - last_arrival_secs;
+        last_arrival_secs = now;
+        // The detector is evaluated only once its window is full.
         if window.inter_arrival_times.len() == WINDOW_SIZE {
-            heard += 1;
-            for ((_, deviations), (mistakes, waits)) in
-                PHI_THRESHOLDS.iter().zip(mistakes.iter_mut().zip(&mut waits))
-            {
-                let patience = window.mean() + deviations * window.std_deviation();
-                *mistakes += u32::from(gap > patience);
-                *waits += patience;
+            evaluated_heartbeats += 1;
+            for (index, &(_, deviations)) in PHI_THRESHOLDS.iter().enumerate() {
+                let timeout_secs = window.mean() + deviations * window.std_deviation();
+                mistake_counts[index] += u32::from(inter_arrival_secs > timeout_secs);
+                timeout_sums[index] += timeout_secs;
             }
         }
-        window.push(gap);
+        window.push(inter_arrival_secs);
     }
-    let seconds = f64::from(heard) * HEARTBEAT_INTERVAL_SECS;
-    let watched = |(mistakes, waits): (u32, f64)| DetectorQuality {
-        mistakes_per_second: f64::from(mistakes) / seconds,
-        // On average, a crash comes half a period after the last heartbeat.
-        detection_time_secs: waits / f64::from(heard) - HEARTBEAT_INTERVAL_SECS / 2.0,
+    let evaluated_secs = f64::from(evaluated_heartbeats) * HEARTBEAT_INTERVAL_SECS;
+    let to_quality = |(mistake_count, timeout_sum): (u32, f64)| DetectorQuality {
+        mistakes_per_second: f64::from(mistake_count) / evaluated_secs,
+        // On average, a crash happens half a heartbeat interval after the last heartbeat.
+        detection_time_secs: timeout_sum / f64::from(evaluated_heartbeats) - HEARTBEAT_INTERVAL_SECS / 2.0,
     };
-    mistakes.into_iter().zip(waits).map(watched).collect()
+    mistake_counts.into_iter().zip(timeout_sums).map(to_quality).collect()
 }
 
-/// The last intervals between heartbeats, with their sum and the sum of their squares.
+/// A sliding window of the most recent intervals between heartbeats, with running sums for their mean and
+/// variance.
 #[derive(Debug, Default)]
 struct ArrivalWindow {
     inter_arrival_times: VecDeque<f64>,
@@ -94,16 +107,16 @@ struct ArrivalWindow {
 }
 
 impl ArrivalWindow {
-    fn push(&mut self, gap: f64) {
+    fn push(&mut self, inter_arrival_secs: f64) {
         if self.inter_arrival_times.len() == WINDOW_SIZE
-            && let Some(old) = self.inter_arrival_times.pop_front()
+            && let Some(evicted) = self.inter_arrival_times.pop_front()
         {
-            self.sum -= old;
-            self.sum_of_squares -= old * old;
+            self.sum -= evicted;
+            self.sum_of_squares -= evicted * evicted;
         }
-        self.inter_arrival_times.push_back(gap);
-        self.sum += gap;
-        self.sum_of_squares += gap * gap;
+        self.inter_arrival_times.push_back(inter_arrival_secs);
+        self.sum += inter_arrival_secs;
+        self.sum_of_squares += inter_arrival_secs * inter_arrival_secs;
     }
 
     fn mean(&self) -> f64 {
@@ -122,26 +135,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_costs_little_and_saves_mistakes() {
-        let watched = evaluate_thresholds(300_000, &mut LabRng::new(1, "accrual", 0));
-        for pair in watched.windows(2) {
+    fn higher_thresholds_make_fewer_mistakes_but_detect_later() {
+        let qualities = evaluate_thresholds(300_000, &mut LabRng::new(1, "accrual", 0));
+        for pair in qualities.windows(2) {
             assert!(
                 pair[0].mistakes_per_second >= pair[1].mistakes_per_second
                     && pair[0].detection_time_secs < pair[1].detection_time_secs
             );
         }
-        let eight = watched[3];
-        let twelve = watched[5];
-        assert!(eight.mistakes_per_second > 3.0 * twelve.mistakes_per_second, "{eight:?} {twelve:?}");
-        assert!(twelve.detection_time_secs < 2.5 * eight.detection_time_secs, "{eight:?} {twelve:?}");
+        let at_threshold_8 = qualities[3];
+        let at_threshold_12 = qualities[5];
+        assert!(
+            at_threshold_8.mistakes_per_second > 3.0 * at_threshold_12.mistakes_per_second,
+            "{at_threshold_8:?} {at_threshold_12:?}"
+        );
+        assert!(
+            at_threshold_12.detection_time_secs < 2.5 * at_threshold_8.detection_time_secs,
+            "{at_threshold_8:?} {at_threshold_12:?}"
+        );
     }
 
     #[test]
-    fn the_window_forgets() {
+    fn window_evicts_the_oldest_interval_when_full() {
         let mut window = ArrivalWindow::default();
         window.push(50.0);
-        for number in 0..WINDOW_SIZE {
-            window.push(if number % 2 == 0 { 1.0 } else { 3.0 });
+        for index in 0..WINDOW_SIZE {
+            window.push(if index % 2 == 0 { 1.0 } else { 3.0 });
         }
         assert!((window.mean() - 2.0).abs() < 1e-9 && (window.std_deviation() - 1.0).abs() < 1e-9);
     }

@@ -1,9 +1,11 @@
-//! Rumours that stop by themselves: tables 1 to 3 of Demers et al. 1987.
+//! The `rumors` experiment: a model of rumor mongering that reproduces tables 1 to 3 of Demers et al. 1987.
 //!
-//! A site that has heard the rumour spreads it until it loses interest. The share of sites that never hear it is the
-//! residue. The paper's table 1 needs two rules that the paper does not state. First, a contact was unnecessary if the
-//! other site knew the rumour when the cycle began. Second, a useful contact resets the counter, which therefore counts
-//! unnecessary contacts in a row.
+//! A site (the paper's word for a node) spreads a rumor until it loses interest. The residue is the fraction
+//! of sites that never receive the rumor, and the traffic is the number of copies sent per site.
+//!
+//! Reproducing table 1 takes two rules that the paper does not state. First, a contact is unnecessary if the
+//! other site knew the rumor at the start of the cycle. Second, a useful contact resets the counter, which
+//! therefore counts consecutive unnecessary contacts.
 
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
@@ -11,35 +13,39 @@ use crate::findings::{Findings, Row};
 use crate::rng::LabRng;
 use crate::runner::Lab;
 
-/// How many sites there are in the paper.
+/// The number of sites (nodes) in the simulations of Demers et al.
 const SITE_COUNT: usize = 1_000;
 
-/// How often each line of a table is measured. A residue of four in a million needs that many runs.
+/// The number of runs for each row of a table. Measuring a residue of four in a million needs this many.
 const RUN_COUNT: usize = 20_000;
 
-/// One of the paper's tables.
+/// A table of Demers et al. 1987. Each table covers one variant of rumor mongering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DemersTable {
-    /// Table 1: push. A site loses interest after k unnecessary contacts in a row.
+    /// Table 1: push, where a site loses interest after k consecutive unnecessary contacts.
     PushCounter,
-    /// Table 2: push. After each contact, a site loses interest with a chance of 1 in k.
+    /// Table 2: push, where a site loses interest with probability 1/k after each contact.
     PushCoin,
-    /// Table 3: pull. A site loses interest after k cycles in a row in which it was asked only by sites that knew the
-    /// rumour.
+    /// Table 3: pull, where a site loses interest after k consecutive cycles in which all sites that pulled
+    /// from it already knew the rumor.
     PullCounter,
 }
 
-/// How a rumour went.
+/// The result of spreading one rumor, in the paper's four metrics: residue, traffic, `t_ave` and `t_last`.
 #[derive(Debug, Clone, Copy, Default)]
 struct RumorOutcome {
+    /// The fraction of sites that never received the rumor.
     residue: f64,
+    /// The number of copies sent, per site.
     traffic: f64,
     mean_delay_cycles: f64,
     last_delay_cycles: f64,
 }
 
-/// The expected values for a line of a table. Residue and traffic each have an accepted error, as a share. The mean
-/// time and the last time each have one in cycles. The mean time is not judged if it has none.
+/// The expected values for one row of a table in Demers et al., each as `(value, tolerance)`.
+///
+/// The tolerances of `residue` and `traffic` are relative, and those of the delays are in cycles. A mean
+/// delay without a tolerance is shown but not checked.
 struct PublishedRow {
     loss_of_interest_k: usize,
     residue: (f64, f64),
@@ -59,125 +65,132 @@ impl DemersTable {
         }
     }
 
-    /// Residue and traffic of table 1 were computed with the two rules, to more figures than the paper prints. All
-    /// other values are the paper's.
+    /// Returns the expected values for this table.
+    ///
+    /// All values are the paper's, except the residue and traffic of table 1. Those were computed
+    /// independently with the two rules in the module documentation, to more digits than the paper prints.
     fn published_rows(self) -> Vec<PublishedRow> {
-        let line = |k, residue, traffic, mean, last| PublishedRow {
+        let new_row = |k, residue, traffic, mean_delay, last_delay| PublishedRow {
             loss_of_interest_k: k,
             residue,
             traffic,
-            mean_delay: mean,
-            last_delay: last,
+            mean_delay,
+            last_delay,
         };
         match self {
             Self::PushCounter => {
-                let line = |k, residue, traffic, mean, last| {
-                    line(k, (residue, 0.08), (traffic, 0.03), (mean, None), (last, 0.5))
+                let row = |k, residue, traffic, mean_delay, last_delay| {
+                    new_row(k, (residue, 0.08), (traffic, 0.03), (mean_delay, None), (last_delay, 0.5))
                 };
                 vec![
-                    line(1, 0.174, 1.745, 11.0, 16.8),
-                    line(2, 0.0370, 3.30, 12.1, 16.9),
-                    line(3, 0.0107, 4.53, 12.5, 17.4),
-                    line(4, 0.003_54, 5.64, 12.7, 17.5),
-                    line(5, 0.001_29, 6.68, 12.8, 17.7),
+                    row(1, 0.174, 1.745, 11.0, 16.8),
+                    row(2, 0.0370, 3.30, 12.1, 16.9),
+                    row(3, 0.0107, 4.53, 12.5, 17.4),
+                    row(4, 0.003_54, 5.64, 12.7, 17.5),
+                    row(5, 0.001_29, 6.68, 12.8, 17.7),
                 ]
             }
             Self::PushCoin => {
-                let line = |k, residue, traffic, mean, last| {
-                    line(k, (residue, 0.15), (traffic, 0.05), (mean, None), (last, 2.0))
+                let row = |k, residue, traffic, mean_delay, last_delay| {
+                    new_row(k, (residue, 0.15), (traffic, 0.05), (mean_delay, None), (last_delay, 2.0))
                 };
                 vec![
-                    line(1, 0.96, 0.04, 19.0, 38.0),
-                    line(2, 0.20, 1.6, 17.0, 33.0),
-                    line(3, 0.060, 2.8, 15.0, 32.0),
-                    line(4, 0.021, 3.9, 14.1, 32.0),
-                    line(5, 0.008, 4.9, 13.8, 32.0),
+                    row(1, 0.96, 0.04, 19.0, 38.0),
+                    row(2, 0.20, 1.6, 17.0, 33.0),
+                    row(3, 0.060, 2.8, 15.0, 32.0),
+                    row(4, 0.021, 3.9, 14.1, 32.0),
+                    row(5, 0.008, 4.9, 13.8, 32.0),
                 ]
             }
             Self::PullCounter => {
-                let line = |k, residue, traffic, mean, last| {
-                    line(k, (residue, 0.2), (traffic, 0.03), (mean, Some(0.4)), (last, 0.5))
+                let row = |k, residue, traffic, mean_delay, last_delay| {
+                    new_row(k, (residue, 0.2), (traffic, 0.03), (mean_delay, Some(0.4)), (last_delay, 0.5))
                 };
                 vec![
-                    line(1, 0.031, 2.7, 9.97, 17.6),
-                    line(2, 5.8e-4, 4.5, 10.07, 15.4),
-                    line(3, 4.0e-6, 6.1, 10.08, 14.0),
+                    row(1, 0.031, 2.7, 9.97, 17.6),
+                    row(2, 5.8e-4, 4.5, 10.07, 15.4),
+                    row(3, 4.0e-6, 6.1, 10.08, 14.0),
                 ]
             }
         }
     }
 
-    fn simulate_rumor(self, k: usize, chance: &mut LabRng) -> RumorOutcome {
+    fn simulate_rumor(self, loss_of_interest_k: usize, rng: &mut LabRng) -> RumorOutcome {
         match self {
-            Self::PushCounter | Self::PushCoin => simulate_push(self, k, chance),
-            Self::PullCounter => simulate_pull(k, chance),
+            Self::PushCounter | Self::PushCoin => simulate_push(self, loss_of_interest_k, rng),
+            Self::PullCounter => simulate_pull(loss_of_interest_k, rng),
         }
     }
 }
 
+/// Runs the `rumors` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
     for table in DemersTable::ALL {
-        for line in table.published_rows() {
-            let what = format!("rumors, table {}, k = {}", table.table_number(), line.loss_of_interest_k);
-            let rumors = lab.measure_runs(&what, RUN_COUNT, |chance| {
-                table.simulate_rumor(line.loss_of_interest_k, chance)
+        for published in table.published_rows() {
+            let label =
+                format!("rumors, table {}, k = {}", table.table_number(), published.loss_of_interest_k);
+            let outcomes = lab.measure_runs(&label, RUN_COUNT, |rng| {
+                table.simulate_rumor(published.loss_of_interest_k, rng)
             });
-            rows.extend(compare_with_paper(table, &line, &mean_outcome(&rumors)));
+            rows.extend(compare_with_paper(table, &published, &mean_outcome(&outcomes)));
         }
     }
     let figures = vec![build_figure(&rows)];
     Findings { experiment: Experiment::Rumors, rows, figures }
 }
 
-fn mean_outcome(rumors: &[RumorOutcome]) -> RumorOutcome {
-    let mean = |of: fn(&RumorOutcome) -> f64| rumors.iter().map(of).sum::<f64>() / rumors.len() as f64;
+fn mean_outcome(outcomes: &[RumorOutcome]) -> RumorOutcome {
+    let mean =
+        |metric: fn(&RumorOutcome) -> f64| outcomes.iter().map(metric).sum::<f64>() / outcomes.len() as f64;
     RumorOutcome {
-        residue: mean(|rumor| rumor.residue),
-        traffic: mean(|rumor| rumor.traffic),
-        mean_delay_cycles: mean(|rumor| rumor.mean_delay_cycles),
-        last_delay_cycles: mean(|rumor| rumor.last_delay_cycles),
+        residue: mean(|outcome| outcome.residue),
+        traffic: mean(|outcome| outcome.traffic),
+        mean_delay_cycles: mean(|outcome| outcome.mean_delay_cycles),
+        last_delay_cycles: mean(|outcome| outcome.last_delay_cycles),
     }
 }
 
-fn compare_with_paper(table: DemersTable, line: &PublishedRow, rumor: &RumorOutcome) -> Vec<Row> {
+fn compare_with_paper(table: DemersTable, published: &PublishedRow, outcome: &RumorOutcome) -> Vec<Row> {
     let row = |metric: &str, measured| {
         let params = vec![
             ("table", table.table_number().into()),
-            ("k", line.loss_of_interest_k.into()),
+            ("k", published.loss_of_interest_k.into()),
             ("metric", metric.into()),
         ];
         Row::new(Experiment::Rumors, params, measured)
     };
-    // In table 3 with k = 3, too few sites never hear the rumour to judge their share by a fifth.
-    let residue = row("residue", rumor.residue);
-    let residue = if (table, line.loss_of_interest_k) == (DemersTable::PullCounter, 3) {
-        residue.with_expected(line.residue.0).at_most(1e-5)
+    // In table 3 with k = 3, the residue is too small to measure within 20 %, so it gets only an upper bound.
+    let residue = row("residue", outcome.residue);
+    let residue = if (table, published.loss_of_interest_k) == (DemersTable::PullCounter, 3) {
+        residue.with_expected(published.residue.0).at_most(1e-5)
     } else {
-        residue.with_relative_tolerance(line.residue.0, line.residue.1)
+        residue.with_relative_tolerance(published.residue.0, published.residue.1)
     };
-    let t_ave = row("t_ave", rumor.mean_delay_cycles);
-    let t_ave = match line.mean_delay {
-        (expected, Some(margin)) => t_ave.with_absolute_tolerance(expected, margin),
-        (expected, None) => t_ave.with_expected(expected),
+    let mean_delay = row("t_ave", outcome.mean_delay_cycles);
+    let mean_delay = match published.mean_delay {
+        (expected, Some(margin)) => mean_delay.with_absolute_tolerance(expected, margin),
+        (expected, None) => mean_delay.with_expected(expected),
     };
     let mut rows = vec![
         residue,
-        row("traffic", rumor.traffic).with_relative_tolerance(line.traffic.0, line.traffic.1),
-        t_ave,
-        row("t_last", rumor.last_delay_cycles).with_absolute_tolerance(line.last_delay.0, line.last_delay.1),
+        row("traffic", outcome.traffic).with_relative_tolerance(published.traffic.0, published.traffic.1),
+        mean_delay,
+        row("t_last", outcome.last_delay_cycles)
+            .with_absolute_tolerance(published.last_delay.0, published.last_delay.1),
     ];
-    // By push, the residue is e to the minus traffic, whatever the rule (section 1.4).
-    if table != DemersTable::PullCounter && rumor.residue > 1e-3 {
+    // With push, the residue is e^-traffic whatever the rule for losing interest (section 1.4 of the paper).
+    if table != DemersTable::PullCounter && outcome.residue > 1e-3 {
         rows.push(
-            row("ln_residue_plus_traffic", rumor.residue.ln() + rumor.traffic)
+            row("ln_residue_plus_traffic", outcome.residue.ln() + outcome.traffic)
                 .with_absolute_tolerance(0.0, 0.05),
         );
     }
     rows
 }
 
-/// Whether a site knows the rumour, and spreads it.
+/// The state of a site in the paper's epidemic terms: it does not know the rumor, it spreads the rumor, or it
+/// has lost interest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SiteState {
     Susceptible,
@@ -185,130 +198,139 @@ enum SiteState {
     Removed,
 }
 
-fn simulate_push(table: DemersTable, k: usize, chance: &mut LabRng) -> RumorOutcome {
+fn simulate_push(table: DemersTable, loss_of_interest_k: usize, rng: &mut LabRng) -> RumorOutcome {
     let mut sites = [SiteState::Susceptible; SITE_COUNT];
-    let mut useless = [0; SITE_COUNT];
-    // A site that has learned the rumour in this cycle counts as unaware until the cycle ends.
-    let mut interested = vec![0];
-    let mut learnt = Vec::new();
-    let mut aware = [false; SITE_COUNT];
+    let mut unnecessary_contacts = [0; SITE_COUNT];
+    let mut infective_sites = vec![0];
+    let mut newly_infected = Vec::new();
+    // A site that receives the rumor is marked here at once, but stays susceptible until the end of the
+    // cycle.
+    let mut has_received = [false; SITE_COUNT];
     sites[0] = SiteState::Infective;
-    aware[0] = true;
+    has_received[0] = true;
     let mut cycle = 0_u32;
-    let mut sent = 0_u32;
-    let mut reached = 0_u32;
-    let mut sum = 0_u64;
-    let mut last = 0_u32;
-    while !interested.is_empty() {
+    let mut copies_sent = 0_u32;
+    let mut reached_count = 0_u32;
+    let mut delay_sum = 0_u64;
+    let mut last_delay = 0_u32;
+    while !infective_sites.is_empty() {
         cycle += 1;
-        for &site in &interested {
-            let other = chance.gen_index_excluding(site, SITE_COUNT);
-            sent += 1;
-            if !aware[other] {
-                aware[other] = true;
-                learnt.push(other);
-                reached += 1;
-                sum += u64::from(cycle);
-                last = cycle;
+        for &site in &infective_sites {
+            let peer = rng.gen_index_excluding(site, SITE_COUNT);
+            copies_sent += 1;
+            if !has_received[peer] {
+                has_received[peer] = true;
+                newly_infected.push(peer);
+                reached_count += 1;
+                delay_sum += u64::from(cycle);
+                last_delay = cycle;
             }
-            let needed = sites[other] == SiteState::Susceptible;
-            let loses = match table {
-                DemersTable::PushCoin => chance.gen_below(k) == 0,
+            let was_needed = sites[peer] == SiteState::Susceptible;
+            let loses_interest = match table {
+                DemersTable::PushCoin => rng.gen_below(loss_of_interest_k) == 0,
                 DemersTable::PushCounter | DemersTable::PullCounter => {
-                    useless[site] = if needed { 0 } else { useless[site] + 1 };
-                    useless[site] >= k
+                    unnecessary_contacts[site] = if was_needed { 0 } else { unnecessary_contacts[site] + 1 };
+                    unnecessary_contacts[site] >= loss_of_interest_k
                 }
             };
-            if loses {
+            if loses_interest {
                 sites[site] = SiteState::Removed;
             }
         }
-        interested.retain(|&site| sites[site] == SiteState::Infective);
-        for site in learnt.drain(..) {
+        infective_sites.retain(|&site| sites[site] == SiteState::Infective);
+        for site in newly_infected.drain(..) {
             sites[site] = SiteState::Infective;
-            interested.push(site);
+            infective_sites.push(site);
         }
     }
-    outcome_from_counts(reached, sent, sum, last)
+    outcome_from_counts(reached_count, copies_sent, delay_sum, last_delay)
 }
 
-fn simulate_pull(k: usize, chance: &mut LabRng) -> RumorOutcome {
+fn simulate_pull(loss_of_interest_k: usize, rng: &mut LabRng) -> RumorOutcome {
     let mut sites = [SiteState::Susceptible; SITE_COUNT];
-    let mut useless = [0; SITE_COUNT];
+    let mut unnecessary_contacts = [0; SITE_COUNT];
     sites[0] = SiteState::Infective;
-    let mut interested = vec![0];
-    let mut learnt = Vec::new();
-    // The last cycle in which a site was asked, and the last one in which a site asked it that needed the rumour.
-    let mut asked = [0; SITE_COUNT];
-    let mut needed = [0; SITE_COUNT];
+    let mut infective_sites = vec![0];
+    let mut newly_infected = Vec::new();
+    // For each site, the last cycle in which any site pulled the rumor from it, and the last in which a
+    // susceptible site did.
+    let mut last_pulled_in = [0; SITE_COUNT];
+    let mut last_needed_in = [0; SITE_COUNT];
     let mut cycle = 0_u32;
-    let mut sent = 0_u32;
-    let mut reached = 0_u32;
-    let mut sum = 0_u64;
-    let mut last = 0_u32;
-    while !interested.is_empty() {
+    let mut copies_sent = 0_u32;
+    let mut reached_count = 0_u32;
+    let mut delay_sum = 0_u64;
+    let mut last_delay = 0_u32;
+    while !infective_sites.is_empty() {
         cycle += 1;
         for (site, &state) in sites.iter().enumerate() {
-            let other = chance.gen_index_excluding(site, SITE_COUNT);
-            if sites[other] == SiteState::Infective {
-                sent += 1;
-                asked[other] = cycle;
+            let peer = rng.gen_index_excluding(site, SITE_COUNT);
+            if sites[peer] == SiteState::Infective {
+                copies_sent += 1;
+                last_pulled_in[peer] = cycle;
                 if state == SiteState::Susceptible {
-                    needed[other] = cycle;
-                    learnt.push(site);
-                    reached += 1;
-                    sum += u64::from(cycle);
-                    last = cycle;
+                    last_needed_in[peer] = cycle;
+                    newly_infected.push(site);
+                    reached_count += 1;
+                    delay_sum += u64::from(cycle);
+                    last_delay = cycle;
                 }
             }
         }
-        interested.retain(|&site| {
-            if asked[site] == cycle {
-                useless[site] = if needed[site] == cycle { 0 } else { useless[site] + 1 };
+        infective_sites.retain(|&site| {
+            if last_pulled_in[site] == cycle {
+                unnecessary_contacts[site] =
+                    if last_needed_in[site] == cycle { 0 } else { unnecessary_contacts[site] + 1 };
             }
-            if useless[site] >= k {
+            if unnecessary_contacts[site] >= loss_of_interest_k {
                 sites[site] = SiteState::Removed;
             }
-            useless[site] < k
+            unnecessary_contacts[site] < loss_of_interest_k
         });
-        for site in learnt.drain(..) {
+        for site in newly_infected.drain(..) {
             sites[site] = SiteState::Infective;
-            interested.push(site);
+            infective_sites.push(site);
         }
     }
-    outcome_from_counts(reached, sent, sum, last)
+    outcome_from_counts(reached_count, copies_sent, delay_sum, last_delay)
 }
 
-fn outcome_from_counts(reached: u32, sent: u32, sum: u64, last: u32) -> RumorOutcome {
-    let sites = SITE_COUNT as f64;
+fn outcome_from_counts(
+    reached_count: u32,
+    copies_sent: u32,
+    delay_sum: u64,
+    last_delay: u32,
+) -> RumorOutcome {
+    let site_count = SITE_COUNT as f64;
     RumorOutcome {
-        residue: (sites - 1.0 - f64::from(reached)) / sites,
-        traffic: f64::from(sent) / sites,
-        mean_delay_cycles: sum as f64 / f64::from(reached.max(1)),
-        last_delay_cycles: last.into(),
+        residue: (site_count - 1.0 - f64::from(reached_count)) / site_count,
+        traffic: f64::from(copies_sent) / site_count,
+        mean_delay_cycles: delay_sum as f64 / f64::from(reached_count.max(1)),
+        last_delay_cycles: last_delay.into(),
     }
 }
 
 fn build_figure(rows: &[Row]) -> Figure {
-    let of = |table: usize| -> Vec<(f64, f64)> {
-        let of = |metric: &'static str| {
+    let points_of_table = |table: usize| -> Vec<(f64, f64)> {
+        let measured_values = |metric: &'static str| {
             let rows = rows.iter().filter(move |row| {
                 row.numeric_param("table") == table as f64 && row.param_equals("metric", metric)
             });
             rows.map(|row| row.measured)
         };
-        of("traffic").zip(of("residue")).filter(|point| point.1 > 0.0).collect()
+        measured_values("traffic").zip(measured_values("residue")).filter(|point| point.1 > 0.0).collect()
     };
-    let law = (0..=70).map(|tenth| (f64::from(tenth) / 10.0, (-f64::from(tenth) / 10.0).exp())).collect();
+    let theory_curve =
+        (0..=70).map(|tenth| (f64::from(tenth) / 10.0, (-f64::from(tenth) / 10.0).exp())).collect();
     Figure {
         title: "Residue for its price, 1000 sites".to_owned(),
         x: Axis::linear("traffic: copies sent for each site"),
         y: Axis::log("residue"),
         series: vec![
-            Series::new("push: e to the minus traffic", 0, SeriesStyle::Line, law),
-            Series::new("table 1: push, counter", 1, SeriesStyle::Points, of(1)),
-            Series::new("table 2: push, coin", 2, SeriesStyle::Points, of(2)),
-            Series::new("table 3: pull, counter", 3, SeriesStyle::Points, of(3)),
+            Series::new("push: e to the minus traffic", 0, SeriesStyle::Line, theory_curve),
+            Series::new("table 1: push, counter", 1, SeriesStyle::Points, points_of_table(1)),
+            Series::new("table 2: push, coin", 2, SeriesStyle::Points, points_of_table(2)),
+            Series::new("table 3: pull, counter", 3, SeriesStyle::Points, points_of_table(3)),
         ],
     }
 }
@@ -318,24 +340,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tables_are_those_of_the_paper() {
+    fn reproduces_the_tables_of_demers_et_al() {
         let findings = run(&Lab { runs: Some(1_500), ..Lab::default() });
-        // The residues of the last lines are a few sites. It takes the default run to judge them.
-        let rare = |row: &&Row| {
+        // The smallest residues amount to a few sites, so checking them needs the default number of runs.
+        let is_rare_residue = |row: &&Row| {
             row.param_equals("metric", "residue") && row.expected.is_some_and(|expected| expected < 0.005)
         };
-        let wrong: Vec<_> = findings.rows.iter().filter(|row| !row.is_accepted() && !rare(row)).collect();
-        assert!(wrong.is_empty(), "{wrong:#?}");
+        let rejected_rows: Vec<_> =
+            findings.rows.iter().filter(|row| !row.is_accepted() && !is_rare_residue(row)).collect();
+        assert!(rejected_rows.is_empty(), "{rejected_rows:#?}");
         assert_eq!(findings.rows.len(), 13 * 4 + 10);
     }
 
-    /// If useful contacts did not reset the counter, the residue of table 1 for k = 2 would be 0.059 instead of 0.037.
+    /// If useful contacts did not reset the counter, the residue in table 1 for k = 2 would be 0.059 instead
+    /// of 0.037.
     #[test]
-    fn a_reset_makes_the_difference() {
+    fn resetting_the_counter_gives_the_published_residue() {
         let lab = Lab { runs: Some(1_500), ..Lab::default() };
-        let rumors =
-            lab.measure_runs("reset", 1, |chance| simulate_push(DemersTable::PushCounter, 2, chance));
-        let residue = mean_outcome(&rumors).residue;
+        let outcomes = lab.measure_runs("reset", 1, |rng| simulate_push(DemersTable::PushCounter, 2, rng));
+        let residue = mean_outcome(&outcomes).residue;
         assert!((residue - 0.037).abs() < 0.003, "{residue}, not the 0.059 of a counter that is never reset");
     }
 }

@@ -1,4 +1,8 @@
-//! How rumors spread in the full protocol, along the ring or at random, and what that takes.
+//! The `mongering` experiment: the speed and cost of each rumor strategy in the full protocol.
+//!
+//! It compares Tidings' default, which forwards along a ring of node ids, with the random push strategies of
+//! Demers et al. 1987. Each run spreads one write on a simulated LAN, optionally with message loss, crashed
+//! nodes, new nodes or competing writes.
 
 use std::time::Duration;
 
@@ -13,20 +17,20 @@ use crate::runner::Lab;
 use crate::sample::Sample;
 use tidings_world::{NodeIndex, PerMille, Simulation};
 
-/// The ways to spread rumors that are compared.
+/// The rumor strategies to compare, in the syntax that [`RumorSpread`] parses.
 const RUMOR_STRATEGIES: [&str; 7] =
     ["ring", "ring+1", "ring+2", "feedback-counter-2", "feedback-coin-2", "blind-counter-4", "blind-coin-4"];
 
-/// What makes it harder to reach all nodes.
+/// An event just before the measured write that makes it harder for a rumor to reach all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Disturbance {
-    /// Nothing but lost messages.
+    /// No disturbance. The scenario's message loss still applies.
     None,
-    /// One node in ten has just died, and is not missed yet.
+    /// A tenth of the nodes have just crashed, and the others have not detected that yet.
     TenthCrashed,
-    /// One node in ten has just joined, and is not known to all.
+    /// The cluster has just grown by a tenth, and not all nodes know the new ones yet.
     TenthJustJoined,
-    /// Every node writes within the same second.
+    /// Every other node also writes a key, within the same second.
     AllNodesWrite,
 }
 
@@ -41,33 +45,32 @@ impl Disturbance {
     }
 }
 
+/// Runs the `mongering` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
-    for nodes in [128, 1_000] {
-        for loss in [0.0, 0.1, 0.25] {
-            for way in RUMOR_STRATEGIES.into_iter().filter(|way| nodes == 128 || !way.contains("coin")) {
+    for node_count in [128, 1_000] {
+        for loss_rate in [0.0, 0.1, 0.25] {
+            for strategy in RUMOR_STRATEGIES
+                .into_iter()
+                .filter(|strategy| node_count == 128 || !strategy.contains("coin"))
+            {
                 rows.extend(measure_scenario(
                     lab,
-                    RumorScenario {
-                        strategy: way,
-                        node_count: nodes,
-                        loss_rate: loss,
-                        disturbance: Disturbance::None,
-                    },
+                    RumorScenario { strategy, node_count, loss_rate, disturbance: Disturbance::None },
                 ));
             }
         }
     }
-    for (trouble, loss) in [
+    for (disturbance, loss_rate) in [
         (Disturbance::TenthCrashed, 0.0),
         (Disturbance::TenthCrashed, 0.25),
         (Disturbance::TenthJustJoined, 0.0),
         (Disturbance::AllNodesWrite, 0.0),
     ] {
-        for way in ["ring", "ring+1", "feedback-counter-2", "off"] {
+        for strategy in ["ring", "ring+1", "feedback-counter-2", "off"] {
             rows.extend(measure_scenario(
                 lab,
-                RumorScenario { strategy: way, node_count: 128, loss_rate: loss, disturbance: trouble },
+                RumorScenario { strategy, node_count: 128, loss_rate, disturbance },
             ));
         }
     }
@@ -75,7 +78,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Mongering, rows, figures }
 }
 
-/// What is measured.
+/// The rumor strategy, cluster size and adverse conditions of one measurement.
 #[derive(Debug, Clone, Copy)]
 struct RumorScenario {
     strategy: &'static str,
@@ -84,59 +87,67 @@ struct RumorScenario {
     disturbance: Disturbance,
 }
 
-/// How a write spread.
+/// The latency and cost of spreading one write to all nodes.
 #[derive(Debug, Clone, Copy)]
 struct RumorSpreadStats {
-    /// When half of the nodes had it, and when the last one did, in milliseconds.
+    /// The time until half of the nodes had the write, in milliseconds.
     time_to_half_ms: f64,
+    /// The time until all nodes had the write, in milliseconds.
     time_to_all_ms: f64,
-    /// For each node, how many copies of it were sent, and how many bytes beside those of the rounds.
+    /// The number of copies of the write that were sent, per node.
     copies_per_node: f64,
+    /// The number of bytes sent per node and write, beyond the traffic of idle gossip rounds.
     extra_bytes_per_node: f64,
-    /// Whether some node got it only by the rounds.
+    /// Whether rumors missed some node, so that a later gossip round had to deliver the write.
     needed_anti_entropy: bool,
 }
 
-/// After this time, in milliseconds, no node tells a rumor any longer, and only the rounds bring it.
+/// The time after which no node forwards a rumor any more, in milliseconds. A write that arrives later came
+/// by a gossip round.
 const RUMOR_LIFETIME_MS: f64 = 500.0;
 
-fn measure_scenario(lab: &Lab<'_>, setting: RumorScenario) -> Vec<Row> {
-    let RumorScenario { strategy: way, node_count: nodes, loss_rate: loss, disturbance: trouble } = setting;
-    let what = format!("mongering, {way}, {nodes} nodes, loss {loss}, {}", trouble.name());
-    let heard = lab.measure_runs(&what, 12_000 / nodes, |chance| simulate_write_spread(setting, chance));
-    let sample = |of: fn(&RumorSpreadStats) -> f64| Sample::new(heard.iter().map(of));
+fn measure_scenario(lab: &Lab<'_>, scenario: RumorScenario) -> Vec<Row> {
+    let RumorScenario { strategy, node_count, loss_rate, disturbance } = scenario;
+    let label =
+        format!("mongering, {strategy}, {node_count} nodes, loss {loss_rate}, {}", disturbance.name());
+    let runs = lab.measure_runs(&label, 12_000 / node_count, |rng| simulate_write_spread(scenario, rng));
+    let sample = |metric: fn(&RumorSpreadStats) -> f64| Sample::new(runs.iter().map(metric));
     let row = |metric: &str, measured| {
         let params = vec![
-            ("way", way.into()),
-            ("nodes", nodes.into()),
-            ("loss", loss.into()),
-            ("trouble", trouble.name().into()),
+            ("way", strategy.into()),
+            ("nodes", node_count.into()),
+            ("loss", loss_rate.into()),
+            ("trouble", disturbance.name().into()),
         ];
         Row::new(Experiment::Mongering, params, measured).with_param("metric", metric)
     };
-    let last = sample(|heard| heard.time_to_all_ms);
-    let copies = sample(|heard| heard.copies_per_node);
-    let late = heard.iter().filter(|heard| heard.needed_anti_entropy).count() as f64 / heard.len() as f64;
+    let time_to_all = sample(|stats| stats.time_to_all_ms);
+    let copies = sample(|stats| stats.copies_per_node);
+    let late_fraction =
+        runs.iter().filter(|stats| stats.needed_anti_entropy).count() as f64 / runs.len() as f64;
     let rows = [
-        row("half_ms", sample(|heard| heard.time_to_half_ms).median()),
-        row("last_ms", last.median()),
-        row("last_p99_ms", last.percentile(99)),
+        row("half_ms", sample(|stats| stats.time_to_half_ms).median()),
+        row("last_ms", time_to_all.median()),
+        row("last_p99_ms", time_to_all.percentile(99)),
         row("copies", copies.mean()),
-        row("bytes", sample(|heard| heard.extra_bytes_per_node).mean()),
-        row("late", late),
+        row("bytes", sample(|stats| stats.extra_bytes_per_node).mean()),
+        row("late", late_fraction),
     ];
-    rows.map(|row| apply_goals(row, setting)).into()
+    rows.map(|row| apply_goals(row, scenario)).into()
 }
 
-/// Adds the goals to a row of the default way.
-fn apply_goals(row: Row, setting: RumorScenario) -> Row {
-    let RumorScenario { strategy: way, node_count: nodes, loss_rate: loss, disturbance: trouble } = setting;
-    let last = if nodes == 128 { 100.0 } else { 120.0 };
-    match (way, trouble, loss) {
-        ("ring", Disturbance::None, 0.0) if row.param_equals("metric", "last_p99_ms") => row.at_most(last),
+/// Adds an accepted range to `row` if its metric has a goal. Only the default `ring` strategy without a
+/// disturbance has goals.
+fn apply_goals(row: Row, scenario: RumorScenario) -> Row {
+    let RumorScenario { strategy, node_count, loss_rate, disturbance } = scenario;
+    let max_p99_ms = if node_count == 128 { 100.0 } else { 120.0 };
+    match (strategy, disturbance, loss_rate) {
+        ("ring", Disturbance::None, 0.0) if row.param_equals("metric", "last_p99_ms") => {
+            row.at_most(max_p99_ms)
+        }
         ("ring", Disturbance::None, 0.0) if row.param_equals("metric", "copies") => row.at_most(1.05),
         ("ring", Disturbance::None, 0.0) if row.param_equals("metric", "late") => row.at_most(0.0),
-        ("ring", Disturbance::None, _) if row.param_equals("metric", "last_ms") && nodes == 128 => {
+        ("ring", Disturbance::None, _) if row.param_equals("metric", "last_ms") && node_count == 128 => {
             row.at_most(200.0)
         }
         ("ring", Disturbance::None, _) if row.param_equals("metric", "last_p99_ms") => row.at_most(1_200.0),
@@ -145,102 +156,105 @@ fn apply_goals(row: Row, setting: RumorScenario) -> Row {
     }
 }
 
-/// Lets a write of 64 bytes spread over a local network.
-fn simulate_write_spread(setting: RumorScenario, chance: &mut LabRng) -> RumorSpreadStats {
-    let (mut sim, mut places) = start_cluster(setting, chance);
-    let nodes = places.len();
-    let writer = places[chance.gen_below(nodes - nodes / 10)];
-    let idle = measure_idle_exchange_bytes(&mut sim);
-    match setting.disturbance {
+/// Starts a cluster, applies the scenario's disturbance, and measures how one 64-byte write spreads.
+fn simulate_write_spread(scenario: RumorScenario, rng: &mut LabRng) -> RumorSpreadStats {
+    let (mut sim, mut nodes) = start_cluster(scenario, rng);
+    let node_count = nodes.len();
+    let writer = nodes[rng.gen_below(node_count - node_count / 10)];
+    let idle_exchange_bytes = measure_idle_exchange_bytes(&mut sim);
+    match scenario.disturbance {
         Disturbance::None | Disturbance::AllNodesWrite => {}
         Disturbance::TenthCrashed => {
-            let dead = places.split_off(nodes - nodes / 10);
-            dead.into_iter().for_each(|place| sim.crash(place));
+            for node in nodes.split_off(node_count - node_count / 10) {
+                sim.crash(node);
+            }
         }
         Disturbance::TenthJustJoined => {
-            places.extend(start_new_nodes(&mut sim, nodes / 10, setting.strategy));
+            nodes.extend(start_new_nodes(&mut sim, node_count / 10, scenario.strategy));
         }
     }
-    let before = sim.counts();
-    let mut writes = 1;
-    if setting.disturbance == Disturbance::AllNodesWrite {
-        for &place in places.iter().filter(|place| **place != writer) {
-            sim.run(GOSSIP_INTERVAL / u32::try_from(nodes).unwrap_or(1));
-            sim.set(place, "key", &"v".repeat(64));
-            writes += 1;
+    let counts_before = sim.counts();
+    let mut write_count = 1;
+    if scenario.disturbance == Disturbance::AllNodesWrite {
+        for &node in nodes.iter().filter(|node| **node != writer) {
+            sim.run(GOSSIP_INTERVAL / u32::try_from(node_count).unwrap_or(1));
+            sim.set(node, "key", &"v".repeat(64));
+            write_count += 1;
         }
     }
     let owner = sim.name(writer).clone();
     sim.set(writer, "key", &"v".repeat(64));
-    let times =
-        sim.run_until_each(&places, 300 * GOSSIP_INTERVAL, |core| core.value(&owner, "key").is_some());
-    assert_eq!(times.len(), places.len(), "all have it in the end");
-    if setting.disturbance == Disturbance::AllNodesWrite {
+    let times = sim.run_until_each(&nodes, 300 * GOSSIP_INTERVAL, |core| core.value(&owner, "key").is_some());
+    assert_eq!(times.len(), nodes.len(), "all have it in the end");
+    if scenario.disturbance == Disturbance::AllNodesWrite {
         sim.run(4 * GOSSIP_INTERVAL);
     }
-    let spent = sim.counts() - before;
-    let rounds = idle * spent.syns as f64;
-    let each = places.len() as f64 * f64::from(writes);
-    let millis = |time: Duration| time.as_secs_f64() * 1_000.0;
-    let last = millis(times[times.len() - 1]);
+    let traffic = sim.counts() - counts_before;
+    let gossip_round_bytes = idle_exchange_bytes * traffic.syns as f64;
+    let node_writes = nodes.len() as f64 * f64::from(write_count);
+    let to_millis = |time: Duration| time.as_secs_f64() * 1_000.0;
+    let time_to_all_ms = to_millis(times[times.len() - 1]);
     RumorSpreadStats {
-        time_to_half_ms: millis(times[times.len() / 2]),
-        time_to_all_ms: last,
-        copies_per_node: spent.entries as f64 / each,
-        extra_bytes_per_node: (spent.bytes as f64 - rounds).max(0.0) / each,
-        needed_anti_entropy: last > RUMOR_LIFETIME_MS,
+        time_to_half_ms: to_millis(times[times.len() / 2]),
+        time_to_all_ms,
+        copies_per_node: traffic.entries as f64 / node_writes,
+        extra_bytes_per_node: (traffic.bytes as f64 - gossip_round_bytes).max(0.0) / node_writes,
+        needed_anti_entropy: time_to_all_ms > RUMOR_LIFETIME_MS,
     }
 }
 
-fn config_with_strategy(way: &str) -> Config {
-    let mongering: RumorSpread = way.parse().expect("it is a way");
-    Config { mongering, ..Config::new("lab") }
+fn config_with_strategy(strategy: &str) -> Config {
+    let rumor_spread: RumorSpread = strategy.parse().expect("it is a way");
+    Config { mongering: rumor_spread, ..Config::new("lab") }
 }
 
-/// A cluster on a local network, whose nodes have known each other for a while.
-fn start_cluster(setting: RumorScenario, chance: &mut LabRng) -> (Simulation, Vec<NodeIndex>) {
-    let mut sim = Simulation::new(chance.next_u64());
+/// Starts a cluster on a simulated LAN whose nodes know each other, and runs it for six to seven gossip
+/// intervals.
+fn start_cluster(scenario: RumorScenario, rng: &mut LabRng) -> (Simulation, Vec<NodeIndex>) {
+    let mut sim = Simulation::new(rng.next_u64());
     let millisecond = Duration::from_millis(1);
     sim.network.latency = (millisecond / 2, millisecond * 3 / 2);
-    let places = sim.start_with_known_members(setting.node_count, &config_with_strategy(setting.strategy));
+    let nodes = sim.start_with_known_members(scenario.node_count, &config_with_strategy(scenario.strategy));
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of few")]
-    let loss = (setting.loss_rate * 1_000.0) as u16;
-    sim.network.loss = PerMille(loss);
-    sim.run(
-        6 * GOSSIP_INTERVAL + GOSSIP_INTERVAL * u32::try_from(chance.gen_below(1_000)).unwrap_or(0) / 1_000,
-    );
-    (sim, places)
+    let loss_permille = (scenario.loss_rate * 1_000.0) as u16;
+    sim.network.loss = PerMille(loss_permille);
+    let phase = GOSSIP_INTERVAL * u32::try_from(rng.gen_below(1_000)).unwrap_or(0) / 1_000;
+    sim.run(6 * GOSSIP_INTERVAL + phase);
+    (sim, nodes)
 }
 
-/// How many bytes an exchange takes that finds nothing, with its answer.
+/// Runs the idle cluster for one interval, and returns the mean size in bytes of an exchange that finds no
+/// differences, including its reply.
 fn measure_idle_exchange_bytes(sim: &mut Simulation) -> f64 {
-    let before = sim.counts();
+    let counts_before = sim.counts();
     sim.run(GOSSIP_INTERVAL);
-    let spent = sim.counts() - before;
-    spent.bytes as f64 / spent.syns as f64
+    let traffic = sim.counts() - counts_before;
+    traffic.bytes as f64 / traffic.syns as f64
 }
 
-fn start_new_nodes(sim: &mut Simulation, count: usize, way: &str) -> Vec<NodeIndex> {
-    let names = (0..count).map(|number| format!("newcomer-{number}"));
-    let new: Vec<_> =
-        names.map(|name| sim.start(&name, config_with_strategy(way), &[NodeIndex(0)])).collect();
+fn start_new_nodes(sim: &mut Simulation, count: usize, strategy: &str) -> Vec<NodeIndex> {
+    let names = (0..count).map(|index| format!("newcomer-{index}"));
+    let new_nodes: Vec<_> =
+        names.map(|name| sim.start(&name, config_with_strategy(strategy), &[NodeIndex(0)])).collect();
     sim.run(GOSSIP_INTERVAL / 4);
-    new
+    new_nodes
 }
 
 fn build_figure(rows: &[Row]) -> Figure {
     let mut series = Vec::new();
-    for (colour, way) in RUMOR_STRATEGIES.into_iter().filter(|way| !way.contains("coin")).enumerate() {
+    for (colour, strategy) in
+        RUMOR_STRATEGIES.into_iter().filter(|strategy| !strategy.contains("coin")).enumerate()
+    {
         let points = rows
             .iter()
             .filter(|row| {
-                row.param_equals("way", way)
+                row.param_equals("way", strategy)
                     && row.param_equals("trouble", "none")
                     && row.param_equals("metric", "last_ms")
             })
             .filter(|row| row.numeric_param("nodes") == 128.0);
         let points = points.map(|row| (row.numeric_param("loss"), row.measured)).collect();
-        series.push(Series::new(way, colour, SeriesStyle::Line, points));
+        series.push(Series::new(strategy, colour, SeriesStyle::Line, points));
     }
     Figure {
         title: "One write to the last of 128 nodes".to_owned(),
@@ -255,25 +269,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ring_reaches_all_at_once_and_chance_does_not() {
+    fn ring_strategy_reaches_all_nodes_faster_than_random_rumors_or_none() {
         let lab = Lab { runs: Some(10), ..Lab::default() };
-        let last = |way| {
+        let time_to_all_ms = |strategy| {
             let rows = measure_scenario(
                 &lab,
-                RumorScenario {
-                    strategy: way,
-                    node_count: 64,
-                    loss_rate: 0.0,
-                    disturbance: Disturbance::None,
-                },
+                RumorScenario { strategy, node_count: 64, loss_rate: 0.0, disturbance: Disturbance::None },
             );
             rows.into_iter()
                 .find(|row| row.param_equals("metric", "last_ms"))
                 .expect("it is measured")
                 .measured
         };
-        assert!(last("ring") < 60.0);
-        assert!(last("blind-counter-4") > 200.0);
-        assert!(last("off") > 2_000.0);
+        assert!(time_to_all_ms("ring") < 60.0);
+        assert!(time_to_all_ms("blind-counter-4") > 200.0);
+        assert!(time_to_all_ms("off") > 2_000.0);
     }
 }

@@ -1,4 +1,6 @@
-//! Measures things on all cores of the processor. The results do not depend on the number of cores.
+//! Runs experiments, and spreads the repeated runs of each measurement over threads.
+//!
+//! Each run gets its own random number generator, so results do not depend on the number of threads.
 
 use std::fmt;
 use std::num::NonZero;
@@ -13,32 +15,34 @@ use crate::{
     rumor_model, rumor_strategies, scale, spread, staleness, topic_delivery,
 };
 
-/// How to run experiments.
+/// The settings for running experiments. Call [`Lab::run`] to run one.
 #[derive(Clone, Copy)]
 pub struct Lab<'a> {
-    /// The seed of all chance.
+    /// The random seed from which all runs derive their random numbers.
     pub seed: u64,
-    /// How often to measure each thing. By default, that is as often as its tolerance needs.
+    /// The number of runs of each measurement. With `None`, each measurement uses as many runs as its
+    /// tolerance requires.
     pub runs: Option<usize>,
-    /// On how many threads to measure. The results do not depend on it.
+    /// The number of worker threads. Results do not depend on this number.
     pub threads: usize,
-    /// Is called with how far a measurement is, from any thread.
+    /// A callback that is invoked when a measurement starts and after each of its runs, from any worker
+    /// thread.
     pub progress: &'a (dyn Fn(&Progress<'_>) + Sync),
 }
 
-/// How far a measurement is.
+/// The progress of one measurement, as passed to the [`Lab::progress`] callback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress<'a> {
-    /// What is measured.
+    /// The label of the measurement.
     pub what: &'a str,
-    /// How many runs are done.
+    /// The number of completed runs.
     pub done: usize,
-    /// How many there are.
+    /// The total number of runs in this measurement.
     pub runs: usize,
 }
 
 impl Default for Lab<'_> {
-    /// Seed 1, all cores, and no reports of progress.
+    /// Returns a lab with random seed 1, one thread per CPU core, and no progress reporting.
     fn default() -> Self {
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self { seed: 1, runs: None, threads, progress: &|_| () }
@@ -53,7 +57,7 @@ impl fmt::Debug for Lab<'_> {
 }
 
 impl Lab<'_> {
-    /// Runs an experiment with its defaults.
+    /// Runs `experiment` with its default settings and returns the results.
     #[must_use]
     pub fn run(&self, experiment: Experiment) -> Findings {
         match experiment {
@@ -75,24 +79,27 @@ impl Lab<'_> {
         }
     }
 
-    /// Runs the experiment `spread` with the settings in `asked`.
+    /// Runs [`Experiment::Spread`] with custom settings.
     #[must_use]
-    pub fn run_spread(&self, asked: &spread::SpreadSettings) -> Findings {
-        spread::run(self, asked)
+    pub fn run_spread(&self, settings: &spread::SpreadSettings) -> Findings {
+        spread::run(self, settings)
     }
 
-    /// Measures `what` as often as `runs` says, or as often as the lab was told to. Each run has its own stream of
-    /// chance. The results come in the order of the runs, whichever thread had them first.
+    /// Calls `run_once` `default_runs` times, or [`Lab::runs`] times if that is set, and returns the results
+    /// in run order.
+    ///
+    /// Each run gets its own generator, seeded from the lab's seed, `label` and the run's index. Changing a
+    /// label, including any `Debug` text formatted into it, therefore changes the results.
     pub(crate) fn measure_runs<T: Send>(
         &self,
-        what: &str,
-        runs: usize,
-        once: impl Fn(&mut LabRng) -> T + Sync,
+        label: &str,
+        default_runs: usize,
+        run_once: impl Fn(&mut LabRng) -> T + Sync,
     ) -> Vec<T> {
-        let runs = self.runs.unwrap_or(runs).max(1);
-        let results: Vec<_> = (0..runs).map(|_| Mutex::new(None)).collect();
-        self.for_each_run(what, runs, &|number, chance| {
-            *results[number].lock().expect("no run failed") = Some(once(chance));
+        let run_count = self.runs.unwrap_or(default_runs).max(1);
+        let results: Vec<_> = (0..run_count).map(|_| Mutex::new(None)).collect();
+        self.for_each_run(label, run_count, &|run_index, rng| {
+            *results[run_index].lock().expect("no run failed") = Some(run_once(rng));
         });
         results
             .into_iter()
@@ -100,27 +107,29 @@ impl Lab<'_> {
             .collect()
     }
 
-    /// Calls `once` with the number of each run, on all threads. This is not generic, so that it is compiled once for all experiments.
-    fn for_each_run(&self, what: &str, runs: usize, once: &(dyn Fn(usize, &mut LabRng) + Sync)) {
-        let next = AtomicUsize::new(0);
-        let done = AtomicUsize::new(0);
-        let tell = |done| (self.progress)(&Progress { what, done, runs });
-        tell(0);
-        let work = || {
+    /// Calls `run_once` with the index and generator of each run, in parallel on the lab's threads.
+    ///
+    /// This function is not generic, so that it is compiled only once for all experiments.
+    fn for_each_run(&self, label: &str, run_count: usize, run_once: &(dyn Fn(usize, &mut LabRng) + Sync)) {
+        let next_run_index = AtomicUsize::new(0);
+        let completed_runs = AtomicUsize::new(0);
+        let report_progress = |done| (self.progress)(&Progress { what: label, done, runs: run_count });
+        report_progress(0);
+        let worker = || {
             loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                if number >= runs {
+                let run_index = next_run_index.fetch_add(1, Ordering::Relaxed);
+                if run_index >= run_count {
                     break;
                 }
-                once(number, &mut LabRng::new(self.seed, what, number as u64));
-                tell(done.fetch_add(1, Ordering::Relaxed) + 1);
+                run_once(run_index, &mut LabRng::new(self.seed, label, run_index as u64));
+                report_progress(completed_runs.fetch_add(1, Ordering::Relaxed) + 1);
             }
         };
         std::thread::scope(|scope| {
-            for _ in 1..self.threads.clamp(1, runs) {
-                scope.spawn(work);
+            for _ in 1..self.threads.clamp(1, run_count) {
+                scope.spawn(worker);
             }
-            work();
+            worker();
         });
     }
 }
@@ -131,24 +140,24 @@ mod tests {
 
     #[test]
     fn results_do_not_depend_on_the_number_of_threads() {
-        let measured = |threads| {
+        let results_with_threads = |threads| {
             let lab = Lab { threads, ..Lab::default() };
             lab.measure_runs("words", 100, LabRng::next_u64)
         };
-        assert_eq!(measured(1), measured(2));
-        assert_eq!(measured(1), measured(7));
+        assert_eq!(results_with_threads(1), results_with_threads(2));
+        assert_eq!(results_with_threads(1), results_with_threads(7));
         let lab = Lab { seed: 2, ..Lab::default() };
-        assert_ne!(measured(1), lab.measure_runs("words", 100, LabRng::next_u64));
+        assert_ne!(results_with_threads(1), lab.measure_runs("words", 100, LabRng::next_u64));
     }
 
     #[test]
-    fn progress_is_told_to_the_end() {
-        let most = AtomicUsize::new(0);
+    fn reports_progress_up_to_the_last_run() {
+        let max_done = AtomicUsize::new(0);
         let progress = |progress: &Progress<'_>| {
-            most.fetch_max(progress.done, Ordering::Relaxed);
+            max_done.fetch_max(progress.done, Ordering::Relaxed);
         };
         let lab = Lab { runs: Some(9), progress: &progress, ..Lab::default() };
         assert_eq!(lab.measure_runs("words", 100, LabRng::next_u64).len(), 9);
-        assert_eq!(most.into_inner(), 9);
+        assert_eq!(max_done.into_inner(), 9);
     }
 }

@@ -1,55 +1,61 @@
-//! Scuttlebutt with little room in its messages: van Renesse, Dumitriu, Gough and Thomas 2008.
+//! A model of Scuttlebutt reconciliation with limited message size (van Renesse, Dumitriu, Gough and Thomas
+//! 2008).
 //!
-//! Every participant owns keys, and writes to them. On average, it is in two exchanges in a second. In an exchange,
-//! each side gives the other one what it lacks, up to a number of updates. The ordering says which updates go first.
+//! Every node owns keys and writes to them, and takes part in two exchanges per second on average. In an
+//! exchange, each side sends the updates that the other lacks, up to a limit. An [`UpdateOrdering`] decides
+//! which updates are sent first. `staleness.rs` runs the paper's experiments on this model.
 
 use crate::rng::LabRng;
 
-/// How many keys each participant owns.
+/// The number of keys that each node owns.
 pub(crate) const KEYS_PER_NODE: usize = 64;
 
-/// A second, in microseconds.
+/// One second in microseconds, the time unit of this model.
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
-/// Which updates go first if not all of them fit.
+/// The rule that decides which updates are sent first when not all of them fit in a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UpdateOrdering {
-    /// All differences, the oldest first.
+    /// Compares every key's version, and sends the oldest differing updates first.
     PreciseOldest,
-    /// All differences, the newest first.
+    /// Compares every key's version, and sends the newest differing updates first.
     PreciseNewest,
-    /// The updates above the newest version that the other side has of an owner: one of each owner in turn.
+    /// Sends updates above the receiver's highest version of each owner, taking one update from each owner in
+    /// turn.
     ScuttleBreadth,
-    /// The same updates, the owners with most of them first.
+    /// Sends updates above the receiver's highest version of each owner, starting with the owner that has the
+    /// most.
     ScuttleDepth,
 }
 
-/// What all participants hold of each other.
+/// The state of a simulated Scuttlebutt cluster: every node's copy of every node's keys.
 pub(crate) struct ScuttlebuttModel<'a> {
     node_count: usize,
     ordering: UpdateOrdering,
     rng: &'a mut LabRng,
-    /// What a viewer holds of an owner's key: sorted by viewer, then by owner, then by key.
+    /// Each observer's copy of each owner's keys, flattened in the order observer, owner, key. See
+    /// [`Self::copy_index`].
     key_copies: Vec<KeyCopy>,
-    /// The newest version that a viewer holds of an owner: sorted by viewer, then by owner.
+    /// The highest version that each observer holds of each owner, at index `observer * node_count + owner`.
     max_versions: Vec<u32>,
-    /// How many stale copies each viewer has.
+    /// For each node, the number of its key copies that are stale.
     pub(crate) stale_copy_counts: Vec<usize>,
-    /// How many updates an exchange may take each way.
+    /// The maximum number of updates that an exchange carries in each direction.
     pub(crate) max_updates_per_message: usize,
 }
 
-/// A copy of a key.
+/// One node's copy of one key.
 #[derive(Debug, Clone, Copy)]
 struct KeyCopy {
     version: u32,
-    /// When its owner wrote it.
+    /// The time at which the owner wrote this version, in microseconds.
     written_at: u64,
-    /// When its owner first wrote a newer version. `NOT_STALE` if there is none.
+    /// The time at which the owner first wrote a newer version, in microseconds, or [`NOT_STALE`] if this
+    /// copy is current.
     stale_since: u64,
 }
 
-/// An update on its way.
+/// A version of a key, as sent in an exchange.
 #[derive(Debug, Clone, Copy)]
 struct KeyUpdate {
     owner: usize,
@@ -58,10 +64,10 @@ struct KeyUpdate {
     written_at: u64,
 }
 
-/// The value of `stale` for a copy that is current.
+/// The value of [`KeyCopy::stale_since`] for a copy that is current.
 const NOT_STALE: u64 = u64::MAX;
 
-/// What happens within a second.
+/// An action that a node performs at a scheduled time within a simulated second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ModelEvent {
     Write,
@@ -83,239 +89,265 @@ impl UpdateOrdering {
 }
 
 impl<'a> ScuttlebuttModel<'a> {
-    pub(crate) fn new(nodes: usize, ordering: UpdateOrdering, chance: &'a mut LabRng) -> Self {
+    pub(crate) fn new(node_count: usize, ordering: UpdateOrdering, rng: &'a mut LabRng) -> Self {
         Self {
-            node_count: nodes,
+            node_count,
             ordering,
-            rng: chance,
+            rng,
             key_copies: vec![
                 KeyCopy { version: 0, written_at: 0, stale_since: NOT_STALE };
-                nodes * nodes * KEYS_PER_NODE
+                node_count * node_count * KEYS_PER_NODE
             ],
-            max_versions: vec![0; nodes * nodes],
-            stale_copy_counts: vec![0; nodes],
+            max_versions: vec![0; node_count * node_count],
+            stale_copy_counts: vec![0; node_count],
             max_updates_per_message: usize::MAX,
         }
     }
 
-    /// The moment in each second at which each participant gossips.
+    /// Returns a random offset within a second, in microseconds, at which each node starts its exchange.
     pub(crate) fn random_gossip_phases(&mut self) -> Vec<u64> {
         (0..self.node_count).map(|_| self.rng.next_u64() % MICROS_PER_SECOND).collect()
     }
 
-    /// Lets a second pass in which each participant writes as often as `writes` says, and gossips once. `exchanged` is
-    /// told of each exchange: the participant that began it, the other one, and whether there was too little room.
+    /// Simulates one second, in which each node makes `writes_for_node(node)` writes and starts one exchange
+    /// at its offset in `phases`.
+    ///
+    /// After each exchange, `on_exchange` is called with the initiator, its peer, and whether any updates did
+    /// not fit.
     pub(crate) fn run_second(
         &mut self,
-        number: u64,
+        second: u64,
         phases: &[u64],
-        writes: impl Fn(usize) -> usize,
-        mut exchanged: impl FnMut(usize, usize, bool),
+        writes_for_node: impl Fn(usize) -> usize,
+        mut on_exchange: impl FnMut(usize, usize, bool),
     ) {
         let mut events: Vec<(u64, ModelEvent, usize)> = Vec::new();
         for (node, &phase) in phases.iter().enumerate() {
             events.push((phase, ModelEvent::Exchange, node));
-            for _ in 0..writes(node) {
+            for _ in 0..writes_for_node(node) {
                 events.push((self.rng.next_u64() % MICROS_PER_SECOND, ModelEvent::Write, node));
             }
         }
         events.sort_unstable();
-        for (at, what, node) in events {
-            let now = number * MICROS_PER_SECOND + at;
-            match what {
+        for (offset_micros, event, node) in events {
+            let now = second * MICROS_PER_SECOND + offset_micros;
+            match event {
                 ModelEvent::Write => self.write_random_key(node, now),
                 ModelEvent::Exchange => {
-                    let other = self.rng.gen_index_excluding(node, self.node_count);
-                    let is_full = self.exchange(node, other);
-                    exchanged(node, other, is_full);
+                    let peer = self.rng.gen_index_excluding(node, self.node_count);
+                    let overflowed = self.exchange(node, peer);
+                    on_exchange(node, peer, overflowed);
                 }
             }
         }
     }
 
-    /// The age of the stalest copy of `viewer` at the end of a second, in seconds.
-    pub(crate) fn max_staleness_secs(&self, viewer: usize, second: u64) -> f64 {
-        let mine =
-            &self.key_copies[viewer * self.node_count * KEYS_PER_NODE..][..self.node_count * KEYS_PER_NODE];
-        let oldest = mine.iter().map(|copy| copy.stale_since).min().unwrap_or(NOT_STALE);
-        ((second + 1) * MICROS_PER_SECOND).saturating_sub(oldest) as f64 / MICROS_PER_SECOND as f64
+    /// Returns how long the stalest copy at `observer` has been stale at the end of `second`, in seconds.
+    /// Returns zero if all copies are current.
+    pub(crate) fn max_staleness_secs(&self, observer: usize, second: u64) -> f64 {
+        let observer_copies =
+            &self.key_copies[observer * self.node_count * KEYS_PER_NODE..][..self.node_count * KEYS_PER_NODE];
+        let oldest_stale_since =
+            observer_copies.iter().map(|copy| copy.stale_since).min().unwrap_or(NOT_STALE);
+        ((second + 1) * MICROS_PER_SECOND).saturating_sub(oldest_stale_since) as f64
+            / MICROS_PER_SECOND as f64
     }
 
-    fn copy_index(&self, viewer: usize, owner: usize, key: usize) -> usize {
-        (viewer * self.node_count + owner) * KEYS_PER_NODE + key
+    fn copy_index(&self, observer: usize, owner: usize, key: usize) -> usize {
+        (observer * self.node_count + owner) * KEYS_PER_NODE + key
     }
 
     fn write_random_key(&mut self, owner: usize, now: u64) {
         let key = self.rng.gen_below(KEYS_PER_NODE);
-        let newest = &mut self.max_versions[owner * self.node_count + owner];
-        *newest += 1;
-        let version = *newest;
-        for viewer in 0..self.node_count {
-            let place = self.copy_index(viewer, owner, key);
-            let copy = &mut self.key_copies[place];
-            if viewer == owner {
+        let max_version = &mut self.max_versions[owner * self.node_count + owner];
+        *max_version += 1;
+        let version = *max_version;
+        for observer in 0..self.node_count {
+            let index = self.copy_index(observer, owner, key);
+            let copy = &mut self.key_copies[index];
+            if observer == owner {
                 *copy = KeyCopy { version, written_at: now, stale_since: NOT_STALE };
             } else if copy.stale_since == NOT_STALE {
                 copy.stale_since = now;
-                self.stale_copy_counts[viewer] += 1;
+                self.stale_copy_counts[observer] += 1;
             }
         }
     }
 
-    /// Two participants exchange updates. The updates of both sides are chosen before any of them arrives. Returns
-    /// whether there was too little room.
-    fn exchange(&mut self, one: usize, other: usize) -> bool {
-        let (there, full_there) = self.select_updates(one, other);
-        let (back, full_back) = self.select_updates(other, one);
-        self.apply_updates(other, &there);
-        self.apply_updates(one, &back);
-        full_there || full_back
+    /// Exchanges updates between two nodes, and returns whether any updates did not fit. Both sides select
+    /// their updates before either applies any.
+    fn exchange(&mut self, initiator: usize, peer: usize) -> bool {
+        let (updates_for_peer, request_overflowed) = self.select_updates(initiator, peer);
+        let (updates_for_initiator, reply_overflowed) = self.select_updates(peer, initiator);
+        self.apply_updates(peer, &updates_for_peer);
+        self.apply_updates(initiator, &updates_for_initiator);
+        request_overflowed || reply_overflowed
     }
 
-    /// The updates that `from` gives `to`, and whether there was too little room.
-    fn select_updates(&mut self, from: usize, to: usize) -> (Vec<KeyUpdate>, bool) {
+    /// Returns the updates that `sender` sends to `receiver`, and whether others had to be left out because
+    /// of the message limit.
+    fn select_updates(&mut self, sender: usize, receiver: usize) -> (Vec<KeyUpdate>, bool) {
         match self.ordering {
             UpdateOrdering::PreciseOldest | UpdateOrdering::PreciseNewest => {
-                let mut updates = self.precise_differences(from, to);
-                let is_full = updates.len() > self.max_updates_per_message;
-                if is_full {
+                let mut updates = self.precise_differences(sender, receiver);
+                let overflowed = updates.len() > self.max_updates_per_message;
+                if overflowed {
                     updates.sort_by_key(|update| update.written_at);
                     if self.ordering == UpdateOrdering::PreciseNewest {
                         updates.reverse();
                     }
                     updates.truncate(self.max_updates_per_message);
                 }
-                (updates, is_full)
+                (updates, overflowed)
             }
             UpdateOrdering::ScuttleBreadth | UpdateOrdering::ScuttleDepth => {
-                let mut groups = self.updates_above_max_version(from, to);
-                let is_full = groups.iter().map(Vec::len).sum::<usize>() > self.max_updates_per_message;
-                // If several owners have as many updates, chance decides which owner is first.
-                self.rng.shuffle(&mut groups);
+                let mut updates_by_owner = self.updates_above_max_version(sender, receiver);
+                let overflowed =
+                    updates_by_owner.iter().map(Vec::len).sum::<usize>() > self.max_updates_per_message;
+                // Shuffling breaks ties between owners with the same number of updates.
+                self.rng.shuffle(&mut updates_by_owner);
                 let updates = match self.ordering {
-                    UpdateOrdering::ScuttleBreadth => interleave_round_robin(&groups),
+                    UpdateOrdering::ScuttleBreadth => interleave_round_robin(&updates_by_owner),
                     UpdateOrdering::ScuttleDepth
                     | UpdateOrdering::PreciseOldest
                     | UpdateOrdering::PreciseNewest => {
-                        groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
-                        groups.concat()
+                        updates_by_owner.sort_by_key(|owner_updates| std::cmp::Reverse(owner_updates.len()));
+                        updates_by_owner.concat()
                     }
                 };
-                (updates.into_iter().take(self.max_updates_per_message).collect(), is_full)
+                (updates.into_iter().take(self.max_updates_per_message).collect(), overflowed)
             }
         }
     }
 
-    /// The updates of all keys of which `from` has a newer version than `to`.
-    fn precise_differences(&self, from: usize, to: usize) -> Vec<KeyUpdate> {
+    /// Returns an update for every key of which `sender` has a newer version than `receiver`.
+    fn precise_differences(&self, sender: usize, receiver: usize) -> Vec<KeyUpdate> {
         let mut updates = Vec::new();
         for owner in 0..self.node_count {
-            let mine = self.copy_index(from, owner, 0);
-            let theirs = self.copy_index(to, owner, 0);
-            let pairs = self.key_copies[mine..][..KEYS_PER_NODE]
+            let sender_start = self.copy_index(sender, owner, 0);
+            let receiver_start = self.copy_index(receiver, owner, 0);
+            let pairs = self.key_copies[sender_start..][..KEYS_PER_NODE]
                 .iter()
-                .zip(&self.key_copies[theirs..][..KEYS_PER_NODE]);
-            for (key, (mine, _)) in
-                pairs.enumerate().filter(|(_, (mine, theirs))| mine.version > theirs.version)
+                .zip(&self.key_copies[receiver_start..][..KEYS_PER_NODE]);
+            for (key, (sender_copy, _)) in pairs
+                .enumerate()
+                .filter(|(_, (sender_copy, receiver_copy))| sender_copy.version > receiver_copy.version)
             {
-                updates.push(KeyUpdate { owner, key, version: mine.version, written_at: mine.written_at });
+                updates.push(KeyUpdate {
+                    owner,
+                    key,
+                    version: sender_copy.version,
+                    written_at: sender_copy.written_at,
+                });
             }
         }
         updates
     }
 
-    /// For each owner, the updates of `from` above the newest version that `to` has, in the order of versions.
-    fn updates_above_max_version(&self, from: usize, to: usize) -> Vec<Vec<KeyUpdate>> {
-        let mut groups = Vec::new();
+    /// Returns `sender`'s updates above `receiver`'s highest version of each owner, grouped by owner and
+    /// sorted by version. Owners without such updates are omitted.
+    fn updates_above_max_version(&self, sender: usize, receiver: usize) -> Vec<Vec<KeyUpdate>> {
+        let mut updates_by_owner = Vec::new();
         for owner in 0..self.node_count {
-            let known = self.max_versions[to * self.node_count + owner];
-            if self.max_versions[from * self.node_count + owner] <= known {
+            let receiver_max_version = self.max_versions[receiver * self.node_count + owner];
+            if self.max_versions[sender * self.node_count + owner] <= receiver_max_version {
                 continue;
             }
-            let mine = &self.key_copies[self.copy_index(from, owner, 0)..][..KEYS_PER_NODE];
-            let newer = mine.iter().enumerate().filter(|(_, copy)| copy.version > known);
-            let update = |(key, copy): (usize, &KeyCopy)| KeyUpdate {
+            let sender_copies = &self.key_copies[self.copy_index(sender, owner, 0)..][..KEYS_PER_NODE];
+            let newer_copies =
+                sender_copies.iter().enumerate().filter(|(_, copy)| copy.version > receiver_max_version);
+            let to_update = |(key, copy): (usize, &KeyCopy)| KeyUpdate {
                 owner,
                 key,
                 version: copy.version,
                 written_at: copy.written_at,
             };
-            let mut group: Vec<KeyUpdate> = newer.map(update).collect();
-            group.sort_unstable_by_key(|update| update.version);
-            if !group.is_empty() {
-                groups.push(group);
+            let mut owner_updates: Vec<KeyUpdate> = newer_copies.map(to_update).collect();
+            owner_updates.sort_unstable_by_key(|update| update.version);
+            if !owner_updates.is_empty() {
+                updates_by_owner.push(owner_updates);
             }
         }
-        groups
+        updates_by_owner
     }
 
-    fn apply_updates(&mut self, viewer: usize, updates: &[KeyUpdate]) {
-        for &KeyUpdate { owner, key, version, written_at: written } in updates {
-            let place = self.copy_index(viewer, owner, key);
-            let current = self.key_copies[self.copy_index(owner, owner, key)].version;
-            let copy = &mut self.key_copies[place];
+    fn apply_updates(&mut self, observer: usize, updates: &[KeyUpdate]) {
+        for &KeyUpdate { owner, key, version, written_at } in updates {
+            let index = self.copy_index(observer, owner, key);
+            let owner_version = self.key_copies[self.copy_index(owner, owner, key)].version;
+            let copy = &mut self.key_copies[index];
             if version > copy.version {
-                let stale = if version == current { NOT_STALE } else { copy.stale_since };
-                self.stale_copy_counts[viewer] -=
-                    usize::from(stale == NOT_STALE && copy.stale_since != NOT_STALE);
-                *copy = KeyCopy { version, written_at: written, stale_since: stale };
+                let stale_since = if version == owner_version { NOT_STALE } else { copy.stale_since };
+                if stale_since == NOT_STALE && copy.stale_since != NOT_STALE {
+                    self.stale_copy_counts[observer] -= 1;
+                }
+                *copy = KeyCopy { version, written_at, stale_since };
             }
-            let newest = &mut self.max_versions[viewer * self.node_count + owner];
-            *newest = version.max(*newest);
+            let max_version = &mut self.max_versions[observer * self.node_count + owner];
+            *max_version = version.max(*max_version);
         }
     }
 }
 
-/// The first of each group, then the second of each, and so on.
-fn interleave_round_robin(groups: &[Vec<KeyUpdate>]) -> Vec<KeyUpdate> {
-    let longest = groups.iter().map(Vec::len).max().unwrap_or(0);
-    (0..longest).flat_map(|rank| groups.iter().filter_map(move |group| group.get(rank)).copied()).collect()
+/// Returns the first update of each owner, then the second of each, and so on.
+fn interleave_round_robin(updates_by_owner: &[Vec<KeyUpdate>]) -> Vec<KeyUpdate> {
+    let max_len = updates_by_owner.iter().map(Vec::len).max().unwrap_or(0);
+    (0..max_len)
+        .flat_map(|rank| {
+            updates_by_owner.iter().filter_map(move |owner_updates| owner_updates.get(rank)).copied()
+        })
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Equation 2 of the paper: every copy is current, or its owner's version of it is above the newest version that
-    /// the viewer has of that owner. So equal newest versions mean equal states.
+    /// Checks equation 2 of the paper: either a copy is current, or the owner's version of that key is above
+    /// the highest version that the observer holds of the owner. Equal highest versions therefore imply equal
+    /// states.
     #[test]
-    fn a_copy_is_current_or_the_owner_is_ahead() {
+    fn stale_copy_implies_owner_version_above_the_known_maximum() {
         for ordering in [UpdateOrdering::ScuttleBreadth, UpdateOrdering::ScuttleDepth] {
-            let mut chance = LabRng::new(1, "invariant", 0);
-            let mut world = ScuttlebuttModel::new(12, ordering, &mut chance);
-            let phases = world.random_gossip_phases();
-            world.max_updates_per_message = 7;
+            let mut rng = LabRng::new(1, "invariant", 0);
+            let mut model = ScuttlebuttModel::new(12, ordering, &mut rng);
+            let phases = model.random_gossip_phases();
+            model.max_updates_per_message = 7;
             for second in 0..40 {
-                world.run_second(second, &phases, |_| 3, |_, _, _| ());
-                for (viewer, owner, key) in all(12) {
-                    let mine = world.copy_index(viewer, owner, key);
-                    let theirs = world.copy_index(owner, owner, key);
-                    let mine = world.key_copies[mine].version;
-                    let theirs = world.key_copies[theirs].version;
-                    let newest = world.max_versions[viewer * 12 + owner];
-                    assert!(mine == theirs || theirs > newest, "{ordering:?}: {mine}, {theirs}, {newest}");
+                model.run_second(second, &phases, |_| 3, |_, _, _| ());
+                for (observer, owner, key) in all_copy_coordinates(12) {
+                    let observer_index = model.copy_index(observer, owner, key);
+                    let owner_index = model.copy_index(owner, owner, key);
+                    let observer_version = model.key_copies[observer_index].version;
+                    let owner_version = model.key_copies[owner_index].version;
+                    let max_version = model.max_versions[observer * 12 + owner];
+                    assert!(
+                        observer_version == owner_version || owner_version > max_version,
+                        "{ordering:?}: {observer_version}, {owner_version}, {max_version}"
+                    );
                 }
             }
-            assert!(world.stale_copy_counts.iter().sum::<usize>() > 0, "there was too little room");
+            assert!(model.stale_copy_counts.iter().sum::<usize>() > 0, "there was too little room");
         }
     }
 
     #[test]
-    fn with_room_all_becomes_fresh_in_every_ordering() {
+    fn every_ordering_converges_with_unlimited_message_size() {
         for ordering in UpdateOrdering::ALL {
-            let mut chance = LabRng::new(1, "fresh", 0);
-            let mut world = ScuttlebuttModel::new(12, ordering, &mut chance);
-            let phases = world.random_gossip_phases();
+            let mut rng = LabRng::new(1, "fresh", 0);
+            let mut model = ScuttlebuttModel::new(12, ordering, &mut rng);
+            let phases = model.random_gossip_phases();
             for second in 0..20 {
-                world.run_second(second, &phases, |_| usize::from(second < 8), |_, _, _| ());
+                model.run_second(second, &phases, |_| usize::from(second < 8), |_, _, _| ());
             }
-            assert_eq!(world.stale_copy_counts, [0; 12], "{ordering:?}");
-            assert_eq!(world.max_staleness_secs(3, 20), 0.0, "{ordering:?}");
+            assert_eq!(model.stale_copy_counts, [0; 12], "{ordering:?}");
+            assert_eq!(model.max_staleness_secs(3, 20), 0.0, "{ordering:?}");
         }
     }
 
-    fn all(nodes: usize) -> impl Iterator<Item = (usize, usize, usize)> {
-        (0..nodes * nodes * KEYS_PER_NODE)
-            .map(move |n| (n / KEYS_PER_NODE / nodes, n / KEYS_PER_NODE % nodes, n % KEYS_PER_NODE))
+    fn all_copy_coordinates(node_count: usize) -> impl Iterator<Item = (usize, usize, usize)> {
+        (0..node_count * node_count * KEYS_PER_NODE).map(move |index| {
+            (index / KEYS_PER_NODE / node_count, index / KEYS_PER_NODE % node_count, index % KEYS_PER_NODE)
+        })
     }
 }

@@ -1,52 +1,58 @@
-//! Rateless set reconciliation: how many coded symbols two sets need to find their difference.
+//! A model of rateless set reconciliation, which counts the coded symbols needed to decode the difference of
+//! two sets.
 //!
-//! This is the sketch of Yang, Gilad and Alizadeh 2024 (arXiv 2402.02668). Of all elements, symbol i sums up a share of
-//! 1 / (1 + i/2). The receiver subtracts its own symbols. Wherever a single element is left, it takes that element off
-//! all symbols.
+//! This is the rateless invertible Bloom lookup table of Yang, Gilad and Alizadeh 2024 (arXiv 2402.02668).
+//! Symbol i is the sum of a fraction 1 / (1 + i/2) of the elements. The receiver subtracts its own symbols,
+//! and then "peels": whenever a symbol holds a single element, it removes that element from all symbols. The
+//! `digest` experiment uses this model.
 
 use crate::rng::LabRng;
 
-/// How many symbols it takes to recover a difference of `elements` elements.
-pub(crate) fn symbols_needed_to_decode(elements: usize, chance: &mut LabRng) -> usize {
-    // There are far more symbols than are ever needed. A run that used all of them would be counted too low, and none
+/// Returns the number of coded symbols that a receiver needs to decode a random set difference of
+/// `element_count` elements.
+pub(crate) fn symbols_needed_to_decode(element_count: usize, rng: &mut LabRng) -> usize {
+    // This limit is far more than decoding ever needs. A run that reached it would be undercounted, but none
     // does.
-    let most = elements * 4 + 64;
-    let mut symbols = vec![CodedSymbol::default(); most];
-    let places: Vec<Vec<u32>> = (0..elements).map(|_| random_symbol_indices(most, chance)).collect();
-    let mut found = vec![false; elements];
-    let mut left = elements;
-    let mut order: Vec<(u32, u32)> = Vec::new();
-    for (element, places) in (0..).zip(&places) {
-        order.extend(places.iter().map(|&place| (place, element)));
+    let max_symbols = element_count * 4 + 64;
+    let mut symbols = vec![CodedSymbol::default(); max_symbols];
+    let indices_by_element: Vec<Vec<u32>> =
+        (0..element_count).map(|_| random_symbol_indices(max_symbols, rng)).collect();
+    let mut is_decoded = vec![false; element_count];
+    let mut undecoded_count = element_count;
+    let mut memberships: Vec<(u32, u32)> = Vec::new();
+    for (element, symbol_indices) in (0..).zip(&indices_by_element) {
+        memberships.extend(symbol_indices.iter().map(|&index| (index, element)));
     }
-    order.sort_unstable();
-    let mut arriving = order.into_iter().peekable();
-    let mut single = Vec::new();
-    for used in 0..most {
-        while let Some((_, element)) = arriving.next_if(|&(place, _)| place as usize == used) {
-            if !found[element as usize] {
-                symbols[used].add(element);
+    memberships.sort_unstable();
+    let mut pending_memberships = memberships.into_iter().peekable();
+    let mut peel_candidates = Vec::new();
+    for newest_index in 0..max_symbols {
+        while let Some((_, element)) =
+            pending_memberships.next_if(|&(index, _)| index as usize == newest_index)
+        {
+            if !is_decoded[element as usize] {
+                symbols[newest_index].add(element);
             }
         }
-        single.push(used);
-        while let Some(place) = single.pop() {
-            let Some(element) = symbols[place].sole_element() else { continue };
-            found[element as usize] = true;
-            left -= 1;
-            let known = places[element as usize].iter().map(|&place| place as usize);
-            for place in known.take_while(|&place| place <= used) {
-                symbols[place].remove(element);
-                single.push(place);
+        peel_candidates.push(newest_index);
+        while let Some(index) = peel_candidates.pop() {
+            let Some(element) = symbols[index].sole_element() else { continue };
+            is_decoded[element as usize] = true;
+            undecoded_count -= 1;
+            let element_indices = indices_by_element[element as usize].iter().map(|&index| index as usize);
+            for index in element_indices.take_while(|&index| index <= newest_index) {
+                symbols[index].remove(element);
+                peel_candidates.push(index);
             }
         }
-        if left == 0 {
-            return used + 1;
+        if undecoded_count == 0 {
+            return newest_index + 1;
         }
     }
-    most
+    max_symbols
 }
 
-/// The sum of some elements.
+/// One cell of the sketch: the number of elements that map to it, and their XOR.
 #[derive(Debug, Clone, Default)]
 struct CodedSymbol {
     element_count: u32,
@@ -64,30 +70,33 @@ impl CodedSymbol {
         self.xor_sum ^= element;
     }
 
-    /// The element, if the symbol has only one.
+    /// Returns the symbol's element if it holds exactly one.
     fn sole_element(&self) -> Option<u32> {
         (self.element_count == 1).then_some(self.xor_sum)
     }
 }
 
-/// In which of the first `most` symbols an element is: in the first one, and then ever more rarely. By the standard of
-/// floating point, the square root is exact, so all machines get the same places.
-fn random_symbol_indices(most: usize, chance: &mut LabRng) -> Vec<u32> {
+/// Returns the indices of the symbols that contain one random element, in ascending order and below
+/// `max_symbols`.
+///
+/// Every element is in symbol 0, and in later symbols with decreasing probability. IEEE 754 requires a
+/// correctly rounded square root, so all machines get the same indices.
+fn random_symbol_indices(max_symbols: usize, rng: &mut LabRng) -> Vec<u32> {
     const TWO_POW_32: f64 = 4_294_967_296.0;
-    let mut places = vec![0];
-    let mut last = 0.0_f64;
+    let mut symbol_indices = vec![0];
+    let mut next_index = 0.0_f64;
     loop {
-        let random = chance.next_u64() as f64;
-        last += ((last + 1.5) * (TWO_POW_32 / (random + 1.0).sqrt() - 1.0)).ceil();
-        if last >= most as f64 {
-            return places;
+        let random_bits = rng.next_u64() as f64;
+        next_index += ((next_index + 1.5) * (TWO_POW_32 / (random_bits + 1.0).sqrt() - 1.0)).ceil();
+        if next_index >= max_symbols as f64 {
+            return symbol_indices;
         }
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "it is from 0 to `most`"
+            reason = "the index is non-negative and below `max_symbols`"
         )]
-        places.push(last as u32);
+        symbol_indices.push(next_index as u32);
     }
 }
 
@@ -96,19 +105,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_element_takes_one_symbol() {
-        assert!((0..100).all(|number| symbols_needed_to_decode(1, &mut LabRng::new(1, "one", number)) == 1));
+    fn one_element_decodes_from_one_symbol() {
+        assert!(
+            (0..100).all(|run_index| symbols_needed_to_decode(1, &mut LabRng::new(1, "one", run_index)) == 1)
+        );
     }
 
     #[test]
-    fn an_element_is_in_a_share_of_the_symbols_that_falls_with_their_number() {
-        let all: Vec<_> = (0..4_000)
-            .map(|number| random_symbol_indices(64, &mut LabRng::new(1, "places", number)))
+    fn later_symbols_contain_a_smaller_fraction_of_the_elements() {
+        let indices_by_run: Vec<_> = (0..4_000)
+            .map(|run_index| random_symbol_indices(64, &mut LabRng::new(1, "places", run_index)))
             .collect();
         for symbol in [0, 1, 2, 8, 30] {
-            let count = all.iter().filter(|places| places.contains(&symbol)).count();
+            let element_count =
+                indices_by_run.iter().filter(|symbol_indices| symbol_indices.contains(&symbol)).count();
             let expected = 4_000.0 / (1.0 + f64::from(symbol) / 2.0);
-            assert!((count as f64 - expected).abs() < 160.0, "{count} in {symbol}, not {expected}");
+            assert!(
+                (element_count as f64 - expected).abs() < 160.0,
+                "{element_count} in {symbol}, not {expected}"
+            );
         }
     }
 }

@@ -1,4 +1,8 @@
-//! How long one write takes to reach all nodes, in models of up to a million nodes and in the full protocol.
+//! The `spread` experiment: how long one write takes to reach all nodes by push, pull and push-pull gossip.
+//!
+//! It measures the [`SyncEpidemic`] model with up to a million nodes. For push-pull it also measures the
+//! [`AsyncEpidemic`] model and the full protocol, at smaller sizes. The expected values come from
+//! `theory.rs`.
 
 use tidings_core::Mode;
 
@@ -14,32 +18,34 @@ use crate::sync_epidemic::{EpidemicOutcome, SyncEpidemic};
 use crate::theory::{self, ExpectedValue};
 use tidings_world::PerMille;
 
-/// The settings of the experiment `spread`.
+/// The settings of the `spread` experiment, for [`Lab::run_spread`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct SpreadSettings {
-    /// The modes to measure.
+    /// The gossip modes to measure.
     pub modes: Vec<Mode>,
-    /// The numbers of nodes to measure. Each is two at least.
+    /// The cluster sizes to measure. Each must be at least two.
     pub nodes: Vec<usize>,
-    /// With how many other nodes a node gossips in a round.
+    /// The number of peers that each node contacts per gossip round.
     pub fanout: usize,
-    /// The share of messages that are lost, from 0 to 0.9.
+    /// The fraction of messages that are lost, from 0 to 0.9.
     pub loss: f64,
 }
 
-/// The most nodes for which free timers are modelled.
+/// The largest cluster for which the [`AsyncEpidemic`] model runs.
 const MAX_NODES_FOR_ASYNC_MODEL: usize = 100_000;
-/// The most nodes for which the full protocol is run.
+/// The largest cluster for which the full protocol runs.
 const MAX_NODES_FOR_FULL_PROTOCOL: usize = 300;
 
-/// The fewest nodes that are judged, since the theory is about many nodes.
+/// The smallest cluster whose results get an accepted range. The theory is asymptotic, so it does not predict
+/// smaller ones.
 const MIN_NODES_TO_CHECK: usize = 10;
 
-/// The highest loss for which the full protocol is run. With more of it, nodes send much besides the write.
+/// The highest loss rate at which the full protocol runs. At higher rates, nodes send a lot of traffic that
+/// is unrelated to the write.
 const MAX_LOSS_FOR_FULL_PROTOCOL: f64 = 0.25;
 
 impl Default for SpreadSettings {
-    /// All modes, a hundred to a million nodes, one call in a round, and no loss.
+    /// Returns settings for all three modes, 100 to 1,000,000 nodes, a fan-out of one and no loss.
     fn default() -> Self {
         Self {
             modes: vec![Mode::Push, Mode::Pull, Mode::PushPull],
@@ -50,7 +56,7 @@ impl Default for SpreadSettings {
     }
 }
 
-/// One mode and one number of nodes.
+/// The measurements of the `spread` experiment for one gossip mode and one cluster size.
 struct SpreadCase<'a> {
     lab: &'a Lab<'a>,
     settings: &'a SpreadSettings,
@@ -58,18 +64,21 @@ struct SpreadCase<'a> {
     nodes: usize,
 }
 
-pub(crate) fn run(lab: &Lab<'_>, asked: &SpreadSettings) -> Findings {
+/// Runs the `spread` experiment.
+pub(crate) fn run(lab: &Lab<'_>, settings: &SpreadSettings) -> Findings {
     let mut rows = Vec::new();
-    for &mode in &asked.modes {
-        let first = rows.len();
-        for &nodes in &asked.nodes {
-            let case = SpreadCase { lab, settings: asked, mode, nodes };
+    for &mode in &settings.modes {
+        let first_row_of_mode = rows.len();
+        for &node_count in &settings.nodes {
+            let case = SpreadCase { lab, settings, mode, nodes: node_count };
             rows.extend(case.measure_sync_model());
         }
-        rows.extend(regression_slope_row(asked, mode, &rows[first..]));
+        rows.extend(regression_slope_row(settings, mode, &rows[first_row_of_mode..]));
         if mode == Mode::PushPull {
-            for &nodes in asked.nodes.iter().filter(|&&nodes| nodes <= MAX_NODES_FOR_ASYNC_MODEL) {
-                let case = SpreadCase { lab, settings: asked, mode, nodes };
+            for &node_count in
+                settings.nodes.iter().filter(|&&node_count| node_count <= MAX_NODES_FOR_ASYNC_MODEL)
+            {
+                let case = SpreadCase { lab, settings, mode, nodes: node_count };
                 rows.extend(case.measure_async_model_and_protocol());
             }
         }
@@ -80,11 +89,12 @@ pub(crate) fn run(lab: &Lab<'_>, asked: &SpreadSettings) -> Findings {
             row.high = None;
         }
     }
-    let figures = build_figures(asked, &rows);
+    let figures = build_figures(settings, &rows);
     Findings { experiment: Experiment::Spread, rows, figures }
 }
 
-/// How many runs the accepted range of `row` needs. With fewer, chance alone often puts the figure outside it.
+/// Returns the number of runs needed to check `row` against its accepted range. With fewer runs, sampling
+/// noise alone often puts the result outside the range.
 fn min_runs_for_range_check(row: &Row) -> usize {
     let is_tail_or_fit = ["p99", "slope", "residual"].iter().any(|metric| row.param_equals("metric", metric));
     if is_tail_or_fit { 1_000 } else { 100 }
@@ -95,43 +105,45 @@ impl SpreadCase<'_> {
         result_row(self.settings, self.mode, self.nodes, timing, metric, measured)
     }
 
-    /// Synchronous rounds.
+    /// Measures the model with synchronous rounds, and compares it with the theory.
     fn measure_sync_model(&self) -> Vec<Row> {
-        let Self { lab, settings: &SpreadSettings { fanout, loss, .. }, mode, nodes } = *self;
+        let Self { lab, settings: &SpreadSettings { fanout, loss, .. }, mode, nodes: node_count } = *self;
         let epidemic = SyncEpidemic {
             mode,
-            nodes,
+            nodes: node_count,
             fanout,
             loss_probability: Probability::from_fraction(loss),
             initially_informed: 1,
         };
-        let what = format!("spread, {mode}, {nodes} nodes, synchronous rounds");
+        let label = format!("spread, {mode}, {node_count} nodes, synchronous rounds");
         let outcomes =
-            lab.measure_runs(&what, (40_000_000 / nodes).clamp(150, 4_000), |chance| epidemic.run(chance));
-        let last = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
-        let plain = fanout == 1 && loss == 0.0;
+            lab.measure_runs(&label, (40_000_000 / node_count).clamp(150, 4_000), |rng| epidemic.run(rng));
+        let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
+        let is_lossless_single_fanout = fanout == 1 && loss == 0.0;
         let row = |metric, measured| self.result_row("sync", metric, measured);
-        let expected =
-            (nodes >= MIN_NODES_TO_CHECK).then(|| theory::expected_rounds(mode, nodes, fanout, loss));
-        let mut rows = vec![apply_expectation(row("rounds", last.mean()), expected)];
+        let expected = (node_count >= MIN_NODES_TO_CHECK)
+            .then(|| theory::expected_rounds(mode, node_count, fanout, loss));
+        let mut rows = vec![apply_expectation(row("rounds", time_to_last_node.mean()), expected)];
         if mode == Mode::PushPull {
-            // The formula log3 n + log2 ln n leaves little over, at any number of nodes.
-            if plain && nodes >= 100 {
-                let left = last.mean() - theory::asymptotic_rounds(mode, nodes);
-                rows.push(row("residual", left).with_absolute_tolerance(0.0, 0.2));
+            // The formula log3 n + log2 ln n should leave only a small residual at any cluster size.
+            if is_lossless_single_fanout && node_count >= 100 {
+                let residual = time_to_last_node.mean() - theory::asymptotic_rounds(mode, node_count);
+                rows.push(row("residual", residual).with_absolute_tolerance(0.0, 0.2));
             }
-            let tail = row("p99", last.percentile(99));
-            rows.push(match theory::expected_p99_rounds(nodes).filter(|_| plain) {
-                Some(expected) => tail.with_expected(expected).at_most(last.mean() + 2.0),
-                None => tail,
+            let p99_row = row("p99", time_to_last_node.percentile(99));
+            rows.push(match theory::expected_p99_rounds(node_count).filter(|_| is_lossless_single_fanout) {
+                Some(expected) => p99_row.with_expected(expected).at_most(time_to_last_node.mean() + 2.0),
+                None => p99_row,
             });
         }
-        let expected = theory::expected_mean_infection_round(mode, nodes).filter(|_| plain);
+        let expected =
+            theory::expected_mean_infection_round(mode, node_count).filter(|_| is_lossless_single_fanout);
         rows.push(apply_expectation(
             row("t_ave", mean_over_outcomes(&outcomes, |outcome| outcome.mean_time_to_node)),
             expected,
         ));
-        let expected = theory::expected_copies_per_node(mode, nodes).filter(|_| plain);
+        let expected =
+            theory::expected_copies_per_node(mode, node_count).filter(|_| is_lossless_single_fanout);
         rows.push(apply_expectation(
             row("copies", mean_over_outcomes(&outcomes, |outcome| outcome.copies_per_node)),
             expected,
@@ -139,17 +151,22 @@ impl SpreadCase<'_> {
         rows
     }
 
-    /// Free timers, and the full protocol beside them.
+    /// Measures the model with unsynchronised timers. If the cluster is small enough and the loss low enough,
+    /// also compares the full protocol with that model.
     fn measure_async_model_and_protocol(&self) -> Vec<Row> {
         let SpreadSettings { fanout, loss, .. } = *self.settings;
         let mut rows = Vec::new();
-        let mut add = |timing: &str, latency, beat| {
-            let outcomes = self.run_async_model(timing, latency, beat, loss);
-            let burst = beat == ExchangeTiming::Burst;
-            let last = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
-            let expected = theory::expected_async_intervals(self.nodes, fanout, loss, latency, burst);
-            rows.push(apply_expectation(self.result_row(timing, "intervals", last.mean()), expected));
-            rows.push(self.result_row(timing, "p99", last.percentile(99)));
+        let mut measure_timing = |timing: &str, latency_percent, exchange_timing| {
+            let outcomes = self.run_async_model(timing, latency_percent, exchange_timing, loss);
+            let is_burst = exchange_timing == ExchangeTiming::Burst;
+            let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
+            let expected =
+                theory::expected_async_intervals(self.nodes, fanout, loss, latency_percent, is_burst);
+            rows.push(apply_expectation(
+                self.result_row(timing, "intervals", time_to_last_node.mean()),
+                expected,
+            ));
+            rows.push(self.result_row(timing, "p99", time_to_last_node.percentile(99)));
             rows.push(self.result_row(
                 timing,
                 "t_ave",
@@ -157,16 +174,16 @@ impl SpreadCase<'_> {
             ));
             let copies = mean_over_outcomes(&outcomes, |outcome| outcome.copies_per_node);
             rows.push(self.result_row(timing, "copies", copies));
-            (last.mean(), copies)
+            (time_to_last_node.mean(), copies)
         };
         if fanout > 1 {
-            add("burst", 0, ExchangeTiming::Burst);
-            add("burst-0.1T", 10, ExchangeTiming::Burst);
+            measure_timing("burst", 0, ExchangeTiming::Burst);
+            measure_timing("burst-0.1T", 10, ExchangeTiming::Burst);
         }
-        add("event", 0, ExchangeTiming::Staggered);
-        let model = add("event-0.1T", 10, ExchangeTiming::Staggered);
+        measure_timing("event", 0, ExchangeTiming::Staggered);
+        let model_intervals_and_copies = measure_timing("event-0.1T", 10, ExchangeTiming::Staggered);
         if self.nodes <= MAX_NODES_FOR_FULL_PROTOCOL && loss <= MAX_LOSS_FOR_FULL_PROTOCOL {
-            rows.extend(self.measure_full_protocol(model));
+            rows.extend(self.measure_full_protocol(model_intervals_and_copies));
         }
         rows
     }
@@ -174,76 +191,85 @@ impl SpreadCase<'_> {
     fn run_async_model(
         &self,
         timing: &str,
-        latency: u64,
-        beat: ExchangeTiming,
+        latency_percent: u64,
+        exchange_timing: ExchangeTiming,
         loss: f64,
     ) -> Vec<EpidemicOutcome> {
         let fanout = self.settings.fanout;
-        let timers = AsyncEpidemic {
+        let model = AsyncEpidemic {
             nodes: self.nodes,
             fanout,
-            exchange_timing: beat,
-            latency_percent_of_interval: latency,
+            exchange_timing,
+            latency_percent_of_interval: latency_percent,
             loss_probability: Probability::from_fraction(loss),
         };
-        let what = format!("spread, {} nodes, free timers, {timing}", self.nodes);
+        let label = format!("spread, {} nodes, free timers, {timing}", self.nodes);
         let runs = (4_000_000 / self.nodes).clamp(40, 2_000);
-        self.lab.measure_runs(&what, runs, |chance| timers.run(chance))
+        self.lab.measure_runs(&label, runs, |rng| model.run(rng))
     }
 
-    /// The full protocol beside the model whose messages take as long. It has to be as fast, and to send as many
-    /// copies.
+    /// Measures the full protocol, and checks that it is about as fast and sends about as many copies as the
+    /// model with the same latency.
     ///
-    /// If messages are lost, the protocol repeats what got no answer, and the model does not. The protocol may then
-    /// take any time between that of this model and that of the model without loss, and may send more copies.
-    fn measure_full_protocol(&self, (intervals, copies): (f64, f64)) -> Vec<Row> {
+    /// Under loss, the protocol retries unanswered messages and the model does not. The protocol may then
+    /// take any time between that of the model with loss and that of the model without, and may send more
+    /// copies.
+    fn measure_full_protocol(&self, (model_intervals, model_copies): (f64, f64)) -> Vec<Row> {
         let SpreadSettings { fanout, loss, .. } = *self.settings;
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "a share is from 0 to 0.9"
         )]
-        let lost = PerMille((loss * 1_000.0).round() as u16);
-        let what = format!("spread, {} nodes, the full protocol", self.nodes);
+        let loss_permille = PerMille((loss * 1_000.0).round() as u16);
+        let label = format!("spread, {} nodes, the full protocol", self.nodes);
         let runs = (20_000 / self.nodes).clamp(60, 400);
-        let outcomes = self.lab.measure_runs(&what, runs, |chance| {
-            full_protocol::simulate_write_spread(self.nodes, fanout, lost, chance)
+        let outcomes = self.lab.measure_runs(&label, runs, |rng| {
+            full_protocol::simulate_write_spread(self.nodes, fanout, loss_permille, rng)
         });
-        let (fastest, most_copies) = if loss > 0.0 {
+        let (fastest_model_intervals, max_copies_ratio) = if loss > 0.0 {
             let lossless =
                 self.run_async_model("event-0.1T without loss", 10, ExchangeTiming::Staggered, 0.0);
             (mean_over_outcomes(&lossless, |outcome| outcome.time_to_last_node), 1.5)
         } else {
-            (intervals, 1.1)
+            (model_intervals, 1.1)
         };
         let row = |metric, measured| self.result_row("protocol", metric, measured);
-        let last = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
-        let spread = row("intervals", last.mean()).with_expected(intervals);
-        let sent = row("copies", mean_over_outcomes(&outcomes, |outcome| outcome.copies_per_node))
-            .with_expected(copies);
-        let is_judged = self.nodes >= MIN_NODES_TO_CHECK;
+        let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
+        let intervals_row = row("intervals", time_to_last_node.mean()).with_expected(model_intervals);
+        let copies_row = row("copies", mean_over_outcomes(&outcomes, |outcome| outcome.copies_per_node))
+            .with_expected(model_copies);
+        let has_accepted_range = self.nodes >= MIN_NODES_TO_CHECK;
         vec![
-            if is_judged { spread.within(fastest * 0.85, intervals * 1.1) } else { spread },
-            row("p99", last.percentile(99)),
+            if has_accepted_range {
+                intervals_row.within(fastest_model_intervals * 0.85, model_intervals * 1.1)
+            } else {
+                intervals_row
+            },
+            row("p99", time_to_last_node.percentile(99)),
             row("t_ave", mean_over_outcomes(&outcomes, |outcome| outcome.mean_time_to_node)),
-            if is_judged { sent.within(copies * 0.9, copies * most_copies) } else { sent },
+            if has_accepted_range {
+                copies_row.within(model_copies * 0.9, model_copies * max_copies_ratio)
+            } else {
+                copies_row
+            },
         ]
     }
 }
 
 fn result_row(
-    asked: &SpreadSettings,
+    settings: &SpreadSettings,
     mode: Mode,
-    nodes: usize,
+    node_count: usize,
     timing: &str,
     metric: &str,
     measured: f64,
 ) -> Row {
     let params: Vec<(&str, Param)> = vec![
         ("mode", Param::Word(mode.to_string())),
-        ("nodes", nodes.into()),
-        ("fanout", asked.fanout.into()),
-        ("loss", asked.loss.into()),
+        ("nodes", node_count.into()),
+        ("fanout", settings.fanout.into()),
+        ("loss", settings.loss.into()),
         ("timing", timing.into()),
         ("metric", metric.into()),
     ];
@@ -252,52 +278,58 @@ fn result_row(
 
 fn apply_expectation(row: Row, expected: Option<ExpectedValue>) -> Row {
     match expected {
-        Some(ExpectedValue { value, min_accepted: low, max_accepted: high }) => {
-            row.with_expected(value).within(low, high)
+        Some(ExpectedValue { value, min_accepted, max_accepted }) => {
+            row.with_expected(value).within(min_accepted, max_accepted)
         }
         None => row,
     }
 }
 
-fn mean_over_outcomes(outcomes: &[EpidemicOutcome], of: impl Fn(&EpidemicOutcome) -> f64) -> f64 {
-    outcomes.iter().map(of).sum::<f64>() / outcomes.len() as f64
+fn mean_over_outcomes(outcomes: &[EpidemicOutcome], metric: impl Fn(&EpidemicOutcome) -> f64) -> f64 {
+    outcomes.iter().map(metric).sum::<f64>() / outcomes.len() as f64
 }
 
-/// How the rounds of push-pull, less log2 ln n, grow beside log3 n. By the theory, the slope is one.
-fn regression_slope_row(asked: &SpreadSettings, mode: Mode, rows: &[Row]) -> Option<Row> {
+/// Fits the push-pull rounds, minus log2 ln n, against log3 n by least squares, and returns a row with the
+/// slope, which theory predicts to be 1.
+///
+/// Returns `None` unless the measurement is lossless push-pull with a fan-out of one, at three or more sizes
+/// of at least 100 nodes.
+fn regression_slope_row(settings: &SpreadSettings, mode: Mode, rows: &[Row]) -> Option<Row> {
     let points: Vec<(f64, f64)> = rows
         .iter()
         .filter(|row| row.param_equals("metric", "rounds") && row.numeric_param("nodes") >= 100.0)
         .map(|row| {
-            let nodes = row.numeric_param("nodes");
-            (nodes.ln() / 3_f64.ln(), row.measured - nodes.ln().log2())
+            let node_count = row.numeric_param("nodes");
+            (node_count.ln() / 3_f64.ln(), row.measured - node_count.ln().log2())
         })
         .collect();
-    let most = asked.nodes.iter().copied().max()?;
-    if mode != Mode::PushPull || asked.fanout != 1 || asked.loss != 0.0 || points.len() < 3 {
+    let max_node_count = settings.nodes.iter().copied().max()?;
+    if mode != Mode::PushPull || settings.fanout != 1 || settings.loss != 0.0 || points.len() < 3 {
         return None;
     }
     let count = points.len() as f64;
-    let middle =
-        points.iter().fold((0.0, 0.0), |sum, point| (sum.0 + point.0 / count, sum.1 + point.1 / count));
-    let over = points.iter().map(|point| (point.0 - middle.0) * (point.1 - middle.1)).sum::<f64>();
-    let under = points.iter().map(|point| (point.0 - middle.0) * (point.0 - middle.0)).sum::<f64>();
-    Some(result_row(asked, mode, most, "sync", "slope", over / under).with_absolute_tolerance(1.0, 0.05))
+    let mean_x: f64 = points.iter().map(|(x, _)| x / count).sum();
+    let mean_y: f64 = points.iter().map(|(_, y)| y / count).sum();
+    let covariance: f64 = points.iter().map(|(x, y)| (x - mean_x) * (y - mean_y)).sum();
+    let variance: f64 = points.iter().map(|(x, _)| (x - mean_x) * (x - mean_x)).sum();
+    let row = result_row(settings, mode, max_node_count, "sync", "slope", covariance / variance);
+    Some(row.with_absolute_tolerance(1.0, 0.05))
 }
 
-fn build_figures(asked: &SpreadSettings, rows: &[Row]) -> Vec<Figure> {
-    let points = |mode: &str, timing: &str, metric: &str, of: fn(&Row) -> Option<f64>| -> Vec<(f64, f64)> {
-        rows.iter()
-            .filter(|row| {
-                row.param_equals("mode", mode)
-                    && row.param_equals("timing", timing)
-                    && row.param_equals("metric", metric)
-            })
-            .filter_map(|row| Some((row.numeric_param("nodes"), of(row)?)))
-            .collect()
-    };
+fn build_figures(settings: &SpreadSettings, rows: &[Row]) -> Vec<Figure> {
+    let points =
+        |mode: &str, timing: &str, metric: &str, y_value: fn(&Row) -> Option<f64>| -> Vec<(f64, f64)> {
+            rows.iter()
+                .filter(|row| {
+                    row.param_equals("mode", mode)
+                        && row.param_equals("timing", timing)
+                        && row.param_equals("metric", metric)
+                })
+                .filter_map(|row| Some((row.numeric_param("nodes"), y_value(row)?)))
+                .collect()
+        };
     let mut series = Vec::new();
-    for (colour, mode) in asked.modes.iter().enumerate() {
+    for (colour, mode) in settings.modes.iter().enumerate() {
         let name = mode.to_string();
         let expected = points(&name, "sync", "rounds", |row| row.expected);
         series.push(Series::new(format!("{name}, expected"), colour, SeriesStyle::Line, expected));
@@ -310,14 +342,14 @@ fn build_figures(asked: &SpreadSettings, rows: &[Row]) -> Vec<Figure> {
         y: Axis::linear("rounds"),
         series,
     }];
-    let names = [
+    let timings_and_names = [
         ("event", "free timers"),
         ("event-0.1T", "free timers, 0.1 T one way"),
         ("burst-0.1T", "the same, all exchanges at once"),
         ("protocol", "the full protocol, 0.1 T one way"),
     ];
     let mut series = Vec::new();
-    for (colour, (timing, name)) in names.into_iter().enumerate() {
+    for (colour, (timing, name)) in timings_and_names.into_iter().enumerate() {
         let expected = points("push-pull", timing, "intervals", |row| row.expected);
         if timing != "protocol" {
             series.push(Series::new(format!("{name}, expected"), colour, SeriesStyle::Line, expected));
@@ -342,48 +374,52 @@ fn build_figures(asked: &SpreadSettings, rows: &[Row]) -> Vec<Figure> {
 mod tests {
     use super::*;
 
-    fn wrong(asked: &SpreadSettings, runs: usize) -> Vec<Row> {
-        let findings = Lab { runs: Some(runs), ..Lab::default() }.run_spread(asked);
+    fn rejected_rows(settings: &SpreadSettings, runs: usize) -> Vec<Row> {
+        let findings = Lab { runs: Some(runs), ..Lab::default() }.run_spread(settings);
         findings.rows.into_iter().filter(|row| !row.is_accepted()).collect()
     }
 
     #[test]
-    fn models_and_protocol_are_what_theory_expects() {
-        let asked = SpreadSettings { nodes: vec![100, 1_000, 10_000], ..SpreadSettings::default() };
-        let wrong = wrong(&asked, 100);
-        assert!(wrong.is_empty(), "{wrong:#?}");
+    fn models_and_protocol_match_the_theory() {
+        let settings = SpreadSettings { nodes: vec![100, 1_000, 10_000], ..SpreadSettings::default() };
+        let rejected = rejected_rows(&settings, 100);
+        assert!(rejected.is_empty(), "{rejected:#?}");
     }
 
     #[test]
-    fn several_calls_and_loss_are_what_the_recursion_expects() {
-        let asked = SpreadSettings { nodes: vec![500], fanout: 2, loss: 0.15, ..SpreadSettings::default() };
-        let findings = Lab { runs: Some(100), ..Lab::default() }.run_spread(&asked);
-        let rounds: Vec<_> =
+    fn rounds_with_fanout_and_loss_match_the_recurrence() {
+        let settings =
+            SpreadSettings { nodes: vec![500], fanout: 2, loss: 0.15, ..SpreadSettings::default() };
+        let findings = Lab { runs: Some(100), ..Lab::default() }.run_spread(&settings);
+        let round_rows: Vec<_> =
             findings.rows.iter().filter(|row| row.param_equals("metric", "rounds")).collect();
         assert!(
-            rounds.len() == 3 && rounds.iter().all(|row| row.has_accepted_range() && row.is_accepted()),
-            "{rounds:#?}"
+            round_rows.len() == 3
+                && round_rows.iter().all(|row| row.has_accepted_range() && row.is_accepted()),
+            "{round_rows:#?}"
         );
         assert!(findings.rows.iter().any(|row| row.param_equals("timing", "burst-0.1T")));
     }
 
     #[test]
-    fn a_wrong_expectation_is_found_out() {
-        let asked = SpreadSettings { nodes: vec![100], modes: vec![Mode::Pull], ..SpreadSettings::default() };
-        let outcomes = Lab { runs: Some(100), ..Lab::default() }.run_spread(&asked);
-        let rounds = outcomes.rows[0].clone();
+    fn rejects_a_measurement_against_the_wrong_modes_expectation() {
+        let settings =
+            SpreadSettings { nodes: vec![100], modes: vec![Mode::Pull], ..SpreadSettings::default() };
+        let findings = Lab { runs: Some(100), ..Lab::default() }.run_spread(&settings);
+        let rounds_row = findings.rows[0].clone();
         assert!(
-            rounds.is_accepted()
-                && !rounds
+            rounds_row.is_accepted()
+                && !rounds_row
                     .with_absolute_tolerance(theory::asymptotic_rounds(Mode::Push, 100), 0.4)
                     .is_accepted()
         );
     }
 
     #[test]
-    fn pictures_show_what_was_asked_alone() {
-        let asked = SpreadSettings { nodes: vec![20], modes: vec![Mode::Push], ..SpreadSettings::default() };
-        let findings = Lab { runs: Some(2), ..Lab::default() }.run_spread(&asked);
+    fn omits_figures_that_have_no_data() {
+        let settings =
+            SpreadSettings { nodes: vec![20], modes: vec![Mode::Push], ..SpreadSettings::default() };
+        let findings = Lab { runs: Some(2), ..Lab::default() }.run_spread(&settings);
         assert_eq!(findings.figures.len(), 1, "push has no free timers");
         assert_eq!(findings.render_figures()[0].0, "spread-1.svg");
     }

@@ -1,4 +1,8 @@
-//! How stale copies become if messages have too little room, and how much participants can write at all.
+//! The `staleness` experiment: reproduces figures 2 and 3 of the Scuttlebutt paper (van Renesse et al. 2008).
+//!
+//! It measures how stale copies become under each update ordering when messages cannot carry all updates, and
+//! the write rate that the paper's flow control settles on. `scuttlebutt.rs` holds the model, and
+//! `overload.rs` runs the same overload in the full protocol.
 
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
@@ -9,23 +13,25 @@ use crate::runner::Lab;
 use crate::sample::Sample;
 use crate::scuttlebutt::{ScuttlebuttModel, UpdateOrdering};
 
-/// How often each thing is measured.
+/// The number of runs for each measurement.
 const RUN_COUNT: usize = 4;
 
-/// With how many participants the four orderings are compared.
+/// The number of nodes in the overload scenario that compares the four orderings.
 pub(crate) const NODE_COUNT: usize = 128;
 
-/// How many updates go into a message.
+/// The number of updates that fit in one message once the limit applies.
 const MAX_UPDATES_PER_MESSAGE: usize = 100;
 
-/// How an ordering did under overload.
+/// The staleness measured during one run of the overload scenario.
 pub(crate) struct OverloadStats {
-    /// How many copies were stale at a participant, at the end of each second.
+    /// The number of stale copies at a node, at the end of each second.
     pub(crate) stale_copies_by_second: Vec<f64>,
-    /// The greatest age of the stalest copy of one participant, in seconds: before the overload, and from then on.
+    /// The peak age of the stalest copy at one observer before the overload, in seconds.
     pub(crate) baseline_staleness_secs: f64,
+    /// The peak age of the stalest copy at one observer from the start of the overload, in seconds.
     pub(crate) peak_staleness_secs: f64,
-    /// After how many seconds nothing was stale any more.
+    /// The time from the start of the run until writes had stopped and no copy was stale, in seconds.
+    /// Infinite if that never happened.
     pub(crate) converged_after_secs: f64,
 }
 
@@ -39,28 +45,29 @@ impl OverloadStats {
         }
     }
 
-    /// Notes the end of a second: how many copies are stale at a participant, and how old the stalest one is. Returns
-    /// whether all is over: nothing is stale, and nothing more is written.
-    pub(crate) fn record_second(&mut self, second: u64, stale: f64, stalest: f64) -> bool {
-        self.stale_copies_by_second.push(stale);
-        let worst =
+    /// Records the number of stale copies at a node and the age of the stalest copy at the end of `second`.
+    /// Returns whether the run is over, because writes have stopped and no copy is stale.
+    pub(crate) fn record_second(&mut self, second: u64, stale_copies: f64, max_staleness_secs: f64) -> bool {
+        self.stale_copies_by_second.push(stale_copies);
+        let peak_secs =
             if second < 25 { &mut self.baseline_staleness_secs } else { &mut self.peak_staleness_secs };
-        *worst = worst.max(stalest);
-        let is_over = second >= 120 && stale == 0.0;
-        if is_over {
+        *peak_secs = peak_secs.max(max_staleness_secs);
+        let has_converged = second >= 120 && stale_copies == 0.0;
+        if has_converged {
             self.converged_after_secs = (second + 1) as f64;
         }
-        is_over
+        has_converged
     }
 
-    /// Ends the run. The curves of all runs get the same length.
+    /// Pads the per-second series with zeros, so that all runs have the same length and can be averaged.
     pub(crate) fn finish(mut self) -> Self {
         self.stale_copies_by_second.resize(160, 0.0);
         self
     }
 }
 
-/// How often each participant writes in a second, by the schedule of the paper's figure 2.
+/// Returns the number of writes that each node makes during `second`, following the schedule of the paper's
+/// figure 2.
 pub(crate) fn writes_in_second(second: u64) -> usize {
     match second {
         0..25 | 75..120 => 1,
@@ -69,26 +76,28 @@ pub(crate) fn writes_in_second(second: u64) -> usize {
     }
 }
 
+/// Runs the `staleness` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
     let mut series = Vec::new();
-    let mut stale = Vec::new();
+    let mut stale_copies_by_ordering = Vec::new();
     for (colour, ordering) in UpdateOrdering::ALL.into_iter().enumerate() {
-        let what = format!("staleness, {}, overload", ordering.name());
-        let results = lab.measure_runs(&what, RUN_COUNT, |chance| simulate_overload(ordering, chance));
-        let curve: Vec<f64> = (0..results[0].stale_copies_by_second.len())
-            .map(|second| {
-                Sample::new(results.iter().map(|result| result.stale_copies_by_second[second])).mean()
-            })
+        let label = format!("staleness, {}, overload", ordering.name());
+        let runs = lab.measure_runs(&label, RUN_COUNT, |rng| simulate_overload(ordering, rng));
+        let mean_stale_copies: Vec<f64> = (0..runs[0].stale_copies_by_second.len())
+            .map(|second| Sample::new(runs.iter().map(|stats| stats.stale_copies_by_second[second])).mean())
             .collect();
-        // The mean of three seconds around 75, as the paper's curves are drawn through more than one.
-        let now = curve[73..76].iter().sum::<f64>() / 3.0;
-        stale.push(now);
-        rows.extend(compare_with_paper(ordering, now, &results));
-        let points = curve.iter().enumerate().map(|(second, &stale)| (second as f64 + 1.0, stale));
+        // Average the three seconds around 75 s, because the paper's curves also span more than one second.
+        let stale_at_75_secs = mean_stale_copies[73..76].iter().sum::<f64>() / 3.0;
+        stale_copies_by_ordering.push(stale_at_75_secs);
+        rows.extend(compare_with_paper(ordering, stale_at_75_secs, &runs));
+        let points = mean_stale_copies
+            .iter()
+            .enumerate()
+            .map(|(second, &stale_copies)| (second as f64 + 1.0, stale_copies));
         series.push(Series::new(ordering.name(), colour, SeriesStyle::Line, points.collect()));
     }
-    rows.extend(ordering_rank_rows(&stale));
+    rows.extend(ordering_rank_rows(&stale_copies_by_ordering));
     rows.extend(overload::measure_protocol_overload(lab));
     rows.extend(measure_flow_control(lab));
     let figure = Figure {
@@ -100,25 +109,25 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Staleness, rows, figures: vec![figure] }
 }
 
-/// Overloads the participants. From 15 s on, messages have little room.
-fn simulate_overload(ordering: UpdateOrdering, chance: &mut LabRng) -> OverloadStats {
-    let mut world = ScuttlebuttModel::new(NODE_COUNT, ordering, chance);
-    let phases = world.random_gossip_phases();
-    let mut result = OverloadStats::new();
+/// Runs the paper's overload scenario with the given ordering. The message size is limited from 15 s on.
+fn simulate_overload(ordering: UpdateOrdering, rng: &mut LabRng) -> OverloadStats {
+    let mut model = ScuttlebuttModel::new(NODE_COUNT, ordering, rng);
+    let phases = model.random_gossip_phases();
+    let mut stats = OverloadStats::new();
     for second in 0..160 {
         if second == 15 {
-            world.max_updates_per_message = MAX_UPDATES_PER_MESSAGE;
+            model.max_updates_per_message = MAX_UPDATES_PER_MESSAGE;
         }
-        world.run_second(second, &phases, |_| writes_in_second(second), |_, _, _| ());
-        let stale = world.stale_copy_counts.iter().sum::<usize>() as f64 / NODE_COUNT as f64;
-        if result.record_second(second, stale, world.max_staleness_secs(0, second)) {
+        model.run_second(second, &phases, |_| writes_in_second(second), |_, _, _| ());
+        let stale_copies = model.stale_copy_counts.iter().sum::<usize>() as f64 / NODE_COUNT as f64;
+        if stats.record_second(second, stale_copies, model.max_staleness_secs(0, second)) {
             break;
         }
     }
-    result.finish()
+    stats.finish()
 }
 
-fn compare_with_paper(ordering: UpdateOrdering, now: f64, results: &[OverloadStats]) -> Vec<Row> {
+fn compare_with_paper(ordering: UpdateOrdering, stale_at_75_secs: f64, runs: &[OverloadStats]) -> Vec<Row> {
     let row = |metric: &str, measured| {
         let params = vec![
             ("ordering", ordering.name().into()),
@@ -127,36 +136,41 @@ fn compare_with_paper(ordering: UpdateOrdering, now: f64, results: &[OverloadSta
         ];
         Row::new(Experiment::Staleness, params, measured).with_param("metric", metric)
     };
-    // The paper's figures 2b and 2a, read by eye. They show one run.
-    let (stale, low, high, peak) = match ordering {
+    // These values are read by eye from the paper's figures 2b and 2a, which show a single run.
+    let (published_stale_copies, low, high, published_peak_secs) = match ordering {
         UpdateOrdering::PreciseOldest => (3_250.0, 2_900.0, 3_300.0, 44.0),
         UpdateOrdering::PreciseNewest => (2_100.0, 1_700.0, 2_100.0, 73.0),
         UpdateOrdering::ScuttleBreadth => (3_050.0, 2_500.0, 3_100.0, 62.0),
         UpdateOrdering::ScuttleDepth => (2_230.0, 1_900.0, 2_600.0, 23.0),
     };
-    let peaks =
-        row("peak_staleness_s", Sample::new(results.iter().map(|result| result.peak_staleness_secs)).mean());
-    let peaks = match ordering {
-        UpdateOrdering::ScuttleDepth => peaks.with_expected(peak).at_most(55.0),
+    let peak_row =
+        row("peak_staleness_s", Sample::new(runs.iter().map(|stats| stats.peak_staleness_secs)).mean());
+    let peak_row = match ordering {
+        UpdateOrdering::ScuttleDepth => peak_row.with_expected(published_peak_secs).at_most(55.0),
         UpdateOrdering::PreciseOldest | UpdateOrdering::PreciseNewest | UpdateOrdering::ScuttleBreadth => {
-            peaks.with_expected(peak).at_least(60.0)
+            peak_row.with_expected(published_peak_secs).at_least(60.0)
         }
     };
-    let normal = Sample::new(results.iter().map(|result| result.baseline_staleness_secs)).mean();
-    let settled = Sample::new(results.iter().map(|result| result.converged_after_secs)).mean();
+    let baseline_staleness = Sample::new(runs.iter().map(|stats| stats.baseline_staleness_secs)).mean();
+    let converged_after = Sample::new(runs.iter().map(|stats| stats.converged_after_secs)).mean();
     vec![
-        row("staleness_at_normal_load_s", normal).with_expected(5.0).at_most(9.0),
-        row("stale_at_75_s", now).with_expected(stale).within(low, high),
-        peaks,
-        row("all_fresh_after_s", settled).at_most(132.0),
+        row("staleness_at_normal_load_s", baseline_staleness).with_expected(5.0).at_most(9.0),
+        row("stale_at_75_s", stale_at_75_secs).with_expected(published_stale_copies).within(low, high),
+        peak_row,
+        row("all_fresh_after_s", converged_after).at_most(132.0),
     ]
 }
 
-/// The oldest first leaves most copies stale, then comes breadth, then depth. The newest first leaves fewest, but these
-/// starve.
-fn ordering_rank_rows(stale: &[f64]) -> Vec<Row> {
-    let at = |ordering| {
-        UpdateOrdering::ALL.iter().position(|&other| other == ordering).map_or(0.0, |at| stale[at])
+/// Returns rows that check the paper's ranking of the orderings by number of stale copies.
+///
+/// From most to fewest, the order is precise-oldest, scuttle-breadth, scuttle-depth and precise-newest. The
+/// last has the fewest stale copies, but starves them.
+fn ordering_rank_rows(stale_copies_by_ordering: &[f64]) -> Vec<Row> {
+    let stale_copies_with = |ordering| {
+        UpdateOrdering::ALL
+            .iter()
+            .position(|&other| other == ordering)
+            .map_or(0.0, |index| stale_copies_by_ordering[index])
     };
     let descending = [
         UpdateOrdering::PreciseOldest,
@@ -164,121 +178,135 @@ fn ordering_rank_rows(stale: &[f64]) -> Vec<Row> {
         UpdateOrdering::ScuttleDepth,
         UpdateOrdering::PreciseNewest,
     ];
-    let pairs = descending.windows(2).map(|pair| {
+    let rank_rows = descending.windows(2).map(|pair| {
         let params = vec![
             ("ordering", pair[0].name().into()),
             ("nodes", NODE_COUNT.into()),
             ("room", MAX_UPDATES_PER_MESSAGE.into()),
         ];
-        let row = Row::new(Experiment::Staleness, params, at(pair[0]) - at(pair[1]));
+        let row =
+            Row::new(Experiment::Staleness, params, stale_copies_with(pair[0]) - stale_copies_with(pair[1]));
         row.with_param("metric", &format!("stale_at_75_s more than {}", pair[1].name())).at_least(0.0)
     });
-    pairs.collect()
+    rank_rows.collect()
 }
 
-/// How much owners can write in an interval if they adapt. By figure 3a, all together write 1.28 times the room of a
-/// message.
+/// Measures the write rate that nodes reach with the paper's flow control. According to its figure 3a, the
+/// total rate per interval is 1.28 times the number of updates that fit in a message.
 fn measure_flow_control(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for nodes in [64, 128] {
-        let what = format!("staleness, capacity of {nodes}");
-        let results = lab.measure_runs(&what, RUN_COUNT, |chance| simulate_flow_control(nodes, chance));
-        for (room, at) in [(100, 0), (50, 1)] {
-            let row = |metric: &str, of: fn(&FlowControlStats) -> f64| {
+    for node_count in [64, 128] {
+        let label = format!("staleness, capacity of {node_count}");
+        let runs = lab.measure_runs(&label, RUN_COUNT, |rng| simulate_flow_control(node_count, rng));
+        for (message_capacity, capacity_index) in [(100, 0), (50, 1)] {
+            let row = |metric: &str, metric_of: fn(&FlowControlStats) -> f64| {
                 let params = vec![
                     ("ordering", "scuttle-depth".into()),
-                    ("nodes", nodes.into()),
-                    ("room", room.into()),
+                    ("nodes", node_count.into()),
+                    ("room", message_capacity.into()),
                 ];
-                let mean = Sample::new(results.iter().map(|result| of(&result[at]))).mean();
+                let mean = Sample::new(runs.iter().map(|stats| metric_of(&stats[capacity_index]))).mean();
                 Row::new(Experiment::Staleness, params, mean).with_param("metric", metric)
             };
-            let nodes = nodes as f64;
-            let rate = row("writes_per_interval", |adapted| adapted.writes_per_owner_interval);
-            let rate = Row { measured: rate.measured * nodes, ..rate };
-            let staleness = row("adapted_staleness_s", |adapted| adapted.peak_staleness_secs);
+            let node_count = node_count as f64;
+            let rate_row = row("writes_per_interval", |stats| stats.writes_per_owner_interval);
+            let rate_row = Row { measured: rate_row.measured * node_count, ..rate_row };
+            let staleness = row("adapted_staleness_s", |stats| stats.peak_staleness_secs);
             rows.extend([
-                rate.with_relative_tolerance(1.28 * room as f64, 0.1),
-                row("fairness", |adapted| adapted.jain_fairness).with_expected(1.0).at_least(0.95),
-                // In the paper, it is 21 s at most once the room was halved.
-                if at == 0 { staleness.with_expected(5.0).at_most(10.0) } else { staleness.at_most(25.0) },
+                rate_row.with_relative_tolerance(1.28 * message_capacity as f64, 0.1),
+                row("fairness", |stats| stats.jain_fairness).with_expected(1.0).at_least(0.95),
+                // In the paper, staleness peaks at 21 s after the message capacity is halved.
+                if capacity_index == 0 {
+                    staleness.with_expected(5.0).at_most(10.0)
+                } else {
+                    staleness.at_most(25.0)
+                },
             ]);
         }
     }
     rows
 }
 
-/// What owners that adapt come to.
+/// The write rate, fairness and staleness that the paper's flow control reaches at one message capacity.
 #[derive(Debug, Clone, Copy, Default)]
 struct FlowControlStats {
-    /// How much each owner may write in an interval, on average.
+    /// The mean number of writes that each owner is allowed per gossip interval.
     writes_per_owner_interval: f64,
-    /// How evenly that is shared: Jain's index, which is 1 if all may write as much.
+    /// Jain's fairness index of the allowed write rates, which is 1 if all owners have the same rate.
     jain_fairness: f64,
-    /// The greatest age of the stalest copy of one participant, in seconds.
+    /// The peak age of the stalest copy at one observer, in seconds.
     peak_staleness_secs: f64,
 }
 
-/// Section 4 of the paper: two owners that gossip share evenly what they may write. After three exchanges with too
-/// little room, the owner that began them may write a quarter less. After three with enough room, it may write a fifth
-/// of a write more. Returns what comes of it with a room of 100, and then with half of that.
-fn simulate_flow_control(nodes: usize, chance: &mut LabRng) -> [FlowControlStats; 2] {
-    let mut world = ScuttlebuttModel::new(nodes, UpdateOrdering::ScuttleDepth, chance);
-    let phases = world.random_gossip_phases();
-    let mut rates = vec![0.0_f64; nodes];
-    let mut credits = vec![0.0_f64; nodes];
-    let mut streaks = vec![(0, 0); nodes];
-    let mut adapted = [FlowControlStats::default(); 2];
+/// Simulates the flow control of section 4 of the Scuttlebutt paper. Returns the results for a capacity of
+/// 100 updates per message, and for the following period with 50.
+///
+/// Two nodes that gossip average their allowed write rates. After three consecutive exchanges that overflow,
+/// their initiator reduces its rate by a quarter. After three that fit, it increases its rate by 0.2 writes
+/// per interval.
+fn simulate_flow_control(node_count: usize, rng: &mut LabRng) -> [FlowControlStats; 2] {
+    let mut model = ScuttlebuttModel::new(node_count, UpdateOrdering::ScuttleDepth, rng);
+    let phases = model.random_gossip_phases();
+    let mut allowed_rates = vec![0.0_f64; node_count];
+    let mut write_credits = vec![0.0_f64; node_count];
+    let mut streaks = vec![(0, 0); node_count];
+    let mut stats_by_capacity = [FlowControlStats::default(); 2];
     for second in 0..180 {
-        world.max_updates_per_message = match second {
+        model.max_updates_per_message = match second {
             0..15 => usize::MAX,
             15..90 => MAX_UPDATES_PER_MESSAGE,
             _ => MAX_UPDATES_PER_MESSAGE / 2,
         };
-        let most = world.max_updates_per_message.min(MAX_UPDATES_PER_MESSAGE * 1_000) as f64;
-        let mut writes = vec![0; nodes];
-        for node in 0..nodes {
-            credits[node] += if second < 15 { 0.0 } else { rates[node] };
-            while credits[node] >= 1.0 {
-                credits[node] -= 1.0;
-                writes[node] += 1;
+        let max_rate = model.max_updates_per_message.min(MAX_UPDATES_PER_MESSAGE * 1_000) as f64;
+        let mut writes_by_node = vec![0; node_count];
+        for node in 0..node_count {
+            write_credits[node] += if second < 15 { 0.0 } else { allowed_rates[node] };
+            while write_credits[node] >= 1.0 {
+                write_credits[node] -= 1.0;
+                writes_by_node[node] += 1;
             }
         }
-        world.run_second(
+        model.run_second(
             second,
             &phases,
-            |node| writes[node],
-            |one, other, is_full| {
-                let shared = (rates[one] + rates[other]) / 2.0;
-                rates[one] = shared;
-                rates[other] = shared;
-                let (full, roomy) = &mut streaks[one];
-                (*full, *roomy) = if is_full { (*full + 1, 0) } else { (0, *roomy + 1) };
-                if *full >= 3 {
-                    *full = 0;
-                    rates[one] *= 0.75;
+            |node| writes_by_node[node],
+            |initiator, peer, overflowed| {
+                let mean_rate = (allowed_rates[initiator] + allowed_rates[peer]) / 2.0;
+                allowed_rates[initiator] = mean_rate;
+                allowed_rates[peer] = mean_rate;
+                let (overflow_streak, underflow_streak) = &mut streaks[initiator];
+                if overflowed {
+                    *overflow_streak += 1;
+                    *underflow_streak = 0;
+                } else {
+                    *overflow_streak = 0;
+                    *underflow_streak += 1;
                 }
-                if *roomy >= 3 {
-                    *roomy = 0;
-                    rates[one] = (rates[one] + 0.2).min(most);
+                if *overflow_streak >= 3 {
+                    *overflow_streak = 0;
+                    allowed_rates[initiator] *= 0.75;
+                }
+                if *underflow_streak >= 3 {
+                    *underflow_streak = 0;
+                    allowed_rates[initiator] = (allowed_rates[initiator] + 0.2).min(max_rate);
                 }
             },
         );
-        let mean = rates.iter().sum::<f64>() / nodes as f64;
-        let squares = rates.iter().map(|rate| rate * rate).sum::<f64>() / nodes as f64;
-        let (phase, settled) = match second {
+        let mean_rate = allowed_rates.iter().sum::<f64>() / node_count as f64;
+        let mean_square_rate = allowed_rates.iter().map(|rate| rate * rate).sum::<f64>() / node_count as f64;
+        let (stats, averaged_secs) = match second {
             0..60 => continue,
-            60..90 => (&mut adapted[0], 30.0),
-            90..130 => (&mut adapted[1], 0.0),
-            _ => (&mut adapted[1], 50.0),
+            60..90 => (&mut stats_by_capacity[0], 30.0),
+            90..130 => (&mut stats_by_capacity[1], 0.0),
+            _ => (&mut stats_by_capacity[1], 50.0),
         };
-        phase.peak_staleness_secs = phase.peak_staleness_secs.max(world.max_staleness_secs(0, second));
-        if settled > 0.0 {
-            phase.writes_per_owner_interval += mean / settled;
-            phase.jain_fairness += mean * mean / squares / settled;
+        stats.peak_staleness_secs = stats.peak_staleness_secs.max(model.max_staleness_secs(0, second));
+        if averaged_secs > 0.0 {
+            stats.writes_per_owner_interval += mean_rate / averaged_secs;
+            stats.jain_fairness += mean_rate * mean_rate / mean_square_rate / averaged_secs;
         }
     }
-    adapted
+    stats_by_capacity
 }
 
 #[cfg(test)]
@@ -286,32 +314,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn owners_that_adapt_write_as_much_as_fits() {
-        let [full, half] = simulate_flow_control(64, &mut LabRng::new(1, "capacity", 0));
+    fn flow_control_adapts_the_write_rate_to_message_capacity() {
+        let [full_capacity, half_capacity] = simulate_flow_control(64, &mut LabRng::new(1, "capacity", 0));
         assert!(
-            (full.writes_per_owner_interval * 64.0 - 128.0).abs() < 15.0 && full.jain_fairness > 0.95,
-            "{full:?}"
+            (full_capacity.writes_per_owner_interval * 64.0 - 128.0).abs() < 15.0
+                && full_capacity.jain_fairness > 0.95,
+            "{full_capacity:?}"
         );
         assert!(
-            (half.writes_per_owner_interval * 64.0 - 64.0).abs() < 8.0 && half.peak_staleness_secs < 25.0,
-            "{half:?}"
+            (half_capacity.writes_per_owner_interval * 64.0 - 64.0).abs() < 8.0
+                && half_capacity.peak_staleness_secs < 25.0,
+            "{half_capacity:?}"
         );
     }
 
     #[test]
-    fn depth_keeps_the_stalest_copy_fresher_than_newest_does() {
-        let one = |ordering| simulate_overload(ordering, &mut LabRng::new(1, "overload", 0));
-        let depth = one(UpdateOrdering::ScuttleDepth);
-        let newest = one(UpdateOrdering::PreciseNewest);
+    fn scuttle_depth_has_lower_peak_staleness_than_precise_newest() {
+        let run_with = |ordering| simulate_overload(ordering, &mut LabRng::new(1, "overload", 0));
+        let scuttle_depth = run_with(UpdateOrdering::ScuttleDepth);
+        let precise_newest = run_with(UpdateOrdering::PreciseNewest);
         assert!(
-            depth.peak_staleness_secs <= 55.0 && newest.peak_staleness_secs >= 60.0,
+            scuttle_depth.peak_staleness_secs <= 55.0 && precise_newest.peak_staleness_secs >= 60.0,
             "{} {}",
-            depth.peak_staleness_secs,
-            newest.peak_staleness_secs
+            scuttle_depth.peak_staleness_secs,
+            precise_newest.peak_staleness_secs
         );
         assert!(
-            depth.stale_copies_by_second[74] > newest.stale_copies_by_second[74]
-                && depth.converged_after_secs <= 132.0
+            scuttle_depth.stale_copies_by_second[74] > precise_newest.stale_copies_by_second[74]
+                && scuttle_depth.converged_after_secs <= 132.0
         );
     }
 }

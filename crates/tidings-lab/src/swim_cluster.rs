@@ -1,61 +1,70 @@
-//! A cluster of plain SWIM (Das, Gupta and Motivala 2002) with memberlist's settings for a local network. Other
-//! membership services are compared with it.
+//! A discrete-event simulation of plain SWIM (Das, Gupta and Motivala 2002), the baseline for Tidings'
+//! failure detector.
 //!
-//! Each member pings one other member in each period, in a random order. If no answer comes, not even through helpers,
-//! that member is a suspect. Members that hear of no refutation in time take it for dead. Words about members go with
-//! all messages, and by gossip of their own.
+//! Each member pings one other member per protocol period, in shuffled round-robin order. A member that
+//! answers neither directly nor through helpers becomes a suspect, and is declared dead unless it refutes in
+//! time. Membership updates are piggybacked on all messages and, as in memberlist, also sent in separate
+//! gossip messages. The timings are memberlist's for a LAN, without the Lifeguard extensions.
 
 use std::collections::BTreeMap;
 
 use crate::rng::LabRng;
 
-/// All times are in microseconds.
+/// One second in microseconds, the unit of all times in this module.
 pub(crate) const MICROS_PER_SECOND: u64 = 1_000_000;
 const PROTOCOL_PERIOD: u64 = MICROS_PER_SECOND;
-/// How long a ping may be unanswered before helpers are asked.
+/// The time that a member waits for an ack before it asks helpers to probe indirectly, in microseconds.
 const PING_TIMEOUT: u64 = MICROS_PER_SECOND / 2;
 const INDIRECT_PROBE_COUNT: usize = 3;
 const GOSSIP_INTERVAL: u64 = MICROS_PER_SECOND / 5;
-/// How many members are told in each gossip.
+/// The number of random members that receive a gossip message at each gossip tick.
 const GOSSIP_FANOUT: usize = 3;
-/// How many words about members go into a message.
+/// The maximum number of membership updates that one message carries.
 const MAX_PIGGYBACKED_UPDATES: usize = 20;
-/// How long a message takes. This is the mean on the local network of the full protocol.
+/// The one-way latency of every message, in microseconds. It equals the mean latency of the LAN on which the
+/// full protocol is measured.
 const MESSAGE_LATENCY: u64 = MICROS_PER_SECOND / 1_000;
 
-/// A cluster of plain SWIM.
+/// A simulated cluster of members that run plain SWIM.
 pub(crate) struct SwimCluster<'a> {
-    /// How long a suspect has to refute.
+    /// The time that a suspected member has to refute before it is declared dead, in microseconds.
     suspicion_timeout: u64,
-    /// How often a word is passed on: four times for each digit of the number of members.
+    /// The number of times that a member transmits each membership update: four per decimal digit of the
+    /// cluster size.
     retransmit_limit: u32,
     members: Vec<SwimMember>,
+    /// The scheduled events, as `(due time, event id)` to `(member, event)`. The id keeps simultaneous events
+    /// in FIFO order.
     event_queue: BTreeMap<(u64, u64), (usize, SwimEvent)>,
     last_event_id: u64,
     now: u64,
     rng: &'a mut LabRng,
-    /// How many messages were sent.
+    /// The total number of messages sent, including lost ones.
     pub(crate) messages_sent: u64,
-    /// When a member came to believe that another one is dead: time, observer, subject.
+    /// A record of each time that a member declared another one dead, as `(time, observer, subject)`.
     pub(crate) convictions: Vec<(u64, usize, usize)>,
 }
 
+/// The local state of one member of a [`SwimCluster`].
 struct SwimMember {
     member_views: Vec<MemberView>,
-    /// The members that it pings, in their order, and the place of the next one.
+    /// The other members, in the order in which this member probes them. Reshuffled after each pass.
     probe_order: Vec<usize>,
     next_probe_index: usize,
     current_probe_id: u64,
     is_probe_acked: bool,
+    /// The updates to piggyback, each with its remaining number of transmissions.
     pending_updates: Vec<(MembershipUpdate, u32)>,
-    /// Until when its messages wait, both ways. Its clocks run on.
+    /// The time until which all messages to and from this member are held back. The member's timers keep
+    /// running.
     delay_messages_until: u64,
-    /// How many thousandths are lost of what it sends, and of what is sent to it.
+    /// The loss rates of this member's outbound and inbound messages, in thousandths.
     loss_permille_out_and_in: (u64, u64),
     has_crashed: bool,
 }
 
-/// What a member believes of another one. The later incarnation counts, and of one incarnation the worse standing.
+/// One member's view of another member. The derived order is SWIM's precedence: a higher incarnation wins,
+/// and within an incarnation the worse state wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct MemberView {
     incarnation: u32,
@@ -69,7 +78,7 @@ enum SwimState {
     Dead,
 }
 
-/// What one member tells of another one.
+/// A gossiped claim that the member `subject` has the given incarnation and state.
 #[derive(Debug, Clone, Copy)]
 struct MembershipUpdate {
     subject: usize,
@@ -94,13 +103,14 @@ enum SwimMessage {
 }
 
 impl<'a> SwimCluster<'a> {
-    /// A cluster of `members` members that know each other. A suspect has `suspicion` microseconds to refute.
-    pub(crate) fn new(members: usize, suspicion: u64, chance: &'a mut LabRng) -> Self {
+    /// Creates a cluster of `member_count` members that all know each other. A suspected member has
+    /// `suspicion_timeout` microseconds to refute.
+    pub(crate) fn new(member_count: usize, suspicion_timeout: u64, rng: &'a mut LabRng) -> Self {
         let alive = MemberView { incarnation: 0, state: SwimState::Alive };
-        let member = |me| SwimMember {
-            member_views: vec![alive; members],
-            probe_order: (0..members).filter(|&other| other != me).collect(),
-            next_probe_index: members,
+        let new_member = |member_id| SwimMember {
+            member_views: vec![alive; member_count],
+            probe_order: (0..member_count).filter(|&other| other != member_id).collect(),
+            next_probe_index: member_count,
             current_probe_id: 0,
             is_probe_acked: false,
             pending_updates: Vec::new(),
@@ -108,50 +118,50 @@ impl<'a> SwimCluster<'a> {
             loss_permille_out_and_in: (0, 0),
             has_crashed: false,
         };
-        let digits = (members + 1).checked_ilog10().unwrap_or(0) + 1;
-        let mut pings = Self {
-            suspicion_timeout: suspicion,
-            retransmit_limit: 4 * digits,
-            members: (0..members).map(member).collect(),
+        let size_digits = (member_count + 1).checked_ilog10().unwrap_or(0) + 1;
+        let mut cluster = Self {
+            suspicion_timeout,
+            retransmit_limit: 4 * size_digits,
+            members: (0..member_count).map(new_member).collect(),
             event_queue: BTreeMap::new(),
             last_event_id: 0,
             now: 0,
-            rng: chance,
+            rng,
             messages_sent: 0,
             convictions: Vec::new(),
         };
-        for me in 0..members {
-            let period = pings.rng.next_u64() % PROTOCOL_PERIOD;
-            let gossip = pings.rng.next_u64() % GOSSIP_INTERVAL;
-            pings.schedule(period, me, SwimEvent::ProbeTick);
-            pings.schedule(gossip, me, SwimEvent::GossipTick);
+        for member_id in 0..member_count {
+            let first_probe_at = cluster.rng.next_u64() % PROTOCOL_PERIOD;
+            let first_gossip_at = cluster.rng.next_u64() % GOSSIP_INTERVAL;
+            cluster.schedule(first_probe_at, member_id, SwimEvent::ProbeTick);
+            cluster.schedule(first_gossip_at, member_id, SwimEvent::GossipTick);
         }
-        pings
+        cluster
     }
 
-    /// Lets everything happen that is due by `end`.
-    pub(crate) fn run_until(&mut self, end: u64) {
-        while let Some(entry) = self.event_queue.first_entry().filter(|entry| entry.key().0 <= end) {
-            let ((at, _), (me, what)) = entry.remove_entry();
-            self.now = at;
-            if !self.members[me].has_crashed {
-                self.handle_event(me, what);
+    /// Processes all events that are due at or before `deadline`, and advances the clock to `deadline`.
+    pub(crate) fn run_until(&mut self, deadline: u64) {
+        while let Some(entry) = self.event_queue.first_entry().filter(|entry| entry.key().0 <= deadline) {
+            let ((due_at, _), (member_id, event)) = entry.remove_entry();
+            self.now = due_at;
+            if !self.members[member_id].has_crashed {
+                self.handle_event(member_id, event);
             }
         }
-        self.now = end;
+        self.now = deadline;
     }
 
-    /// Lets the messages of a member wait until `until`.
-    pub(crate) fn delay_messages(&mut self, member: usize, until: u64) {
-        self.members[member].delay_messages_until = until;
+    /// Holds back all messages to and from `member` until the time `delayed_until`.
+    pub(crate) fn delay_messages(&mut self, member: usize, delayed_until: u64) {
+        self.members[member].delay_messages_until = delayed_until;
     }
 
-    /// Loses `out` thousandths of what a member sends, and `back` thousandths of what is sent to it.
-    pub(crate) fn set_loss_permille(&mut self, member: usize, out: u64, back: u64) {
-        self.members[member].loss_permille_out_and_in = (out, back);
+    /// Sets the loss rates of the messages that `member` sends and receives, in thousandths.
+    pub(crate) fn set_loss_permille(&mut self, member: usize, outbound_permille: u64, inbound_permille: u64) {
+        self.members[member].loss_permille_out_and_in = (outbound_permille, inbound_permille);
     }
 
-    /// How many members a member does not take for dead, itself included.
+    /// Returns the number of members that `member` does not consider dead, including itself.
     pub(crate) fn live_member_count(&self, member: usize) -> usize {
         self.members[member].member_views.iter().filter(|view| view.state != SwimState::Dead).count()
     }
@@ -160,69 +170,73 @@ impl<'a> SwimCluster<'a> {
         self.members[member].has_crashed = true;
     }
 
-    fn schedule(&mut self, at: u64, to: usize, what: SwimEvent) {
+    fn schedule(&mut self, due_at: u64, member_id: usize, event: SwimEvent) {
         self.last_event_id += 1;
-        self.event_queue.insert((at, self.last_event_id), (to, what));
+        self.event_queue.insert((due_at, self.last_event_id), (member_id, event));
     }
 
-    fn handle_event(&mut self, me: usize, what: SwimEvent) {
-        match what {
-            SwimEvent::ProbeTick => self.start_protocol_period(me),
+    fn handle_event(&mut self, member_id: usize, event: SwimEvent) {
+        match event {
+            SwimEvent::ProbeTick => self.start_protocol_period(member_id),
             SwimEvent::GossipTick => {
-                if !self.members[me].pending_updates.is_empty() {
+                if !self.members[member_id].pending_updates.is_empty() {
                     for _ in 0..GOSSIP_FANOUT {
-                        let to = self.rng.gen_index_excluding(me, self.members.len());
-                        self.send(me, to, SwimMessage::Gossip);
+                        let receiver = self.rng.gen_index_excluding(member_id, self.members.len());
+                        self.send(member_id, receiver, SwimMessage::Gossip);
                     }
                 }
-                self.schedule(self.now + GOSSIP_INTERVAL, me, SwimEvent::GossipTick);
+                self.schedule(self.now + GOSSIP_INTERVAL, member_id, SwimEvent::GossipTick);
             }
-            SwimEvent::PingTimeout { probe_id: probe, target } if self.is_awaiting_ack(me, probe) => {
+            SwimEvent::PingTimeout { probe_id, target } if self.is_awaiting_ack(member_id, probe_id) => {
                 for _ in 0..INDIRECT_PROBE_COUNT {
-                    let helper = self.rng.gen_index_excluding(me, self.members.len());
+                    let helper = self.rng.gen_index_excluding(member_id, self.members.len());
                     if helper != target {
-                        self.send(me, helper, SwimMessage::PingReq { probe_id: probe, target });
+                        self.send(member_id, helper, SwimMessage::PingReq { probe_id, target });
                     }
                 }
             }
-            SwimEvent::ProbeTimeout { probe_id: probe, target } if self.is_awaiting_ack(me, probe) => {
-                let incarnation = self.members[me].member_views[target].incarnation;
+            SwimEvent::ProbeTimeout { probe_id, target } if self.is_awaiting_ack(member_id, probe_id) => {
+                let incarnation = self.members[member_id].member_views[target].incarnation;
                 let view = MemberView { incarnation, state: SwimState::Suspect };
-                self.apply_update(me, MembershipUpdate { subject: target, view });
+                self.apply_update(member_id, MembershipUpdate { subject: target, view });
             }
-            SwimEvent::SuspicionTimeout { subject: of, incarnation } => {
-                if self.members[me].member_views[of]
+            SwimEvent::SuspicionTimeout { subject, incarnation } => {
+                if self.members[member_id].member_views[subject]
                     == (MemberView { incarnation, state: SwimState::Suspect })
                 {
                     let view = MemberView { incarnation, state: SwimState::Dead };
-                    self.apply_update(me, MembershipUpdate { subject: of, view });
+                    self.apply_update(member_id, MembershipUpdate { subject, view });
                 }
             }
-            SwimEvent::MessageArrival { from, message: body, updates: words } => {
-                let until = self.members[me].delay_messages_until;
-                if until > self.now {
-                    return self.schedule(
-                        until,
-                        me,
-                        SwimEvent::MessageArrival { from, message: body, updates: words },
+            SwimEvent::MessageArrival { from, message, updates } => {
+                let delayed_until = self.members[member_id].delay_messages_until;
+                if delayed_until > self.now {
+                    self.schedule(
+                        delayed_until,
+                        member_id,
+                        SwimEvent::MessageArrival { from, message, updates },
                     );
+                    return;
                 }
-                words.into_iter().for_each(|word| self.apply_update(me, word));
-                self.on_message(me, from, body);
+                for update in updates {
+                    self.apply_update(member_id, update);
+                }
+                self.on_message(member_id, from, message);
             }
             SwimEvent::PingTimeout { .. } | SwimEvent::ProbeTimeout { .. } => {}
         }
     }
 
-    fn is_awaiting_ack(&self, me: usize, probe: u64) -> bool {
-        self.members[me].current_probe_id == probe && !self.members[me].is_probe_acked
+    fn is_awaiting_ack(&self, member_id: usize, probe_id: u64) -> bool {
+        self.members[member_id].current_probe_id == probe_id && !self.members[member_id].is_probe_acked
     }
 
-    /// Begins a period with a ping.
-    fn start_protocol_period(&mut self, me: usize) {
-        self.schedule(self.now + PROTOCOL_PERIOD, me, SwimEvent::ProbeTick);
+    /// Starts a protocol period of the member `member_id`: pings its next target that is not dead, and
+    /// schedules the probe's timeouts.
+    fn start_protocol_period(&mut self, member_id: usize) {
+        self.schedule(self.now + PROTOCOL_PERIOD, member_id, SwimEvent::ProbeTick);
         for _ in 0..self.members.len() {
-            let member = &mut self.members[me];
+            let member = &mut self.members[member_id];
             if member.next_probe_index >= member.probe_order.len() {
                 member.next_probe_index = 0;
                 self.rng.shuffle(&mut member.probe_order);
@@ -234,88 +248,90 @@ impl<'a> SwimCluster<'a> {
             }
             member.current_probe_id += 1;
             member.is_probe_acked = false;
-            let probe = member.current_probe_id;
-            self.send(me, target, SwimMessage::Ping { prober: me, probe_id: probe });
-            self.schedule(self.now + PING_TIMEOUT, me, SwimEvent::PingTimeout { probe_id: probe, target });
-            // Just before the next period begins.
+            let probe_id = member.current_probe_id;
+            self.send(member_id, target, SwimMessage::Ping { prober: member_id, probe_id });
+            self.schedule(self.now + PING_TIMEOUT, member_id, SwimEvent::PingTimeout { probe_id, target });
+            // The probe must time out just before the next period starts a new one.
             self.schedule(
                 self.now + PROTOCOL_PERIOD - 1,
-                me,
-                SwimEvent::ProbeTimeout { probe_id: probe, target },
+                member_id,
+                SwimEvent::ProbeTimeout { probe_id, target },
             );
             return;
         }
     }
 
-    fn on_message(&mut self, me: usize, from: usize, body: SwimMessage) {
-        match body {
-            SwimMessage::Ping { prober, probe_id: probe } => {
-                self.send(me, from, SwimMessage::Ack { prober, probe_id: probe });
+    fn on_message(&mut self, member_id: usize, from: usize, message: SwimMessage) {
+        match message {
+            SwimMessage::Ping { prober, probe_id } => {
+                self.send(member_id, from, SwimMessage::Ack { prober, probe_id });
             }
-            SwimMessage::PingReq { probe_id: probe, target } => {
-                self.send(me, target, SwimMessage::Ping { prober: from, probe_id: probe });
+            SwimMessage::PingReq { probe_id, target } => {
+                self.send(member_id, target, SwimMessage::Ping { prober: from, probe_id });
             }
-            SwimMessage::Ack { prober, probe_id: probe } if prober == me => {
-                self.members[me].is_probe_acked |= self.members[me].current_probe_id == probe;
+            SwimMessage::Ack { prober, probe_id } if prober == member_id => {
+                self.members[member_id].is_probe_acked |=
+                    self.members[member_id].current_probe_id == probe_id;
             }
-            SwimMessage::Ack { prober, probe_id: probe } => {
-                self.send(me, prober, SwimMessage::Ack { prober, probe_id: probe });
+            SwimMessage::Ack { prober, probe_id } => {
+                self.send(member_id, prober, SwimMessage::Ack { prober, probe_id });
             }
             SwimMessage::Gossip => {}
         }
     }
 
-    fn send(&mut self, me: usize, to: usize, body: SwimMessage) {
-        let member = &mut self.members[me];
-        // The words that were told least often come first.
-        member.pending_updates.sort_by_key(|&(_, left)| std::cmp::Reverse(left));
-        let words = member.pending_updates.iter_mut().take(MAX_PIGGYBACKED_UPDATES).map(|(word, left)| {
-            *left -= 1;
-            *word
-        });
-        let words = words.collect();
-        member.pending_updates.retain(|&(_, left)| left > 0);
+    fn send(&mut self, member_id: usize, receiver: usize, message: SwimMessage) {
+        let member = &mut self.members[member_id];
+        // The updates that have been transmitted least often go first.
+        member.pending_updates.sort_by_key(|&(_, transmits_left)| std::cmp::Reverse(transmits_left));
+        let mut updates = Vec::new();
+        for (update, transmits_left) in member.pending_updates.iter_mut().take(MAX_PIGGYBACKED_UPDATES) {
+            *transmits_left -= 1;
+            updates.push(*update);
+        }
+        member.pending_updates.retain(|&(_, transmits_left)| transmits_left > 0);
         self.messages_sent += 1;
-        let leaves = self.now.max(member.delay_messages_until);
-        let lost = member.loss_permille_out_and_in.0.max(self.members[to].loss_permille_out_and_in.1);
-        if lost > 0 && self.rng.next_u64() % 1_000 < lost {
+        let departs_at = self.now.max(member.delay_messages_until);
+        let loss_permille =
+            member.loss_permille_out_and_in.0.max(self.members[receiver].loss_permille_out_and_in.1);
+        if loss_permille > 0 && self.rng.next_u64() % 1_000 < loss_permille {
             return;
         }
         self.schedule(
-            leaves + MESSAGE_LATENCY,
-            to,
-            SwimEvent::MessageArrival { from: me, message: body, updates: words },
+            departs_at + MESSAGE_LATENCY,
+            receiver,
+            SwimEvent::MessageArrival { from: member_id, message, updates },
         );
     }
 
-    fn apply_update(&mut self, me: usize, word: MembershipUpdate) {
-        let MembershipUpdate { subject: of, mut view } = word;
-        let known = self.members[me].member_views[of];
-        if of == me {
-            if view.state == SwimState::Alive || view.incarnation < known.incarnation {
+    fn apply_update(&mut self, member_id: usize, update: MembershipUpdate) {
+        let MembershipUpdate { subject, mut view } = update;
+        let current_view = self.members[member_id].member_views[subject];
+        if subject == member_id {
+            if view.state == SwimState::Alive || view.incarnation < current_view.incarnation {
                 return;
             }
-            // A member refutes what others say of it.
+            // A member refutes a claim that it is suspect or dead by announcing a higher incarnation.
             view = MemberView { incarnation: view.incarnation + 1, state: SwimState::Alive };
-        } else if view <= known {
+        } else if view <= current_view {
             return;
         }
-        self.members[me].member_views[of] = view;
-        self.members[me].pending_updates.retain(|(other, _)| other.subject != of);
-        self.members[me]
+        self.members[member_id].member_views[subject] = view;
+        self.members[member_id].pending_updates.retain(|(pending, _)| pending.subject != subject);
+        self.members[member_id]
             .pending_updates
-            .push((MembershipUpdate { subject: of, view }, self.retransmit_limit));
+            .push((MembershipUpdate { subject, view }, self.retransmit_limit));
         match view.state {
             SwimState::Alive => {}
             SwimState::Suspect => {
                 let incarnation = view.incarnation;
                 self.schedule(
                     self.now + self.suspicion_timeout,
-                    me,
-                    SwimEvent::SuspicionTimeout { subject: of, incarnation },
+                    member_id,
+                    SwimEvent::SuspicionTimeout { subject, incarnation },
                 );
             }
-            SwimState::Dead => self.convictions.push((self.now, me, of)),
+            SwimState::Dead => self.convictions.push((self.now, member_id, subject)),
         }
     }
 }
@@ -325,28 +341,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_convicted_but_the_crashed() {
-        let chance = &mut LabRng::new(1, "pings", 0);
-        let mut pings = SwimCluster::new(32, 2 * MICROS_PER_SECOND, chance);
-        pings.run_until(100 * MICROS_PER_SECOND);
-        assert!(pings.convictions.is_empty());
-        assert_eq!(pings.messages_sent / 32, 200, "a ping and an answer in each period");
-        pings.crash(7);
-        pings.run_until(120 * MICROS_PER_SECOND);
-        let mut times: Vec<_> = pings.convictions.iter().map(|&(at, _, of)| (at, of)).collect();
-        times.sort_unstable();
-        assert!(times.len() == 31 && times.iter().all(|&(_, of)| of == 7), "{times:?}");
-        assert!(times[0].0 >= 103 * MICROS_PER_SECOND && times[30].0 < 110 * MICROS_PER_SECOND, "{times:?}");
+    fn convicts_only_the_crashed_member() {
+        let rng = &mut LabRng::new(1, "pings", 0);
+        let mut cluster = SwimCluster::new(32, 2 * MICROS_PER_SECOND, rng);
+        cluster.run_until(100 * MICROS_PER_SECOND);
+        assert!(cluster.convictions.is_empty());
+        assert_eq!(cluster.messages_sent / 32, 200, "a ping and an answer in each period");
+        cluster.crash(7);
+        cluster.run_until(120 * MICROS_PER_SECOND);
+        let mut convictions: Vec<_> =
+            cluster.convictions.iter().map(|&(convicted_at, _, subject)| (convicted_at, subject)).collect();
+        convictions.sort_unstable();
+        assert!(
+            convictions.len() == 31 && convictions.iter().all(|&(_, subject)| subject == 7),
+            "{convictions:?}"
+        );
+        assert!(
+            convictions[0].0 >= 103 * MICROS_PER_SECOND && convictions[30].0 < 110 * MICROS_PER_SECOND,
+            "{convictions:?}"
+        );
     }
 
     #[test]
-    fn whoever_is_mute_for_long_convicts_the_living() {
-        let chance = &mut LabRng::new(1, "mute", 0);
-        let mut pings = SwimCluster::new(32, 2 * MICROS_PER_SECOND, chance);
-        pings.delay_messages(0, 20 * MICROS_PER_SECOND);
-        pings.run_until(40 * MICROS_PER_SECOND);
-        let by_the_mute = pings.convictions.iter().filter(|&&(_, by, of)| by == 0 && of != 0).count();
-        let of_the_mute = pings.convictions.iter().filter(|&&(_, _, of)| of == 0).count();
-        assert!(by_the_mute > 0 && of_the_mute == 31, "{by_the_mute} {of_the_mute}");
+    fn member_with_long_delays_convicts_running_members() {
+        let rng = &mut LabRng::new(1, "mute", 0);
+        let mut cluster = SwimCluster::new(32, 2 * MICROS_PER_SECOND, rng);
+        cluster.delay_messages(0, 20 * MICROS_PER_SECOND);
+        cluster.run_until(40 * MICROS_PER_SECOND);
+        let by_delayed_member = cluster
+            .convictions
+            .iter()
+            .filter(|&&(_, observer, subject)| observer == 0 && subject != 0)
+            .count();
+        let of_delayed_member = cluster.convictions.iter().filter(|&&(_, _, subject)| subject == 0).count();
+        assert!(by_delayed_member > 0 && of_delayed_member == 31, "{by_delayed_member} {of_delayed_member}");
     }
 }

@@ -1,45 +1,49 @@
-//! An epidemic in synchronous rounds. In each round, every node calls random other nodes, and all act on what they knew
-//! when the round began.
+//! A model of an epidemic in synchronous rounds, as in Demers et al. 1987 (section 1.3) and Karp et al. 2000.
 //!
-//! This is the model of Demers et al. 1987 (section 1.3) and Karp et al. 2000. Sets of nodes are stored as bits, so
-//! that a million nodes fit into a processor's cache. Nodes that have nothing to do in a mode are skipped, sixty-four
-//! at a time.
+//! In each round, every node calls random peers, and all nodes act on what they knew at the start of the
+//! round. A node that knows the value is "informed".
+//!
+//! Sets of nodes are bit sets, so that a million nodes fit in a CPU cache, and nodes with nothing to do are
+//! skipped 64 at a time.
 
 use tidings_core::Mode;
 
 use crate::rng::{LabRng, Probability};
 
-/// The settings of an epidemic.
+/// The parameters of an epidemic that spreads one value in synchronous rounds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SyncEpidemic {
     pub(crate) mode: Mode,
     pub(crate) nodes: usize,
-    /// How many other nodes a node calls in a round.
+    /// The number of random peers that each node calls per round.
     pub(crate) fanout: usize,
-    /// What share of messages is lost.
+    /// The probability that a message is lost.
     pub(crate) loss_probability: Probability,
-    /// How many nodes know the value at the beginning.
+    /// The number of nodes that know the value at the start.
     pub(crate) initially_informed: usize,
 }
 
-/// How an epidemic went.
+/// The time and cost of spreading one value to all nodes. Times are in rounds for the synchronous model, and
+/// otherwise in gossip intervals.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct EpidemicOutcome {
-    /// Rounds, or intervals, until the last node knew the value.
+    /// The time until the last node learned the value.
     pub(crate) time_to_last_node: f64,
-    /// When a node learned it on average, without the nodes that knew it at the beginning.
+    /// The mean time at which a node learned the value, excluding the nodes that knew it from the start.
     pub(crate) mean_time_to_node: f64,
-    /// How many copies of it were sent, for each node.
+    /// The number of copies of the value that were sent, divided by the number of nodes.
     pub(crate) copies_per_node: f64,
-    /// In how many exchanges only one of the two nodes knew it, for each node.
+    /// The number of exchanges in which exactly one of the two nodes knew the value, divided by the number of
+    /// nodes.
     pub(crate) differing_exchanges_per_node: f64,
 }
 
-/// A set of nodes.
+/// A set of node indices, stored as one bit per node.
 #[derive(Debug, Clone)]
 struct NodeBitSet(Vec<u64>);
 
-/// What the nodes know and learn in a round, and the counts of all rounds.
+/// The nodes that were informed at the start of the current round and those informed during it, with counters
+/// for the whole run.
 struct RoundState {
     informed_nodes: NodeBitSet,
     newly_informed_nodes: NodeBitSet,
@@ -49,8 +53,8 @@ struct RoundState {
 }
 
 impl SyncEpidemic {
-    /// Lets the value spread until all nodes know it.
-    pub(crate) fn run(&self, chance: &mut LabRng) -> EpidemicOutcome {
+    /// Runs rounds until all nodes know the value, and returns the time and cost.
+    pub(crate) fn run(&self, rng: &mut LabRng) -> EpidemicOutcome {
         let mut round = RoundState {
             informed_nodes: NodeBitSet::with_first_nodes(self.initially_informed, self.nodes),
             newly_informed_nodes: NodeBitSet::with_first_nodes(0, self.nodes),
@@ -59,62 +63,68 @@ impl SyncEpidemic {
             differing_exchanges: 0,
         };
         let mut rounds = 0_u32;
-        let mut knowing = self.initially_informed;
-        let mut sum = 0.0;
-        while knowing < self.nodes {
+        let mut informed_count = self.initially_informed;
+        let mut sum_of_informed_rounds = 0.0;
+        while informed_count < self.nodes {
             rounds += 1;
             round.newly_informed_count = 0;
-            self.run_round(&mut round, chance);
+            self.run_round(&mut round, rng);
             round.informed_nodes.drain_from(&mut round.newly_informed_nodes);
-            knowing += round.newly_informed_count;
-            sum += f64::from(rounds) * round.newly_informed_count as f64;
+            informed_count += round.newly_informed_count;
+            sum_of_informed_rounds += f64::from(rounds) * round.newly_informed_count as f64;
         }
-        let nodes = self.nodes as f64;
+        let node_count = self.nodes as f64;
         EpidemicOutcome {
             time_to_last_node: f64::from(rounds),
-            mean_time_to_node: sum / (self.nodes - self.initially_informed).max(1) as f64,
-            copies_per_node: round.copies_sent as f64 / nodes,
-            differing_exchanges_per_node: round.differing_exchanges as f64 / nodes,
+            mean_time_to_node: sum_of_informed_rounds / (self.nodes - self.initially_informed).max(1) as f64,
+            copies_per_node: round.copies_sent as f64 / node_count,
+            differing_exchanges_per_node: round.differing_exchanges as f64 / node_count,
         }
     }
 
-    fn run_round(&self, round: &mut RoundState, chance: &mut LabRng) {
-        for word in 0..round.informed_nodes.0.len() {
-            let known = round.informed_nodes.0[word];
-            let all = NodeBitSet::prefix_mask(self.nodes, word);
+    fn run_round(&self, round: &mut RoundState, rng: &mut LabRng) {
+        for word_index in 0..round.informed_nodes.0.len() {
+            let informed_bits = round.informed_nodes.0[word_index];
+            let existing_bits = NodeBitSet::prefix_mask(self.nodes, word_index);
             let mut callers = match self.mode {
-                Mode::Push => known,
-                Mode::Pull => all & !known,
-                Mode::PushPull => all,
+                Mode::Push => informed_bits,
+                Mode::Pull => existing_bits & !informed_bits,
+                Mode::PushPull => existing_bits,
             };
             while callers != 0 {
                 let bit = callers.trailing_zeros();
                 callers &= callers - 1;
-                let caller = word * 64 + bit as usize;
+                let caller = word_index * 64 + bit as usize;
                 for _ in 0..self.fanout {
-                    self.simulate_exchange(round, caller, known >> bit & 1 == 1, chance);
+                    self.simulate_exchange(round, caller, informed_bits >> bit & 1 == 1, rng);
                 }
             }
         }
     }
 
-    fn simulate_exchange(&self, round: &mut RoundState, caller: usize, knows: bool, chance: &mut LabRng) {
-        let called = chance.gen_index_excluding(caller, self.nodes);
-        let other_knows = round.informed_nodes.contains(called);
-        round.differing_exchanges += u64::from(knows != other_knows);
-        let arrives = |chance: &mut LabRng| !chance.gen_bool(self.loss_probability);
-        match (self.mode, knows, other_knows) {
-            // A node that pushes cannot know whether the other one lacks the value.
+    fn simulate_exchange(
+        &self,
+        round: &mut RoundState,
+        caller: usize,
+        caller_is_informed: bool,
+        rng: &mut LabRng,
+    ) {
+        let callee = rng.gen_index_excluding(caller, self.nodes);
+        let callee_is_informed = round.informed_nodes.contains(callee);
+        round.differing_exchanges += u64::from(caller_is_informed != callee_is_informed);
+        let message_arrives = |rng: &mut LabRng| !rng.gen_bool(self.loss_probability);
+        match (self.mode, caller_is_informed, callee_is_informed) {
+            // In pure push mode, the caller sends the value without knowing whether the callee needs it.
             (Mode::Push, true, _) | (Mode::PushPull, true, false) => {
                 round.copies_sent += 1;
-                if arrives(chance) {
-                    round.mark_informed(called);
+                if message_arrives(rng) {
+                    round.mark_informed(callee);
                 }
             }
-            // The question has to arrive, and then the answer.
-            (Mode::Pull | Mode::PushPull, false, true) if arrives(chance) => {
+            // A pull needs two messages to arrive: the request and the reply.
+            (Mode::Pull | Mode::PushPull, false, true) if message_arrives(rng) => {
                 round.copies_sent += 1;
-                if arrives(chance) {
+                if message_arrives(rng) {
                     round.mark_informed(caller);
                 }
             }
@@ -133,15 +143,15 @@ impl RoundState {
 }
 
 impl NodeBitSet {
-    /// The first `count` of `nodes` nodes.
-    fn with_first_nodes(count: usize, nodes: usize) -> Self {
-        Self((0..nodes.div_ceil(64)).map(|word| Self::prefix_mask(count, word)).collect())
+    /// Creates a set with capacity for `node_count` nodes that contains the nodes `0..count`.
+    fn with_first_nodes(count: usize, node_count: usize) -> Self {
+        Self((0..node_count.div_ceil(64)).map(|word_index| Self::prefix_mask(count, word_index)).collect())
     }
 
-    /// The bits of the first `count` nodes that are in `word`.
-    fn prefix_mask(count: usize, word: usize) -> u64 {
-        match count.saturating_sub(word * 64) {
-            left @ 0..64 => (1 << left) - 1,
+    /// Returns word `word_index` of the bit set that contains the nodes `0..count`.
+    fn prefix_mask(count: usize, word_index: usize) -> u64 {
+        match count.saturating_sub(word_index * 64) {
+            bits_in_word @ 0..64 => (1 << bits_in_word) - 1,
             _ => u64::MAX,
         }
     }
@@ -150,10 +160,10 @@ impl NodeBitSet {
         self.0[node / 64] >> (node % 64) & 1 == 1
     }
 
-    /// Takes all nodes out of `other`, and adds them to this set.
+    /// Moves all nodes from `other` into this set, leaving `other` empty.
     fn drain_from(&mut self, other: &mut Self) {
-        for (mine, theirs) in self.0.iter_mut().zip(&mut other.0) {
-            *mine |= std::mem::take(theirs);
+        for (own_word, other_word) in self.0.iter_mut().zip(&mut other.0) {
+            *own_word |= std::mem::take(other_word);
         }
     }
 }
@@ -162,10 +172,10 @@ impl NodeBitSet {
 mod tests {
     use super::*;
 
-    fn epidemic(mode: Mode, nodes: usize) -> SyncEpidemic {
+    fn lossless_epidemic(mode: Mode, node_count: usize) -> SyncEpidemic {
         SyncEpidemic {
             mode,
-            nodes,
+            nodes: node_count,
             fanout: 1,
             loss_probability: Probability::from_fraction(0.0),
             initially_informed: 1,
@@ -175,40 +185,41 @@ mod tests {
     #[test]
     fn two_nodes_need_one_round() {
         for mode in [Mode::Push, Mode::Pull, Mode::PushPull] {
-            let outcome = epidemic(mode, 2).run(&mut LabRng::new(1, "two", 0));
+            let outcome = lossless_epidemic(mode, 2).run(&mut LabRng::new(1, "two", 0));
             assert_eq!((outcome.time_to_last_node, outcome.mean_time_to_node), (1.0, 1.0), "{mode}");
         }
     }
 
     #[test]
-    fn push_doubles_at_best_and_pull_sends_one_copy_each() {
-        for number in 0..50 {
-            let chance = &mut LabRng::new(1, "bounds", number);
-            assert!(epidemic(Mode::Push, 1_000).run(chance).time_to_last_node >= 10.0);
-            let pull = epidemic(Mode::Pull, 1_000).run(chance);
-            assert_eq!(pull.copies_per_node, 0.999, "nobody asks twice");
+    fn push_at_most_doubles_per_round_and_pull_sends_one_copy_per_node() {
+        for run_index in 0..50 {
+            let rng = &mut LabRng::new(1, "bounds", run_index);
+            assert!(lossless_epidemic(Mode::Push, 1_000).run(rng).time_to_last_node >= 10.0);
+            let pull_outcome = lossless_epidemic(Mode::Pull, 1_000).run(rng);
+            assert_eq!(pull_outcome.copies_per_node, 0.999, "nobody asks twice");
         }
     }
 
-    /// Without loss, each exchange of two nodes that differ costs one copy. This is the conservation law d = c U / f.
+    /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy. The
+    /// `digest` experiment's formula d = c U / f rests on this.
     #[test]
-    fn differences_are_copies() {
-        let outcome = epidemic(Mode::PushPull, 777).run(&mut LabRng::new(1, "law", 0));
+    fn sends_one_copy_per_differing_exchange_without_loss() {
+        let outcome = lossless_epidemic(Mode::PushPull, 777).run(&mut LabRng::new(1, "law", 0));
         assert_eq!(outcome.copies_per_node, outcome.differing_exchanges_per_node);
     }
 
     #[test]
-    fn loss_delays() {
-        let mean = |loss| {
+    fn message_loss_slows_the_spread() {
+        let mean_rounds = |loss| {
             let lossy = SyncEpidemic {
                 loss_probability: Probability::from_fraction(loss),
-                ..epidemic(Mode::PushPull, 500)
+                ..lossless_epidemic(Mode::PushPull, 500)
             };
             (0..100)
-                .map(|number| lossy.run(&mut LabRng::new(1, "loss", number)).time_to_last_node)
+                .map(|run_index| lossy.run(&mut LabRng::new(1, "loss", run_index)).time_to_last_node)
                 .sum::<f64>()
                 / 100.0
         };
-        assert!(mean(0.3) > mean(0.0) + 4.0);
+        assert!(mean_rounds(0.3) > mean_rounds(0.0) + 4.0);
     }
 }

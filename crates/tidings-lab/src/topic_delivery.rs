@@ -1,4 +1,8 @@
-//! How soon all subscribers have a message, what that takes, and how many messages a cluster sustains.
+//! The `messages` experiment: the latency, network cost and sustainable rate of messages published on a
+//! topic.
+//!
+//! Thirty nodes on a simulated LAN each have one subscriber. Latencies and copies are compared with figures
+//! that others measured for Serf's user events.
 
 use std::time::Duration;
 
@@ -14,32 +18,35 @@ use crate::runner::Lab;
 use crate::sample::Sample;
 
 const NODE_COUNT: usize = 30;
-/// How many bytes a message has.
+/// The payload size of each published message.
 const MESSAGE_BYTES: usize = 64;
-/// How long a datagram travels on one host, or on a local network.
+/// The one-way latency of a datagram on one host or a LAN, as
+/// `(fixed latency, mean of a random extra delay)`.
 const LINK_LATENCY: (Duration, Duration) = (Duration::from_micros(500), Duration::ZERO);
 
-/// What 30 serf agents on one machine took for a user event to one agent and to all, in milliseconds: the median and the
-/// 99th percentile.
+/// The time for a Serf user event to reach one agent, as `(median, 99th percentile)` in milliseconds, with 30
+/// agents on one machine.
 const SERF_TO_ONE_NODE_MS: (f64, f64) = (240.0, 540.0);
+/// The time for a Serf user event to reach all 30 agents, as `(median, 99th percentile)` in milliseconds.
 const SERF_TO_ALL_NODES_MS: (f64, f64) = (420.0, 710.0);
-/// How often serf sends an event for each of 30 nodes.
+/// The number of copies of an event that Serf sends per node in a cluster of 30 nodes.
 const SERF_COPIES_PER_NODE: f64 = 8.0;
 
+/// Runs the `messages` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let (mut rows, alone) = measure_isolated_messages(lab);
-    let (more, together) = measure_steady_load(lab);
-    rows.extend(more);
+    let (mut rows, isolated_latencies) = measure_isolated_messages(lab);
+    let (steady_load_rows, steady_load_latencies) = measure_steady_load(lab);
+    rows.extend(steady_load_rows);
     rows.push(measure_max_sustained_rate(lab));
-    let serf = vec![(SERF_TO_ALL_NODES_MS.0, 50.0), (SERF_TO_ALL_NODES_MS.1, 99.0)];
+    let serf_points = vec![(SERF_TO_ALL_NODES_MS.0, 50.0), (SERF_TO_ALL_NODES_MS.1, 99.0)];
     let figure = Figure {
         title: "Messages that all of 30 nodes have".to_owned(),
         x: Axis::log("milliseconds"),
         y: Axis::linear("per cent"),
         series: vec![
-            cdf_series("one alone", 0, &alone),
-            cdf_series("100 a second", 1, &together),
-            Series::new("serf, measured by others", 2, SeriesStyle::Points, serf),
+            cdf_series("one alone", 0, &isolated_latencies),
+            cdf_series("100 a second", 1, &steady_load_latencies),
+            Series::new("serf, measured by others", 2, SeriesStyle::Points, serf_points),
         ],
     };
     Findings { experiment: Experiment::Messages, rows, figures: vec![figure] }
@@ -50,115 +57,123 @@ fn result_row(load: &str, system: &str, metric: &str, measured: f64) -> Row {
     Row::new(Experiment::Messages, params, measured)
 }
 
-/// Messages one after the other, each alone.
+/// Measures messages that are published seconds apart, so that they do not affect each other. Returns the
+/// rows, and each message's latency to its last subscriber in milliseconds.
 fn measure_isolated_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     const MESSAGES_PER_RUN: usize = 20;
-    let runs = lab.measure_runs("messages, one alone", 25, |chance| {
-        let mut traffic = PublishWorkload::new(NODE_COUNT, &Config::new("lab"), LINK_LATENCY, chance);
-        let (datagrams, bytes) = traffic.measure_idle_traffic(20 * GOSSIP_INTERVAL);
-        let begun = traffic.sim.now();
+    let runs = lab.measure_runs("messages, one alone", 25, |rng| {
+        let mut workload = PublishWorkload::new(NODE_COUNT, &Config::new("lab"), LINK_LATENCY, rng);
+        let (idle_datagram_rate, idle_byte_rate) = workload.measure_idle_traffic(20 * GOSSIP_INTERVAL);
+        let started_at = workload.sim.now();
         for _ in 0..MESSAGES_PER_RUN {
-            traffic.sim.run(
-                2 * GOSSIP_INTERVAL
-                    + GOSSIP_INTERVAL * u32::try_from(chance.gen_below(1_000)).unwrap_or(0) / 1_000,
-            );
-            traffic.publish(traffic.nodes[chance.gen_below(NODE_COUNT)], MESSAGE_BYTES);
+            let phase = GOSSIP_INTERVAL * u32::try_from(rng.gen_below(1_000)).unwrap_or(0) / 1_000;
+            workload.sim.run(2 * GOSSIP_INTERVAL + phase);
+            workload.publish(workload.nodes[rng.gen_below(NODE_COUNT)], MESSAGE_BYTES);
         }
-        traffic.sim.run(2 * GOSSIP_INTERVAL);
-        let span = (traffic.sim.now() - begun).as_secs_f64();
-        let delivered = traffic.delivery_stats();
-        assert!(delivered.is_complete(), "all have each message");
-        let spent = delivered.network_counts;
-        let of_each = |spent: u64, idle: f64| (spent as f64 - idle * span) / MESSAGES_PER_RUN as f64;
-        let costs = (of_each(spent.messages(), datagrams), of_each(spent.bytes, bytes));
-        (delivered, costs)
+        workload.sim.run(2 * GOSSIP_INTERVAL);
+        let elapsed_secs = (workload.sim.now() - started_at).as_secs_f64();
+        let stats = workload.delivery_stats();
+        assert!(stats.is_complete(), "all have each message");
+        let traffic = stats.network_counts;
+        let cost_per_message =
+            |total: u64, idle_rate: f64| (total as f64 - idle_rate * elapsed_secs) / MESSAGES_PER_RUN as f64;
+        let costs = (
+            cost_per_message(traffic.messages(), idle_datagram_rate),
+            cost_per_message(traffic.bytes, idle_byte_rate),
+        );
+        (stats, costs)
     });
-    let all =
-        |of: fn(&DeliveryStats) -> &[f64]| Sample::new(runs.iter().flat_map(|(run, _)| of(run)).copied());
-    let each = all(|run| &run.subscriber_latencies_ms);
-    let last = all(|run| &run.last_subscriber_latencies_ms);
-    let mean = |of: fn(&(DeliveryStats, (f64, f64))) -> f64| Sample::new(runs.iter().map(of)).mean();
-    let ours = |metric, measured| result_row("one alone", "tidings", metric, measured);
-    let serf = |metric, measured| result_row("one alone", "serf, measured by others", metric, measured);
+    let latency_sample = |metric: fn(&DeliveryStats) -> &[f64]| {
+        Sample::new(runs.iter().flat_map(|(run, _)| metric(run)).copied())
+    };
+    let to_one_ms = latency_sample(|run| &run.subscriber_latencies_ms);
+    let to_all_ms = latency_sample(|run| &run.last_subscriber_latencies_ms);
+    let mean = |metric: fn(&(DeliveryStats, (f64, f64))) -> f64| Sample::new(runs.iter().map(metric)).mean();
+    let tidings_row = |metric, measured| result_row("one alone", "tidings", metric, measured);
+    let serf_row = |metric, measured| result_row("one alone", "serf, measured by others", metric, measured);
     let rows = vec![
-        ours("to_one_median_ms", each.median()),
-        ours("to_one_p99_ms", each.percentile(99)),
-        ours("to_all_median_ms", last.median()).at_most(SERF_TO_ALL_NODES_MS.0 / 5.0),
-        ours("to_all_p99_ms", last.percentile(99)).at_most(SERF_TO_ALL_NODES_MS.1 / 5.0),
-        ours("copies_per_node", mean(|(run, _)| copies_per_node(run))).with_expected(1.0).at_most(1.1),
-        ours("datagrams", mean(|(_, costs)| costs.0)),
-        ours("bytes", mean(|(_, costs)| costs.1)),
-        serf("to_one_median_ms", SERF_TO_ONE_NODE_MS.0),
-        serf("to_one_p99_ms", SERF_TO_ONE_NODE_MS.1),
-        serf("to_all_median_ms", SERF_TO_ALL_NODES_MS.0),
-        serf("to_all_p99_ms", SERF_TO_ALL_NODES_MS.1),
-        serf("copies_per_node", SERF_COPIES_PER_NODE),
+        tidings_row("to_one_median_ms", to_one_ms.median()),
+        tidings_row("to_one_p99_ms", to_one_ms.percentile(99)),
+        tidings_row("to_all_median_ms", to_all_ms.median()).at_most(SERF_TO_ALL_NODES_MS.0 / 5.0),
+        tidings_row("to_all_p99_ms", to_all_ms.percentile(99)).at_most(SERF_TO_ALL_NODES_MS.1 / 5.0),
+        tidings_row("copies_per_node", mean(|(run, _)| copies_per_node(run))).with_expected(1.0).at_most(1.1),
+        tidings_row("datagrams", mean(|(_, costs)| costs.0)),
+        tidings_row("bytes", mean(|(_, costs)| costs.1)),
+        serf_row("to_one_median_ms", SERF_TO_ONE_NODE_MS.0),
+        serf_row("to_one_p99_ms", SERF_TO_ONE_NODE_MS.1),
+        serf_row("to_all_median_ms", SERF_TO_ALL_NODES_MS.0),
+        serf_row("to_all_p99_ms", SERF_TO_ALL_NODES_MS.1),
+        serf_row("copies_per_node", SERF_COPIES_PER_NODE),
     ];
-    (rows, last)
+    (rows, to_all_ms)
 }
 
-/// How often each message was sent for each node that lacked it.
+/// Returns the mean number of times that a message was sent, per node other than its publisher.
 fn copies_per_node(run: &DeliveryStats) -> f64 {
     run.network_counts.published as f64
         / run.last_subscriber_latencies_ms.len() as f64
         / (NODE_COUNT - 1) as f64
 }
 
-/// All nodes together publish a hundred messages in a second.
+/// Measures a cluster that publishes 100 messages per second in total. Returns the rows, and each message's
+/// latency to its last subscriber in milliseconds.
 fn measure_steady_load(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     const PUBLISH_DURATION: Duration = Duration::from_secs(20);
-    let runs = lab.measure_runs("messages, 100 a second", 4, |chance| {
-        let mut traffic = PublishWorkload::new(NODE_COUNT, &Config::new("lab"), LINK_LATENCY, chance);
-        traffic.publish_for(PUBLISH_DURATION, 100, MESSAGE_BYTES, chance);
-        traffic.sim.run(GOSSIP_INTERVAL);
-        traffic.delivery_stats()
+    let runs = lab.measure_runs("messages, 100 a second", 4, |rng| {
+        let mut workload = PublishWorkload::new(NODE_COUNT, &Config::new("lab"), LINK_LATENCY, rng);
+        workload.publish_for(PUBLISH_DURATION, 100, MESSAGE_BYTES, rng);
+        workload.sim.run(GOSSIP_INTERVAL);
+        workload.delivery_stats()
     });
-    let last = Sample::new(runs.iter().flat_map(|run| &run.last_subscriber_latencies_ms).copied());
-    let mean = |of: &dyn Fn(&DeliveryStats) -> f64| Sample::new(runs.iter().map(of)).mean();
-    let each = NODE_COUNT as f64 * (PUBLISH_DURATION + GOSSIP_INTERVAL).as_secs_f64();
+    let to_all_ms = Sample::new(runs.iter().flat_map(|run| &run.last_subscriber_latencies_ms).copied());
+    let mean = |metric: &dyn Fn(&DeliveryStats) -> f64| Sample::new(runs.iter().map(metric)).mean();
+    let node_seconds = NODE_COUNT as f64 * (PUBLISH_DURATION + GOSSIP_INTERVAL).as_secs_f64();
     let row = |metric, measured| result_row("100 a second", "tidings", metric, measured);
     let rows = vec![
-        row("to_all_median_ms", last.median()).at_most(SERF_TO_ALL_NODES_MS.0 / 2.0),
-        row("to_all_longest_ms", last.percentile(100)).at_most(SERF_TO_ALL_NODES_MS.1),
+        row("to_all_median_ms", to_all_ms.median()).at_most(SERF_TO_ALL_NODES_MS.0 / 2.0),
+        row("to_all_longest_ms", to_all_ms.percentile(100)).at_most(SERF_TO_ALL_NODES_MS.1),
         row("copies_per_node", mean(&copies_per_node)).with_expected(1.0).at_most(1.1),
-        row("datagrams_per_node_second", mean(&|run| run.network_counts.messages() as f64 / each)),
-        row("bytes_per_node_second", mean(&|run| run.network_counts.bytes as f64 / each)),
+        row("datagrams_per_node_second", mean(&|run| run.network_counts.messages() as f64 / node_seconds)),
+        row("bytes_per_node_second", mean(&|run| run.network_counts.bytes as f64 / node_seconds)),
         row("incomplete", runs.iter().filter(|run| !run.is_complete()).count() as f64).at_most(0.0),
     ];
-    (rows, last)
+    (rows, to_all_ms)
 }
 
-/// The most messages that all nodes together publish in a second, such that all subscribers get each one.
+/// Measures the highest cluster-wide publishing rate at which every subscriber still receives every message,
+/// in steps of 500 messages per second.
 fn measure_max_sustained_rate(lab: &Lab<'_>) -> Row {
     const RATE_STEP: usize = 500;
-    let is_sustained = |rate: &usize| {
-        let runs = lab.measure_runs(&format!("messages, {rate} a second"), 1, |chance| {
-            simulate_publishing_at_rate(*rate, chance)
+    let is_sustained = |messages_per_second: &usize| {
+        let runs = lab.measure_runs(&format!("messages, {messages_per_second} a second"), 1, |rng| {
+            simulate_publishing_at_rate(*messages_per_second, rng)
         });
         runs.iter().all(DeliveryStats::is_complete)
     };
     let rates = (2..).map(|steps| steps * RATE_STEP);
-    let most = rates.take_while(is_sustained).last().unwrap_or(0);
-    // A node keeps 4,096 messages for a minute.
-    result_row("all that is sustained", "tidings", "messages_per_second", most as f64)
+    let max_rate = rates.take_while(is_sustained).last().unwrap_or(0);
+    // The expected rate follows from each node retaining at most 4,096 messages, for one minute each.
+    result_row("all that is sustained", "tidings", "messages_per_second", max_rate as f64)
         .with_expected(4_096.0 / 60.0 * NODE_COUNT as f64)
         .at_least(1_000.0)
 }
 
-/// All nodes together publish at this rate for longer than it takes to fill their room for messages. That is a twentieth of
-/// what nodes have by default, as is the time for which they keep messages.
-fn simulate_publishing_at_rate(rate: usize, chance: &mut LabRng) -> DeliveryStats {
-    let usual = Config::new("lab");
+/// Publishes at the given cluster-wide rate for longer than the retention time, so that a rate that is too
+/// high fills the nodes' message buffers.
+///
+/// To keep the run short, the retention time and the buffer limits are a twentieth of their defaults.
+fn simulate_publishing_at_rate(messages_per_second: usize, rng: &mut LabRng) -> DeliveryStats {
+    let defaults = Config::new("lab");
     let config = Config {
-        retention: usual.retention / 20,
-        topic_keys: usual.topic_keys / 20,
-        topic_bytes: usual.topic_bytes / 20,
-        ..usual
+        retention: defaults.retention / 20,
+        topic_keys: defaults.topic_keys / 20,
+        topic_bytes: defaults.topic_bytes / 20,
+        ..defaults
     };
-    let mut traffic = PublishWorkload::new(NODE_COUNT, &config, LINK_LATENCY, chance);
-    traffic.publish_for(config.retention * 3 / 2, rate, MESSAGE_BYTES, chance);
-    traffic.sim.run(2 * GOSSIP_INTERVAL);
-    traffic.delivery_stats()
+    let mut workload = PublishWorkload::new(NODE_COUNT, &config, LINK_LATENCY, rng);
+    workload.publish_for(config.retention * 3 / 2, messages_per_second, MESSAGE_BYTES, rng);
+    workload.sim.run(2 * GOSSIP_INTERVAL);
+    workload.delivery_stats()
 }
 
 #[cfg(test)]
@@ -166,9 +181,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_have_a_message_at_once_and_once() {
+    fn isolated_messages_meet_the_latency_and_copy_goals() {
         let (rows, _) = measure_isolated_messages(&Lab { runs: Some(2), ..Lab::default() });
-        let wrong: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
-        assert!(wrong.is_empty(), "{wrong:#?}");
+        let rejected_rows: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
+        assert!(rejected_rows.is_empty(), "{rejected_rows:#?}");
     }
 }

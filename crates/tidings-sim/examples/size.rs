@@ -1,7 +1,9 @@
-//! How large a cluster may be: `size [NODES]...`, by default 1000 2000 4000. Prints a line for each size.
+//! Measures how idle cost, write latency and crash detection grow with the size of the cluster.
 //!
-//! A message takes between 0.1 and 1 ms. Nodes know each other from the start, and each has one key. Processor times
-//! are those of the protocol in the simulator, without system calls.
+//! Usage: `size [NODES]...`, by default `1000 2000 4000`. Prints one line per size.
+//!
+//! The one-way latency is 0.1 to 1 ms. Nodes know each other from the start, and each has one key. CPU times
+//! cover the protocol in the simulator, without system calls.
 
 use std::time::Duration;
 
@@ -12,74 +14,83 @@ use tidings_sim::{NodeIndex, Simulation};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn main() {
-    let given: Vec<usize> =
+    let requested_sizes: Vec<usize> =
         std::env::args().skip(1).map(|arg| arg.parse().expect("NODES is a number")).collect();
-    let sizes = if given.is_empty() { vec![1_000, 2_000, 4_000] } else { given };
+    let sizes = if requested_sizes.is_empty() { vec![1_000, 2_000, 4_000] } else { requested_sizes };
     println!(
         "  nodes | at rest, a node and second: bytes, processor time | a write, ms | a crash, s | \
          a tenth killed: first and last know all, s, messages, processor time, false verdicts"
     );
-    sizes.into_iter().for_each(measure);
+    for node_count in sizes {
+        measure_cluster_size(node_count);
+    }
 }
 
-fn measure(nodes: usize) {
-    const REST: u32 = 30;
-    let mut sim = Simulation::new(nodes as u64);
+fn measure_cluster_size(node_count: usize) {
+    const IDLE_SECS: u32 = 30;
+    let mut sim = Simulation::new(node_count as u64);
     sim.network.latency = (SECOND / 10_000, SECOND / 1_000);
-    let places = sim.start_with_known_members(nodes, &Config::new("size"));
+    let nodes = sim.start_with_known_members(node_count, &Config::new("size"));
     sim.run(20 * SECOND);
 
-    let before = sim.counts();
-    let start = ThreadTime::now();
-    sim.run(REST * SECOND);
-    let each = |amount: f64| amount / nodes as f64 / f64::from(REST);
-    let bytes = each((sim.counts() - before).bytes as f64);
-    let rest = each(start.elapsed().as_secs_f64() * 1e6);
+    let counts_before = sim.counts();
+    let cpu_timer = ThreadTime::now();
+    sim.run(IDLE_SECS * SECOND);
+    let per_node_second = |amount: f64| amount / node_count as f64 / f64::from(IDLE_SECS);
+    let idle_bytes = per_node_second((sim.counts() - counts_before).bytes as f64);
+    let idle_cpu_micros = per_node_second(cpu_timer.elapsed().as_secs_f64() * 1e6);
 
-    let writer = places[nodes / 3];
+    let writer = nodes[node_count / 3];
     let owner = sim.name(writer).clone();
     sim.set(writer, "key", "value");
-    let write = last(&mut sim, &places, |core| core.value(&owner, "key").is_some());
+    let write_secs = secs_until_all(&mut sim, &nodes, |core| core.value(&owner, "key").is_some());
 
-    let (gone, left) = places.split_at(1);
-    sim.crash(gone[0]);
-    let crash = last(&mut sim, left, |core| unreachable(core) == 1);
+    let (crashed, survivors) = nodes.split_at(1);
+    sim.crash(crashed[0]);
+    let crash_detection_secs = secs_until_all(&mut sim, survivors, |core| unreachable_count(core) == 1);
 
-    let (gone, left) = left.split_at(nodes / 10);
-    gone.iter().for_each(|&place| sim.crash(place));
-    let before = sim.counts().messages();
-    let start = ThreadTime::now();
-    let times = sim.run_until_each(left, 120 * SECOND, |core| unreachable(core) == gone.len() + 1);
-    let ends = times.first().zip(times.last()).filter(|_| times.len() == left.len());
-    let ends = ends.map_or_else(
-        || format!("{} of {} know all after two minutes", times.len(), left.len()),
-        |(first, last)| format!("{:.1} {:.1}", first.as_secs_f64(), last.as_secs_f64()),
-    );
-    let sent = (sim.counts().messages() - before) as f64 / left.len() as f64;
-    let work = start.elapsed().as_secs_f64() * 1e3 / left.len() as f64;
-    let wrong: usize = left.iter().map(|&place| false_verdicts(&sim, place, left)).sum();
+    let (crashed, survivors) = survivors.split_at(node_count / 10);
+    for &node in crashed {
+        sim.crash(node);
+    }
+    let messages_before = sim.counts().messages();
+    let cpu_timer = ThreadTime::now();
+    let detection_times =
+        sim.run_until_each(survivors, 120 * SECOND, |core| unreachable_count(core) == crashed.len() + 1);
+    let detection_summary = match (detection_times.first(), detection_times.last()) {
+        (Some(first), Some(last)) if detection_times.len() == survivors.len() => {
+            format!("{:.1} {:.1}", first.as_secs_f64(), last.as_secs_f64())
+        }
+        _ => format!("{} of {} know all after two minutes", detection_times.len(), survivors.len()),
+    };
+    let messages_per_node = (sim.counts().messages() - messages_before) as f64 / survivors.len() as f64;
+    let cpu_ms_per_node = cpu_timer.elapsed().as_secs_f64() * 1e3 / survivors.len() as f64;
+    let false_verdict_count: usize =
+        survivors.iter().map(|&node| count_false_verdicts(&sim, node, survivors)).sum();
     println!(
-        "{nodes:>7} | {bytes:.0} B {rest:.0} µs | {write:.3} | {crash:.1} | {ends}, {sent:.0}, {work:.0} ms, {wrong}"
+        "{node_count:>7} | {idle_bytes:.0} B {idle_cpu_micros:.0} µs | {write_secs:.3} | {crash_detection_secs:.1} | \
+         {detection_summary}, {messages_per_node:.0}, {cpu_ms_per_node:.0} ms, {false_verdict_count}"
     );
 }
 
-/// After how many seconds the last of `places` is `done`.
-fn last(sim: &mut Simulation, places: &[NodeIndex], done: impl Fn(&Gossiper) -> bool) -> f64 {
-    let times = sim.run_until_each(places, 60 * SECOND, done);
-    assert_eq!(times.len(), places.len(), "all are done within a minute");
+/// Runs the simulation until `is_done` holds at each of `nodes`, and returns the simulated time that took, in
+/// seconds.
+fn secs_until_all(sim: &mut Simulation, nodes: &[NodeIndex], is_done: impl Fn(&Gossiper) -> bool) -> f64 {
+    let times = sim.run_until_each(nodes, 60 * SECOND, is_done);
+    assert_eq!(times.len(), nodes.len(), "all are done within a minute");
     times.last().map_or(0.0, Duration::as_secs_f64)
 }
 
-fn unreachable(core: &Gossiper) -> usize {
+fn unreachable_count(core: &Gossiper) -> usize {
     core.member_counts()
         .into_iter()
         .find(|(state, _)| *state == MemberState::Unreachable)
         .map_or(0, |(_, count)| count)
 }
 
-/// How often the node at `place` took one of those that run for unreachable.
-fn false_verdicts(sim: &Simulation, place: NodeIndex, running: &[NodeIndex]) -> usize {
+/// Counts how often `node` marked one of the `running` nodes as unreachable.
+fn count_false_verdicts(sim: &Simulation, node: NodeIndex, running: &[NodeIndex]) -> usize {
     let is_verdict = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
-    let verdicts = sim.events(place).iter().filter(|(_, event)| is_verdict(&event.kind));
+    let verdicts = sim.events(node).iter().filter(|(_, event)| is_verdict(&event.kind));
     verdicts.filter(|(_, event)| running.iter().any(|&other| *sim.name(other) == event.node)).count()
 }

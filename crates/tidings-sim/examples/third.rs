@@ -1,7 +1,9 @@
-//! How soon the others know that a third of all nodes crashed, on hosts with little to spare: `third [NODES]`, by default
-//! 2000.
+//! Measures how soon the survivors detect that a third of all nodes have crashed, on hosts with little spare
+//! CPU.
 //!
-//! Fifty nodes share a processor. Together they have four times what they need at rest.
+//! Usage: `third [NODES]`, by default 2000.
+//!
+//! Each group of fifty nodes shares one processor, and gets four times the CPU time that it needs when idle.
 
 use std::time::Duration;
 
@@ -9,59 +11,67 @@ use tidings_core::{Config, EventKind, MemberState};
 use tidings_sim::{Host, NodeIndex, Simulation};
 
 const SECOND: Duration = Duration::from_secs(1);
-const ON_A_HOST: usize = 50;
+const NODES_PER_HOST: usize = 50;
 
 fn main() {
-    let nodes = std::env::args().nth(1).map_or(2_000, |arg| arg.parse().expect("NODES is a number"));
-    let mut sim = Simulation::new(nodes as u64);
+    let node_count = std::env::args().nth(1).map_or(2_000, |arg| arg.parse().expect("NODES is a number"));
+    let mut sim = Simulation::new(node_count as u64);
     sim.network.latency = (SECOND / 10_000, SECOND / 1_000);
-    let places = sim.start_with_known_members(nodes, &Config::new("third"));
+    let nodes = sim.start_with_known_members(node_count, &Config::new("third"));
     let mut hosts = Vec::new();
-    for group in places.chunks(ON_A_HOST) {
+    for host_nodes in nodes.chunks(NODES_PER_HOST) {
         let host = sim.add_host(Host { processors: 1, ..Host::default() });
-        sim.set_cpu_share(host, 4.0 * Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() * group.len() as f64);
-        sim.assign_to_host(host, group);
+        sim.set_cpu_share(host, 4.0 * Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() * host_nodes.len() as f64);
+        sim.assign_to_host(host, host_nodes);
         hosts.push(host);
     }
     sim.run(10 * SECOND);
 
-    let (gone, left): (Vec<NodeIndex>, Vec<NodeIndex>) =
-        places.iter().partition(|place| place.0 * 7_919 % 1_000 < 333);
-    gone.iter().for_each(|&place| sim.crash(place));
-    let messages = sim.counts().messages();
-    let worked = |sim: &Simulation| hosts.iter().map(|&host| sim.cpu_time_used(host)).sum::<Duration>();
-    let before = worked(&sim);
-    for seconds in 1..=120 {
+    // Multiplying by a prime scatters the crashed third over all hosts.
+    let (crashed, survivors): (Vec<NodeIndex>, Vec<NodeIndex>) =
+        nodes.iter().partition(|node| node.0 * 7_919 % 1_000 < 333);
+    for &node in &crashed {
+        sim.crash(node);
+    }
+    let messages_before = sim.counts().messages();
+    let total_cpu_time =
+        |sim: &Simulation| hosts.iter().map(|&host| sim.cpu_time_used(host)).sum::<Duration>();
+    let cpu_time_before = total_cpu_time(&sim);
+    for elapsed_secs in 1..=120 {
         sim.run(SECOND);
-        let known: Vec<_> = left.iter().map(|&place| unreachable(&sim, place)).collect();
-        let all = known.iter().filter(|known| **known >= gone.len()).count();
-        if seconds % 5 == 0 || all == left.len() {
-            let share = 100.0 * known.iter().sum::<usize>() as f64 / (gone.len() * left.len()) as f64;
-            let sent = (sim.counts().messages() - messages) / left.len() as u64;
-            let work = (worked(&sim) - before).as_secs_f64() * 1e3 / left.len() as f64;
+        let unreachable_counts: Vec<_> =
+            survivors.iter().map(|&node| unreachable_count(&sim, node)).collect();
+        let fully_informed = unreachable_counts.iter().filter(|count| **count >= crashed.len()).count();
+        if elapsed_secs % 5 == 0 || fully_informed == survivors.len() {
+            let detected_percent = 100.0 * unreachable_counts.iter().sum::<usize>() as f64
+                / (crashed.len() * survivors.len()) as f64;
+            let messages_per_node = (sim.counts().messages() - messages_before) / survivors.len() as u64;
+            let cpu_ms_per_node =
+                (total_cpu_time(&sim) - cpu_time_before).as_secs_f64() * 1e3 / survivors.len() as f64;
             println!(
-                "{seconds:>4} s: {all} of {} know all {}, {share:.2} % is known; {sent} messages and {work:.0} ms each",
-                left.len(),
-                gone.len()
+                "{elapsed_secs:>4} s: {fully_informed} of {} know all {}, {detected_percent:.2} % is known; {messages_per_node} messages and {cpu_ms_per_node:.0} ms each",
+                survivors.len(),
+                crashed.len()
             );
         }
-        if all == left.len() {
+        if fully_informed == survivors.len() {
             break;
         }
     }
-    let wrong = left.iter().map(|&place| false_verdicts(&sim, place, &left)).sum::<usize>();
-    println!("running nodes that were marked as unreachable: {wrong}");
+    let false_verdict_count =
+        survivors.iter().map(|&node| count_false_verdicts(&sim, node, &survivors)).sum::<usize>();
+    println!("running nodes that were marked as unreachable: {false_verdict_count}");
 }
 
-/// How many nodes are unreachable for the one at `place`.
-fn unreachable(sim: &Simulation, place: NodeIndex) -> usize {
-    let counts = sim.core(place).member_counts();
+/// Returns the number of nodes that `node` considers unreachable.
+fn unreachable_count(sim: &Simulation, node: NodeIndex) -> usize {
+    let counts = sim.core(node).member_counts();
     counts.into_iter().find(|(state, _)| *state == MemberState::Unreachable).map_or(0, |(_, count)| count)
 }
 
-/// How often the node at `place` marked one of `left` as unreachable.
-fn false_verdicts(sim: &Simulation, place: NodeIndex, left: &[NodeIndex]) -> usize {
+/// Counts how often `node` marked one of the `survivors` as unreachable.
+fn count_false_verdicts(sim: &Simulation, node: NodeIndex, survivors: &[NodeIndex]) -> usize {
     let verdicts =
-        sim.events(place).iter().filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }));
-    verdicts.filter(|(_, event)| left.iter().any(|&other| *sim.name(other) == event.node)).count()
+        sim.events(node).iter().filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }));
+    verdicts.filter(|(_, event)| survivors.iter().any(|&other| *sim.name(other) == event.node)).count()
 }

@@ -1,10 +1,13 @@
-//! Clusters of Tidings nodes in virtual time, with latency, loss, partitions and crashes. All chance comes from one
-//! seed.
+//! Deterministic simulation of Tidings clusters in virtual time, with latency, message loss, partitions and
+//! crashes.
 //!
-//! A [`Simulation`] runs many cores. They are the real ones, and each message passes through their encoder and decoder.
-//! Everything that happens next comes from one queue. The queue is ordered by time, and things of the same time come in
-//! the order in which they were put in. The same seed gives the same [trace](Simulation::trace), byte for byte, on
-//! every machine.
+//! A [`Simulation`] runs many instances of the real protocol core, and passes every message through the real
+//! encoder and decoder. It processes events from a single queue in order of time, and simultaneous events in
+//! the order in which they were scheduled. All randomness derives from one seed, so the same seed gives the
+//! same [trace](Simulation::trace), byte for byte, on every machine.
+//!
+//! The [`swarm`] module generates random fault scenarios, and [`lab`] compares measurements with the
+//! literature.
 //!
 //! ```
 //! use std::time::Duration;
@@ -15,8 +18,8 @@
 //! let ann = sim.start("ann", Config::new("example"), &[]);
 //! let bob = sim.start("bob", Config::new("example"), &[ann]);
 //! sim.set(ann, "color", "green");
-//! let took = sim.until(Duration::from_secs(10), |sim| sim.value(bob, ann, "color").is_some());
-//! assert!(took.is_some());
+//! let elapsed = sim.run_until(Duration::from_secs(10), |sim| sim.value(bob, ann, "color").is_some());
+//! assert!(elapsed.is_some());
 //! ```
 
 pub mod swarm;
@@ -29,7 +32,7 @@ pub use tidings_world::{
     model, scenario,
 };
 
-// Earlier names, which programs may still use.
+// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {
     CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,

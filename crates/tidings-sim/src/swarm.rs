@@ -1,6 +1,9 @@
-//! The swarm: each seed draws a scenario, and the promises are checked in all of them. A scenario has a cluster, its
-//! configuration, its faults and its writes. Each one has a random subset of the faults, since that finds more than all
-//! faults in every run (Groce et al. 2012).
+//! Swarm testing: generates a random scenario from each seed, and checks the protocol's invariants while
+//! running it.
+//!
+//! A scenario consists of a cluster, its configuration, its faults and its writes. Each scenario uses only a
+//! random subset of the fault kinds, because that finds more bugs than using all of them in every run (Groce
+//! et al. 2012). [`Campaign`] runs a range of seeds, and [`shrink()`] minimises a scenario that fails.
 
 mod campaign;
 mod cluster_faults;
@@ -12,6 +15,6 @@ pub use campaign::{Campaign, FailingSeed, Report, Shard};
 pub use generate::generate_scenario;
 pub use shrink::shrink;
 
-// Earlier names, which programs may still use.
+// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {FailingSeed as Found, generate_scenario as draw};

@@ -1,4 +1,7 @@
-//! Runs many seeds, on all cores of the processor.
+//! Runs the scenarios of a range of seeds on several threads, and combines their outcomes into a report.
+//!
+//! This is the engine of `tidings sim fuzz`. Outcomes are combined in seed order, so that the report does not
+//! depend on thread scheduling.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -11,63 +14,66 @@ use super::{generate_scenario, shrink};
 use tidings_world::checker::Violation;
 use tidings_world::scenario::{Action, Outcome, Scenario, run};
 
-/// Which seeds to run, and how.
+/// A swarm test of a range of random seeds, each of which generates one scenario.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Campaign {
-    /// The seeds. The end of the range is not among them.
+    /// The random seeds to run. The end of the range is exclusive.
     pub seeds: Range<u64>,
-    /// Which part of the seeds to run.
+    /// The subset of `seeds` that this machine runs.
     pub shard: Shard,
-    /// On how many threads to run them. The results do not depend on it.
+    /// The number of worker threads. Results do not depend on this number.
     pub threads: usize,
 }
 
-/// One part of several, so that machines can share a campaign.
+/// One of several disjoint subsets of a campaign's seeds, so that several machines can share the work. Shard
+/// k of n runs every n-th seed, starting with the k-th.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shard {
-    /// The number of the part, from one on.
+    /// The number of this shard, from 1 to `of`.
     pub number: u64,
-    /// How many parts there are.
+    /// The total number of shards.
     pub of: u64,
 }
 
-/// What a campaign found.
+/// The combined results of a [`Campaign`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {
-    /// How many seeds were run.
+    /// The number of seeds that were run.
     pub seeds: u64,
-    /// How much simulated time passed in all of them together.
+    /// The total simulated time of all scenarios.
     pub simulated: Duration,
-    /// How much processor time they took.
+    /// The total CPU time spent running the scenarios.
     pub processor: Duration,
-    /// How often each thing happened, including those that never did.
+    /// The number of times that each kind of event occurred, by name. Required kinds that never occurred have
+    /// a count of zero.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// The seeds that broke a promise.
+    /// The seeds whose scenarios violated an invariant, in ascending order.
     pub failures: Vec<FailingSeed>,
-    /// A hash of all that happened.
+    /// A hash over the traces of all scenarios in seed order, for checking that two runs behaved identically.
     pub trace_hash: u64,
 }
 
-/// A seed that broke a promise.
+/// A random seed whose scenario violated one of the protocol's invariants.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailingSeed {
-    /// The seed.
+    /// The random seed from which [`generate_scenario`] produces the failing scenario.
     pub seed: u64,
-    /// The broken promise, with when and where that was.
+    /// The invariant that the original scenario violated, with the time and details of the violation.
     pub broken: Violation,
-    /// A scenario that breaks the promise, too. For the first few seeds it is the smallest that was found, and for the
-    /// others the whole one.
+    /// A scenario that violates the same invariant. It is minimised for the first three failures of a
+    /// campaign, and is the original scenario for later ones.
     pub scenario: Scenario,
-    /// Whether the scenario was made smaller.
+    /// Whether `scenario` has been minimised with [`shrink()`].
     pub is_shrunk: bool,
 }
 
-/// How many failing scenarios are made smaller, since that takes a while.
+/// The maximum number of failing scenarios that a campaign minimises, because shrinking is slow.
 const MAX_FAILURES_TO_SHRINK: usize = 3;
-/// From how many seeds on everything has to have happened.
+/// The number of seeds from which a campaign is expected to trigger every required kind of event.
 const MIN_SEEDS_FOR_FULL_COVERAGE: u64 = 200;
 
-/// What has to happen, besides all that steps do.
+/// The kinds of event that a large enough campaign must trigger, in addition to every kind of scenario
+/// action.
 const REQUIRED_COVERAGE_COUNTERS: [&str; 32] = [
     "calls for help",
     "convictions",
@@ -104,87 +110,93 @@ const REQUIRED_COVERAGE_COUNTERS: [&str; 32] = [
 ];
 
 impl Default for Shard {
-    /// All seeds, in one part.
+    /// Returns shard 1 of 1, which contains all seeds.
     fn default() -> Self {
         Self { number: 1, of: 1 }
     }
 }
 
 impl Campaign {
-    /// A campaign of all `seeds`, on all cores.
+    /// Creates a campaign that runs all of `seeds`, with one thread per CPU core.
     #[must_use]
     pub fn new(seeds: Range<u64>) -> Self {
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self { seeds, shard: Shard::default(), threads }
     }
 
-    /// How many seeds this part has.
+    /// Returns the number of seeds in this campaign's shard.
     #[must_use]
     pub fn len(&self) -> u64 {
-        let all = self.seeds.end.saturating_sub(self.seeds.start);
-        all / self.shard.of + u64::from(all % self.shard.of >= self.shard.number)
+        let total_seeds = self.seeds.end.saturating_sub(self.seeds.start);
+        total_seeds / self.shard.of + u64::from(total_seeds % self.shard.of >= self.shard.number)
     }
 
-    /// Whether this part has no seeds.
+    /// Returns whether this campaign's shard has no seeds.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The seed at `place` in this part. `None` beyond its end.
+    /// Returns the seed at position `index` in this campaign's shard, or `None` if `index` is past the end.
     #[must_use]
-    pub fn nth_seed(&self, place: u64) -> Option<u64> {
-        (place < self.len()).then(|| self.seeds.start + (self.shard.number - 1) + place * self.shard.of)
+    pub fn nth_seed(&self, index: u64) -> Option<u64> {
+        (index < self.len()).then(|| self.seeds.start + (self.shard.number - 1) + index * self.shard.of)
     }
 
-    /// Runs all seeds of this part. `progress` is called with the number of finished seeds, from any thread.
+    /// Runs every seed of this campaign's shard, minimises the first few failures, and returns the report.
+    ///
+    /// `progress` is called after each seed with the number of seeds completed so far, from any worker
+    /// thread.
     #[must_use]
     pub fn run(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
-        let next = AtomicU64::new(0);
-        let done = AtomicU64::new(0);
+        let next_index = AtomicU64::new(0);
+        let completed_seeds = AtomicU64::new(0);
         let results = Mutex::new(OrderedResults::default());
-        let work = || {
-            while let Some(seed) = self.nth_seed(next.fetch_add(1, Ordering::Relaxed)) {
-                let begun = CpuTimer::start();
+        let worker = || {
+            while let Some(seed) = self.nth_seed(next_index.fetch_add(1, Ordering::Relaxed)) {
+                let timer = CpuTimer::start();
                 let outcome = run(&generate_scenario(seed));
-                let took = begun.elapsed();
-                results.lock().expect("nobody failed").insert(self, seed, outcome, took);
-                progress(done.fetch_add(1, Ordering::Relaxed) + 1);
+                let cpu_time = timer.elapsed();
+                results.lock().expect("nobody failed").insert(self, seed, outcome, cpu_time);
+                progress(completed_seeds.fetch_add(1, Ordering::Relaxed) + 1);
             }
         };
         let threads = u64::try_from(self.threads).unwrap_or(u64::MAX).clamp(1, self.len().max(1));
         std::thread::scope(|scope| {
             for _ in 1..threads {
-                scope.spawn(work);
+                scope.spawn(worker);
             }
-            work();
+            worker();
         });
         let mut report = results.into_inner().expect("nobody failed").report;
-        report.failures.iter_mut().take(MAX_FAILURES_TO_SHRINK).for_each(FailingSeed::shrink_scenario);
+        for failure in report.failures.iter_mut().take(MAX_FAILURES_TO_SHRINK) {
+            failure.shrink_scenario();
+        }
         report
     }
 }
 
-/// The outcomes so far. Threads end in any order, so outcomes are added up in the order of their seeds.
+/// A reorder buffer that adds outcomes to the report in seed order, although threads finish seeds in any
+/// order.
 #[derive(Debug, Default)]
 struct OrderedResults {
     report: Report,
-    /// Outcomes of seeds whose turn has not come yet.
+    /// The outcomes and CPU times of finished seeds that are waiting for an earlier seed to finish.
     out_of_order: BTreeMap<u64, (Outcome, Duration)>,
 }
 
 impl OrderedResults {
-    fn insert(&mut self, campaign: &Campaign, seed: u64, outcome: Outcome, took: Duration) {
-        self.out_of_order.insert(seed, (outcome, took));
+    fn insert(&mut self, campaign: &Campaign, seed: u64, outcome: Outcome, cpu_time: Duration) {
+        self.out_of_order.insert(seed, (outcome, cpu_time));
         while let Some(seed) = campaign.nth_seed(self.report.seeds) {
-            let Some((outcome, took)) = self.out_of_order.remove(&seed) else { return };
-            self.report.add_outcome(seed, outcome, took);
+            let Some((outcome, cpu_time)) = self.out_of_order.remove(&seed) else { return };
+            self.report.add_outcome(seed, outcome, cpu_time);
         }
     }
 }
 
 impl Default for Report {
-    /// A report of no seeds.
+    /// Returns an empty report, with all required coverage counters at zero.
     fn default() -> Self {
         let names = Action::NAMES.into_iter().chain(REQUIRED_COVERAGE_COUNTERS);
         Self {
@@ -199,43 +211,48 @@ impl Default for Report {
 }
 
 impl Report {
-    fn add_outcome(&mut self, seed: u64, outcome: Outcome, took: Duration) {
+    fn add_outcome(&mut self, seed: u64, outcome: Outcome, cpu_time: Duration) {
         self.seeds += 1;
         self.simulated += outcome.simulated;
-        self.processor += took;
+        self.processor += cpu_time;
         for (name, count) in outcome.coverage {
             *self.coverage.entry(name).or_default() += count;
         }
         self.trace_hash =
             (self.trace_hash ^ outcome.trace_hash).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-        if let Some(broken) = outcome.broken {
+        if let Some(violation) = outcome.broken {
             self.failures.push(FailingSeed {
                 seed,
-                broken,
+                broken: violation,
                 scenario: generate_scenario(seed),
                 is_shrunk: false,
             });
         }
     }
 
-    /// What never happened, if there were enough seeds for everything to happen.
+    /// Returns the kinds of event that never occurred. Returns an empty list for fewer than 200 seeds,
+    /// because such a small campaign is not expected to cover everything.
     #[must_use]
     pub fn coverage_gaps(&self) -> Vec<&'static str> {
-        let never = self.coverage.iter().filter(|(_, count)| **count == 0).map(|(&name, _)| name);
-        if self.seeds < MIN_SEEDS_FOR_FULL_COVERAGE { Vec::new() } else { never.collect() }
+        if self.seeds < MIN_SEEDS_FOR_FULL_COVERAGE {
+            return Vec::new();
+        }
+        self.coverage.iter().filter(|(_, count)| **count == 0).map(|(&name, _)| name).collect()
     }
 }
 
 impl FailingSeed {
     fn shrink_scenario(&mut self) {
         let promise = self.broken.promise;
-        let breaks = |scenario: &Scenario| run(scenario).broken.is_some_and(|b| b.promise == promise);
-        self.scenario = shrink(generate_scenario(self.seed), &breaks);
+        let still_fails =
+            |scenario: &Scenario| run(scenario).broken.is_some_and(|violation| violation.promise == promise);
+        self.scenario = shrink(generate_scenario(self.seed), &still_fails);
         self.is_shrunk = true;
     }
 }
 
-/// Measures the processor time of a thread. If the system does not tell that, it measures the time that passes.
+/// A stopwatch for the CPU time of the current thread. Falls back to wall-clock time where `/proc` does not
+/// provide CPU time.
 struct CpuTimer {
     started_at: Instant,
     cpu_time_at_start: Option<Duration>,
@@ -247,13 +264,15 @@ impl CpuTimer {
     }
 
     fn thread_cpu_time() -> Option<Duration> {
-        let times = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-        Some(Duration::from_nanos(times.split_whitespace().next()?.parse().ok()?))
+        let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+        Some(Duration::from_nanos(schedstat.split_whitespace().next()?.parse().ok()?))
     }
 
     fn elapsed(&self) -> Duration {
-        let processor = self.cpu_time_at_start.zip(Self::thread_cpu_time());
-        processor.map_or_else(|| self.started_at.elapsed(), |(before, after)| after.saturating_sub(before))
+        match (self.cpu_time_at_start, Self::thread_cpu_time()) {
+            (Some(before), Some(after)) => after.saturating_sub(before),
+            _ => self.started_at.elapsed(),
+        }
     }
 }
 
@@ -261,40 +280,42 @@ impl CpuTimer {
 mod tests {
     use super::*;
 
-    fn report(shard: Shard, threads: usize) -> Report {
+    fn run_small_campaign(shard: Shard, threads: usize) -> Report {
         let campaign = Campaign { shard, threads, ..Campaign::new(0..12) };
         Report { processor: Duration::ZERO, ..campaign.run(&|_| ()) }
     }
 
     #[test]
-    fn a_report_does_not_depend_on_the_number_of_threads() {
-        assert_eq!(report(Shard::default(), 1), report(Shard::default(), 5));
+    fn report_does_not_depend_on_the_number_of_threads() {
+        assert_eq!(run_small_campaign(Shard::default(), 1), run_small_campaign(Shard::default(), 5));
     }
 
     #[test]
-    fn shards_are_all_of_it_together() {
-        let parts = (1..=5).flat_map(|number| {
+    fn shards_cover_every_seed_exactly_once() {
+        let seeds_of_all_shards = (1..=5).flat_map(|number| {
             let shard = Shard { number, of: 5 };
             let campaign = Campaign { shard, ..Campaign::new(100..117) };
-            (0..campaign.len()).map_while(move |place| campaign.nth_seed(place))
+            (0..campaign.len()).map_while(move |index| campaign.nth_seed(index))
         });
-        let mut all: Vec<u64> = parts.collect();
-        all.sort_unstable();
-        assert_eq!(all, (100..117).collect::<Vec<_>>());
+        let mut seeds: Vec<u64> = seeds_of_all_shards.collect();
+        seeds.sort_unstable();
+        assert_eq!(seeds, (100..117).collect::<Vec<_>>());
     }
 
-    /// Two hundred seeds see everything that has a name here, and nothing else.
+    /// Two hundred seeds must trigger every required kind of event, violate no invariant, and produce no
+    /// unknown coverage counter.
     #[test]
-    fn two_hundred_seeds_see_everything() {
+    fn two_hundred_seeds_reach_full_coverage_without_failures() {
         let report = Campaign::new(0..200).run(&|_| ());
         assert_eq!(report.coverage_gaps(), [""; 0]);
         assert_eq!(report.failures, []);
-        let named = Action::NAMES
+        let known_counters = Action::NAMES
             .into_iter()
             .chain(REQUIRED_COVERAGE_COUNTERS)
             .chain(["false convictions", "writes that made room"]);
-        let named: std::collections::BTreeSet<_> = named.collect();
-        let unnamed: Vec<_> = report.coverage.keys().filter(|name| !named.contains(*name)).collect();
-        assert_eq!(unnamed, [&""; 0]);
+        let known_counters: std::collections::BTreeSet<_> = known_counters.collect();
+        let unknown_counters: Vec<_> =
+            report.coverage.keys().filter(|name| !known_counters.contains(*name)).collect();
+        assert_eq!(unknown_counters, [&""; 0]);
     }
 }

@@ -1,4 +1,7 @@
-//! Weather: faults of a whole cluster, which seldom come about by steps that are drawn one by one.
+//! Cluster-wide fault patterns for swarm scenarios, such as a mass crash or a flapping partition.
+//!
+//! These patterns need many coordinated steps, so they would rarely arise from the independently drawn steps
+//! of `generate.rs`.
 
 use std::time::Duration;
 
@@ -8,34 +11,35 @@ use super::generate::{ScenarioGenerator, choose, sample_range};
 use super::transfer_faults::TransferFault;
 use tidings_world::scenario::{Action, LossDirection, Scenario, Topology};
 
-/// What is wrong with a whole cluster. About every second seed has bad weather.
+/// A fault pattern that affects a whole cluster. About half of all random seeds have one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClusterFault {
     NoFault,
-    /// Some nodes lose much of what they send, or of what is sent to them.
+    /// A few nodes lose 30 to 90 % of their inbound messages, their outbound messages, or both.
     LossyNodes,
-    /// Some nodes are cut off again and again, one way or both ways.
+    /// A few nodes are repeatedly partitioned from the rest, in one or both directions.
     FlappingPartition,
-    /// Most of the nodes leave at once.
+    /// Most nodes leave gracefully at the same time.
     MassLeave,
-    /// Half of the nodes crash at once.
+    /// Half of the nodes crash at the same time.
     MassCrash,
-    /// There are twenty rounds in a second.
+    /// The gossip interval is only 50 ms.
     ShortIntervals,
-    /// An answer takes longer than half an interval.
+    /// The round-trip time is more than half of the gossip interval.
     HighLatency,
-    /// A node is away for a while, and another process takes its place.
+    /// A node is paused or cut off for a while, and another process starts with the same name.
     NameTakeover,
     /// Waves of short-lived nodes join a small cluster and crash.
     ShortLivedNodes,
-    /// Nodes crash, and new nodes take their addresses.
+    /// A node crashes, and a new node takes over its address.
     AddressReuse,
-    /// State is hard to transfer.
+    /// A condition that makes it hard to transfer state to a node.
     Transfer(TransferFault),
 }
 
 impl ClusterFault {
-    /// The weather of `seed`. It has random numbers of its own, so all else of a seed is the same as without weather.
+    /// Chooses the cluster fault for `seed`. The choice uses its own random number generator, so it does not
+    /// shift the scenario's other random draws.
     pub(super) fn from_seed(seed: u64) -> Self {
         match Rng::new(!seed).random_below(100) {
             0..5 => Self::LossyNodes,
@@ -55,11 +59,14 @@ impl ClusterFault {
         }
     }
 
-    /// Changes the settings of the cluster as the weather needs it.
+    /// Adjusts the scenario's cluster size, topology or timing to what this fault needs.
     pub(super) fn configure(self, rng: &mut Rng, scenario: &mut Scenario) {
         let interval = match self {
             Self::NoFault => return,
-            Self::Transfer(obstacle) => return obstacle.configure(scenario),
+            Self::Transfer(transfer_fault) => {
+                transfer_fault.configure(scenario);
+                return;
+            }
             Self::ShortIntervals => Duration::from_millis(50),
             Self::HighLatency => Duration::from_millis(200),
             Self::ShortLivedNodes | Self::AddressReuse => {
@@ -79,9 +86,10 @@ impl ClusterFault {
                 return;
             }
         };
-        let rounds = u32::try_from(scenario.chaos.as_micros() / scenario.interval.as_micros()).unwrap_or(30);
+        let fault_phase_intervals =
+            u32::try_from(scenario.chaos.as_micros() / scenario.interval.as_micros()).unwrap_or(30);
         scenario.interval = interval;
-        scenario.chaos = interval * rounds;
+        scenario.chaos = interval * fault_phase_intervals;
         scenario.latency = if self == Self::HighLatency {
             (interval * 3 / 10, interval * 9 / 20)
         } else {
@@ -89,86 +97,94 @@ impl ClusterFault {
         };
     }
 
-    /// Adds the steps of the weather.
-    pub(super) fn add_steps(self, draw: &mut ScenarioGenerator<'_>) {
-        let mut all: Vec<usize> = (0..draw.scenario.nodes).collect();
-        draw.rng.shuffle(&mut all);
-        let few = draw.random_in_range(1, all.len().div_ceil(5));
+    /// Adds the steps that cause this fault to the scenario.
+    pub(super) fn add_steps(self, generator: &mut ScenarioGenerator<'_>) {
+        let mut shuffled_nodes: Vec<usize> = (0..generator.scenario.nodes).collect();
+        generator.rng.shuffle(&mut shuffled_nodes);
+        let affected_count = generator.random_in_range(1, shuffled_nodes.len().div_ceil(5));
         match self {
             Self::NoFault | Self::ShortIntervals | Self::HighLatency => {}
-            Self::Transfer(obstacle) => obstacle.add_steps(draw),
+            Self::Transfer(transfer_fault) => transfer_fault.add_steps(generator),
             Self::LossyNodes => {
-                let way = choose(draw.rng, &[LossDirection::Both, LossDirection::Out, LossDirection::In]);
-                let share = draw.random_probability(30, 90);
-                draw.add_temporary_fault(Action::LossAt { nodes: all[..few].to_vec(), share, way });
+                let direction =
+                    choose(generator.rng, &[LossDirection::Both, LossDirection::Out, LossDirection::In]);
+                let loss_rate = generator.random_probability(30, 90);
+                generator.add_temporary_fault(Action::LossAt {
+                    nodes: shuffled_nodes[..affected_count].to_vec(),
+                    share: loss_rate,
+                    way: direction,
+                });
             }
             Self::FlappingPartition => {
-                let ones = all[..few].to_vec();
-                let others = all[few..].to_vec();
-                let action = match draw.rng.random_below(3) {
-                    0 => Action::OneWay { from: ones, to: others },
-                    1 => Action::OneWay { from: others, to: ones },
-                    _ => Action::Split { sides: vec![ones, others] },
+                let minority = shuffled_nodes[..affected_count].to_vec();
+                let majority = shuffled_nodes[affected_count..].to_vec();
+                let action = match generator.rng.random_below(3) {
+                    0 => Action::OneWay { from: minority, to: majority },
+                    1 => Action::OneWay { from: majority, to: minority },
+                    _ => Action::Split { sides: vec![minority, majority] },
                 };
-                let at = draw.random_duration_in_intervals(5, 15);
-                let lasts = draw.random_duration_in_intervals(3, 20);
-                draw.add_repeating_step(at, lasts, action);
+                let starts_at = generator.random_duration_in_intervals(5, 15);
+                let duration = generator.random_duration_in_intervals(3, 20);
+                generator.add_repeating_step(starts_at, duration, action);
             }
             Self::MassLeave => {
-                let at = draw.random_fault_time();
-                let stay = draw.random_in_range(1, 3);
-                let seeds = draw.scenario.seeds;
-                // The seeds stay, since newcomers turn to them.
-                for node in all.into_iter().skip(stay).filter(|node| *node >= seeds) {
-                    draw.add_step(at, None, Action::Leave { node });
+                let starts_at = generator.random_fault_time();
+                let min_remaining = generator.random_in_range(1, 3);
+                let seed_count = generator.scenario.seeds;
+                // Seed nodes stay, because new nodes join through them.
+                for node in shuffled_nodes.into_iter().skip(min_remaining).filter(|node| *node >= seed_count)
+                {
+                    generator.add_step(starts_at, None, Action::Leave { node });
                 }
             }
             Self::MassCrash => {
-                let at = draw.random_fault_time();
-                let stays = draw.chance_one_in(2);
-                let half = all.len().div_ceil(2);
-                for node in all.into_iter().take(half) {
-                    let stays = stays && node >= draw.scenario.seeds;
-                    draw.add_step(at, None, Action::Crash { node, stays });
+                let starts_at = generator.random_fault_time();
+                let stays_down = generator.chance_one_in(2);
+                let crash_count = shuffled_nodes.len().div_ceil(2);
+                for node in shuffled_nodes.into_iter().take(crash_count) {
+                    let stays_down = stays_down && node >= generator.scenario.seeds;
+                    generator.add_step(starts_at, None, Action::Crash { node, stays: stays_down });
                 }
             }
-            Self::ShortLivedNodes => add_short_lived_nodes(draw),
+            Self::ShortLivedNodes => add_short_lived_nodes(generator),
             Self::AddressReuse => {
-                let node = draw.random_in_range(draw.scenario.seeds, all.len() - 1);
-                let at = draw.random_fault_time();
-                draw.add_step(at, None, Action::Successor { node });
+                let node = generator.random_in_range(generator.scenario.seeds, shuffled_nodes.len() - 1);
+                let starts_at = generator.random_fault_time();
+                generator.add_step(starts_at, None, Action::Successor { node });
             }
             Self::NameTakeover => {
-                let seeds = draw.scenario.seeds;
-                for node in all.into_iter().filter(|node| *node >= seeds).take(few) {
-                    let away = match draw.rng.random_below(3) {
+                let seed_count = generator.scenario.seeds;
+                for node in shuffled_nodes.into_iter().filter(|node| *node >= seed_count).take(affected_count)
+                {
+                    let absence = match generator.rng.random_below(3) {
                         0 => Action::Pause { node, lossy: false },
                         1 => Action::Pause { node, lossy: true },
                         _ => Action::LossAt { nodes: vec![node], share: 1.0, way: LossDirection::Both },
                     };
-                    let at = draw.random_duration_in_intervals(5, 15);
-                    let lasts = draw.random_duration_in_intervals(8, 40);
-                    let after = draw.random_duration_in_intervals(5, 40).min(lasts);
-                    draw.add_step(at, Some(lasts), away);
-                    draw.add_step(at + after, None, Action::Namesake { node });
+                    let starts_at = generator.random_duration_in_intervals(5, 15);
+                    let duration = generator.random_duration_in_intervals(8, 40);
+                    let takeover_delay = generator.random_duration_in_intervals(5, 40).min(duration);
+                    generator.add_step(starts_at, Some(duration), absence);
+                    generator.add_step(starts_at + takeover_delay, None, Action::Namesake { node });
                 }
             }
         }
     }
 }
 
-/// Adds a few waves of short-lived nodes, and sometimes a node that joins after they have crashed.
-fn add_short_lived_nodes(draw: &mut ScenarioGenerator<'_>) {
-    let mut at = draw.random_duration_in_intervals(3, 15);
-    for _ in 0..draw.random_in_range(3, 5) {
-        let lifetime = draw.random_duration_in_intervals(0, 1);
-        let action = Action::Wave { count: draw.random_in_range(5, 20), lifetime };
-        draw.add_step(at, None, action);
-        at += lifetime;
+/// Adds three to five waves of short-lived nodes and, in half of the scenarios, a node that joins after they
+/// have crashed.
+fn add_short_lived_nodes(generator: &mut ScenarioGenerator<'_>) {
+    let mut starts_at = generator.random_duration_in_intervals(3, 15);
+    for _ in 0..generator.random_in_range(3, 5) {
+        let lifetime = generator.random_duration_in_intervals(0, 1);
+        let action = Action::Wave { count: generator.random_in_range(5, 20), lifetime };
+        generator.add_step(starts_at, None, action);
+        starts_at += lifetime;
     }
-    if draw.chance_one_in(2) {
-        let later = at + draw.random_duration_in_intervals(10, 30);
-        draw.add_step(later, None, Action::Join {});
+    if generator.chance_one_in(2) {
+        let joins_at = starts_at + generator.random_duration_in_intervals(10, 30);
+        generator.add_step(joins_at, None, Action::Join {});
     }
 }
 
@@ -177,8 +193,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_weather_comes_once_in_fifty_seeds() {
-        let all = [
+    fn each_cluster_fault_occurs_in_at_least_one_of_fifty_seeds() {
+        let all_faults = [
             ClusterFault::LossyNodes,
             ClusterFault::FlappingPartition,
             ClusterFault::MassLeave,
@@ -193,9 +209,9 @@ mod tests {
             ClusterFault::Transfer(TransferFault::UnequalLimits),
             ClusterFault::Transfer(TransferFault::MassJoin),
         ];
-        for weather in all {
-            let seeds = (0..2_000).filter(|&seed| ClusterFault::from_seed(seed) == weather).count();
-            assert!(seeds >= 40, "{weather:?} in {seeds} seeds of 2000");
+        for fault in all_faults {
+            let seed_count = (0..2_000).filter(|&seed| ClusterFault::from_seed(seed) == fault).count();
+            assert!(seed_count >= 40, "{fault:?} in {seed_count} seeds of 2000");
         }
     }
 }

@@ -1,4 +1,10 @@
-//! Draws a scenario from a seed.
+//! Generates a random scenario from a seed, for swarm testing.
+//!
+//! The generator picks a cluster and its settings, adds writes, and then adds a random subset of faults. Most
+//! steps fall into the scenario's fault phase (`chaos`), after which the cluster must converge.
+//!
+//! The order of the random draws defines which scenario a seed produces, so reordering any of them changes
+//! the meaning of existing seeds.
 
 use std::time::Duration;
 
@@ -10,56 +16,61 @@ use tidings_world::scenario::{
     Action, Scenario, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
 };
 
-/// The scenario of `seed`.
+/// Generates the scenario for `seed`. The same seed always gives the same scenario.
 #[must_use]
 pub fn generate_scenario(seed: u64) -> Scenario {
     let mut rng = Rng::new(seed);
     let mut scenario = random_cluster(&mut rng, seed);
-    let weather = ClusterFault::from_seed(seed);
-    let mut of_weather = Rng::new(!seed.rotate_left(7));
-    weather.configure(&mut of_weather, &mut scenario);
-    let mut draw = ScenarioGenerator { rng: &mut rng, scenario: &mut scenario };
-    draw.add_writes();
+    let cluster_fault = ClusterFault::from_seed(seed);
+    let mut cluster_fault_rng = Rng::new(!seed.rotate_left(7));
+    cluster_fault.configure(&mut cluster_fault_rng, &mut scenario);
+    let mut generator = ScenarioGenerator { rng: &mut rng, scenario: &mut scenario };
+    generator.add_writes();
     if seed % 16 == 15 {
-        draw.add_overloads();
+        generator.add_overloads();
         scenario.steps.sort_by_key(|step| step.at);
         return scenario;
     }
-    match draw.rng.random_below(100) {
+    match generator.rng.random_below(100) {
         0..8 => {}
-        8..20 => draw.add_mild_packet_faults(),
-        20..28 => draw.add_one_way_link(),
-        _ => draw.add_mixed_faults(),
+        8..20 => generator.add_mild_packet_faults(),
+        20..28 => generator.add_one_way_link(),
+        _ => generator.add_mixed_faults(),
     }
-    if draw.chance_one_in(3) {
-        draw.add_load_phase();
+    if generator.chance_one_in(3) {
+        generator.add_load_phase();
     }
-    let mut draw = ScenarioGenerator { rng: &mut rng, scenario: &mut scenario };
-    if draw.chance_one_in(3) {
-        draw.add_expiring_values();
+    let mut generator = ScenarioGenerator { rng: &mut rng, scenario: &mut scenario };
+    if generator.chance_one_in(3) {
+        generator.add_expiring_values();
     }
-    if draw.chance_one_in(3) {
-        draw.add_change_requests();
+    if generator.chance_one_in(3) {
+        generator.add_change_requests();
     }
-    if draw.chance_one_in(3) {
-        draw.add_forgotten_nodes();
+    if generator.chance_one_in(3) {
+        generator.add_forgotten_nodes();
     }
-    weather.add_steps(&mut ScenarioGenerator { rng: &mut of_weather, scenario: &mut scenario });
-    // Topics have random numbers of their own, so all else of a seed is the same as without them.
-    let mut of_topics = Rng::new(!seed.rotate_left(23));
-    if of_topics.random_ratio(1, 3) {
-        ScenarioGenerator { rng: &mut of_topics, scenario: &mut scenario }.add_topic_traffic();
+    cluster_fault.add_steps(&mut ScenarioGenerator { rng: &mut cluster_fault_rng, scenario: &mut scenario });
+    // Topic steps use their own generator, so that adding them does not shift the scenario's other random
+    // draws.
+    let mut topic_rng = Rng::new(!seed.rotate_left(23));
+    if topic_rng.random_ratio(1, 3) {
+        ScenarioGenerator { rng: &mut topic_rng, scenario: &mut scenario }.add_topic_traffic();
     }
     avoid_generation_reuse(&mut scenario);
     scenario.steps.sort_by_key(|step| step.at);
     scenario
 }
 
-/// An old copy of a disk and a clock that went back can give the same generation twice, and no node can tell the two
-/// lives apart. So no scenario has both.
+/// Replaces restarts from a stale or torn disk with restarts from an intact disk, if the scenario also sets a
+/// clock back.
+///
+/// The two faults together can give two incarnations of a node the same generation, and no node could tell
+/// them apart.
 fn avoid_generation_reuse(scenario: &mut Scenario) {
-    let goes_back = |step: &Step| matches!(step.action, Action::Clock { by, .. } if by < 0);
-    if scenario.steps.iter().any(goes_back) {
+    let sets_clock_back =
+        |step: &Step| matches!(step.action, Action::Clock { by: offset_secs, .. } if offset_secs < 0);
+    if scenario.steps.iter().any(sets_clock_back) {
         for step in &mut scenario.steps {
             if let Action::Restart { disk: disk @ (DiskAfterCrash::Stale | DiskAfterCrash::Torn), .. } =
                 &mut step.action
@@ -71,33 +82,34 @@ fn avoid_generation_reuse(scenario: &mut Scenario) {
 }
 
 fn random_cluster(rng: &mut Rng, seed: u64) -> Scenario {
-    let (least, most) = match rng.random_below(100) {
+    let (min_nodes, max_nodes) = match rng.random_below(100) {
         0..60 => (2, 8),
         60..87 => (9, 16),
         87..98 => (17, 32),
         _ => (33, 64),
     };
-    let nodes = sample_range(rng, least, most);
+    let node_count = sample_range(rng, min_nodes, max_nodes);
     let interval = choose(rng, &[1_000, 1_000, 1_000, 1_000, 200, 3_000]);
     let interval = Duration::from_millis(interval);
-    let shape = choose(rng, &[Topology::Full; 5]);
-    let shape = if nodes <= 16 && rng.random_ratio(1, 6) {
+    // This draw always gives `Full`, but removing it would change the scenario of every seed.
+    let topology = choose(rng, &[Topology::Full; 5]);
+    let topology = if node_count <= 16 && rng.random_ratio(1, 6) {
         choose(rng, &[Topology::Ring, Topology::Line, Topology::Star])
     } else {
-        shape
+        topology
     };
-    let latest = choose(rng, &[interval / 100, interval / 20, interval / 5]);
+    let max_latency = choose(rng, &[interval / 100, interval / 20, interval / 5]);
     let mode = choose(
         rng,
         &[Mode::PushPull, Mode::PushPull, Mode::PushPull, Mode::PushPull, Mode::Push, Mode::Pull],
     );
-    let chaos = interval * u32::try_from(sample_range(rng, 30, 90)).unwrap_or(30);
+    let fault_phase = interval * u32::try_from(sample_range(rng, 30, 90)).unwrap_or(30);
     Scenario {
         name: format!("seed {seed}"),
         seed,
-        nodes,
-        seeds: sample_range(rng, 1, nodes.min(3)),
-        shape,
+        nodes: node_count,
+        seeds: sample_range(rng, 1, node_count.min(3)),
+        shape: topology,
         mode,
         mongering: random_rumor_spread(rng),
         interval,
@@ -110,105 +122,128 @@ fn random_cluster(rng: &mut Rng, seed: u64) -> Scenario {
         retention: defaults::retention(),
         disk: rng.random_ratio(1, 2),
         drift: Vec::new(),
-        latency: (Duration::from_millis(1), latest.max(Duration::from_millis(2))),
+        latency: (Duration::from_millis(1), max_latency.max(Duration::from_millis(2))),
         tail: Duration::ZERO,
-        chaos,
+        chaos: fault_phase,
         load: Duration::ZERO,
         steps: Vec::new(),
     }
 }
 
 fn random_rumor_spread(rng: &mut Rng) -> RumorSpread {
-    let stop = choose(rng, &[RumorStopRule::Counter(1), RumorStopRule::Counter(3), RumorStopRule::Coin(2)]);
-    let random =
-        RumorSpread::Random { partners: sample_range(rng, 1, 3), feedback: rng.random_ratio(1, 2), stop };
+    let stop_rule =
+        choose(rng, &[RumorStopRule::Counter(1), RumorStopRule::Counter(3), RumorStopRule::Coin(2)]);
+    let random_spread = RumorSpread::Random {
+        partners: sample_range(rng, 1, 3),
+        feedback: rng.random_ratio(1, 2),
+        stop: stop_rule,
+    };
     let ring = RumorSpread::Ring { eager: 0 };
     choose(
         rng,
-        &[ring, ring, ring, ring, RumorSpread::Ring { eager: 2 }, RumorSpread::Off, RumorSpread::Off, random],
+        &[
+            ring,
+            ring,
+            ring,
+            ring,
+            RumorSpread::Ring { eager: 2 },
+            RumorSpread::Off,
+            RumorSpread::Off,
+            random_spread,
+        ],
     )
 }
 
-/// A scenario that is being drawn.
+/// A scenario under construction, with the random number generator that decides its steps.
 pub(super) struct ScenarioGenerator<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) scenario: &'a mut Scenario,
 }
 
-/// A function that adds faults of one kind.
+/// A method that adds faults of one kind to the scenario.
 type FaultGenerator<'a> = fn(&mut ScenarioGenerator<'a>);
 
 impl<'a> ScenarioGenerator<'a> {
-    pub(super) fn chance_one_in(&mut self, many: usize) -> bool {
-        self.rng.random_ratio(1, many)
+    pub(super) fn chance_one_in(&mut self, denominator: usize) -> bool {
+        self.rng.random_ratio(1, denominator)
     }
 
-    pub(super) fn random_in_range(&mut self, least: usize, most: usize) -> usize {
-        sample_range(self.rng, least, most)
+    pub(super) fn random_in_range(&mut self, min: usize, max: usize) -> usize {
+        sample_range(self.rng, min, max)
     }
 
     fn random_node(&mut self) -> usize {
         self.rng.random_below(self.scenario.nodes)
     }
 
-    /// A random share between two numbers of hundredths.
-    pub(super) fn random_probability(&mut self, least: usize, most: usize) -> f64 {
-        let hundredths = u32::try_from(self.random_in_range(least, most)).unwrap_or_default();
-        f64::from(hundredths) / 100.0
+    /// Returns a random probability in whole percent, from `min_percent` to `max_percent` inclusive, as a
+    /// fraction.
+    pub(super) fn random_probability(&mut self, min_percent: usize, max_percent: usize) -> f64 {
+        let percent = u32::try_from(self.random_in_range(min_percent, max_percent)).unwrap_or_default();
+        f64::from(percent) / 100.0
     }
 
-    /// A random time between two numbers of intervals, in tenths of an interval.
-    pub(super) fn random_duration_in_intervals(&mut self, least: usize, most: usize) -> Duration {
-        let tenths = u32::try_from(self.random_in_range(10 * least, 10 * most)).unwrap_or_default();
+    /// Returns a random duration of `min` to `max` gossip intervals, in steps of a tenth of an interval.
+    pub(super) fn random_duration_in_intervals(&mut self, min: usize, max: usize) -> Duration {
+        let tenths = u32::try_from(self.random_in_range(10 * min, 10 * max)).unwrap_or_default();
         self.scenario.interval * tenths / 10
     }
 
-    /// A random moment of the chaos.
+    /// Returns a random time within the scenario's fault phase.
     pub(super) fn random_fault_time(&mut self) -> Duration {
         self.scenario.chaos * u32::try_from(self.rng.random_below(1_000)).unwrap_or_default() / 1_000
     }
 
-    pub(super) fn add_step(&mut self, at: Duration, lasts: Option<Duration>, action: Action) {
-        let may = self.scenario.shape == Topology::Full || !action.may_disconnect_topology();
-        if may && (at < self.scenario.chaos || action.is_write()) {
-            self.scenario.steps.push(Step { at, lasts, every: None, action });
+    /// Adds a step to the scenario. Skips a step that could disconnect a sparse topology, and any step after
+    /// the fault
+    /// phase that is not a write.
+    pub(super) fn add_step(&mut self, starts_at: Duration, duration: Option<Duration>, action: Action) {
+        let fits_topology = self.scenario.shape == Topology::Full || !action.may_disconnect_topology();
+        if fits_topology && (starts_at < self.scenario.chaos || action.is_write()) {
+            self.scenario.steps.push(Step { at: starts_at, lasts: duration, every: None, action });
         }
     }
 
-    /// Lets `action` happen again and again from `at` on, for half of the time.
-    pub(super) fn add_repeating_step(&mut self, at: Duration, lasts: Duration, action: Action) {
-        if at < self.scenario.chaos {
-            self.scenario.steps.push(Step { at, lasts: Some(lasts), every: Some(2 * lasts), action });
+    /// Adds a step that applies `action` for `duration`, pauses for as long, and repeats. Skips the step if
+    /// `starts_at` is after the fault phase.
+    pub(super) fn add_repeating_step(&mut self, starts_at: Duration, duration: Duration, action: Action) {
+        if starts_at < self.scenario.chaos {
+            self.scenario.steps.push(Step {
+                at: starts_at,
+                lasts: Some(duration),
+                every: Some(2 * duration),
+                action,
+            });
         }
     }
 
     fn add_at_random_time(&mut self, action: Action) {
-        let at = self.random_fault_time();
-        self.add_step(at, None, action);
+        let starts_at = self.random_fault_time();
+        self.add_step(starts_at, None, action);
     }
 
     pub(super) fn add_temporary_fault(&mut self, action: Action) {
-        let at = self.random_fault_time();
-        let lasts = self.random_duration_in_intervals(1, 40);
-        self.add_step(at, Some(lasts), action);
+        let starts_at = self.random_fault_time();
+        let duration = self.random_duration_in_intervals(1, 40);
+        self.add_step(starts_at, Some(duration), action);
     }
 
     fn add_writes(&mut self) {
-        let count = self.random_in_range(5, 50);
-        let are_large = self.chance_one_in(4);
-        for _ in 0..count {
+        let write_count = self.random_in_range(5, 50);
+        let has_large_values = self.chance_one_in(4);
+        for _ in 0..write_count {
             let node = self.random_node();
             let key = format!("k{}", self.rng.random_below(6));
-            let bytes = match self.rng.random_below(100) {
-                0..5 if are_large => self.random_in_range(10_000, 60_000),
-                0..30 if are_large => self.random_in_range(1_000, 4_000),
+            let value_bytes = match self.rng.random_below(100) {
+                0..5 if has_large_values => self.random_in_range(10_000, 60_000),
+                0..30 if has_large_values => self.random_in_range(1_000, 4_000),
                 _ => self.random_in_range(2, 120),
             };
             let action = match self.rng.random_below(10) {
-                0..6 => Action::Set { node, key, value: None, bytes: Some(bytes) },
+                0..6 => Action::Set { node, key, value: None, bytes: Some(value_bytes) },
                 6..8 => {
-                    let keys = (0..3).map(|n| format!("m{n}")).collect();
-                    Action::SetMany { node, keys, bytes: Some(bytes) }
+                    let keys = (0..3).map(|index| format!("m{index}")).collect();
+                    Action::SetMany { node, keys, bytes: Some(value_bytes) }
                 }
                 _ => Action::Delete { node, key },
             };
@@ -216,18 +251,19 @@ impl<'a> ScenarioGenerator<'a> {
         }
     }
 
-    /// Nodes that share a host, from which something else takes most of the processors for a while. Nothing else goes wrong.
+    /// Adds periods in which other work takes most of the CPU of a host that the nodes share. Scenarios with
+    /// these overloads have no other faults.
     fn add_overloads(&mut self) {
-        (self.scenario.shape, self.scenario.nodes) =
-            (Topology::Full, self.scenario.nodes.max(self.random_in_range(8, 64)));
+        self.scenario.shape = Topology::Full;
+        self.scenario.nodes = self.scenario.nodes.max(self.random_in_range(8, 64));
         for _ in 0..self.random_in_range(1, 2) {
             let action = Action::Overload { left: self.random_probability(1, 50) };
             self.add_temporary_fault(action);
         }
     }
 
-    /// Values that end by themselves, and tombstones that are collected. All of that is over long before the end of the
-    /// calm.
+    /// Adds keys with a TTL, ephemeral keys and deletes, and sometimes shortens the tombstone grace period.
+    /// All expiry and tombstone collection ends well before the convergence phase does.
     fn add_expiring_values(&mut self) {
         if self.chance_one_in(2) {
             self.scenario.grace = self.random_duration_in_intervals(1, 10);
@@ -236,8 +272,9 @@ impl<'a> ScenarioGenerator<'a> {
             let node = self.random_node();
             let key = format!("k{}", self.rng.random_below(6));
             let ephemeral = self.chance_one_in(3);
-            let ttl = Some(self.random_duration_in_intervals(0, 10).max(Duration::from_millis(1)))
-                .filter(|_| !ephemeral || self.chance_one_in(2));
+            let ttl = self.random_duration_in_intervals(0, 10).max(Duration::from_millis(1));
+            let has_ttl = !ephemeral || self.chance_one_in(2);
+            let ttl = has_ttl.then_some(ttl);
             self.add_at_random_time(Action::SetFor { node, key, ttl, ephemeral });
             if self.chance_one_in(2) {
                 let node = self.random_node();
@@ -247,100 +284,103 @@ impl<'a> ScenarioGenerator<'a> {
         }
         let node = self.random_node();
         let key = "brief".to_owned();
-        let at = self.random_fault_time();
+        let starts_at = self.random_fault_time();
         if node >= self.scenario.seeds {
-            let after = self.random_duration_in_intervals(2, 10);
-            self.add_step(at, None, Action::SetFor { node, key, ttl: None, ephemeral: true });
-            self.add_step(at + after, None, Action::Leave { node });
+            let delay = self.random_duration_in_intervals(2, 10);
+            self.add_step(starts_at, None, Action::SetFor { node, key, ttl: None, ephemeral: true });
+            self.add_step(starts_at + delay, None, Action::Leave { node });
         }
     }
 
-    /// Nodes ask owners to change keys that the owners write, too. At times, all of them ask the same owner. All of
-    /// that is over long before the end of the calm.
+    /// Adds requests in which nodes ask an owner to change keys that the owner also writes. In half of the
+    /// scenarios, all requests go to the same owner. All requests end well before the convergence phase does.
     fn add_change_requests(&mut self) {
-        let one = self.random_node();
-        let is_one = self.chance_one_in(2);
+        let shared_owner = self.random_node();
+        let uses_shared_owner = self.chance_one_in(2);
         for _ in 0..self.random_in_range(1, 15) {
             let node = self.random_node();
-            let owner = if is_one { one } else { self.random_node() };
+            let owner = if uses_shared_owner { shared_owner } else { self.random_node() };
             // Owners grant requests only for keys that begin with `k`.
             let key = if self.chance_one_in(8) {
                 "m0".to_owned()
             } else {
                 format!("k{}", self.rng.random_below(6))
             };
-            let action = Action::Request {
-                node,
-                owner,
-                key,
-                delete: self.chance_one_in(5),
-                expected: choose(
-                    self.rng,
-                    &[
-                        WritePrecondition::Any,
-                        WritePrecondition::Any,
-                        WritePrecondition::Seen,
-                        WritePrecondition::Never,
-                    ],
-                ),
-                ttl: Some(self.random_duration_in_intervals(0, 10).max(Duration::from_millis(1)))
-                    .filter(|_| self.chance_one_in(5)),
-                ephemeral: self.chance_one_in(8),
-                wait: if self.chance_one_in(4) {
-                    self.random_duration_in_intervals(0, 1)
-                } else {
-                    self.random_duration_in_intervals(2, 20)
-                },
+            let delete = self.chance_one_in(5);
+            let expected = choose(
+                self.rng,
+                &[
+                    WritePrecondition::Any,
+                    WritePrecondition::Any,
+                    WritePrecondition::Seen,
+                    WritePrecondition::Never,
+                ],
+            );
+            let ttl = self.random_duration_in_intervals(0, 10).max(Duration::from_millis(1));
+            let ttl = self.chance_one_in(5).then_some(ttl);
+            let ephemeral = self.chance_one_in(8);
+            let wait = if self.chance_one_in(4) {
+                self.random_duration_in_intervals(0, 1)
+            } else {
+                self.random_duration_in_intervals(2, 20)
             };
-            let at = self.random_fault_time();
+            let action = Action::Request { node, owner, key, delete, expected, ttl, ephemeral, wait };
+            let starts_at = self.random_fault_time();
             for _ in 0..choose(self.rng, &[1, 1, 3]) {
-                self.add_step(at, None, action.clone());
+                self.add_step(starts_at, None, action.clone());
             }
         }
     }
 
-    /// Nodes publish on two topics, and others read. Some leave or crash right after a message, and some readers move.
+    /// Adds publishers and subscribers on two topics. Some publishers leave or crash right after publishing,
+    /// and some subscribers move to another node.
     fn add_topic_traffic(&mut self) {
-        // Messages have to be over before the end of the calm if their tombstones are collected soon.
+        // With a short tombstone grace period, messages must expire before the convergence phase ends.
         if self.scenario.grace < defaults::grace() || self.chance_one_in(2) {
             self.scenario.retention = self.random_duration_in_intervals(3, 8).max(Duration::from_millis(100));
         }
         for _ in 0..self.random_in_range(1, 4) {
             let node = self.random_node();
             let topic = self.random_topic();
-            let at = self.random_duration_in_intervals(0, 20);
-            let since = Some(self.random_duration_in_intervals(1, 10)).filter(|_| self.chance_one_in(4));
-            self.add_step(at, None, Action::Subscribe { node, topic, since });
+            let starts_at = self.random_duration_in_intervals(0, 20);
+            let replay_duration = self.random_duration_in_intervals(1, 10);
+            let replay_duration = self.chance_one_in(4).then_some(replay_duration);
+            self.add_step(starts_at, None, Action::Subscribe { node, topic, since: replay_duration });
             if self.chance_one_in(3) {
-                let to = self.random_node();
-                let at = self.random_fault_time();
-                self.add_step(at, None, Action::MoveSubscribers { node, to });
+                let target = self.random_node();
+                let starts_at = self.random_fault_time();
+                self.add_step(starts_at, None, Action::MoveSubscribers { node, to: target });
             }
         }
         for _ in 0..self.random_in_range(1, 3) {
             let node = self.random_node();
             let topic = self.random_topic();
-            let at = self.random_fault_time() / 2;
+            let starts_at = self.random_fault_time() / 2;
             let publish = Action::Publish { node, topic, bytes: Some(self.random_in_range(1, 200)) };
             if self.chance_one_in(2) {
-                let every = Some(self.random_duration_in_intervals(0, 3).max(self.scenario.interval / 5));
-                self.scenario.steps.push(Step { at, lasts: None, every, action: publish.clone() });
+                let period = Some(self.random_duration_in_intervals(0, 3).max(self.scenario.interval / 5));
+                self.scenario.steps.push(Step {
+                    at: starts_at,
+                    lasts: None,
+                    every: period,
+                    action: publish.clone(),
+                });
             }
             for _ in 0..self.random_in_range(1, 10) {
                 self.add_at_random_time(publish.clone());
             }
-            let at = self.random_fault_time();
-            self.add_step(at, None, publish);
+            let starts_at = self.random_fault_time();
+            self.add_step(starts_at, None, publish);
             match self.rng.random_below(4) {
-                0 if node >= self.scenario.seeds => self.add_step(at, None, Action::Leave { node }),
-                0 | 1 => self.add_step(at, None, Action::Crash { node, stays: false }),
+                0 if node >= self.scenario.seeds => self.add_step(starts_at, None, Action::Leave { node }),
+                0 | 1 => self.add_step(starts_at, None, Action::Crash { node, stays: false }),
                 _ => {}
             }
             if self.chance_one_in(2) {
-                let after = self.random_duration_in_intervals(3, 15);
+                let delay = self.random_duration_in_intervals(3, 15);
                 let disk =
                     choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
-                self.add_step(at + after, None, Action::Restart { node, disk });
+                self.add_step(starts_at + delay, None, Action::Restart { node, disk });
             }
         }
     }
@@ -349,67 +389,74 @@ impl<'a> ScenarioGenerator<'a> {
         format!("t{}", self.rng.random_below(2))
     }
 
-    /// Nodes go for good, or for long, and are forgotten: by themselves in the calm at the latest, or because another
-    /// node removes them. Some that only seemed to be gone come back.
+    /// Adds nodes that go away permanently or for a long time, and are then forgotten.
+    ///
+    /// A node is forgotten when another node removes it, or when `forget_after` elapses, which happens in the
+    /// convergence phase at the latest. Some of the nodes come back afterwards.
     fn add_forgotten_nodes(&mut self) {
         self.scenario.forget_after = self.random_duration_in_intervals(60, 90);
         if self.chance_one_in(4) {
-            // The partition lasts so long that each side forgets the other one.
+            // The partition lasts long enough for each side to forget the other.
             self.extend_fault_phase();
             let action = self.random_partition();
-            let at = self.random_duration_in_intervals(2, 10);
-            let lasts = self.random_duration_in_intervals(80, 110);
-            self.add_step(at, Some(lasts), action);
+            let starts_at = self.random_duration_in_intervals(2, 10);
+            let duration = self.random_duration_in_intervals(80, 110);
+            self.add_step(starts_at, Some(duration), action);
         }
         for _ in 0..self.random_in_range(1, 3) {
             let node = self.random_node();
-            let by = self.random_node();
-            let at = self.random_fault_time();
-            let after = self.random_duration_in_intervals(3, 20);
+            let remover = self.random_node();
+            let starts_at = self.random_fault_time();
+            let delay = self.random_duration_in_intervals(3, 20);
             match self.rng.random_below(3) {
-                0 => self.add_step(at, Some(after * 2), Action::Pause { node, lossy: true }),
-                1 if node >= self.scenario.seeds => self.add_step(at, None, Action::Leave { node }),
+                0 => self.add_step(starts_at, Some(delay * 2), Action::Pause { node, lossy: true }),
+                1 if node >= self.scenario.seeds => self.add_step(starts_at, None, Action::Leave { node }),
                 _ => {
-                    let stays = node >= self.scenario.seeds;
-                    self.add_step(at, None, Action::Crash { node, stays });
+                    let stays_down = node >= self.scenario.seeds;
+                    self.add_step(starts_at, None, Action::Crash { node, stays: stays_down });
                 }
             }
-            self.add_step(at + after, None, Action::Remove { node, by });
+            self.add_step(starts_at + delay, None, Action::Remove { node, by: remover });
             if self.chance_one_in(3) {
-                let again = self.random_duration_in_intervals(1, 30);
-                self.add_step(at + after + again, None, Action::Restart { node, disk: DiskAfterCrash::Kept });
+                let restart_delay = self.random_duration_in_intervals(1, 30);
+                self.add_step(
+                    starts_at + delay + restart_delay,
+                    None,
+                    Action::Restart { node, disk: DiskAfterCrash::Kept },
+                );
             }
         }
     }
 
-    /// Makes the chaos long enough for faults in what the protocol counts in sixty intervals.
+    /// Extends the fault phase to 120 gossip intervals, so that a fault can outlast the protocol's
+    /// 60-interval measurement windows.
     fn extend_fault_phase(&mut self) {
         self.scenario.chaos = self.scenario.interval * 120;
     }
 
     fn add_mild_packet_faults(&mut self) {
         self.extend_fault_phase();
-        let share = self.random_probability(1, 10);
-        let most = self.scenario.interval / 5;
-        self.add_step(Duration::ZERO, None, Action::Loss { share });
-        let twice = self.random_probability(0, 10);
-        let held = self.random_probability(0, 10);
-        self.add_step(Duration::ZERO, None, Action::Duplicates { share: twice });
-        self.add_step(Duration::ZERO, None, Action::Hold { share: held, most });
+        let probability = self.random_probability(1, 10);
+        let max_delay = self.scenario.interval / 5;
+        self.add_step(Duration::ZERO, None, Action::Loss { share: probability });
+        let duplicate_probability = self.random_probability(0, 10);
+        let delay_probability = self.random_probability(0, 10);
+        self.add_step(Duration::ZERO, None, Action::Duplicates { share: duplicate_probability });
+        self.add_step(Duration::ZERO, None, Action::Hold { share: delay_probability, most: max_delay });
     }
 
     fn add_one_way_link(&mut self) {
         self.extend_fault_phase();
-        let one = self.random_node();
-        let other = (one + self.random_in_range(1, self.scenario.nodes - 1)) % self.scenario.nodes;
-        let action = Action::OneWay { from: vec![one], to: vec![other] };
-        let at = self.random_duration_in_intervals(5, 10);
-        self.add_step(at, None, action);
+        let sender = self.random_node();
+        let receiver = (sender + self.random_in_range(1, self.scenario.nodes - 1)) % self.scenario.nodes;
+        let action = Action::OneWay { from: vec![sender], to: vec![receiver] };
+        let starts_at = self.random_duration_in_intervals(5, 10);
+        self.add_step(starts_at, None, action);
     }
 
-    /// A few groups of faults, some of them more than once.
+    /// Picks one to five kinds of fault at random, and adds each of them one to three times.
     fn add_mixed_faults(&mut self) {
-        let mut groups: [FaultGenerator<'a>; 14] = [
+        let mut fault_generators: [FaultGenerator<'a>; 14] = [
             Self::add_packet_loss,
             Self::add_reordering_and_duplicates,
             Self::add_corruption,
@@ -426,11 +473,11 @@ impl<'a> ScenarioGenerator<'a> {
             Self::add_address_reuse,
         ];
 
-        self.rng.shuffle(&mut groups);
-        let count = self.random_in_range(1, 5);
-        for group in groups.into_iter().take(count) {
+        self.rng.shuffle(&mut fault_generators);
+        let fault_kind_count = self.random_in_range(1, 5);
+        for add_fault in fault_generators.into_iter().take(fault_kind_count) {
             for _ in 0..self.random_in_range(1, 3) {
-                group(self);
+                add_fault(self);
             }
         }
         if self.chance_one_in(4) {
@@ -439,30 +486,30 @@ impl<'a> ScenarioGenerator<'a> {
     }
 
     fn add_packet_loss(&mut self) {
-        let share = self.random_probability(5, 50);
+        let probability = self.random_probability(5, 50);
         let bursts = Action::Bursts {
             begins: self.random_probability(1, 5),
             ends: self.random_probability(5, 30),
             loss: self.random_probability(50, 100),
         };
-        let action = if self.chance_one_in(3) { bursts } else { Action::Loss { share } };
+        let action = if self.chance_one_in(3) { bursts } else { Action::Loss { share: probability } };
         self.add_temporary_fault(action);
     }
 
     fn add_reordering_and_duplicates(&mut self) {
-        let share = self.random_probability(5, 30);
-        let most = self.random_duration_in_intervals(0, 5);
-        self.add_temporary_fault(Action::Hold { share, most });
-        let share = self.random_probability(2, 15);
-        self.add_temporary_fault(Action::Duplicates { share });
+        let probability = self.random_probability(5, 30);
+        let max_delay = self.random_duration_in_intervals(0, 5);
+        self.add_temporary_fault(Action::Hold { share: probability, most: max_delay });
+        let probability = self.random_probability(2, 15);
+        self.add_temporary_fault(Action::Duplicates { share: probability });
     }
 
     fn add_corruption(&mut self) {
-        let share = self.random_probability(1, 5);
-        self.add_temporary_fault(Action::Damage { share });
+        let probability = self.random_probability(1, 5);
+        self.add_temporary_fault(Action::Damage { share: probability });
         if self.chance_one_in(2) {
-            let bytes = self.random_in_range(300, 1_100);
-            self.add_temporary_fault(Action::Largest { bytes });
+            let path_mtu = self.random_in_range(300, 1_100);
+            self.add_temporary_fault(Action::Largest { bytes: path_mtu });
         }
     }
 
@@ -477,14 +524,14 @@ impl<'a> ScenarioGenerator<'a> {
             ],
         );
         self.add_temporary_fault(Action::Streams { fault });
-        // A value that no datagram carries.
+        // The value is too large for a datagram, so that it needs a stream.
         let node = self.random_node();
-        let bytes = self.random_in_range(2_000, 30_000);
+        let value_bytes = self.random_in_range(2_000, 30_000);
         self.add_at_random_time(Action::Set {
             node,
             key: "large".to_owned(),
             value: None,
-            bytes: Some(bytes),
+            bytes: Some(value_bytes),
         });
     }
 
@@ -494,91 +541,100 @@ impl<'a> ScenarioGenerator<'a> {
     }
 
     fn random_partition(&mut self) -> Action {
-        let mut all: Vec<usize> = (0..self.scenario.nodes).collect();
-        self.rng.shuffle(&mut all);
-        let half = all.len().div_ceil(2);
+        let mut shuffled_nodes: Vec<usize> = (0..self.scenario.nodes).collect();
+        self.rng.shuffle(&mut shuffled_nodes);
+        let half = shuffled_nodes.len().div_ceil(2);
         match self.rng.random_below(6) {
-            // Two halves, a single node, or many sides.
-            0 => Action::Split { sides: vec![all[..half].to_vec(), all[half..].to_vec()] },
-            1 => Action::Split { sides: vec![vec![all[0]], all[1..].to_vec()] },
-            2 => Action::Split { sides: all.chunks(2).map(<[usize]>::to_vec).collect() },
-            // A bridge: one node that sees both halves.
-            3 => Action::Split { sides: vec![all[1..half].to_vec(), all[half..].to_vec()] },
-            4 => Action::OneWay { from: all[..half].to_vec(), to: all[half..].to_vec() },
+            // The first three cases split into two halves, isolate one node, and split into pairs.
+            0 => Action::Split {
+                sides: vec![shuffled_nodes[..half].to_vec(), shuffled_nodes[half..].to_vec()],
+            },
+            1 => Action::Split { sides: vec![vec![shuffled_nodes[0]], shuffled_nodes[1..].to_vec()] },
+            2 => Action::Split { sides: shuffled_nodes.chunks(2).map(<[usize]>::to_vec).collect() },
+            // The node that is on neither side is a bridge that reaches both halves.
+            3 => Action::Split {
+                sides: vec![shuffled_nodes[1..half].to_vec(), shuffled_nodes[half..].to_vec()],
+            },
+            4 => {
+                Action::OneWay { from: shuffled_nodes[..half].to_vec(), to: shuffled_nodes[half..].to_vec() }
+            }
             _ => Action::Ring { reach: self.scenario.nodes / 4 + 1 },
         }
     }
 
     fn add_flapping_partition(&mut self) {
         let action = self.random_partition();
-        let mut at = self.random_fault_time();
-        let span = self.random_duration_in_intervals(1, 8);
+        let mut starts_at = self.random_fault_time();
+        let duration = self.random_duration_in_intervals(1, 8);
         for _ in 0..4 {
-            self.add_step(at, Some(span), action.clone());
-            at += 2 * span;
+            self.add_step(starts_at, Some(duration), action.clone());
+            starts_at += 2 * duration;
         }
     }
 
     fn add_crashes(&mut self) {
         let node = self.random_node();
-        let at = self.random_fault_time();
-        let stays = self.chance_one_in(3) && node >= self.scenario.seeds;
-        self.add_step(at, None, Action::Crash { node, stays });
-        if !stays && self.chance_one_in(2) {
+        let starts_at = self.random_fault_time();
+        let stays_down = self.chance_one_in(3) && node >= self.scenario.seeds;
+        self.add_step(starts_at, None, Action::Crash { node, stays: stays_down });
+        if !stays_down && self.chance_one_in(2) {
             let disk = choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
-            let after = self.random_duration_in_intervals(0, 30);
-            self.add_step(at + after, None, Action::Restart { node, disk });
+            let delay = self.random_duration_in_intervals(0, 30);
+            self.add_step(starts_at + delay, None, Action::Restart { node, disk });
         }
         if self.chance_one_in(6) {
             let disk = choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
-            let within = self.random_duration_in_intervals(1, 5);
-            self.add_at_random_time(Action::MassRestart { disk, within });
+            let restart_window = self.random_duration_in_intervals(1, 5);
+            self.add_at_random_time(Action::MassRestart { disk, within: restart_window });
         }
     }
 
     fn add_disk_faults(&mut self) {
         self.scenario.disk = true;
         let node = self.random_node();
-        let at = self.random_fault_time();
-        let after = self.random_duration_in_intervals(0, 10);
+        let starts_at = self.random_fault_time();
+        let delay = self.random_duration_in_intervals(0, 10);
         if self.chance_one_in(4) {
-            return self.add_temporary_fault(Action::BreakDisk { node });
+            self.add_temporary_fault(Action::BreakDisk { node });
+            return;
         }
         let disk =
             choose(self.rng, &[DiskAfterCrash::Torn, DiskAfterCrash::Stale, DiskAfterCrash::Collected]);
-        self.add_step(at, None, Action::Crash { node, stays: false });
-        self.add_step(at + after, None, Action::Restart { node, disk });
+        self.add_step(starts_at, None, Action::Crash { node, stays: false });
+        self.add_step(starts_at + delay, None, Action::Restart { node, disk });
     }
 
     fn add_pauses(&mut self) {
         let node = self.random_node();
         let lossy = self.chance_one_in(2);
-        let at = self.random_fault_time();
-        let lasts = self.random_duration_in_intervals(1, 60);
-        self.add_step(at, Some(lasts), Action::Pause { node, lossy });
+        let starts_at = self.random_fault_time();
+        let duration = self.random_duration_in_intervals(1, 60);
+        self.add_step(starts_at, Some(duration), Action::Pause { node, lossy });
         if self.chance_one_in(2) {
             let node = self.random_node();
-            let tenths = u32::try_from(self.random_in_range(1, 5)).unwrap_or(1);
-            let work = self.scenario.interval * tenths / 20;
-            self.add_temporary_fault(Action::Slow { node, work });
+            let twentieths = u32::try_from(self.random_in_range(1, 5)).unwrap_or(1);
+            let processing_time = self.scenario.interval * twentieths / 20;
+            self.add_temporary_fault(Action::Slow { node, work: processing_time });
         }
     }
 
     fn add_clock_faults(&mut self) {
         const YEAR_SECS: i64 = 365 * 24 * 3_600;
         let node = self.random_node();
-        let at = self.random_fault_time();
-        // At most one clock is wrong by years. Two such nodes would believe each other.
-        let is_wrong = |step: &Step| matches!(step.action, Action::Clock { by, .. } if by.abs() >= YEAR_SECS);
-        let choices = [10, -10, 3_600, -3_600, -YEAR_SECS, YEAR_SECS, 10 * YEAR_SECS, -10 * YEAR_SECS];
-        let few = if self.scenario.steps.iter().any(is_wrong) { 4 } else { choices.len() };
-        let by = choose(self.rng, &choices[..few]);
-        self.add_step(at, None, Action::Clock { node, by });
+        let starts_at = self.random_fault_time();
+        // At most one clock may be off by years, because two such nodes would find each other's times
+        // plausible.
+        let is_off_by_years = |step: &Step| matches!(step.action, Action::Clock { by: offset_secs, .. } if offset_secs.abs() >= YEAR_SECS);
+        let offsets_secs = [10, -10, 3_600, -3_600, -YEAR_SECS, YEAR_SECS, 10 * YEAR_SECS, -10 * YEAR_SECS];
+        let choice_count =
+            if self.scenario.steps.iter().any(is_off_by_years) { 4 } else { offsets_secs.len() };
+        let offset_secs = choose(self.rng, &offsets_secs[..choice_count]);
+        self.add_step(starts_at, None, Action::Clock { node, by: offset_secs });
         if self.chance_one_in(2) {
             let disk = choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
-            let after = self.random_duration_in_intervals(1, 5);
-            self.add_step(at, None, Action::Crash { node, stays: false });
-            self.add_step(at + after, None, Action::Restart { node, disk });
+            let delay = self.random_duration_in_intervals(1, 5);
+            self.add_step(starts_at, None, Action::Crash { node, stays: false });
+            self.add_step(starts_at + delay, None, Action::Restart { node, disk });
         }
         if self.chance_one_in(2) {
             let drift = choose(self.rng, &[10_000, -10_000, 2_000, -2_000]);
@@ -597,7 +653,8 @@ impl<'a> ScenarioGenerator<'a> {
     }
 
     fn add_name_conflict(&mut self) {
-        // A seed gets no namesake, since that newcomer might have no other node to ask.
+        // A seed node's name is never reused, because the conflicting node might have no other seed to
+        // contact.
         let node = self.random_node();
         if node >= self.scenario.seeds {
             self.add_at_random_time(Action::Namesake { node });
@@ -605,32 +662,38 @@ impl<'a> ScenarioGenerator<'a> {
     }
 
     fn add_address_reuse(&mut self) {
-        let one = self.random_node();
-        let other = self.random_node();
-        if self.chance_one_in(2) && one >= self.scenario.seeds {
-            return self.add_at_random_time(Action::Stranger { node: one });
+        let first_node = self.random_node();
+        let second_node = self.random_node();
+        if self.chance_one_in(2) && first_node >= self.scenario.seeds {
+            self.add_at_random_time(Action::Stranger { node: first_node });
+            return;
         }
-        self.add_at_random_time(Action::Swap { one, other });
+        self.add_at_random_time(Action::Swap { one: first_node, other: second_node });
     }
 
-    /// One node writes much for a while, and other nodes write a little.
+    /// Adds a load phase after the fault phase, in which one node writes heavily and random nodes make a few
+    /// small writes.
     fn add_load_phase(&mut self) {
         self.scenario.load = self.scenario.interval * 30;
         let writer = self.random_node();
-        let begin = self.scenario.chaos;
-        // Less than exchanges carry, about as much, or more than that.
-        let each_time = choose(self.rng, &[200, 500, 1_000]);
-        for turn in 0..90_u32 {
-            let at = begin + self.scenario.load * turn / 90;
-            let key = format!("load{turn}");
-            let bytes = self.random_in_range(each_time / 2, each_time);
-            self.add_step(at, None, Action::Set { node: writer, key, value: None, bytes: Some(bytes) });
-        }
-        for turn in 0..4_u32 {
-            let node = self.random_node();
-            let at = begin + self.scenario.load * (turn + 1) / 12;
+        let load_starts_at = self.scenario.chaos;
+        // These sizes give less load than exchanges can carry, about as much, or more.
+        let max_value_bytes = choose(self.rng, &[200, 500, 1_000]);
+        for write_index in 0..90_u32 {
+            let starts_at = load_starts_at + self.scenario.load * write_index / 90;
+            let key = format!("load{write_index}");
+            let value_bytes = self.random_in_range(max_value_bytes / 2, max_value_bytes);
             self.add_step(
-                at,
+                starts_at,
+                None,
+                Action::Set { node: writer, key, value: None, bytes: Some(value_bytes) },
+            );
+        }
+        for write_index in 0..4_u32 {
+            let node = self.random_node();
+            let starts_at = load_starts_at + self.scenario.load * (write_index + 1) / 12;
+            self.add_step(
+                starts_at,
                 None,
                 Action::Set { node, key: "light".to_owned(), value: None, bytes: Some(20) },
             );
@@ -638,8 +701,8 @@ impl<'a> ScenarioGenerator<'a> {
     }
 }
 
-pub(super) fn sample_range(rng: &mut Rng, least: usize, most: usize) -> usize {
-    least + rng.random_below(most.saturating_sub(least) + 1)
+pub(super) fn sample_range(rng: &mut Rng, min: usize, max: usize) -> usize {
+    min + rng.random_below(max.saturating_sub(min) + 1)
 }
 
 pub(super) fn choose<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
@@ -651,7 +714,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn generated_scenarios_round_trip_through_toml() {
         for seed in 0..300 {
             let scenario = generate_scenario(seed);
             assert_eq!(Scenario::parse(&scenario.to_toml()), Ok(scenario));

@@ -1,24 +1,28 @@
-//! Makes a failing scenario smaller, as long as it still fails.
+//! Minimises a failing scenario, so that the failure is easier to debug and can be kept as a regression test.
+//!
+//! Steps are removed by a simple form of delta debugging (Zeller and Hildebrandt 2002), which drops ever
+//! smaller chunks.
 
 use std::time::Duration;
 
 use tidings_world::scenario::{Scenario, Topology};
 
-/// How many smaller scenarios are tried at most.
+/// The maximum number of candidate scenarios that one call to [`shrink()`] runs.
 const MAX_SHRINK_ATTEMPTS: usize = 800;
 
-/// The smallest scenario found that still fails, which `breaks` decides. Delta debugging (Zeller and Hildebrandt 2002)
-/// drops steps. Then come fewer nodes and plainer settings, then the steps again, and at last shorter times.
+/// Returns the smallest variant of `scenario` that it can find for which `still_fails` returns `true`.
+///
+/// The search drops steps, then nodes, then simplifies the settings, drops steps again, and finally shortens
+/// durations. It calls `still_fails` at most 800 times, and returns `scenario` unchanged if no variant fails.
 #[must_use]
-pub fn shrink(scenario: Scenario, breaks: &dyn Fn(&Scenario) -> bool) -> Scenario {
-    let mut smallest =
-        Shrinker { smallest: scenario, still_fails: breaks, attempts_left: MAX_SHRINK_ATTEMPTS };
-    smallest.drop_steps();
-    smallest.drop_nodes();
-    smallest.simplify_settings();
-    smallest.drop_steps();
-    smallest.shorten_durations();
-    smallest.smallest
+pub fn shrink(scenario: Scenario, still_fails: &dyn Fn(&Scenario) -> bool) -> Scenario {
+    let mut shrinker = Shrinker { smallest: scenario, still_fails, attempts_left: MAX_SHRINK_ATTEMPTS };
+    shrinker.drop_steps();
+    shrinker.drop_nodes();
+    shrinker.simplify_settings();
+    shrinker.drop_steps();
+    shrinker.shorten_durations();
+    shrinker.smallest
 }
 
 struct Shrinker<'a> {
@@ -28,44 +32,50 @@ struct Shrinker<'a> {
 }
 
 impl Shrinker<'_> {
-    /// Takes the scenario that `change` makes, if it still fails. Returns whether it does.
+    /// Applies `change` to a copy of the smallest scenario, and keeps the copy if it still fails. Returns
+    /// whether the copy was kept.
     fn try_change(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
-        let mut smaller = self.smallest.clone();
-        change(&mut smaller);
-        smaller.drop_invalid_steps();
-        if smaller == self.smallest || self.attempts_left == 0 {
+        let mut candidate = self.smallest.clone();
+        change(&mut candidate);
+        candidate.drop_invalid_steps();
+        if candidate == self.smallest || self.attempts_left == 0 {
             return false;
         }
         self.attempts_left -= 1;
-        let does = (self.still_fails)(&smaller);
-        if does {
-            self.smallest = smaller;
+        let fails = (self.still_fails)(&candidate);
+        if fails {
+            self.smallest = candidate;
         }
-        does
+        fails
     }
 
-    /// Drops steps, many at once at first.
+    /// Tries to drop chunks of consecutive steps, starting with all steps and halving the chunk length down
+    /// to one.
     fn drop_steps(&mut self) {
-        let mut size = self.smallest.steps.len();
-        while size > 0 {
-            let mut at = 0;
-            while at < self.smallest.steps.len() {
-                let end = (at + size).min(self.smallest.steps.len());
-                if !self.try_change(|scenario| drop(scenario.steps.drain(at..end))) {
-                    at = end;
+        let mut chunk_len = self.smallest.steps.len();
+        while chunk_len > 0 {
+            let mut start = 0;
+            while start < self.smallest.steps.len() {
+                let end = (start + chunk_len).min(self.smallest.steps.len());
+                if !self.try_change(|scenario| drop(scenario.steps.drain(start..end))) {
+                    start = end;
                 }
             }
-            size /= 2;
+            chunk_len /= 2;
         }
     }
 
     fn drop_nodes(&mut self) {
-        let fewer = |scenario: &mut Scenario, nodes: usize| {
-            scenario.nodes = nodes;
-            scenario.seeds = scenario.seeds.min(nodes);
+        let set_node_count = |scenario: &mut Scenario, node_count: usize| {
+            scenario.nodes = node_count;
+            scenario.seeds = scenario.seeds.min(node_count);
         };
-        while self.smallest.nodes > 3 && self.try_change(|scenario| fewer(scenario, scenario.nodes / 2)) {}
-        while self.smallest.nodes > 2 && self.try_change(|scenario| fewer(scenario, scenario.nodes - 1)) {}
+        while self.smallest.nodes > 3
+            && self.try_change(|scenario| set_node_count(scenario, scenario.nodes / 2))
+        {}
+        while self.smallest.nodes > 2
+            && self.try_change(|scenario| set_node_count(scenario, scenario.nodes - 1))
+        {}
     }
 
     fn simplify_settings(&mut self) {
@@ -83,13 +93,15 @@ impl Shrinker<'_> {
         self.try_change(|scenario| scenario.latency = (Duration::from_millis(1), Duration::from_millis(10)));
     }
 
-    /// Ends the chaos sooner, and drops how long steps last.
+    /// Tries to shorten the fault phase, and to remove each step's duration.
     fn shorten_durations(&mut self) {
-        let last = self.smallest.steps.iter().map(|step| step.at).max().unwrap_or_default();
+        let last_step_at = self.smallest.steps.iter().map(|step| step.at).max().unwrap_or_default();
         let second = Duration::from_secs(1);
-        while self.smallest.chaos / 2 > last + second && self.try_change(|scenario| scenario.chaos /= 2) {}
-        for step in 0..self.smallest.steps.len() {
-            self.try_change(|scenario| scenario.steps[step].lasts = None);
+        while self.smallest.chaos / 2 > last_step_at + second
+            && self.try_change(|scenario| scenario.chaos /= 2)
+        {}
+        for step_index in 0..self.smallest.steps.len() {
+            self.try_change(|scenario| scenario.steps[step_index].lasts = None);
         }
     }
 }
@@ -101,29 +113,29 @@ mod tests {
     use tidings_world::scenario::Action;
 
     #[test]
-    fn what_matters_is_left() {
-        let crashed = |scenario: &Scenario| {
-            let node = |step: &tidings_world::scenario::Step| {
+    fn keeps_only_what_the_failure_needs() {
+        let first_crashed_node = |scenario: &Scenario| {
+            let crashed_node = |step: &tidings_world::scenario::Step| {
                 if let Action::Crash { node, .. } = step.action { Some(node) } else { None }
             };
-            scenario.steps.iter().find_map(node)
+            scenario.steps.iter().find_map(crashed_node)
         };
-        let has_crash = |scenario: &Scenario| crashed(scenario).is_some();
+        let has_crash = |scenario: &Scenario| first_crashed_node(scenario).is_some();
         let scenario =
             (0..).map(generate_scenario).find(|scenario| has_crash(scenario)).expect("some seed has one");
-        let small = shrink(scenario, &|scenario| has_crash(scenario) && scenario.nodes >= 2);
-        let node = crashed(&small).expect("the crash is left");
-        assert_eq!((small.steps.len(), small.nodes, small.fanout), (1, (node + 1).max(2), 1));
+        let shrunk = shrink(scenario, &|scenario| has_crash(scenario) && scenario.nodes >= 2);
+        let node = first_crashed_node(&shrunk).expect("the crash is left");
+        assert_eq!((shrunk.steps.len(), shrunk.nodes, shrunk.fanout), (1, (node + 1).max(2), 1));
     }
 
     #[test]
-    fn it_comes_to_an_end() {
-        let tries = std::cell::Cell::new(0);
-        let never = |_: &Scenario| {
-            tries.set(tries.get() + 1);
+    fn returns_the_original_scenario_when_no_smaller_one_fails() {
+        let attempts = std::cell::Cell::new(0);
+        let never_fails = |_: &Scenario| {
+            attempts.set(attempts.get() + 1);
             false
         };
-        assert_eq!(shrink(generate_scenario(3), &never), generate_scenario(3));
-        assert!(tries.get() <= MAX_SHRINK_ATTEMPTS);
+        assert_eq!(shrink(generate_scenario(3), &never_fails), generate_scenario(3));
+        assert!(attempts.get() <= MAX_SHRINK_ATTEMPTS);
     }
 }

@@ -1,4 +1,7 @@
-//! Conditions under which state is hard to transfer to a node.
+//! Fault patterns for swarm scenarios that make it hard to transfer state to a node.
+//!
+//! They exercise the transfer of large values and large replicas, for example over a low path MTU or a slow
+//! link. `cluster_faults.rs` decides which seeds get one.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -8,25 +11,26 @@ use tidings_world::scenario::{Action, Scenario, StreamFaultKind, Topology, defau
 
 use super::generate::{ScenarioGenerator, choose};
 
-/// What stands between a node and the state of the others.
+/// A condition that makes it hard for a node to receive the state of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TransferFault {
-    /// Long datagrams are dropped and streams stall, while a node writes a long value.
+    /// Large datagrams are dropped and streams stall or are refused, while a node writes a large value.
     LowPathMtu,
-    /// A node joins over a slow link, after a large owner has collected a tombstone.
+    /// A node joins over a slow link, after an owner with a lot of data has garbage-collected a tombstone.
     SlowLinks,
-    /// A node joins whose `max_bytes` is too low for one of the owners.
+    /// A node joins with a `max_bytes` limit that is lower than the size of one owner's data.
     UnequalLimits,
-    /// Many nodes join at once.
+    /// Many nodes join at the same time.
     MassJoin,
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-/// How long the obstacle lasts after the last write if it is the only fault. All state has to arrive in that time.
+/// The time by which the fault phase is extended when a transfer fault is the only fault. All state must
+/// arrive within this time, while the fault is still active.
 const CONVERGENCE_ALLOWANCE: Duration = Duration::from_secs(240);
 
 impl TransferFault {
-    /// Changes the settings of the cluster as the obstacle needs it.
+    /// Adjusts the scenario's topology, size limit and cluster size to what this fault needs.
     pub(super) fn configure(self, scenario: &mut Scenario) {
         scenario.shape = Topology::Full;
         scenario.max_bytes = defaults::max_bytes();
@@ -35,59 +39,60 @@ impl TransferFault {
         }
     }
 
-    /// Adds the steps of the obstacle. In half of the scenarios they replace all other faults, so that the checker can
-    /// demand progress while the obstacle lasts.
-    pub(super) fn add_steps(self, draw: &mut ScenarioGenerator<'_>) {
-        let is_only_fault = self != Self::MassJoin && draw.chance_one_in(2);
+    /// Adds the steps that cause this fault. Except with `MassJoin`, half of the scenarios lose all their
+    /// other faults, so that the checker can require progress while this fault is active.
+    pub(super) fn add_steps(self, generator: &mut ScenarioGenerator<'_>) {
+        let is_only_fault = self != Self::MassJoin && generator.chance_one_in(2);
         if is_only_fault {
-            remove_faults(draw.scenario);
+            remove_faults(generator.scenario);
         }
-        let node = draw.random_in_range(0, draw.scenario.nodes - 1);
-        let at = draw.random_fault_time() / 2;
+        let node = generator.random_in_range(0, generator.scenario.nodes - 1);
+        let starts_at = generator.random_fault_time() / 2;
         match self {
             Self::LowPathMtu => {
-                let bytes = draw.random_in_range(512, 1_150);
-                draw.add_step(at, None, Action::Largest { bytes });
-                let fault = choose(draw.rng, &[StreamFaultKind::Stalled, StreamFaultKind::Refused]);
-                draw.add_step(at, None, Action::Streams { fault });
-                add_bulk_writes(draw, at + SECOND, node, 1, 20_000);
+                let path_mtu = generator.random_in_range(512, 1_150);
+                generator.add_step(starts_at, None, Action::Largest { bytes: path_mtu });
+                let fault = choose(generator.rng, &[StreamFaultKind::Stalled, StreamFaultKind::Refused]);
+                generator.add_step(starts_at, None, Action::Streams { fault });
+                add_bulk_writes(generator, starts_at + SECOND, node, 1, 20_000);
             }
             Self::SlowLinks => {
-                draw.scenario.grace = draw.scenario.interval;
-                add_bulk_writes(draw, SECOND, node, 4, 50_000);
-                draw.add_step(2 * SECOND, None, Action::Delete { node, key: "bulk0".to_owned() });
-                let at = draw.scenario.chaos * 3 / 4;
-                let bytes = to_non_zero_u32(draw.random_in_range(6_000, 12_000));
-                draw.add_step(at, None, Action::Bandwidth { bytes });
-                draw.add_step(at, None, Action::Join {});
+                generator.scenario.grace = generator.scenario.interval;
+                add_bulk_writes(generator, SECOND, node, 4, 50_000);
+                generator.add_step(2 * SECOND, None, Action::Delete { node, key: "bulk0".to_owned() });
+                let joins_at = generator.scenario.chaos * 3 / 4;
+                let bandwidth = to_non_zero_u32(generator.random_in_range(6_000, 12_000));
+                generator.add_step(joins_at, None, Action::Bandwidth { bytes: bandwidth });
+                generator.add_step(joins_at, None, Action::Join {});
             }
             Self::UnequalLimits => {
-                let bytes = to_non_zero_u32(draw.random_in_range(4_000, 16_000));
-                draw.add_step(at, None, Action::JoinWithLimit { bytes });
-                let (count, bytes) = choose(draw.rng, &[(3, 20_000), (100, 500)]);
-                let at = draw.random_fault_time() / 2;
-                add_bulk_writes(draw, at, node, count, bytes);
+                let max_bytes = to_non_zero_u32(generator.random_in_range(4_000, 16_000));
+                generator.add_step(starts_at, None, Action::JoinWithLimit { bytes: max_bytes });
+                let (key_count, value_bytes) = choose(generator.rng, &[(3, 20_000), (100, 500)]);
+                let writes_at = generator.random_fault_time() / 2;
+                add_bulk_writes(generator, writes_at, node, key_count, value_bytes);
             }
             Self::MassJoin => {
-                let bytes = choose(draw.rng, &[100, 5_000]);
-                add_bulk_writes(draw, at / 2, node, 10, bytes);
-                for _ in 0..draw.random_in_range(4, 16) {
-                    draw.add_step(at, None, Action::Join {});
+                let value_bytes = choose(generator.rng, &[100, 5_000]);
+                add_bulk_writes(generator, starts_at / 2, node, 10, value_bytes);
+                for _ in 0..generator.random_in_range(4, 16) {
+                    generator.add_step(starts_at, None, Action::Join {});
                 }
             }
         }
         if is_only_fault {
-            draw.scenario.chaos += CONVERGENCE_ALLOWANCE;
+            generator.scenario.chaos += CONVERGENCE_ALLOWANCE;
         }
     }
 }
 
-/// Keeps only the plain writes of the chaos, in a cluster with the default mode and interval.
+/// Removes all steps except the plain sets and deletes of the fault phase, and restores the default gossip
+/// mode and timing.
 fn remove_faults(scenario: &mut Scenario) {
-    let chaos = scenario.chaos;
-    scenario
-        .steps
-        .retain(|step| step.at < chaos && matches!(step.action, Action::Set { .. } | Action::Delete { .. }));
+    let fault_phase = scenario.chaos;
+    scenario.steps.retain(|step| {
+        step.at < fault_phase && matches!(step.action, Action::Set { .. } | Action::Delete { .. })
+    });
     scenario.mode = Mode::PushPull;
     scenario.interval = SECOND;
     scenario.load = Duration::ZERO;
@@ -96,13 +101,19 @@ fn remove_faults(scenario: &mut Scenario) {
     scenario.forget_after = defaults::forget_after();
 }
 
-/// Lets `node` write `count` values of `bytes` bytes.
-fn add_bulk_writes(draw: &mut ScenarioGenerator<'_>, at: Duration, node: usize, count: usize, bytes: usize) {
-    for number in 0..count {
-        draw.add_step(
-            at,
+/// Adds steps in which `node` writes `key_count` keys, each with a value of `value_bytes` bytes.
+fn add_bulk_writes(
+    generator: &mut ScenarioGenerator<'_>,
+    writes_at: Duration,
+    node: usize,
+    key_count: usize,
+    value_bytes: usize,
+) {
+    for index in 0..key_count {
+        generator.add_step(
+            writes_at,
             None,
-            Action::Set { node, key: format!("bulk{number}"), value: None, bytes: Some(bytes) },
+            Action::Set { node, key: format!("bulk{index}"), value: None, bytes: Some(value_bytes) },
         );
     }
 }

@@ -1,4 +1,7 @@
-//! Addresses: where an agent serves HTTP, and checks that apply to any address.
+//! Parses and formats the addresses on which an agent serves its HTTP API.
+//!
+//! The daemon's configuration and the client's `--api` flag share this syntax. The module also has small
+//! helpers for IP addresses in general.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -8,32 +11,34 @@ use serde_json::{Value, json};
 
 use crate::input::{parse_list, parse_path};
 
-/// Where an agent serves HTTP. There is one place at least.
+/// The listeners of an agent's HTTP API: a TCP address, a Unix socket, or both. At least one is set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiAddress {
+    /// The TCP address, or `None` if the agent serves only on a Unix socket.
     pub address: Option<SocketAddr>,
-    /// The path of the Unix socket.
+    /// The path of the Unix socket, or `None` if the agent serves only on TCP.
     pub unix_socket: Option<PathBuf>,
 }
 
 impl ApiAddress {
-    /// Reads a text or a list with an address, a Unix socket, or one of each. `https://` is accepted if the agent
-    /// `has_certificate`.
-    pub fn parse(given: &Value, has_certificate: bool) -> Option<Self> {
-        let mut served = Self { address: None, unix_socket: None };
-        for text in parse_list(given)? {
-            let is_second = match parse_unix_socket_url(text) {
-                Some(path) => served.unix_socket.replace(path?).is_some(),
-                None => served.address.replace(parse_http_address(text, has_certificate)?).is_some(),
+    /// Parses a string or a list that contains a TCP address, a Unix socket, or one of each.
+    ///
+    /// The scheme `https://` is accepted only if `has_certificate` is true. Returns `None` for invalid input.
+    pub fn parse(setting: &Value, has_certificate: bool) -> Option<Self> {
+        let mut api_address = Self { address: None, unix_socket: None };
+        for text in parse_list(setting)? {
+            let is_duplicate = match parse_unix_socket_url(text) {
+                Some(path) => api_address.unix_socket.replace(path?).is_some(),
+                None => api_address.address.replace(parse_http_address(text, has_certificate)?).is_some(),
             };
-            if is_second {
+            if is_duplicate {
                 return None;
             }
         }
-        (served.address.is_some() || served.unix_socket.is_some()).then_some(served)
+        (api_address.address.is_some() || api_address.unix_socket.is_some()).then_some(api_address)
     }
 
-    /// As it is given: a text, or a list if there are two places.
+    /// Returns the value as a configuration file would have it: a string for one listener, or a list for two.
     pub fn to_json(&self) -> Value {
         match (&self.address, self.socket_url()) {
             (Some(address), Some(socket)) => json!([address, socket]),
@@ -42,12 +47,12 @@ impl ApiAddress {
         }
     }
 
-    /// The Unix socket as commands take it: `unix:PATH`.
+    /// Returns the Unix socket, if there is one, in the form `unix:PATH` that `--api` accepts.
     pub fn socket_url(&self) -> Option<String> {
         self.unix_socket.as_ref().map(|path| socket_url(path))
     }
 
-    /// Whether each place of `other` is also one of these.
+    /// Returns whether every listener of `other` is also a listener of `self`.
     pub fn includes(&self, other: &Self) -> bool {
         (other.address.is_none() || self.address == other.address)
             && (other.unix_socket.is_none() || self.unix_socket == other.unix_socket)
@@ -55,7 +60,7 @@ impl ApiAddress {
 }
 
 impl fmt::Display for ApiAddress {
-    /// Writes the address. Where there is none, it writes the Unix socket.
+    /// Writes the TCP address, or the Unix socket if there is no TCP address.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.address, self.socket_url()) {
             (Some(address), _) => write!(f, "{address}"),
@@ -65,33 +70,36 @@ impl fmt::Display for ApiAddress {
     }
 }
 
-/// The Unix socket `path` as commands take it.
+/// Formats the path of a Unix socket as `unix:PATH`, the form that `--api` accepts.
 pub fn socket_url(path: &Path) -> String {
     format!("unix:{}", path.display())
 }
 
-/// The path in `unix:PATH` or `unix://PATH`. The outer `None` says that `text` names no Unix socket, and the inner one
-/// that its path can't be one.
+/// Extracts the path from `unix:PATH` or `unix://PATH`.
+///
+/// Returns `None` if `text` does not start with `unix:`, and `Some(None)` if it does but the path is invalid.
 pub fn parse_unix_socket_url(text: &str) -> Option<Option<PathBuf>> {
-    let rest = text.strip_prefix("unix:")?;
-    Some(parse_path(rest.strip_prefix("//").unwrap_or(rest)))
+    let path = text.strip_prefix("unix:")?;
+    Some(parse_path(path.strip_prefix("//").unwrap_or(path)))
 }
 
 fn parse_http_address(text: &str, has_certificate: bool) -> Option<SocketAddr> {
-    let rest =
+    let without_scheme =
         text.strip_prefix("http://").or_else(|| text.strip_prefix("https://").filter(|_| has_certificate));
-    let authority = rest.map(|rest| rest.strip_suffix('/').unwrap_or(rest));
-    tidings::config::parse_address(authority.unwrap_or(text), 8435)
+    let authority =
+        without_scheme.map(|without_scheme| without_scheme.strip_suffix('/').unwrap_or(without_scheme));
+    tidings::parse_address(authority.unwrap_or(text), 8435)
 }
 
-/// `text` with the brackets that it lacks, if it is an IPv6 address with a port. `None` if it lacks none.
+/// Rewrites an IPv6 address with a port but without brackets, so that `::1:80` becomes `[::1]:80`. Returns
+/// `None` for any other text.
 pub fn add_missing_ipv6_brackets(text: &str) -> Option<String> {
     let (ip, port) = text.rsplit_once(':')?;
-    let is_one = !text.starts_with('[') && ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6());
-    (is_one && port.parse::<u16>().is_ok()).then(|| format!("[{ip}]:{port}"))
+    let is_bare_ipv6 = !text.starts_with('[') && ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6());
+    (is_bare_ipv6 && port.parse::<u16>().is_ok()).then(|| format!("[{ip}]:{port}"))
 }
 
-/// Whether only this machine can be at `ip`.
+/// Returns whether `ip` is a loopback address, including IPv4 loopback addresses that are mapped to IPv6.
 pub fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
@@ -100,14 +108,14 @@ pub fn is_loopback(ip: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn read(given: &Value) -> Option<Value> {
-        ApiAddress::parse(given, false).map(|served| served.to_json())
+    fn parse_to_json(setting: &Value) -> Option<Value> {
+        ApiAddress::parse(setting, false).map(|api_address| api_address.to_json())
     }
 
     #[test]
-    fn an_address_and_a_socket_may_be_given() {
+    fn accepts_an_address_a_socket_or_both() {
         let both = json!(["127.0.0.1:1", "unix:/run/t.sock"]);
-        for (given, shown) in [
+        for (setting, expected) in [
             (json!("127.0.0.1:1"), json!("127.0.0.1:1")),
             (json!("http://127.0.0.1:1/"), json!("127.0.0.1:1")),
             (json!("unix:/run/t.sock"), json!("unix:/run/t.sock")),
@@ -115,13 +123,13 @@ mod tests {
             (json!("unix:/run/t.sock, 127.0.0.1:1"), both.clone()),
             (both.clone(), both.clone()),
         ] {
-            assert_eq!(read(&given), Some(shown), "{given}");
+            assert_eq!(parse_to_json(&setting), Some(expected), "{setting}");
         }
     }
 
     #[test]
-    fn two_of_a_kind_and_what_is_none_are_refused() {
-        for given in [
+    fn rejects_empty_duplicate_and_malformed_addresses() {
+        for setting in [
             json!(""),
             json!([]),
             json!("unix:"),
@@ -131,20 +139,20 @@ mod tests {
             json!("https://127.0.0.1:1"),
             json!(["127.0.0.1:1", 5]),
         ] {
-            assert_eq!(read(&given), None, "{given}");
+            assert_eq!(parse_to_json(&setting), None, "{setting}");
         }
         assert!(ApiAddress::parse(&json!("https://127.0.0.1:1"), true).is_some());
     }
 
     #[test]
-    fn a_part_is_included() {
-        let served = |text: &str| ApiAddress::parse(&json!(text), false).expect("places");
-        let both = served("127.0.0.1:1,unix:/a");
+    fn includes_only_subsets_of_its_listeners() {
+        let parse_address = |text: &str| ApiAddress::parse(&json!(text), false).expect("a valid address");
+        let both = parse_address("127.0.0.1:1,unix:/a");
         for (other, is_included) in
             [("unix:/a", true), ("127.0.0.1:1", true), ("unix:/b", false), ("127.0.0.1:2,unix:/a", false)]
         {
-            assert_eq!(both.includes(&served(other)), is_included, "{other}");
+            assert_eq!(both.includes(&parse_address(other)), is_included, "{other}");
         }
-        assert!(!served("unix:/a").includes(&both));
+        assert!(!parse_address("unix:/a").includes(&both));
     }
 }

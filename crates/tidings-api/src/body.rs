@@ -1,4 +1,7 @@
-//! The JSON of the interface: bodies that the agent serves and the commands read.
+//! The JSON bodies of the HTTP API for members, keys, service instances, status and errors.
+//!
+//! The daemon builds them from the library's types, and the command-line client parses them. Doc comments on
+//! types that derive `JsonSchema` appear in `/openapi.json`, so they are written for API users.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,74 +21,78 @@ use crate::address::ApiAddress;
 use crate::text::{format_count, format_truncated_list};
 use crate::time::{saturating_millis, timestamp_ago};
 
-/// A node, as the agent sees it.
+/// A member of the cluster, as seen by this agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberBody {
     pub name: String,
-    /// Where it gossips.
+    /// The address on which the node gossips.
     pub address: SocketAddr,
-    /// The incarnation of the node: it grows with each start.
+    /// The number of the node's current incarnation, which increases with each restart.
     pub generation: u64,
-    /// The newest round of the node that is known.
+    /// The node's latest heartbeat known to this agent. It counts the node's gossip rounds in this
+    /// incarnation.
     pub heartbeat: u64,
     pub state: MemberStateBody,
-    /// The suspicion that it crashed.
+    /// The failure detector's suspicion level (phi accrual). The higher it is, the more likely the node has
+    /// crashed.
     pub phi: f64,
-    /// How many keys it has.
+    /// The number of keys that the node owns.
     pub keys: usize,
-    /// Up to which version it is known.
+    /// The highest version of the node's writes that this agent has received.
     pub max_version: u64,
-    /// Whether it is the agent's own node.
+    /// Whether this member is the agent's own node.
     #[serde(rename = "self")]
     pub is_self: bool,
-    /// Whether the node is live and answers others. If it is `false` for a live node, the node is suspected. Absent
-    /// from agents of earlier releases.
+    /// Whether the node is live and responds to other nodes. A live node with `false` here is suspected.
+    /// Agents of earlier releases omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answers: Option<bool>,
-    /// In how many milliseconds the node is forgotten if it stays away. Absent if it is live.
+    /// The time in milliseconds until the node is forgotten, unless it returns. Absent if the node is live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forgotten_in_ms: Option<u64>,
-    /// The release that it runs. Absent for early releases.
+    /// The Tidings release that the node runs. Absent for nodes of early releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// Its failure domain, if it has one.
+    /// The node's zone (failure domain), if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Since when it is in its state, if this agent knows that. It can be longer ago than the changes in the history.
+    /// When the node entered its current state, if this agent knows. This can be earlier than the oldest
+    /// entry in the node's history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// How many milliseconds ago it last showed that it runs, to this agent or to a node that told it. Absent for the
-    /// agent's own node.
+    /// The time in milliseconds since the last contact with the node, either directly or as reported by
+    /// another node. Absent for the agent's own node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_contact_ms: Option<u64>,
-    /// Since when it is suspected. Absent if it is not.
+    /// When the node became suspected. Absent if it is not suspected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspected_since: Option<String>,
-    /// Where its agent serves HTTP, as `10.0.0.7:8435`. Absent if other machines can't reach it there.
+    /// The address of the node's HTTP API, for example `10.0.0.7:8435`. Absent if other machines cannot reach
+    /// that API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
-    /// Its place on the ring of ids, counted from 0.
+    /// The node's zero-based position on the ring of node IDs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<usize>,
 }
 
-/// A node that was forgotten.
+/// A former member that was removed or was gone for too long. Only its death certificate is kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ForgottenBody")]
 pub struct ForgottenMemberBody {
     pub name: String,
     pub generation: u64,
-    /// The newest heartbeat that is known. Absent if the node had departed.
+    /// The node's last known heartbeat. Absent if the node had left the cluster gracefully.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<u64>,
     pub state: MemberStateBody,
-    /// How many milliseconds ago the node was forgotten.
+    /// The time in milliseconds since the node was forgotten.
     pub forgotten_for_ms: u64,
-    /// For how many more milliseconds this is remembered.
+    /// The remaining time in milliseconds for which the agent keeps the node's death certificate.
     pub remembered_for_ms: u64,
 }
 
-/// A node, also one that was forgotten.
+/// An entry of the member list: either a current member or a forgotten one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(rename = "AnyMember")]
@@ -95,16 +102,16 @@ pub enum KnownOrForgottenMember {
 }
 
 impl KnownOrForgottenMember {
-    /// Returns the node, unless it was forgotten.
+    /// Returns the member, or `None` if it has been forgotten.
     pub fn as_known(&self) -> Option<&MemberBody> {
         match self {
-            Self::Known(known) => Some(known),
+            Self::Known(member) => Some(member),
             Self::Forgotten(_) => None,
         }
     }
 }
 
-/// An instance of a service, as the agent sees it.
+/// An instance of a service, as seen by this agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceBody {
     pub service: String,
@@ -115,49 +122,52 @@ pub struct InstanceBody {
     pub tags: BTreeMap<String, String>,
     pub weight: u16,
     pub zone: Option<String>,
-    /// `passing`, `failing` or `maintenance`.
+    /// The instance's health: `passing`, `failing` or `maintenance`.
     pub health: String,
-    /// Whether a check decides about its health. Without one, an instance is `passing` unless it was registered otherwise.
-    /// Absent if its node does not say, as those of earlier releases.
+    /// Whether a health check determines `health`. Without a check, an instance is `passing` unless it was
+    /// registered with another health. Absent if the instance's node does not report this, as in earlier
+    /// releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<bool>,
-    /// Since when it has this health, as this agent saw it. Absent if that was so before.
+    /// When this agent saw the instance change to its current health. Absent if the agent did not see the
+    /// change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// Whether it can be asked now.
+    /// Whether the instance can serve requests now: it is passing, and its node is live.
     pub live: bool,
-    /// Whether it was last known to be passing, but its node is unreachable, does not answer, or can no longer observe it.
-    /// Absent otherwise.
+    /// Whether the instance was last known to be passing, but its node is unreachable, is suspected, or can
+    /// no longer observe the instance. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubtful: bool,
-    /// Why it is not live.
+    /// The reason why the instance is not live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// How many requests it has under way. Lists leave it out, since it changes so often that no client could wait for
-    /// other changes.
+    /// The number of requests that the instance is handling. Lists omit this field, because it changes so
+    /// often that it would wake every blocking query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<f64>,
-    /// Its check. Only the agent that registered the instance knows it, and the next four.
+    /// The definition of the health check. Only the agent that registered the instance reports this field,
+    /// `every`, `timeout`, `remove_after` and `error`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<String>,
-    /// The time between two checks.
+    /// The interval between health checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every: Option<String>,
-    /// The time limit of a check.
+    /// The timeout of each health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<String>,
-    /// For how long it may fail before it is deregistered.
+    /// How long the instance may keep failing before it is deregistered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remove_after: Option<String>,
-    /// Why the last check failed.
+    /// The reason why the last health check failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// A likely mistake in the registration, which is no error.
+    /// A warning about a likely mistake in the registration, which was accepted nevertheless.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-/// The names of an instance of a service.
+/// The service name, instance ID and node name that together identify a service instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceName {
     pub service: String,
@@ -172,13 +182,13 @@ impl fmt::Display for InstanceName {
     }
 }
 
-/// An owner of a key.
+/// A node or service instance to which rendezvous hashing assigns a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PlaceBody")]
 pub struct AssignedNodeBody {
-    /// The node.
+    /// The name of the node.
     pub name: String,
-    /// The ID of the instance, if the owners are instances of a service.
+    /// The ID of the instance. Present only if the key was assigned among the instances of a service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub address: SocketAddr,
@@ -220,23 +230,23 @@ impl From<&Instance> for AssignedNodeBody {
     }
 }
 
-/// What a removal did.
+/// The result of removing a node from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "RemovedBody")]
 pub struct RemovedNodeBody {
     pub name: String,
-    /// The state of the node before: `unreachable`, `departed`, or `forgotten`.
+    /// The node's state before the removal: `unreachable`, `departed` or `forgotten`.
     pub was: MemberStateBody,
-    /// How many milliseconds ago the last contact with the node was. If it was forgotten before, how many
-    /// milliseconds ago that was.
+    /// The time in milliseconds since the last contact with the node or, if it was already forgotten, since
+    /// it was forgotten.
     pub quiet_ms: u64,
-    /// How many of its keys are no longer shared.
+    /// The number of the node's keys that were dropped with it.
     pub keys: usize,
-    /// For how many milliseconds it is remembered that it was forgotten.
+    /// How long the node's death certificate is kept, in milliseconds.
     pub remembered_for_ms: u64,
 }
 
-/// The state of a node, as the agent sees it.
+/// The membership state of a node, as seen by this agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "State")]
@@ -247,7 +257,7 @@ pub enum MemberStateBody {
     Forgotten,
 }
 
-/// A key of an owner, and its value.
+/// A key with its value, its version and the node that owns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "EntryBody")]
 pub struct KeyEntryBody {
@@ -255,22 +265,22 @@ pub struct KeyEntryBody {
     pub key: String,
     #[serde(flatten)]
     pub value: ValueBody,
-    /// Which write of the owner's it shows.
+    /// The version that the owner assigned to this write.
     pub version: u64,
-    /// The incarnation of the owner that wrote it.
+    /// The generation (incarnation number) that the owner had when it wrote the value.
     pub generation: u64,
-    /// When this agent learned of the write. Absent if the key was there before the agent started.
+    /// When this agent learned of the write. Absent if the key existed before the agent started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// In how many milliseconds the key expires. Absent if it does not.
+    /// The time in milliseconds until the key expires. Absent if the key has no TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// Whether the key ends when its owner restarts or leaves. Absent if it does not.
+    /// Whether the key is removed when its owner restarts or leaves. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ephemeral: bool,
 }
 
-/// A value: text if it is UTF-8, and otherwise base64.
+/// A value in JSON: text if the bytes are valid UTF-8, and base64 otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueBody {
     #[serde(rename = "value")]
@@ -279,8 +289,8 @@ pub enum ValueBody {
     Base64(String),
 }
 
-/// The schema has two fields, of which one is there. If it had two alternatives, programs that make clients would lose the
-/// fields beside the value.
+/// The schema describes two optional fields, of which exactly one is present. It does not use `oneOf`,
+/// because client generators would then drop the other fields of the enclosing object.
 impl JsonSchema for ValueBody {
     fn schema_name() -> Cow<'static, str> {
         "ValueBody".into()
@@ -297,7 +307,7 @@ impl JsonSchema for ValueBody {
     }
 }
 
-/// A write that the owner of the key made.
+/// The confirmation of a write, with the version and generation that the key's owner assigned to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "WrittenBody")]
 pub struct WriteReceiptBody {
@@ -307,43 +317,45 @@ pub struct WriteReceiptBody {
     pub generation: u64,
 }
 
-/// A node and its keys.
+/// The state of one node: its keys, and the failure detector's evidence about it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "StateBody")]
 pub struct NodeStateBody {
     pub name: String,
-    /// The state of the node, as the agent sees it. Absent from agents of earlier releases.
+    /// The node's membership state, as seen by this agent. Agents of earlier releases omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<MemberStateBody>,
     pub generation: u64,
     pub max_version: u64,
-    /// Null for the agent's own node, and for a node that departed.
+    /// The failure detector's evidence about the node. Null for the agent's own node and for departed nodes.
     pub suspected: Option<SuspicionBody>,
     pub entries: Vec<KeyEntryBody>,
 }
 
-/// The suspicion against a node: its phi, the two parts of phi, and the threshold.
+/// The failure detector's evidence about a node: its suspicion level (phi), the two components of phi, and
+/// the threshold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "SuspectedBody")]
 pub struct SuspicionBody {
-    /// The larger of the two parts.
+    /// The suspicion level, which is the larger of `silence` and `attempts`.
     pub phi: f64,
-    /// The phi that the silence of the node gives.
+    /// The component of phi that results from the time since the last contact with the node.
     pub silence: f64,
-    /// The phi that unanswered attempts give.
+    /// The component of phi that results from failed probes.
     pub attempts: f64,
     /// The phi at which the node is declared unreachable.
     pub threshold: f64,
+    /// The time in milliseconds since the last contact with the node.
     pub quiet_ms: u64,
     pub accusers: Vec<AccuserBody>,
 }
 
-/// A node whose attempts to reach the suspected one failed.
+/// A node that has reported failed probes of a suspected node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccuserBody {
-    /// Its name, or its id in hex if the name is unknown.
+    /// The name of the reporting node, or its ID in hexadecimal if the name is unknown.
     pub name: String,
-    /// How many attempts failed.
+    /// The number of probes from the reporting node that went unanswered.
     pub failed: u32,
 }
 
@@ -352,63 +364,66 @@ pub struct AccuserBody {
 pub struct StatusBody {
     pub name: String,
     pub cluster: String,
-    /// The version of the program.
+    /// The Tidings release that the agent runs.
     pub version: String,
     pub gossip: SocketAddr,
-    /// Where it serves HTTP: the address, or the Unix socket if there is none.
+    /// The TCP address of the HTTP API, or its Unix socket if there is no TCP address.
     pub api: String,
-    /// The Unix socket, if it serves HTTP on one.
+    /// The Unix socket of the HTTP API, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_socket: Option<String>,
     pub generation: u64,
     pub live: usize,
-    /// How many of the live nodes do not answer.
+    /// The number of live nodes that are suspected. They are also counted in `live`.
     #[serde(default)]
     pub silent: usize,
     pub unreachable: usize,
     pub departed: usize,
-    /// Whether its last exchanges found nothing to send.
+    /// Whether the node's most recent gossip exchanges found no missing updates.
     pub converged: bool,
-    /// A hash of what it holds of live nodes: two nodes with the same one hold the same.
+    /// A hash of the state that this node holds for all live nodes. Two nodes with equal hashes hold the same
+    /// state.
     pub digest: String,
-    /// How many rounds it has had since it started.
+    /// The number of gossip rounds since the node started.
     pub rounds: u64,
-    /// In which direction updates are exchanged in its rounds.
+    /// The direction in which gossip rounds exchange updates, for example `push-pull`.
     pub mode: String,
-    /// How often missing updates were fetched between the rounds.
+    /// The number of times that the node pulled missing updates outside its regular gossip rounds.
     pub repairs: u64,
-    /// How many bytes it may write in an interval. Null if nothing limits it.
+    /// The number of bytes that the node may write per gossip interval. Null if there is no limit.
     pub write_limit: Option<u64>,
     /// The state of the data directory: `none`, `well`, `recovered`, `damaged` or `failing`.
     pub disk: String,
-    /// The addresses to which no TCP connection worked lately.
+    /// The addresses to which recent TCP connections have failed.
     pub blocked_streams: Vec<BlockedStreamBody>,
     pub sent: TrafficBody,
     pub received: TrafficBody,
-    /// How many datagrams were refused, by reason.
+    /// The number of rejected datagrams, by reason.
     pub dropped: BTreeMap<String, u64>,
-    /// The reasons without the nodes that are unreachable.
+    /// The same problems as in `reasons`, except for the entry about unreachable nodes.
     pub warnings: Vec<String>,
-    /// Whether all is well. Absent from agents of earlier releases.
+    /// Whether the node is healthy, that is, `reasons` is empty. Agents of earlier releases omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ok: Option<bool>,
-    /// What is wrong: the warnings, and the unreachable nodes. Agents of earlier releases send only the warnings.
+    /// All current problems: the warnings, and an entry about unreachable nodes if there are any. Agents of
+    /// earlier releases send only `warnings`.
     #[serde(default)]
     pub reasons: Vec<String>,
-    /// Whether the node encrypts all that it sends, and refuses what is not encrypted.
+    /// Whether the node encrypts all outgoing messages and rejects unencrypted ones.
     #[serde(default)]
     pub encrypted: bool,
-    /// The live nodes with which it communicates without encryption, although it has keys.
+    /// The live nodes with which this node communicates unencrypted, although it has encryption keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unencrypted: Vec<String>,
-    /// Notes for the user about what is not wrong.
+    /// Informational messages for the operator. They do not affect `ok`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// The seeds, or the neighbours if it has those. Absent from agents of earlier releases.
+    /// The node's seeds, or its neighbours if those are configured. Agents of earlier releases omit this
+    /// field.
     #[serde(default)]
     pub seeds: Vec<SeedBody>,
-    /// The live nodes whose last answers did not arrive here, although others reach them. It is known only while somebody asks
-    /// for the status at least every ten seconds.
+    /// The live nodes whose recent replies did not arrive at this node, although other nodes reach them. The
+    /// agent tracks this only while the status is requested at least every ten seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unanswered: Vec<OneWayNodeBody>,
     /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not affect `ok`.
@@ -416,37 +431,38 @@ pub struct StatusBody {
     pub loopback: Option<LoopbackNotice>,
 }
 
-/// A node that runs, and whose last answers did not arrive at the agent's node.
+/// A live node whose recent replies did not arrive at this agent's node, which suggests a one-way network
+/// failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "UnansweredBody")]
 pub struct OneWayNodeBody {
     pub name: String,
-    /// How many answers in a row did not arrive: 3 or more.
+    /// The number of consecutive replies that did not arrive, which is at least 3.
     pub answers: usize,
-    /// When the first of them was asked for.
+    /// When the first of the unanswered requests was sent.
     pub since: String,
 }
 
-/// A seed or a neighbour of the agent's node.
+/// A configured seed or neighbour, with the outcome of the attempts to contact it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeedBody {
-    /// The seed as it was given, with its port.
+    /// The seed's host name or IP address as configured, with its port.
     pub address: String,
-    /// The addresses of its name. Empty while the name is not found.
+    /// The addresses to which the seed resolves. Empty until the name has been resolved.
     #[serde(default)]
     pub found: Vec<SocketAddr>,
-    /// How many exchanges were begun there since the last answer.
+    /// The number of exchanges started with the seed since its last reply.
     pub attempts: u64,
-    /// When a node last answered there. Absent if none ever did.
+    /// When the seed last replied. Absent if it never has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_at: Option<String>,
-    /// Where the setting comes from, as `the flag --seed`.
+    /// Where the seed was configured, for example `the flag --seed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
 }
 
 impl SeedBody {
-    /// The body for `seed`, which the setting at `source` gives.
+    /// Builds the body for `seed`. `source` describes where the seed was configured.
     pub fn new(seed: SeedContact, source: Option<&str>) -> Self {
         Self {
             address: seed.seed,
@@ -458,22 +474,23 @@ impl SeedBody {
     }
 }
 
-/// The encryption keys of a node.
+/// The fingerprints of the encryption keys that one node holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "HolderBody")]
 pub struct KeyringBody {
     pub node: String,
     pub state: MemberStateBody,
-    /// The fingerprints of its keys. It encrypts with the first one. Empty if it has none, or is of an earlier release.
+    /// The fingerprints of the node's keys, starting with the key that it encrypts with. Empty if the node
+    /// has no keys or runs an earlier release.
     pub keys: Vec<String>,
-    /// Whether it has saved them.
+    /// Whether the node has saved its current keys.
     pub saved: bool,
-    /// Whether it tried to save them and could not. Nodes of earlier releases do not say.
+    /// Whether the node tried to save its keys and failed. Nodes of earlier releases do not report this.
     #[serde(default)]
     pub save_failed: bool,
 }
 
-/// An address to which no TCP connection worked lately.
+/// An address to which recent TCP connections have failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockedStreamBody {
     pub address: SocketAddr,
@@ -481,7 +498,7 @@ pub struct BlockedStreamBody {
     pub end: String,
 }
 
-/// How much was sent or received.
+/// Counters for gossip traffic in one direction, over UDP (datagrams) and TCP (streams).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficBody {
     pub datagrams: u64,
@@ -490,25 +507,26 @@ pub struct TrafficBody {
     pub stream_bytes: u64,
 }
 
-/// The line that says that the agent is ready.
+/// The JSON line that the agent prints once it is ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadyBody {
     pub ready: bool,
     pub name: String,
     pub gossip: SocketAddr,
-    /// As in the status, as is the next one.
+    /// The TCP address of the HTTP API, or its Unix socket if there is no TCP address.
     pub api: String,
+    /// The Unix socket of the HTTP API, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_socket: Option<String>,
-    /// Where it answers DNS, if it does.
+    /// The address of the agent's DNS server, if it is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<SocketAddr>,
-    /// Where it serves Consul's API, if it does.
+    /// The address of the agent's Consul-compatible API, if it is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consul: Option<SocketAddr>,
 }
 
-/// Says that the agent's node has left.
+/// The confirmation that the agent's node has left the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "LeftBody")]
 pub struct LeaveResponseBody {
@@ -516,23 +534,23 @@ pub struct LeaveResponseBody {
     pub state: MemberStateBody,
 }
 
-/// Why the agent refused a request, in the format of RFC 9457, and what to do about it.
+/// An error response in the problem details format of RFC 9457, extended with a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemBody {
-    /// The kind of problem, for programs.
+    /// A machine-readable identifier for the kind of problem.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The same for people.
+    /// A human-readable summary of the kind of problem.
     pub title: String,
     pub status: u16,
-    /// What went wrong.
+    /// An explanation of what went wrong with this request.
     pub detail: String,
-    /// What to do.
+    /// A suggestion for how to solve the problem.
     pub fix: String,
 }
 
 impl MemberStateBody {
-    /// The state as a word.
+    /// Returns the state's name as it appears in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Live => "live",
@@ -544,9 +562,9 @@ impl MemberStateBody {
 }
 
 impl KeyEntryBody {
-    /// The body for what `owner` shows under `key`.
-    pub fn new(owner: &str, key: &str, found: &KeyRecord) -> Self {
-        let KeyRecord { generation, version, value, lifetime } = found;
+    /// Builds the body for `record`, the current value of `owner`'s `key`.
+    pub fn new(owner: &str, key: &str, record: &KeyRecord) -> Self {
+        let KeyRecord { generation, version, value, lifetime } = record;
         Self {
             owner: owner.to_owned(),
             key: key.to_owned(),
@@ -587,7 +605,8 @@ impl From<&NodeState> for NodeStateBody {
 }
 
 impl StatusBody {
-    /// The body for `status` of the node that knows `members`, and whose agent serves at `api`.
+    /// Builds the body from the node's `status`. `members` supplies the names of unreachable nodes, and `api`
+    /// is where the agent serves HTTP.
     pub fn new(
         status: Status,
         members: &[Member],
@@ -595,9 +614,9 @@ impl StatusBody {
         seeds: Vec<SeedBody>,
         notes: Vec<String>,
     ) -> Self {
-        let gone = members.iter().filter(|member| member.standing == MemberState::Unreachable);
-        let gone: Vec<_> = gone.map(|member| member.name.to_string()).collect();
-        let reasons = unhealthy_reasons(&status.warnings, status.unreachable, &gone);
+        let unreachable_names = members.iter().filter(|member| member.standing == MemberState::Unreachable);
+        let unreachable_names: Vec<_> = unreachable_names.map(|member| member.name.to_string()).collect();
+        let reasons = unhealthy_reasons(&status.warnings, status.unreachable, &unreachable_names);
         Self {
             name: status.name.to_string(),
             cluster: status.cluster,
@@ -620,7 +639,7 @@ impl StatusBody {
             blocked_streams: status.blocked_streams.iter().map(BlockedStreamBody::from).collect(),
             sent: status.sent.into(),
             received: status.received.into(),
-            dropped: status.dropped.into_iter().map(|(reason, n)| (reason.to_owned(), n)).collect(),
+            dropped: status.dropped.into_iter().map(|(reason, count)| (reason.to_owned(), count)).collect(),
             ok: Some(reasons.is_empty()),
             reasons,
             warnings: status.warnings,
@@ -634,29 +653,36 @@ impl StatusBody {
     }
 }
 
-/// Why not all is well. Older agents don't say which nodes are `gone`.
-pub fn unhealthy_reasons(warnings: &[String], unreachable: usize, gone: &[String]) -> Vec<String> {
+/// Lists the problems that make a node unhealthy: its `warnings`, and one entry if any nodes are unreachable.
+///
+/// `unreachable_names` may be empty although `unreachable` is not zero, because the status of an older agent
+/// has only the count.
+pub fn unhealthy_reasons(
+    warnings: &[String],
+    unreachable: usize,
+    unreachable_names: &[String],
+) -> Vec<String> {
     let mut reasons = warnings.to_vec();
     if unreachable > 0 {
-        let nodes = format_count(unreachable, "node");
-        reasons.push(match gone.first() {
-            Some(first) => {
+        let node_count = format_count(unreachable, "node");
+        reasons.push(match unreachable_names.first() {
+            Some(first_name) => {
                 format!(
-                    "{nodes} unreachable: {}; see why with `tidings why {first}`",
-                    format_truncated_list(gone, MAX_LISTED_UNREACHABLE_NODES)
+                    "{node_count} unreachable: {}; see why with `tidings why {first_name}`",
+                    format_truncated_list(unreachable_names, MAX_LISTED_UNREACHABLE_NODES)
                 )
             }
-            None => format!("{nodes} unreachable: see which with `tidings members`"),
+            None => format!("{node_count} unreachable: see which with `tidings members`"),
         });
     }
     reasons
 }
 
-/// How many unreachable nodes a reason names.
+/// The number of unreachable nodes that a status reason lists by name before it truncates the list.
 const MAX_LISTED_UNREACHABLE_NODES: usize = 3;
 
 impl ValueBody {
-    /// The bytes that it stands for.
+    /// Returns the raw bytes of the value, decoding base64 if necessary.
     pub fn to_bytes(&self) -> Result<Vec<u8>, base64::DecodeError> {
         match self {
             Self::Text(text) => Ok(text.clone().into_bytes()),
@@ -675,8 +701,9 @@ impl From<&Value> for ValueBody {
 }
 
 impl MemberBody {
-    /// The body for `member`. The nodes in `silence` do not answer.
-    pub fn new(member: &Member, silence: &UnresponsiveNodes) -> Self {
+    /// Builds the body for `member`, which is reported as suspected if it is live and listed in
+    /// `unresponsive`.
+    pub fn new(member: &Member, unresponsive: &UnresponsiveNodes) -> Self {
         Self {
             name: member.name.to_string(),
             address: member.address,
@@ -687,7 +714,7 @@ impl MemberBody {
             keys: member.keys,
             max_version: member.max_version.0,
             is_self: member.is_self,
-            answers: Some(member.standing == MemberState::Live && !silence.nodes.contains(&member.name)),
+            answers: Some(member.standing == MemberState::Live && !unresponsive.nodes.contains(&member.name)),
             forgotten_in_ms: member.forgotten_in.map(saturating_millis),
             release: None,
             zone: None,
@@ -699,7 +726,7 @@ impl MemberBody {
         }
     }
 
-    /// Whether the node is live, and answers no node.
+    /// Returns whether the node is suspected: it still counts as live, but does not respond to other nodes.
     pub fn is_suspected(&self) -> bool {
         self.state == MemberStateBody::Live && self.answers == Some(false)
     }
@@ -719,7 +746,7 @@ impl From<&ForgottenNode> for ForgottenMemberBody {
 }
 
 impl RemovedNodeBody {
-    /// The body for the removal of the node `name`.
+    /// Builds the response to the removal of the node `name`.
     pub fn new(name: String, removed: &RemovedNode) -> Self {
         Self {
             name,
@@ -731,14 +758,14 @@ impl RemovedNodeBody {
     }
 }
 
-/// A phi as JSON can have it. JSON has no infinity, and three decimal places are enough.
+/// Clamps `phi` to a finite range, because JSON has no infinity, and rounds it to three decimal places.
 pub fn round_phi(phi: f64) -> f64 {
     (phi.clamp(0.0, 1e6) * 1e3).round() / 1e3
 }
 
 impl From<MemberState> for MemberStateBody {
-    fn from(standing: MemberState) -> Self {
-        match standing {
+    fn from(state: MemberState) -> Self {
+        match state {
             MemberState::Live => Self::Live,
             MemberState::Unreachable => Self::Unreachable,
             MemberState::Departed => Self::Departed,
@@ -760,39 +787,42 @@ impl From<Traffic> for TrafficBody {
 }
 
 impl From<&PhiBreakdown> for SuspicionBody {
-    fn from(suspected: &PhiBreakdown) -> Self {
-        let PhiBreakdown { silence, attempts, threshold, quiet, accusers } = suspected;
-        let accuser = |(name, failed): (&String, &u32)| AccuserBody { name: name.clone(), failed: *failed };
+    fn from(breakdown: &PhiBreakdown) -> Self {
+        let PhiBreakdown { silence, attempts, threshold, quiet, accusers } = breakdown;
+        let to_accuser_body =
+            |(name, failed): (&String, &u32)| AccuserBody { name: name.clone(), failed: *failed };
         Self {
             phi: round_phi(silence.max(*attempts)),
             silence: round_phi(*silence),
             attempts: round_phi(*attempts),
             threshold: round_phi(*threshold),
             quiet_ms: u64::try_from(quiet.as_millis()).unwrap_or(u64::MAX),
-            accusers: accusers.iter().map(accuser).collect(),
+            accusers: accusers.iter().map(to_accuser_body).collect(),
         }
     }
 }
 
 impl SuspicionBody {
-    /// Whether to show the suspicion if the user did not ask for the node. By chance alone, one node in ten is silent
-    /// enough for a phi of 1.
+    /// Returns whether the evidence is strong enough to show by default: phi is at least 1, or a probe has
+    /// failed. By chance alone, one node in ten is silent for long enough to reach a phi of 1.
     pub fn is_notable(&self) -> bool {
         self.phi >= 1.0 || !self.accusers.is_empty()
     }
 }
 
-/// Why other machines cannot join the node, and how to let them.
+/// A notice that the node gossips on loopback only, so that other machines cannot join it, with advice on how
+/// to change that.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LoopbackNotice {
-    /// Whether a setting asks for loopback, as for a cluster on one machine. False if loopback is merely the default.
+    /// Whether loopback was configured explicitly, for example for a cluster on one machine. False if
+    /// loopback is merely the default.
     pub chosen: bool,
     /// The addresses of this machine that other machines may reach, the most likely one first.
     pub addresses: Vec<IpAddr>,
     /// The flags that select the first of these addresses, quoted for a shell. Absent if no address is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flags: Option<String>,
-    /// The cause and the fix, in one sentence.
+    /// A sentence for the operator that states the cause and the fix.
     pub message: String,
 }
 
@@ -805,11 +835,11 @@ mod tests {
 
     use super::*;
 
-    fn entry(value: &[u8]) -> KeyEntryBody {
-        lasting(value, Lifetime::default())
+    fn entry_with_value(value: &[u8]) -> KeyEntryBody {
+        entry_with_lifetime(value, Lifetime::default())
     }
 
-    fn lasting(value: &[u8], lifetime: Lifetime) -> KeyEntryBody {
+    fn entry_with_lifetime(value: &[u8], lifetime: Lifetime) -> KeyEntryBody {
         let generation = Generation(9);
         let version = Version(7);
         KeyEntryBody::new(
@@ -820,28 +850,28 @@ mod tests {
     }
 
     #[test]
-    fn a_lifetime_is_told_where_there_is_one() {
+    fn serialises_ttl_and_ephemeral_flag_when_set() {
         let lifetime = Lifetime { ttl: Some(Duration::from_micros(29_999_900)), is_ephemeral: true };
-        let json = serde_json::to_string(&lasting(b"v", lifetime)).expect("plain data");
+        let json = serde_json::to_string(&entry_with_lifetime(b"v", lifetime)).expect("plain data");
         expect![[r#"{"owner":"api-1","key":"a/b","value":"v","version":7,"generation":9,"ttl_ms":29999,"ephemeral":true}"#]]
             .assert_eq(&json);
     }
 
     #[test]
-    fn a_value_is_text_where_it_is_utf8_and_base64_elsewhere() {
-        let json = |value| serde_json::to_string(&entry(value)).expect("plain data");
+    fn serialises_utf8_as_text_and_other_bytes_as_base64() {
+        let to_json = |value| serde_json::to_string(&entry_with_value(value)).expect("plain data");
         expect![[r#"{"owner":"api-1","key":"a/b","value":"é","version":7,"generation":9}"#]]
-            .assert_eq(&json("é".as_bytes()));
+            .assert_eq(&to_json("é".as_bytes()));
         expect![[r#"{"owner":"api-1","key":"a/b","value_base64":"/wA=","version":7,"generation":9}"#]]
-            .assert_eq(&json(b"\xff\0"));
+            .assert_eq(&to_json(b"\xff\0"));
     }
 
     #[test]
-    fn a_value_survives_its_body() {
+    fn values_round_trip_through_json() {
         for value in [&b"text"[..], b"", b"\xff\0"] {
-            let json = serde_json::to_string(&entry(value)).expect("plain data");
-            let read: KeyEntryBody = serde_json::from_str(&json).expect("our own body");
-            assert_eq!(read.value.to_bytes().expect("our own base64"), value);
+            let json = serde_json::to_string(&entry_with_value(value)).expect("plain data");
+            let decoded: KeyEntryBody = serde_json::from_str(&json).expect("our own body");
+            assert_eq!(decoded.value.to_bytes().expect("our own base64"), value);
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Certificates and private keys in PEM files.
+//! Loads TLS certificates and private keys from PEM files.
+//!
+//! The daemon uses this to serve HTTPS, and the client to load the certificate authorities that it trusts.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +16,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use crate::error::{CliError, ExitKind};
 
-/// Where systems keep the certificates of the authorities that they trust: Debian, Fedora, openSUSE, and Alpine or macOS.
+/// The paths of the system's bundle of trusted CA certificates on Debian, Fedora, openSUSE, and Alpine or
+/// macOS, in this order.
 pub const SYSTEM_CA_BUNDLE_PATHS: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -22,38 +25,38 @@ pub const SYSTEM_CA_BUNDLE_PATHS: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// The cryptography that all connections use.
+/// Returns the rustls crypto provider that all TLS connections use.
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-/// What a server needs to speak TLS.
+/// A server's certificate chain, with a rustls configuration that serves it.
 pub struct TlsIdentity {
     pub server_config: Arc<ServerConfig>,
-    /// The server's own certificate, and then those between it and the authority.
+    /// The server's certificate, followed by any intermediate certificates.
     pub chain: Vec<CertificateDer<'static>>,
-    /// When the server's own certificate expires, if that is known.
+    /// When the server's certificate expires, or `None` if that could not be determined.
     pub expires_at: Option<SystemTime>,
 }
 
-/// Reads a certificate and its private key from two files, which may be the same.
-pub fn load_identity(certificate: &Path, key: &Path) -> Result<TlsIdentity, CliError> {
-    let chain = read_certificates(certificate)?;
+/// Loads a certificate chain and its private key from PEM files. Both paths may refer to the same file.
+pub fn load_identity(certificate_path: &Path, key_path: &Path) -> Result<TlsIdentity, CliError> {
+    let chain = read_certificates(certificate_path)?;
     let config = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has the usual versions")
         .with_no_client_auth()
-        .with_single_cert(chain.clone(), read_private_key(key)?);
+        .with_single_cert(chain.clone(), read_private_key(key_path)?);
     let mut config = config.map_err(|error| {
-        let certificate = certificate.display();
-        let key = key.display();
+        let certificate_path = certificate_path.display();
+        let key_path = key_path.display();
         if let rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) = error {
-            let fact = format!("the key {key} does not fit the certificate {certificate}");
+            let message = format!("the key {key_path} does not fit the certificate {certificate_path}");
             let fix = "give the key that the certificate was made for; where a file has several certificates, the agent's own comes first";
-            return CliError::new(ExitKind::Failed, fact, fix);
+            return CliError::new(ExitKind::Failed, message, fix);
         }
-        let fact = format!("the certificate {certificate} with the key {key} can't be used: {error}");
-        CliError::new(ExitKind::Failed, fact, "make a key of ECDSA or RSA, and a certificate for it")
+        let message = format!("the certificate {certificate_path} with the key {key_path} can't be used: {error}");
+        CliError::new(ExitKind::Failed, message, "make a key of ECDSA or RSA, and a certificate for it")
     })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(TlsIdentity {
@@ -63,56 +66,57 @@ pub fn load_identity(certificate: &Path, key: &Path) -> Result<TlsIdentity, CliE
     })
 }
 
-/// Reads the certificates in the file `path`: at least one.
+/// Reads all certificates in the PEM file at `path`. Fails if the file has none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
-    let refuse = |fact: String| {
+    let file_error = |message: String| {
         let fix = "give a PEM file, which has a line -----BEGIN CERTIFICATE-----";
-        CliError::new(ExitKind::Failed, format!("the certificate file {} {fact}", path.display()), fix)
+        CliError::new(ExitKind::Failed, format!("the certificate file {} {message}", path.display()), fix)
     };
-    let text = fs::read(path).map_err(|error| refuse(format!("can't be read: {error}")))?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(strip_bom(&text)).collect();
-    match all {
-        Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) => Err(refuse("has no certificate in PEM".to_owned())),
-        Err(error) => Err(refuse(format!("is damaged: {error}"))),
+    let pem = fs::read(path).map_err(|error| file_error(format!("can't be read: {error}")))?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(strip_bom(&pem)).collect();
+    match certificates {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(_) => Err(file_error("has no certificate in PEM".to_owned())),
+        Err(error) => Err(file_error(format!("is damaged: {error}"))),
     }
 }
 
 fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CliError> {
-    let refuse = |fact: String, fix: &str| {
-        CliError::new(ExitKind::Failed, format!("the key file {} {fact}", path.display()), fix)
+    let file_error = |message: String, fix: &str| {
+        CliError::new(ExitKind::Failed, format!("the key file {} {message}", path.display()), fix)
     };
-    let text = fs::read(path).map_err(|error| {
-        refuse(format!("can't be read: {error}"), "name a file that the agent's user may read")
+    let pem = fs::read(path).map_err(|error| {
+        file_error(format!("can't be read: {error}"), "name a file that the agent's user may read")
     })?;
-    if text.windows(ENCRYPTED_KEY_MARKER.len()).any(|part| part == ENCRYPTED_KEY_MARKER) {
+    if pem.windows(ENCRYPTED_KEY_MARKER.len()).any(|window| window == ENCRYPTED_KEY_MARKER) {
         let fix = "write it without a passphrase: openssl pkey -in FILE -out NEW-FILE";
-        return Err(refuse("is encrypted".to_owned(), fix));
+        return Err(file_error("is encrypted".to_owned(), fix));
     }
-    PrivateKeyDer::from_pem_slice(strip_bom(&text)).map_err(|error| {
+    PrivateKeyDer::from_pem_slice(strip_bom(&pem)).map_err(|error| {
         let fix = "give a PEM file, which has a line -----BEGIN PRIVATE KEY-----";
-        refuse(format!("is not a private key: {error}"), fix)
+        file_error(format!("is not a private key: {error}"), fix)
     })
 }
 
-/// A word in each file with an encrypted key.
+/// The word that appears in the header of every passphrase-protected PEM key.
 const ENCRYPTED_KEY_MARKER: &[u8] = b"ENCRYPTED";
 
-/// `text` without a byte order mark, which would hide its first line.
-fn strip_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+/// Removes a leading UTF-8 byte order mark, which would make the PEM parser miss the first line.
+fn strip_bom(pem: &[u8]) -> &[u8] {
+    pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(pem)
 }
 
-/// When a certificate expires. `None` if it never does, or if that is not understood.
+/// Returns when `certificate` expires, or `None` if it never expires or cannot be parsed.
 fn certificate_expiry(certificate: &CertificateDer<'static>) -> Option<SystemTime> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).ok()?;
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider()).build().ok()?;
-    // The library does not tell the end of a certificate, but an error does: this one is of the year 9999.
-    let late = UnixTime::since_unix_epoch(Duration::from_secs(253_402_214_400));
-    let name = ServerName::try_from("localhost").ok()?;
-    match verifier.verify_server_cert(certificate, &[], &name, &[], late) {
+    // rustls exposes the expiry only in the error for an expired certificate, so verify it as of the year
+    // 9999.
+    let far_future = UnixTime::since_unix_epoch(Duration::from_secs(253_402_214_400));
+    let server_name = ServerName::try_from("localhost").ok()?;
+    match verifier.verify_server_cert(certificate, &[], &server_name, &[], far_future) {
         Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
             Some(to_system_time(not_after))
         }
@@ -120,7 +124,7 @@ fn certificate_expiry(certificate: &CertificateDer<'static>) -> Option<SystemTim
     }
 }
 
-/// A time of the library as one of the system.
+/// Converts a rustls timestamp to a `SystemTime`.
 pub fn to_system_time(time: UnixTime) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(time.as_secs())
 }

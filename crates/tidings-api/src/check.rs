@@ -1,4 +1,6 @@
-//! The JSON of the last health check of an instance.
+//! The JSON bodies that report the most recent health check of a service instance.
+//!
+//! Check results are not gossiped, so the agent fetches them from the instance's node on request.
 
 use std::borrow::Cow;
 
@@ -7,37 +9,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::InstanceBody;
 
-/// The last check of an instance.
+/// The result of the most recent health check of a service instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "CheckBody")]
 pub struct CheckResultBody {
-    /// `answered`; `none` if the instance has no check; `silent` if its node did not answer; or `older` if its node answers no
-    /// such questions, since it runs an earlier release or another program.
+    /// The outcome of asking the instance's node for the result: `answered`; `none` if the instance has no
+    /// check; `silent` if the node did not reply; or `older` if the node does not support the request,
+    /// because it runs an earlier release or another program.
     pub state: String,
-    /// When it was checked. Absent before the first check.
+    /// When the check last ran. Absent before the first check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// Absent if the check could not find out anything.
+    /// Whether the check passed. Absent if the check was inconclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passed: Option<bool>,
-    /// How long it took. Absent for heartbeats.
+    /// How long the check took, in milliseconds. Absent for TTL checks, which rely on heartbeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
-    /// How many checks in a row have failed.
+    /// The number of consecutive failed checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures: Option<u32>,
-    /// What the instance answered, or why it could not be checked: 2 KiB at most. Absent if it passed.
+    /// The instance's response, or the reason why the check could not run, limited to 2 KiB. Absent if the
+    /// check passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
-    /// The check, as it was registered, but for passwords in URLs.
+    /// The definition of the check as it was registered, with passwords in URLs redacted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub what: Option<String>,
-    /// The time between two checks, or between two heartbeats at most.
+    /// The interval between checks in milliseconds or, for a TTL check, the longest allowed time between
+    /// heartbeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every_ms: Option<u64>,
 }
 
-/// An instance with its last check, if it was asked for.
+/// A service instance, with the result of its most recent health check if the request asked for it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct InstanceWithCheck {
     #[serde(flatten)]
@@ -53,16 +58,17 @@ impl JsonSchema for InstanceWithCheck {
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let mut schema = InstanceBody::json_schema(generator);
-        let check = generator.subschema_for::<CheckResultBody>();
-        if let Some(fields) = schema.get_mut("properties").and_then(serde_json::Value::as_object_mut) {
-            // In an instance alone, this is the text of the check.
-            fields.insert("check".to_owned(), check.to_value());
+        let check_schema = generator.subschema_for::<CheckResultBody>();
+        if let Some(properties) = schema.get_mut("properties").and_then(serde_json::Value::as_object_mut) {
+            // Here `check` is the result, whereas in a plain `InstanceBody` it is the check's definition.
+            properties.insert("check".to_owned(), check_schema.to_value());
         }
         schema
     }
 }
 
 impl CheckResultBody {
+    /// Creates a result in which only `state` is set.
     pub fn with_state(state: &str) -> Self {
         Self { state: state.to_owned(), ..Self::default() }
     }

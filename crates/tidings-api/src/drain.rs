@@ -1,20 +1,23 @@
-//! The JSON of a drain.
+//! The JSON response to draining a service instance.
+//!
+//! A drain takes the instance out of service, and waits until the other nodes confirm that they know.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// An instance that is out of service, and who knows it.
+/// The result of draining a service instance: how many nodes have confirmed that it is out of service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DrainedBody")]
 pub struct DrainResultBody {
     pub service: String,
     pub id: String,
     pub node: String,
-    /// How many other nodes know that it is out of service.
+    /// The number of other nodes that confirmed that the instance is out of service.
     pub known_by: usize,
-    /// The live nodes that did not answer in time. They may know it or not.
+    /// The live nodes that did not reply in time. They may or may not have received the update.
     pub silent: Vec<String>,
-    /// The live nodes whose release can't be asked.
+    /// The live nodes that cannot confirm, because they run an earlier release.
     pub older: Vec<String>,
+    /// How long the drain took, in milliseconds.
     pub took_ms: u64,
 }

@@ -1,65 +1,67 @@
-//! Why a command did not succeed: the fact, what to do about it, and the exit code.
+//! The error type of all `tidings` commands.
+//!
+//! An error consists of a message, a suggested fix and the exit code of the process.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use crate::text::escape_for_terminal;
 
-/// How a command ended without success.
+/// The reason why a command ended early.
 #[derive(Debug)]
 pub enum CliError {
-    /// The reader of the output is gone, as with `| head`. That is no error.
+    /// The reader of stdout has gone away, for example with `| head`. The command exits successfully.
     BrokenPipe,
-    /// A failure to report.
+    /// A failure to report on stderr.
     Message {
-        /// The kind of failure, as scripts see it.
+        /// The category of the failure, which determines the exit code.
         exit_kind: ExitKind,
-        /// What is wrong.
+        /// A description of the problem, printed after `error:`.
         message: String,
-        /// What to do about it.
+        /// Advice on how to solve the problem, printed after `fix:`.
         fix: String,
     },
 }
 
-/// The exit codes for failures; success is 0.
+/// The exit code of a command that failed. Success is 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ExitKind {
-    /// Failed or refused.
+    /// The operation failed, or the agent rejected it.
     Failed = 1,
-    /// Wrong usage.
+    /// The command line is invalid.
     Usage = 2,
-    /// The agent is not reachable.
+    /// The command could not reach the agent.
     AgentUnreachable = 3,
-    /// A condition was not met, or an answer did not come, in time.
+    /// The command timed out while waiting for a condition or a response.
     TimedOut = 4,
 }
 
 impl CliError {
-    /// A failure with `exit`, a `fact` and its `fix`.
-    pub fn new(exit: ExitKind, fact: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self::Message { exit_kind: exit, message: fact.into(), fix: fix.into() }
+    /// Creates an error with the given exit code, message and suggested fix.
+    pub fn new(exit_kind: ExitKind, message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self::Message { exit_kind, message: message.into(), fix: fix.into() }
     }
 
     /// Reports the failure on stderr, and returns the exit code.
     pub fn report(self) -> ExitCode {
         match self {
             Self::BrokenPipe => ExitCode::SUCCESS,
-            Self::Message { exit_kind: exit, message: fact, fix } => {
-                // If stderr is closed, only the exit code tells of the failure. Some of the text may come from other
-                // nodes, so it is made safe for a terminal.
-                let lines = format!("error: {fact}\nfix: {fix}");
-                let _ = lines
+            Self::Message { exit_kind, message, fix } => {
+                // If stderr is closed, the exit code still signals the failure. The text is escaped because
+                // parts of it may come from other nodes.
+                let report = format!("error: {message}\nfix: {fix}");
+                let _ = report
                     .lines()
                     .try_for_each(|line| writeln!(io::stderr(), "{}", escape_for_terminal(line)));
-                ExitCode::from(exit as u8)
+                ExitCode::from(exit_kind as u8)
             }
         }
     }
 }
 
 impl From<io::Error> for CliError {
-    /// Takes the error of a write to stdout.
+    /// Converts an error that occurred while writing to stdout.
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self::BrokenPipe;

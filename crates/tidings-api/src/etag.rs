@@ -1,4 +1,6 @@
-//! The write that a key shows, as text: `GENERATION:VERSION`. In HTTP it is the entity tag, in quotes.
+//! HTTP entity tags for conditional reads and writes of keys.
+//!
+//! A key's entity tag is its revision, written as `GENERATION:VERSION`. HTTP headers put it in quotes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,19 +9,22 @@ use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use tidings::requests::ABSENT_REVISION;
 use tidings::{Generation, Revision, Version};
 
-/// A write of a key: its generation and its version. The version alone is not enough, since some lives of a node count
-/// versions from the beginning again.
+/// The revision of a key (generation and version), used as an HTTP entity tag.
+///
+/// The version alone would be ambiguous, because a new incarnation of a node may count versions from the
+/// beginning again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ETag(pub Revision);
 
 impl ETag {
-    /// The entity tag of HTTP.
+    /// Formats the tag for an HTTP header, with the surrounding quotes.
     pub fn to_header_value(self) -> String {
         format!("\"{self}\"")
     }
 
-    /// The HTTP header, and its value, with which a request asks that the key shows this write. For [`ABSENT_REVISION`], it
-    /// asks that there is no such key.
+    /// Returns the HTTP header that makes a request conditional on the key being at this revision.
+    ///
+    /// For [`ABSENT_REVISION`], the condition is that the key does not exist.
     pub fn precondition_header(self) -> (HeaderName, String) {
         if self.0 == ABSENT_REVISION {
             (IF_NONE_MATCH, "*".to_owned())
@@ -28,7 +33,7 @@ impl ETag {
         }
     }
 
-    /// Reads an entity tag of HTTP.
+    /// Parses a quoted tag from an HTTP header. Returns `None` if it is malformed.
     pub fn from_header_value(text: &str) -> Option<Self> {
         text.strip_prefix('"')?.strip_suffix('"')?.parse().ok()
     }
@@ -45,10 +50,10 @@ impl FromStr for ETag {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let numbers = text.split_once(':').and_then(|(generation, version)| {
+        let etag = text.split_once(':').and_then(|(generation, version)| {
             Some(Self((Generation(generation.parse().ok()?), Version(version.parse().ok()?))))
         });
-        numbers.ok_or("give GENERATION:VERSION, as `tidings get KEY -o json` prints them")
+        etag.ok_or("give GENERATION:VERSION, as `tidings get KEY -o json` prints them")
     }
 }
 
@@ -57,10 +62,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_is_two_numbers() {
-        let tag = ETag((Generation(1_795_493_770_603), Version(7)));
-        assert_eq!(ETag::from_header_value(&tag.to_header_value()), Some(tag));
-        assert_eq!(tag.to_string().parse(), Ok(tag));
+    fn etags_round_trip_and_malformed_headers_are_rejected() {
+        let etag = ETag((Generation(1_795_493_770_603), Version(7)));
+        assert_eq!(ETag::from_header_value(&etag.to_header_value()), Some(etag));
+        assert_eq!(etag.to_string().parse(), Ok(etag));
         for text in ["", "7", "1:", ":1", "a:1", "*", "1:2"] {
             assert_eq!(ETag::from_header_value(text), None, "{text}");
         }

@@ -1,4 +1,6 @@
-//! The JSON of an event: a line of `tidings watch`, and of `/v1/events`.
+//! The JSON form of cluster events, as streamed by `/v1/events` and printed by `tidings watch`.
+//!
+//! A stream starts with a snapshot of the current state, which ends with a `synced` event. Changes follow.
 
 use std::net::SocketAddr;
 
@@ -10,15 +12,17 @@ use tidings::{Event, EventKind};
 use crate::body::ValueBody;
 use crate::time::format_timestamp;
 
-/// A change, or a part of the state that a reader gets first. The type says which of the fields below `generation` are
-/// there.
+/// An event in the stream: either a change, or an item of the initial snapshot. `type` determines which of
+/// the optional fields are present.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EventBody {
-    /// The number of the change. For a part of the state, it is the number of the last change in the state.
+    /// The sequence number of the change. Items of a snapshot have the number of the last change that the
+    /// snapshot includes.
     pub seq: u64,
-    /// When the agent noticed the change, or read the state.
+    /// When the agent noticed the change, or took the snapshot.
     pub at: String,
-    /// The type. It is a text, since a later agent may have more types.
+    /// The type of the event. It is a string rather than an enumeration, because later releases may add
+    /// types.
     #[serde(rename = "type")]
     pub kind: String,
     pub node: String,
@@ -29,7 +33,7 @@ pub struct EventBody {
     pub value: Option<ValueBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// `false` if a key was set to the value that it had. Perhaps its time to live began anew.
+    /// `false` if the key was set to the value that it already had, for example to renew its TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,54 +44,56 @@ pub struct EventBody {
     pub address: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// For how long it is remembered that the node was forgotten.
+    /// In a `forgotten` event, how long the node's death certificate is kept, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remembered_for_ms: Option<u64>,
-    /// How many changes were missed, if that is known.
+    /// In a `gap` event, the number of changes that the client missed, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missed: Option<u64>,
 }
 
 impl EventBody {
-    /// The body for `event`, the change number `seq`.
+    /// Builds the body for `event`, with the sequence number `seq`.
     pub fn new(seq: u64, event: &Event) -> Self {
-        let body =
+        let base_event =
             |kind| Self::with_common_fields(seq, event.at, kind, event.node.as_str(), event.generation.0);
         match &event.kind {
-            EventKind::Joined => body("joined"),
-            EventKind::Live => body("live"),
-            EventKind::Departed => body("departed"),
-            EventKind::Restarted => body("restarted"),
+            EventKind::Joined => base_event("joined"),
+            EventKind::Live => base_event("live"),
+            EventKind::Departed => base_event("departed"),
+            EventKind::Restarted => base_event("restarted"),
             EventKind::Forgotten { remembered_for } => Self {
                 remembered_for_ms: Some(crate::time::saturating_millis(*remembered_for)),
-                ..body("forgotten")
+                ..base_event("forgotten")
             },
             EventKind::Unreachable { phi, cause } => Self {
                 phi: Some(crate::body::round_phi(*phi)),
                 cause: Some(cause.to_string()),
-                ..body("unreachable")
+                ..base_event("unreachable")
             },
             EventKind::StreamFailed { address, end } => {
-                Self { address: Some(*address), end: Some(end.to_string()), ..body("stream_failed") }
+                Self { address: Some(*address), end: Some(end.to_string()), ..base_event("stream_failed") }
             }
             EventKind::Set { key, value, version } => Self {
                 key: Some(key.to_string()),
                 value: Some(value.into()),
                 version: Some(version.0),
-                ..body("set")
+                ..base_event("set")
             },
             EventKind::Deleted { key, version } => {
-                Self { key: Some(key.to_string()), version: Some(version.0), ..body("deleted") }
+                Self { key: Some(key.to_string()), version: Some(version.0), ..base_event("deleted") }
             }
         }
     }
 
-    /// The event that says that changes up to the number `seq` were missed. `node` is the node of the agent.
+    /// Builds a `gap` event, which reports that the client missed changes up to the sequence number `seq`.
+    /// `node` is the agent's own node.
     pub fn gap(seq: u64, at: WallClock, node: &str, generation: u64, missed: Option<u64>) -> Self {
         Self { missed, ..Self::with_common_fields(seq, at, "gap", node, generation) }
     }
 
-    /// The event that ends the state. The state includes all changes up to the number `seq`.
+    /// Builds a `synced` event, which marks the end of a snapshot that includes all changes up to the
+    /// sequence number `seq`.
     pub fn synced(seq: u64, at: WallClock, node: &str, generation: u64) -> Self {
         Self::with_common_fields(seq, at, "synced", node, generation)
     }

@@ -1,4 +1,6 @@
-//! Parses the address of a service instance, and describes what is wrong with an instance's definition.
+//! Parses the address of a service instance, and explains errors in an instance's definition.
+//!
+//! The daemon and the client share this code, so that both report a mistake in the same words.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
@@ -7,7 +9,7 @@ use tidings::services::{InvalidRegistration, LabelError};
 
 use crate::address::add_missing_ipv6_brackets;
 
-/// What is wrong with an instance that a user gives: the fact, and what to do about it.
+/// An error in a user's definition of a service instance, with a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefinitionError {
     pub message: String,
@@ -15,8 +17,8 @@ pub struct DefinitionError {
 }
 
 impl DefinitionError {
-    pub fn new(fact: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { message: fact.into(), fix: fix.into() }
+    pub fn new(message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { message: message.into(), fix: fix.into() }
     }
 }
 
@@ -28,13 +30,13 @@ impl fmt::Display for DefinitionError {
 
 impl From<LabelError> for DefinitionError {
     fn from(error: LabelError) -> Self {
-        let what = "the name of a service, or the ID of an instance, can't";
-        let fact = match error {
-            LabelError::Empty => format!("{what} be empty"),
-            LabelError::TooLong(len) => format!("{what} have {len} characters"),
-            LabelError::Character(wrong) => format!("{what} have {wrong:?}"),
+        let prefix = "the name of a service, or the ID of an instance, can't";
+        let message = match error {
+            LabelError::Empty => format!("{prefix} be empty"),
+            LabelError::TooLong(len) => format!("{prefix} have {len} characters"),
+            LabelError::Character(character) => format!("{prefix} have {character:?}"),
         };
-        Self::new(fact, "use 1 to 63 of a-z, 0-9 and -")
+        Self::new(message, "use 1 to 63 of a-z, 0-9 and -")
     }
 }
 
@@ -49,8 +51,8 @@ impl From<InvalidRegistration> for DefinitionError {
             InvalidRegistration::NoWeight => {
                 Self::new("the weight is 0", "give 1 to 65535; maintenance takes an instance out of service")
             }
-            InvalidRegistration::TooManyTags(tags) => {
-                Self::new(format!("there are {tags} tags"), "give 32 at most")
+            InvalidRegistration::TooManyTags(count) => {
+                Self::new(format!("there are {count} tags"), "give 32 at most")
             }
             InvalidRegistration::Text(text) => Self::new(
                 format!("{text:?} can't be a tag or a zone"),
@@ -60,26 +62,26 @@ impl From<InvalidRegistration> for DefinitionError {
     }
 }
 
-/// Where an instance serves.
+/// The host part of a service instance's address.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Host {
     Ip(IpAddr),
     Hostname(String),
 }
 
-/// Reads `HOST:PORT`, `HOST_LOOKUP_INTERVAL`, `:PORT`, `PORT` or nothing.
+/// Parses `HOST:PORT`, `HOST`, `:PORT`, `PORT` or an empty string. Missing parts are returned as `None`.
 pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), DefinitionError> {
     let text = text.trim();
-    if let Some((_, rest)) = text.split_once("://") {
-        let rest = rest.split('/').next().unwrap_or_default();
-        let fix = if parse_host_and_port(rest).is_ok_and(|(_, port)| port.is_some()) {
-            rest
+    if let Some((_, after_scheme)) = text.split_once("://") {
+        let authority = after_scheme.split('/').next().unwrap_or_default();
+        let suggestion = if parse_host_and_port(authority).is_ok_and(|(_, port)| port.is_some()) {
+            authority
         } else {
             ADDRESS_EXAMPLES
         };
         return Err(DefinitionError::new(
             format!("{text:?} is a URL, and an address has no scheme"),
-            format!("give {fix}"),
+            format!("give {suggestion}"),
         ));
     }
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
@@ -100,12 +102,15 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), De
     if host.is_empty() {
         return Ok((None, port));
     }
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    match bare.parse() {
+    let unbracketed_host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let is_hostname_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    match unbracketed_host.parse() {
         Ok(ip) => Ok((Some(Host::Ip(ip)), port)),
-        // Numbers and dots alone are an IP address with a mistake.
-        Err(_) if host.chars().all(plain) && host.contains(|c: char| !c.is_ascii_digit() && c != '.') => {
+        // A host with only digits and dots is a mistyped IP address, not a host name.
+        Err(_)
+            if host.chars().all(is_hostname_char)
+                && host.contains(|c: char| !c.is_ascii_digit() && c != '.') =>
+        {
             Ok((Some(Host::Hostname(host.to_owned())), port))
         }
         Err(_) => {
@@ -114,11 +119,12 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), De
     }
 }
 
-/// The port in an address, which needs one. No host is looked up.
+/// Returns the port of `address`, or an error if it has none. The host is not resolved.
 pub fn parse_required_port(address: &str) -> Result<u16, DefinitionError> {
     parse_host_and_port(address)?.1.ok_or_else(|| missing_port_error(address))
 }
 
+/// Builds the error for an `address` that has no port.
 pub fn missing_port_error(address: &str) -> DefinitionError {
     let address = address.trim();
     if address.is_empty() {
@@ -127,7 +133,7 @@ pub fn missing_port_error(address: &str) -> DefinitionError {
     DefinitionError::new(format!("the address {address} has no port"), address_syntax_hint(address))
 }
 
-/// How to write an address that lacks its port, or the brackets before it.
+/// Suggests how to correct an address that lacks a port, or lacks the brackets around an IPv6 address.
 fn address_syntax_hint(text: &str) -> String {
     add_missing_ipv6_brackets(text).map_or_else(
         || format!("give {ADDRESS_EXAMPLES}"),
@@ -135,7 +141,7 @@ fn address_syntax_hint(text: &str) -> String {
     )
 }
 
-/// How addresses are written.
+/// Examples of valid addresses, for error messages.
 const ADDRESS_EXAMPLES: &str = "10.0.0.7:8080, [::1]:8080, or :8080 for the node's own address";
 
 pub fn parse_port(text: &str) -> Result<u16, DefinitionError> {
@@ -144,17 +150,18 @@ pub fn parse_port(text: &str) -> Result<u16, DefinitionError> {
 }
 
 impl Host {
-    /// Its IP address. An IPv4 address is preferred, since more clients can use it.
+    /// Resolves the host to an IP address, blocking during the DNS lookup. Prefers IPv4, because more clients
+    /// can use it.
     pub fn resolve(self) -> Result<IpAddr, DefinitionError> {
         let name = match self {
             Self::Ip(ip) => return Ok(ip),
             Self::Hostname(name) => name,
         };
         let fix = "give a name that this machine finds, or an IP address";
-        let found = (name.as_str(), 0).to_socket_addrs();
-        let found = found
+        let addresses = (name.as_str(), 0).to_socket_addrs();
+        let addresses = addresses
             .map_err(|error| DefinitionError::new(format!("the host {name} is not found ({error})"), fix))?;
-        let found = found.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
-        found.ok_or_else(|| DefinitionError::new(format!("the host {name} has no address"), fix))
+        let preferred_ip = addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
+        preferred_ip.ok_or_else(|| DefinitionError::new(format!("the host {name} has no address"), fix))
     }
 }

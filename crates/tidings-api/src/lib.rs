@@ -1,8 +1,8 @@
-//! What the daemon and the command-line client of Tidings share: the JSON bodies of the HTTP API, addresses, tokens,
-//! errors and text formatting.
+//! Code that the daemon and the command-line client of Tidings share: the JSON bodies of the HTTP API,
+//! addresses, tokens, errors and text formatting.
 //!
-//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a node, use
-//! the crate `tidings`.
+//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a
+//! node, use the crate `tidings`.
 
 #![allow(missing_docs, reason = "doc comments on fields become part of `/openapi.json`")]
 

@@ -1,4 +1,6 @@
-//! The JSON of the timeline, and of the history of a node.
+//! The JSON bodies of the cluster timeline and of a single node's history.
+//!
+//! Both list the changes that this agent observed, with the failure detector's evidence for each.
 
 use std::collections::BTreeMap;
 
@@ -9,153 +11,165 @@ use tidings::membership::UnreachableCause;
 use crate::body::AccuserBody;
 use crate::text::{escape_for_terminal, format_truncated_list};
 
-/// What changed lately, and how many writes there were.
+/// The recent changes of nodes and service instances, with a time series of write and node counts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TimelineBody {
     pub at: String,
-    /// Since when this agent keeps it: its start.
+    /// When the timeline begins, which is when this agent started.
     pub began: String,
-    /// The changes of nodes and instances, the oldest first.
+    /// The changes of nodes and instances, oldest first.
     pub changes: Vec<TimelineChangeBody>,
-    /// How many more changes there were, which are no longer kept.
+    /// The number of further changes that the agent no longer keeps.
     pub omitted: u64,
     pub counts: CountSeriesBody,
 }
 
-/// A change of a node or of an instance.
+/// A change of a node's state, or of a service instance's health.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ChangedBody")]
 pub struct TimelineChangeBody {
     pub at: String,
     pub node: String,
-    /// What the node became: `joined`, `live`, `suspected`, `unreachable`, `departed`, `restarted` or `forgotten`. Absent if
-    /// an instance changed.
+    /// The node's new state: `joined`, `live`, `suspected`, `unreachable`, `departed`, `restarted` or
+    /// `forgotten`. Absent if the change concerns an instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// The service of the instance that changed, its ID, and its new health: `passing`, `failing`, `maintenance` or
-    /// `deregistered`.
+    /// The service of the instance that changed. Absent if the change concerns a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
+    /// The ID of the instance that changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// The instance's new health: `passing`, `failing`, `maintenance` or `deregistered`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<String>,
-    /// The state or the health before. Absent if there was none.
+    /// The previous state or health. Absent if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
-    /// Whether a check decides about the health. Absent if the node does not say.
+    /// Whether a health check determines the instance's health. Absent if its node does not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<bool>,
-    /// Why the instance fails.
+    /// The reason why the instance is failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<BTreeMap<String, String>>,
-    /// What spoke for the change of a node.
+    /// The failure detector's evidence for a change of a node's state.
     #[serde(flatten)]
     pub evidence: EvidenceBody,
 }
 
-/// Counts of spans of equal length, the oldest first. Spans in which the agent stood still are missing.
+/// A time series of counts in buckets of equal length, oldest first. Buckets during which the agent was
+/// paused are missing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "CountsBody")]
 pub struct CountSeriesBody {
+    /// The length of each bucket in milliseconds.
     pub every_ms: u64,
     pub values: Vec<CountBucketBody>,
 }
 
-/// The counts of a span of time. The last span is not over yet.
+/// The write and node counts for one bucket of the time series. The last bucket is still in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "CountBody")]
 pub struct CountBucketBody {
-    /// When the span began.
+    /// When the bucket starts.
     pub at: String,
-    /// How many writes this agent learned of, of all nodes.
+    /// The number of writes, by any node, that this agent learned of during the bucket.
     pub writes: u32,
-    /// How many nodes were live, those that were suspected among them, and how many were unreachable: at the worst moment of the
-    /// span.
+    /// The number of live nodes, including suspected ones, at the worst moment of the bucket.
     pub live: u32,
+    /// The number of suspected nodes at the worst moment of the bucket.
     pub suspected: u32,
+    /// The number of unreachable nodes at the worst moment of the bucket.
     pub unreachable: u32,
 }
 
-/// A change of a node, as this agent noticed it.
+/// An entry in a node's history: one change of its state, as observed by this agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ChangeBody")]
 pub struct NodeChangeBody {
-    /// When this agent noticed it.
+    /// When this agent noticed the change.
     pub at: String,
-    /// What the node became: `joined`, `live`, `suspected`, `unreachable`, `departed`, `restarted` or `forgotten`.
+    /// The node's new state: `joined`, `live`, `suspected`, `unreachable`, `departed`, `restarted` or
+    /// `forgotten`.
     pub state: String,
-    /// The state before. Absent if there was none, and in changes that earlier releases have saved.
+    /// The node's previous state. Absent if there was none, or if an earlier release saved the entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
-    /// The incarnation of the node, if it is known.
+    /// The node's generation (incarnation number), if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
     #[serde(flatten)]
     pub evidence: EvidenceBody,
 }
 
-/// What spoke for a change of a node.
+/// The failure detector's evidence for a change of a node's state.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct EvidenceBody {
-    /// Which evidence decided that it is unreachable: `silence`, or `unanswered attempts`, which are failed probes.
+    /// The kind of evidence that made the node unreachable: `silence`, or `unanswered attempts` for failed
+    /// probes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phi: Option<f64>,
-    /// The nodes whose probes it did not answer.
+    /// The nodes that reported failed probes of the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accusers: Vec<AccuserBody>,
-    /// How long before that the last contact with it was, as far as this agent knows.
+    /// The time in milliseconds between the last known contact with the node and the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quiet_ms: Option<u64>,
-    /// The node that had contact with an unreachable one that is back. It is that one if it answered itself.
+    /// If an unreachable node has returned, the node that had contact with it. This is the returning node's
+    /// own name if it replied directly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heard_through: Option<String>,
 }
 
-/// How many nodes with failed probes are named.
+/// The number of reporting nodes that a description lists by name before it truncates the list.
 const MAX_LISTED_ACCUSERS: usize = 8;
 
 impl EvidenceBody {
-    /// How much memory it takes, about.
+    /// Estimates the memory that this value occupies, in bytes.
     pub fn estimated_size(&self) -> usize {
-        let texts = self.cause.iter().chain(&self.heard_through).map(String::len).sum::<usize>();
-        let accuser = |one: &AccuserBody| size_of::<AccuserBody>() + one.name.len();
-        size_of::<Self>() + texts + self.accusers.iter().map(accuser).sum::<usize>()
+        let string_bytes = self.cause.iter().chain(&self.heard_through).map(String::len).sum::<usize>();
+        let accuser_size = |accuser: &AccuserBody| size_of::<AccuserBody>() + accuser.name.len();
+        size_of::<Self>() + string_bytes + self.accusers.iter().map(accuser_size).sum::<usize>()
     }
 
-    /// The evidence about `node` in words. If it is to be `whole`, the measures of the protocol are in it.
-    pub fn describe(&self, node: &str, whole: bool) -> Vec<String> {
-        let mut said = Vec::new();
+    /// Describes the evidence about `node` as a list of phrases for the user.
+    ///
+    /// The cause and phi are included if `verbose` is true, or if there is no other evidence.
+    pub fn describe(&self, node: &str, verbose: bool) -> Vec<String> {
+        let mut phrases = Vec::new();
         if !self.accusers.is_empty() {
-            let by = |one: &AccuserBody| format!("{} by {}", one.failed, one.name);
-            said.push(format!(
-                "failed probes: {}",
-                format_truncated_list(&self.accusers.iter().map(by).collect::<Vec<_>>(), MAX_LISTED_ACCUSERS)
-            ));
+            let probes: Vec<_> = self
+                .accusers
+                .iter()
+                .map(|accuser| format!("{} by {}", accuser.failed, accuser.name))
+                .collect();
+            phrases.push(format!("failed probes: {}", format_truncated_list(&probes, MAX_LISTED_ACCUSERS)));
         }
-        said.extend(self.quiet_ms.map(|ms| format!("last contact {:.1} s earlier", ms as f64 / 1_000.0)));
-        said.extend(self.heard_through.as_deref().map(|through| {
-            if through == node {
-                "it answered".to_owned()
-            } else {
-                format!("{} had contact with it", escape_for_terminal(through))
-            }
-        }));
-        if whole || said.is_empty() {
-            said.extend(self.cause.as_deref().map(|cause| format!("decided by {}", describe_cause(cause))));
-            said.extend(self.phi.map(|phi| format!("phi {phi:.1}")));
+        if let Some(quiet_ms) = self.quiet_ms {
+            phrases.push(format!("last contact {:.1} s earlier", quiet_ms as f64 / 1_000.0));
         }
-        said
+        match self.heard_through.as_deref() {
+            Some(witness) if witness == node => phrases.push("it answered".to_owned()),
+            Some(witness) => phrases.push(format!("{} had contact with it", escape_for_terminal(witness))),
+            None => {}
+        }
+        if verbose || phrases.is_empty() {
+            phrases
+                .extend(self.cause.as_deref().map(|cause| format!("decided by {}", describe_cause(cause))));
+            phrases.extend(self.phi.map(|phi| format!("phi {phi:.1}")));
+        }
+        phrases
     }
 }
 
-/// The name of a cause in the words of the manual. The one in JSON and in metrics is older.
+/// Translates the cause of an unreachable verdict into the manual's wording. JSON and metrics keep an older
+/// name for "failed probes".
 pub fn describe_cause(cause: &str) -> String {
     if cause == UnreachableCause::Attempts.to_string() {
         "failed probes".to_owned()

@@ -1,9 +1,12 @@
-//! The time limits on which the agent and its clients agree.
+//! The timeouts of the HTTP API on which the agent and its clients must agree.
+//!
+//! They apply to long-running requests, such as blocking queries and event streams.
 
 use std::time::Duration;
 
-/// How long a client may ask the agent to wait at most.
+/// The longest `wait` that a client may request, for example in a blocking query.
 pub const MAX_WAIT: Duration = Duration::from_secs(3_600);
 
-/// How long a connection may be silent. Some proxies close connections that are silent for a minute.
+/// How often the agent sends a keep-alive on an idle event stream. Some proxies close connections that are
+/// idle for a minute.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,6 @@
-//! The JSON of topics, messages and queries.
+//! The JSON bodies of the publish/subscribe API: topics, messages and queries.
+//!
+//! A query is a message that subscribers answer, as in Serf.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -11,75 +13,76 @@ use tidings::topics::{Answer, Answers, Delivery, PublisherSummary, Topic};
 use crate::body::ValueBody;
 use crate::time::{format_timestamp, saturating_millis};
 
-/// A topic on which nodes have published.
+/// A topic, with the nodes that have published on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopicBody {
     pub topic: String,
-    /// Who has published on it. The node of the last message that is still kept comes first.
+    /// The nodes that have published on the topic, starting with the publisher of the most recent retained
+    /// message.
     pub publishers: Vec<PublisherBody>,
 }
 
-/// What a node has published on a topic, as far as the agent knows.
+/// A summary of one node's messages on a topic, as far as this agent knows them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PublisherBody {
     pub node: String,
-    /// The number of its last message among those of this node and topic.
+    /// The sequence number of the node's last message. Messages are numbered per node and topic.
     pub seq: u64,
-    /// When the last message was published. Absent if it is no longer kept.
+    /// When the last message was published. Absent if that message is no longer retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// How many of its messages are still kept, for new subscribers.
+    /// The number of the node's messages that are still retained for new subscribers.
     pub kept: usize,
 }
 
 impl TopicBody {
-    /// The topics in what nodes have published, by name.
-    pub fn group_by_topic(published: &[PublisherSummary]) -> Vec<Self> {
+    /// Groups per-publisher summaries into one body per topic, sorted by topic name.
+    pub fn group_by_topic(summaries: &[PublisherSummary]) -> Vec<Self> {
         let mut topics = BTreeMap::<&str, Vec<PublisherBody>>::new();
-        for PublisherSummary { topic, node, seq, at, kept, .. } in published {
-            let own = PublisherBody {
+        for PublisherSummary { topic, node, seq, at, kept, .. } in summaries {
+            let publisher = PublisherBody {
                 node: node.to_string(),
                 seq: *seq,
                 at: at.map(format_timestamp),
                 kept: *kept,
             };
-            topics.entry(topic.as_str()).or_default().push(own);
+            topics.entry(topic.as_str()).or_default().push(publisher);
         }
-        let body = |(topic, mut publishers): (&str, Vec<PublisherBody>)| {
-            // Times are written so that they sort as texts.
+        let to_topic_body = |(topic, mut publishers): (&str, Vec<PublisherBody>)| {
+            // RFC 3339 timestamps sort chronologically as strings, so this puts the newest first.
             publishers.sort_by(|a, b| b.at.cmp(&a.at).then_with(|| a.node.cmp(&b.node)));
             Self { topic: topic.to_owned(), publishers }
         };
-        topics.into_iter().map(body).collect()
+        topics.into_iter().map(to_topic_body).collect()
     }
 }
 
-/// What was published.
+/// The confirmation that a message was published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PublishedBody")]
 pub struct PublishReceiptBody {
     pub topic: String,
     pub node: String,
-    /// The number of the message among those of this node and topic.
+    /// The sequence number of the message. Messages are numbered per node and topic.
     pub seq: u64,
 }
 
-/// What a subscriber gets.
+/// An item in a subscriber's stream: a query, a message, or a notice of missed messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum DeliveryBody {
-    /// A question, for a subscriber that answers some.
+    /// A query to answer. Only subscribers that offered to answer receive queries.
     Query {
         topic: String,
         node: String,
-        /// Names the question in the answer.
+        /// The ID of the query, which the subscriber must use when it sends the answer.
         query: String,
-        /// For how long the node that asks still waits.
+        /// The remaining time in milliseconds for which the querying node waits for answers.
         wait_ms: u64,
         #[serde(flatten)]
         value: ValueBody,
     },
-    /// What a node has published.
+    /// A message that a node has published.
     Message {
         topic: String,
         node: String,
@@ -88,7 +91,8 @@ pub enum DeliveryBody {
         #[serde(flatten)]
         value: ValueBody,
     },
-    /// Messages that the subscriber does not get. `missed` is null if nobody knows how many there are.
+    /// A notice that the subscriber has missed messages from a node. `missed` is their number, or null if it
+    /// is unknown.
     Gap { topic: String, node: String, missed: Option<u64> },
 }
 
@@ -111,27 +115,27 @@ impl DeliveryBody {
                 wait_ms: saturating_millis(query.until.saturating_duration_since(Instant::now())),
                 value: (&query.value).into(),
             },
-            // The library has no others today.
+            // `Delivery` is non-exhaustive, but has no other variants at present.
             _ => Self::Gap { topic, node: String::new(), missed: Some(0) },
         }
     }
 }
 
-/// What the subscribers of a topic answered.
+/// The answers to a query, and the nodes from which answers are missing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "AnswersBody")]
 pub struct QueryResultBody {
     pub topic: String,
     pub answers: Vec<QueryAnswerBody>,
-    /// How many subscribers did not answer, by their nodes.
+    /// For each node, the number of its subscribers that did not answer.
     pub missing: BTreeMap<String, u32>,
-    /// Live nodes that did not say whether they have subscribers.
+    /// The live nodes that did not reply at all, so that it is unknown whether they have subscribers.
     pub silent: Vec<String>,
-    /// Live nodes whose release knows no queries.
+    /// The live nodes that run an earlier release without support for queries.
     pub older: Vec<String>,
 }
 
-/// What one subscriber answered.
+/// One subscriber's answer to a query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "AnswerBody")]
 pub struct QueryAnswerBody {
@@ -141,18 +145,18 @@ pub struct QueryAnswerBody {
 }
 
 impl QueryResultBody {
-    pub fn new(topic: String, all: &Answers) -> Self {
-        let names = |names: &[NodeName]| names.iter().map(ToString::to_string).collect();
-        let answer = |answer: &Answer| QueryAnswerBody {
-            node: answer.node.to_string(),
-            value: (&answer.value).into(),
+    pub fn new(topic: String, result: &Answers) -> Self {
+        let to_strings = |to_strings: &[NodeName]| to_strings.iter().map(ToString::to_string).collect();
+        let to_answer_body = |to_answer_body: &Answer| QueryAnswerBody {
+            node: to_answer_body.node.to_string(),
+            value: (&to_answer_body.value).into(),
         };
         Self {
             topic,
-            answers: all.answers.iter().map(answer).collect(),
-            missing: all.missing.iter().map(|(node, number)| (node.to_string(), *number)).collect(),
-            silent: names(&all.silent),
-            older: names(&all.older),
+            answers: result.answers.iter().map(to_answer_body).collect(),
+            missing: result.missing.iter().map(|(node, count)| (node.to_string(), *count)).collect(),
+            silent: to_strings(&result.silent),
+            older: to_strings(&result.older),
         }
     }
 }

@@ -1,39 +1,44 @@
-//! The JSON of a traced write.
+//! The JSON response of `tidings trace`, which measures how one write spreads through the cluster.
+//!
+//! It has the measured arrival time at each node, and the times that a model of gossip predicts.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::diagnostics::ArrivalPath;
 
-/// One write, and when each node had it.
+/// The trace of one write: when and how it reached each node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TraceBody {
     pub owner: String,
     pub key: String,
     pub generation: u64,
     pub version: u64,
-    /// How many copies of the key and value went to all nodes together, and their bytes.
+    /// The total number of copies of the key and value that all nodes received.
     pub copies: u64,
+    /// The total size of those copies in bytes.
     pub bytes: u64,
-    /// How long a datagram takes from this node to another one, in the median.
+    /// The median one-way latency from this node to the other nodes, in milliseconds.
     pub link_ms: f64,
-    /// The nodes in the order in which they had it, and then those of which nothing is known.
+    /// The nodes in the order in which they received the write, followed by the nodes that did not report.
     pub nodes: Vec<TracedNode>,
-    /// What theory expects, by rising numbers of nodes.
+    /// The arrival times that the gossip model predicts, by increasing number of nodes.
     pub expected: Vec<ExpectedSpreadBody>,
 }
 
-/// When one node had the write.
+/// When and how one node received a traced write.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TracedNode {
     pub name: String,
-    /// `answered`, `silent`, or `older` if its release can't be asked.
+    /// Whether the node reported: `answered`, `silent` if it did not reply, or `older` if its release does
+    /// not support tracing.
     pub state: String,
-    /// `own`, `rumor`, `round` or `stream`.
+    /// How the write first reached the node: `own` for the writer itself, `rumor`, `round` or `stream`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// How long after the writer, and by how much that may be wrong.
+    /// The time in milliseconds from the write to its arrival at the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_ms: Option<f64>,
+    /// The margin of error of `after_ms`, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_ms: Option<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,20 +47,21 @@ pub struct TracedNode {
     pub bytes: Option<u64>,
 }
 
-/// When this many nodes should have a write.
+/// The predicted time until a write has reached a given number of nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ExpectedBody")]
 pub struct ExpectedSpreadBody {
     pub nodes: usize,
     pub after_ms: f64,
-    /// Nearly always it is within these two.
+    /// The lower end of the range in which the time nearly always falls, in milliseconds.
     pub least_ms: f64,
+    /// The upper end of the range in which the time nearly always falls, in milliseconds.
     pub most_ms: f64,
 }
 
-/// The word for a way in JSON and in tables.
-pub fn delivery_path_label(way: ArrivalPath) -> &'static str {
-    match way {
+/// Returns the name that JSON and tables use for the path by which a write arrived.
+pub fn delivery_path_label(path: ArrivalPath) -> &'static str {
+    match path {
         ArrivalPath::Own => "own",
         ArrivalPath::Rumor => "rumor",
         ArrivalPath::Round => "round",

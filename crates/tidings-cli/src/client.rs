@@ -1,4 +1,7 @@
-//! A client for the HTTP interface of an agent, and its errors.
+//! A blocking client for the HTTP API of an agent, over TCP, TLS or a Unix socket.
+//!
+//! All commands in this crate use it. It also defines the flags that select the agent, and converts failed
+//! requests into errors with a suggested fix and an exit code.
 
 use std::fmt;
 use std::io::{self, BufReader, Write as _};
@@ -30,7 +33,7 @@ mod unix_socket;
 
 pub(crate) use short_names::expand_short_name;
 
-/// Which agent to ask, and how to print its answer.
+/// The flags that all client commands share: how to reach the agent, and the output format.
 #[derive(Debug, Args)]
 pub struct ClientArgs {
     /// The agent to ask: HOST, HOST:PORT, an http:// or https:// URL, or a Unix socket as unix:PATH
@@ -50,16 +53,16 @@ pub struct ClientArgs {
 }
 
 impl ClientArgs {
-    /// Which agent is asked.
+    /// Returns the endpoint of the agent, as given by `--api`.
     pub(crate) fn endpoint(&self) -> &ApiEndpoint {
         &self.api
     }
 }
 
-/// The heading of the options that say which agent to ask.
+/// The heading under which `--help` lists the connection flags.
 const CONNECTION_HELP_HEADING: &str = "Connection";
 
-/// A client of one agent.
+/// A blocking HTTP client for one agent.
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoint: ApiEndpoint,
@@ -67,216 +70,228 @@ pub struct Client {
     timeout: Duration,
 }
 
-/// An answer that does not end: the events of an agent.
+/// The body of a long-lived response, from which server-sent events are read.
 pub(crate) type EventStream = BufReader<BodyReader<'static>>;
 
-/// Why a request failed.
+/// The reason why a request to the agent failed.
 #[derive(Debug)]
 pub enum RequestError {
-    /// Nothing answers at this address.
+    /// The connection to the endpoint could not be established, or broke.
     Unreachable { endpoint: ApiEndpoint, cause: String },
-    /// No name server said in time where that is.
+    /// The DNS lookup of the endpoint's host name timed out.
     DnsTimeout { endpoint: ApiEndpoint },
-    /// The agent did not answer in time.
+    /// The agent did not respond within the timeout.
     ResponseTimeout { endpoint: ApiEndpoint, timeout: Duration },
-    /// The agent refused the request.
+    /// The agent responded with an error.
     Refused(ProblemBody),
-    /// Something answered that is no agent.
+    /// The server responded with an error that is not in the agent's format, so it is probably another
+    /// program.
     NotAnAgent { endpoint: ApiEndpoint, status: u16 },
-    /// The agent speaks no TLS, or not with a certificate to trust.
+    /// The TLS handshake failed, for example because the agent does not serve HTTPS or its certificate is not
+    /// trusted.
     Tls { message: String, fix: String },
 }
 
 impl Client {
-    /// A client of the agent that `to` names. It waits for an answer as long as `patience`.
-    pub fn new(to: &ClientArgs, patience: Duration) -> Result<Self, CliError> {
-        let api = to.api.clone().with_default_scheme(to.api_ca.is_some());
+    /// Creates a client for the agent that `client_args` selects. Each request may take up to `timeout`.
+    ///
+    /// Fails if the token file or the CA certificates cannot be read.
+    pub fn new(client_args: &ClientArgs, timeout: Duration) -> Result<Self, CliError> {
+        let endpoint = client_args.api.clone().with_default_scheme(client_args.api_ca.is_some());
         let mut config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
-            // An agent is on this machine or near it, so a proxy from the environment would only be in the way.
+            // The agent is on this machine or nearby, so ignore any proxy in the environment.
             .proxy(None)
-            // Otherwise a name server that does not answer takes the time of the agent.
-            .timeout_resolve(Some(patience * 4 / 5))
+            // Let DNS time out first, so that a slow name server is not reported as a slow agent.
+            .timeout_resolve(Some(timeout * 4 / 5))
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .user_agent(concat!("tidings/", env!("CARGO_PKG_VERSION")));
-        if let ApiEndpoint::UnixSocket(path) = &api {
-            // The agent knows its user by the mode of the socket, so no token is needed.
-            let agent = Agent::with_parts(
+        if let ApiEndpoint::UnixSocket(path) = &endpoint {
+            // The socket's file permissions control access, so no token is needed.
+            let http_agent = Agent::with_parts(
                 config.build(),
                 UnixSocketConnector(path.clone()),
                 DefaultResolver::default(),
             );
-            return Ok(Self { endpoint: api, http_agent: agent, timeout: patience });
+            return Ok(Self { endpoint, http_agent, timeout });
         }
-        if api.is_https() {
-            config = config.tls_config(tls::build_tls_config(to.api_ca.as_deref())?);
+        if endpoint.is_https() {
+            config = config.tls_config(tls::build_tls_config(client_args.api_ca.as_deref())?);
         }
-        if let Some(file) = &to.api_token_file {
-            if api.is_remote_plaintext() {
-                // With stderr closed there is nobody to warn.
-                let _ =
-                    writeln!(io::stderr(), "warning: the token goes to {api} unencrypted: {USE_HTTPS_HINT}");
+        if let Some(file) = &client_args.api_token_file {
+            if endpoint.is_remote_plaintext() {
+                // The warning is best effort, because stderr may be closed.
+                let _ = writeln!(
+                    io::stderr(),
+                    "warning: the token goes to {endpoint} unencrypted: {USE_HTTPS_HINT}"
+                );
             }
             config = config.middleware(BearerAuth::from_token_file(file)?);
         }
-        Ok(Self { endpoint: api, http_agent: config.build().new_agent(), timeout: patience })
+        Ok(Self { endpoint, http_agent: config.build().new_agent(), timeout })
     }
 
-    /// The same client, with another time to wait for answers.
-    pub(crate) fn with_timeout(&self, patience: Duration) -> Self {
-        Self { timeout: patience, ..self.clone() }
+    /// Returns a copy of this client with a different request timeout.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
     }
 
-    /// The body of `GET path`.
+    /// Sends `GET path` and returns the response body.
     pub fn get(&self, path: &str) -> Result<String, RequestError> {
         let request = self.http_agent.get(self.url(path));
         self.read_response(request.config().timeout_global(Some(self.timeout)).build().call())
     }
 
-    /// The body of `GET path` and its entity tag. `None` if the tag is still the `known` one.
+    /// Sends a conditional `GET path`. Returns the response body and its entity tag, or `None` if the tag
+    /// still equals `known_etag`.
     pub(crate) fn get_if_changed(
         &self,
         path: &str,
-        known: Option<&str>,
+        known_etag: Option<&str>,
     ) -> Result<Option<(String, String)>, RequestError> {
         let mut request = self.http_agent.get(self.url(path));
-        if let Some(tag) = known {
-            request = request.header("if-none-match", tag);
+        if let Some(etag) = known_etag {
+            request = request.header("if-none-match", etag);
         }
-        let answer = request.config().timeout_global(Some(self.timeout)).build().call();
-        let answer = answer.map_err(|error| self.classify_transport_error(&error))?;
-        if answer.status() == NOT_MODIFIED {
+        let response = request.config().timeout_global(Some(self.timeout)).build().call();
+        let response = response.map_err(|error| self.classify_transport_error(&error))?;
+        if response.status() == NOT_MODIFIED {
             return Ok(None);
         }
-        let tag =
-            answer.headers().get("etag").and_then(|tag| tag.to_str().ok()).unwrap_or_default().to_owned();
-        Ok(Some((self.read_response(Ok(answer))?, tag)))
+        let etag =
+            response.headers().get("etag").and_then(|etag| etag.to_str().ok()).unwrap_or_default().to_owned();
+        Ok(Some((self.read_response(Ok(response))?, etag)))
     }
 
-    /// The body of the answer to `PUT path` with `value`, if the key shows the `expected` write.
+    /// Sends `PUT path` with `value` and returns the response body. With `expected_etag`, the write is
+    /// conditional on the key's revision.
     pub(crate) fn put(
         &self,
         path: &str,
         value: &[u8],
-        expected: Option<ETag>,
+        expected_etag: Option<ETag>,
     ) -> Result<String, RequestError> {
         let mut request =
             self.http_agent.put(self.url(path)).header("content-type", "application/octet-stream");
-        if let Some((name, condition)) = expected.map(ETag::precondition_header) {
-            request = request.header(name, condition);
+        if let Some((header_name, header_value)) = expected_etag.map(ETag::precondition_header) {
+            request = request.header(header_name, header_value);
         }
         self.read_response(request.config().timeout_global(Some(self.timeout)).build().send(value))
     }
 
-    /// The body of the answer to `DELETE path`, if the key shows the `expected` write.
-    pub(crate) fn delete(&self, path: &str, expected: Option<ETag>) -> Result<String, RequestError> {
+    /// Sends `DELETE path` and returns the response body. With `expected_etag`, the deletion is conditional
+    /// on the key's revision.
+    pub(crate) fn delete(&self, path: &str, expected_etag: Option<ETag>) -> Result<String, RequestError> {
         let mut request = self.http_agent.delete(self.url(path));
-        if let Some((name, condition)) = expected.map(ETag::precondition_header) {
-            request = request.header(name, condition);
+        if let Some((header_name, header_value)) = expected_etag.map(ETag::precondition_header) {
+            request = request.header(header_name, header_value);
         }
         self.read_response(request.config().timeout_global(Some(self.timeout)).build().call())
     }
 
-    /// The body of the answer to `POST path`.
+    /// Sends `POST path` without content and returns the response body.
     pub(crate) fn post(&self, path: &str) -> Result<String, RequestError> {
         let request = self.http_agent.post(self.url(path));
         self.read_response(request.config().timeout_global(Some(self.timeout)).build().send_empty())
     }
 
-    /// The body of the answer to `POST path` with `content`.
+    /// Sends `POST path` with `content` and returns the response body.
     pub(crate) fn post_bytes(&self, path: &str, content: &[u8]) -> Result<String, RequestError> {
         let request = self.http_agent.post(self.url(path)).header("content-type", "application/octet-stream");
         self.read_response(request.config().timeout_global(Some(self.timeout)).build().send(content))
     }
 
-    /// The events that `GET path` answers with, from the one after the id `after` on. Reading fails if nothing comes
-    /// for [`STREAM_IDLE_TIMEOUT`].
+    /// Opens the stream of server-sent events at `path`, resuming after `last_event_id` if given.
+    ///
+    /// Reading from the stream fails if nothing arrives for [`STREAM_IDLE_TIMEOUT`].
     pub(crate) fn open_event_stream(
         &self,
         path: &str,
-        after: Option<&str>,
+        last_event_id: Option<&str>,
     ) -> Result<EventStream, RequestError> {
         let mut request = self.http_agent.get(self.url(path));
-        if let Some(id) = after {
+        if let Some(id) = last_event_id {
             request = request.header("last-event-id", id);
         }
         let config = request.config().timeout_recv_response(Some(self.timeout));
-        let answer = config.timeout_per_read(Some(STREAM_IDLE_TIMEOUT)).build().call();
-        let mut answer = answer.map_err(|error| self.classify_transport_error(&error))?;
-        if !answer.status().is_success() {
-            return Err(self.error_from_response(&mut answer));
+        let response = config.timeout_per_read(Some(STREAM_IDLE_TIMEOUT)).build().call();
+        let mut response = response.map_err(|error| self.classify_transport_error(&error))?;
+        if !response.status().is_success() {
+            return Err(self.error_from_response(&mut response));
         }
-        Ok(BufReader::new(answer.into_body().into_reader()))
+        Ok(BufReader::new(response.into_body().into_reader()))
     }
 
     fn url(&self, path: &str) -> String {
         match &self.endpoint {
             ApiEndpoint::Network { .. } => format!("{}{path}", self.endpoint),
-            // The host stands for nothing. It only has to be one that needs no look-up.
+            // The connector ignores the host. An IP address avoids a DNS lookup.
             ApiEndpoint::UnixSocket(_) => format!("http://127.0.0.1{path}"),
         }
     }
 
-    fn read_response(&self, answer: Result<Response<Body>, ureq::Error>) -> Result<String, RequestError> {
-        let mut answer = answer.map_err(|error| self.classify_transport_error(&error))?;
-        if !answer.status().is_success() {
-            return Err(self.error_from_response(&mut answer));
+    fn read_response(&self, response: Result<Response<Body>, ureq::Error>) -> Result<String, RequestError> {
+        let mut response = response.map_err(|error| self.classify_transport_error(&error))?;
+        if !response.status().is_success() {
+            return Err(self.error_from_response(&mut response));
         }
-        self.read_body(&mut answer)
+        self.read_body(&mut response)
     }
 
-    fn read_body(&self, answer: &mut Response<Body>) -> Result<String, RequestError> {
-        let body = answer.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_string();
+    fn read_body(&self, response: &mut Response<Body>) -> Result<String, RequestError> {
+        let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_string();
         body.map_err(|error| self.classify_transport_error(&error))
     }
 
-    /// The error for an answer whose status is no success.
-    fn error_from_response(&self, answer: &mut Response<Body>) -> RequestError {
-        let body = match self.read_body(answer) {
+    /// Converts a response with an unsuccessful status into an error.
+    fn error_from_response(&self, response: &mut Response<Body>) -> RequestError {
+        let body = match self.read_body(response) {
             Ok(body) => body,
             Err(error) => return error,
         };
         match serde_json::from_str(&body) {
             Ok(problem) => RequestError::Refused(problem),
-            Err(_) => {
-                RequestError::NotAnAgent { endpoint: self.endpoint.clone(), status: answer.status().as_u16() }
-            }
+            Err(_) => RequestError::NotAnAgent {
+                endpoint: self.endpoint.clone(),
+                status: response.status().as_u16(),
+            },
         }
     }
 
     fn classify_transport_error(&self, error: &ureq::Error) -> RequestError {
-        let api = self.endpoint.clone();
+        let endpoint = self.endpoint.clone();
         if let ureq::Error::Timeout(phase) = error
             && *phase != Timeout::Connect
         {
-            let is_unfound = *phase == Timeout::Resolve && self.endpoint.has_hostname();
-            return if is_unfound {
-                RequestError::DnsTimeout { endpoint: api }
+            let is_dns_timeout = *phase == Timeout::Resolve && self.endpoint.has_hostname();
+            return if is_dns_timeout {
+                RequestError::DnsTimeout { endpoint }
             } else {
-                RequestError::ResponseTimeout { endpoint: api, timeout: self.timeout }
+                RequestError::ResponseTimeout { endpoint, timeout: self.timeout }
             };
         }
-        if let Some((fact, fix)) = tls::describe_tls_error(&api, error) {
-            return RequestError::Tls { message: fact, fix };
+        if let Some((message, fix)) = tls::describe_tls_error(&endpoint, error) {
+            return RequestError::Tls { message, fix };
         }
         let cause = if let ureq::Error::Io(error) = error { error.to_string() } else { error.to_string() };
-        RequestError::Unreachable { endpoint: api, cause }
+        RequestError::Unreachable { endpoint, cause }
     }
 }
 
-/// The token that each request sends. `{:?}` does not show it, nor does the library that sends it.
+/// Middleware that adds the bearer token to each request. The header is marked as sensitive, so that neither
+/// `Debug` output nor ureq's logs reveal it.
 struct BearerAuth(HeaderValue);
 
 impl BearerAuth {
-    /// Takes the first token in `file`.
+    /// Creates the middleware with the first token in `file`.
     fn from_token_file(file: &Path) -> Result<Self, CliError> {
         let tokens = tokens::read_token_file(file)?;
         let token = tokens.first().expect("a file that was read has a token");
-        let mut line =
+        let mut header_value =
             HeaderValue::try_from(format!("Bearer {}", token.secret())).expect("a token is visible ASCII");
-        line.set_sensitive(true);
-        Ok(Self(line))
+        header_value.set_sensitive(true);
+        Ok(Self(header_value))
     }
 }
 
@@ -294,76 +309,84 @@ impl Middleware for BearerAuth {
 impl From<RequestError> for CliError {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::Unreachable { endpoint: api, cause } => {
-                let fact = format!("no agent answers at {api}: {cause}");
-                match find_api_for_gossip_port(&api) {
-                    Some(beside) => {
-                        let fix = format!("8434 is the port for gossip; the API is at 8435: --api {beside}");
-                        Self::new(ExitKind::AgentUnreachable, fact, fix)
+            RequestError::Unreachable { endpoint, cause } => {
+                let message = format!("no agent answers at {endpoint}: {cause}");
+                match find_api_for_gossip_port(&endpoint) {
+                    Some(api_endpoint) => {
+                        let fix =
+                            format!("8434 is the port for gossip; the API is at 8435: --api {api_endpoint}");
+                        Self::new(ExitKind::AgentUnreachable, message, fix)
                     }
-                    None => Self::new(ExitKind::AgentUnreachable, fact, START_AGENT_HINT),
+                    None => Self::new(ExitKind::AgentUnreachable, message, START_AGENT_HINT),
                 }
             }
-            RequestError::DnsTimeout { endpoint: api } => Self::new(
+            RequestError::DnsTimeout { endpoint } => Self::new(
                 ExitKind::AgentUnreachable,
-                format!("the name in {api} could not be looked up in time"),
+                format!("the name in {endpoint} could not be looked up in time"),
                 "check the name server of this machine, or give an IP address with --api or TIDINGS_API",
             ),
-            RequestError::ResponseTimeout { endpoint: api, timeout: patience } => Self::new(
+            RequestError::ResponseTimeout { endpoint, timeout } => Self::new(
                 ExitKind::TimedOut,
-                format!("the agent at {api} did not answer within {} ms", patience.as_millis()),
+                format!("the agent at {endpoint} did not answer within {} ms", timeout.as_millis()),
                 "look at its log; it may be overloaded or stopped",
             ),
             RequestError::Refused(problem) => {
-                let exit = if problem.kind.ends_with(":starting") {
+                let exit_kind = if problem.kind.ends_with(":starting") {
                     ExitKind::AgentUnreachable
                 } else if problem.status == GATEWAY_TIMEOUT {
                     ExitKind::TimedOut
                 } else {
                     ExitKind::Failed
                 };
-                Self::new(exit, problem.detail, problem.fix)
+                Self::new(exit_kind, problem.detail, problem.fix)
             }
-            RequestError::NotAnAgent { endpoint: api, status } => Self::new(
+            RequestError::NotAnAgent { endpoint, status } => Self::new(
                 ExitKind::Failed,
-                format!("{api} answered with status {status}, and not as an agent does"),
+                format!("{endpoint} answered with status {status}, and not as an agent does"),
                 "name an agent with --api or TIDINGS_API",
             ),
-            RequestError::Tls { message: fact, fix } => Self::new(ExitKind::Failed, fact, fix),
+            RequestError::Tls { message, fix } => Self::new(ExitKind::Failed, message, fix),
         }
     }
 }
 
-/// What to do where no agent answers.
+/// The suggested fix when no agent is reachable.
 const START_AGENT_HINT: &str = "start one with `tidings agent`, or name another with --api or TIDINGS_API";
 
-/// Where the API of the agent is that gossips at `api`. `None` if that is not known for sure.
-fn find_api_for_gossip_port(api: &ApiEndpoint) -> Option<ApiEndpoint> {
-    let beside = api.swap_gossip_port_for_api_port()?;
-    let agent = Agent::config_builder().proxy(None).timeout_global(Some(CONNECT_TIMEOUT)).build().new_agent();
-    let body = agent.get(format!("{beside}/v1/status")).call().ok()?.into_body().read_to_string().ok()?;
+/// Detects that the user gave the gossip port instead of the API port.
+///
+/// If `endpoint` has the default gossip port, this requests the status on the default API port of the same
+/// host. It returns that API endpoint if the agent there confirms the gossip port, and `None` otherwise.
+fn find_api_for_gossip_port(endpoint: &ApiEndpoint) -> Option<ApiEndpoint> {
+    let api_endpoint = endpoint.swap_gossip_port_for_api_port()?;
+    let http_agent =
+        Agent::config_builder().proxy(None).timeout_global(Some(CONNECT_TIMEOUT)).build().new_agent();
+    let body =
+        http_agent.get(format!("{api_endpoint}/v1/status")).call().ok()?.into_body().read_to_string().ok()?;
     serde_json::from_str::<StatusBody>(&body)
         .is_ok_and(|status| status.gossip.port() == DEFAULT_GOSSIP_PORT)
-        .then_some(beside)
+        .then_some(api_endpoint)
 }
 
-/// The variable `name`, unless it is empty. An empty one counts as none, as it does for an agent.
+/// Returns `name`, or `None` if that environment variable is set but empty. This makes clap treat an empty
+/// variable as unset, as the agent does.
 fn non_empty_env_name(name: &'static str) -> Option<&'static str> {
     let is_empty = std::env::var(name).is_ok_and(|text| trim_and_unquote(&text).is_empty());
     (!is_empty).then_some(name)
 }
 
-/// Reads the path of a file as an agent does.
+/// Parses a file path argument by the same rules as the agent's settings.
 fn parse_file_arg(text: &str) -> Result<PathBuf, String> {
     parse_path(trim_and_unquote(text)).ok_or_else(|| "give the path of a file".to_owned())
 }
 
-/// The path of a key. A `/` in the key is escaped, so that no key looks like another path.
+/// Returns the URL path of `owner`'s `key`. Slashes in the key are escaped, so that a key cannot be mistaken
+/// for another route.
 pub(crate) fn key_path(owner: &str, key: &str) -> String {
     format!("/v1/kv/{}/{}", percent_encode(owner), percent_encode(key))
 }
 
-/// `text` as one segment of a path, or as a value in a query.
+/// Percent-encodes `text` for use as one path segment or as a query value.
 pub fn percent_encode(text: &str) -> impl fmt::Display {
     utf8_percent_encode(text, PERCENT_ENCODE_SET)
 }
@@ -371,23 +394,24 @@ pub fn percent_encode(text: &str) -> impl fmt::Display {
 const PERCENT_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'@');
 
-/// What to do about a token that others could read on its way.
+/// The advice that accompanies the warning about sending a token unencrypted.
 const USE_HTTPS_HINT: &str = "have the agent serve HTTPS by --api-cert and --api-key, and ask it by https://";
 
-/// How long it may take to connect. An agent is on this machine or near it, so one that takes longer is not there.
+/// The timeout for connecting. It is short because the agent is on this machine or nearby.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The status that says that an owner did not answer in time.
+/// The HTTP status with which the agent reports that another node, such as a key's owner, did not reply in
+/// time.
 const GATEWAY_TIMEOUT: u16 = 504;
 
-/// The status that says that there is nothing new.
+/// The HTTP status for a conditional request whose entity tag still matches.
 const NOT_MODIFIED: u16 = 304;
-/// How long a stream of events may be silent. If there are no events, the agent sends a comment every [`KEEP_ALIVE_INTERVAL`].
-/// This is the time of three comments.
+/// How long an event stream may be idle before the client considers it broken. The agent sends a comment
+/// every [`KEEP_ALIVE_INTERVAL`] when there are no events, so this allows for three intervals.
 const STREAM_IDLE_TIMEOUT: Duration = KEEP_ALIVE_INTERVAL.saturating_mul(3);
 
-/// How many bytes an answer may have. The state of any cluster fits. The limit keeps a server that is no agent from
-/// filling the memory.
+/// The maximum size of a response body. It is enough for the state of any cluster, and keeps a server that is
+/// not an agent from exhausting memory.
 const MAX_RESPONSE_BYTES: u64 = 1 << 30;
 
 #[cfg(test)]
@@ -396,29 +420,33 @@ mod tests {
     use crate::output::OutputFormat;
 
     #[test]
-    fn a_silent_name_server_is_told_from_a_silent_agent() {
-        let exit = |api: &str, phase| {
-            let to = ClientArgs {
-                api: api.parse().expect("a place"),
+    fn distinguishes_a_dns_timeout_from_an_agent_timeout() {
+        let exit_code_for = |endpoint_text: &str, phase| {
+            let client_args = ClientArgs {
+                api: endpoint_text.parse().expect("a valid endpoint"),
                 api_token_file: None,
                 api_ca: None,
                 print: OutputArgs { output: OutputFormat::Json },
             };
-            let client = Client::new(&to, Duration::from_secs(1)).expect("nothing is read");
-            let CliError::Message { exit_kind: exit, .. } =
+            let client = Client::new(&client_args, Duration::from_secs(1)).expect("nothing is read");
+            let CliError::Message { exit_kind, .. } =
                 client.classify_transport_error(&ureq::Error::Timeout(phase)).into()
             else {
                 return None;
             };
-            Some(exit as i32)
+            Some(exit_kind as i32)
         };
-        assert_eq!(exit("localhost", Timeout::Resolve), Some(ExitKind::AgentUnreachable as i32));
-        assert_eq!(exit("localhost", Timeout::RecvResponse), Some(ExitKind::TimedOut as i32));
-        assert_eq!(exit("[::1]", Timeout::Resolve), Some(ExitKind::TimedOut as i32), "an address is no name");
+        assert_eq!(exit_code_for("localhost", Timeout::Resolve), Some(ExitKind::AgentUnreachable as i32));
+        assert_eq!(exit_code_for("localhost", Timeout::RecvResponse), Some(ExitKind::TimedOut as i32));
+        assert_eq!(
+            exit_code_for("[::1]", Timeout::Resolve),
+            Some(ExitKind::TimedOut as i32),
+            "an address is no name"
+        );
     }
 
     #[test]
-    fn a_key_is_one_segment() {
+    fn encodes_a_key_as_one_path_segment() {
         assert_eq!(key_path("@self", "a/b c%"), "/v1/kv/@self/a%2Fb%20c%25");
     }
 }

@@ -1,4 +1,7 @@
-//! The commands `state`, `get`, `set`, `delete`, `status` and `leave`.
+//! Implements the commands `state`, `get`, `set`, `delete`, `status` and `leave`.
+//!
+//! This module also has helpers that the other commands share, for example to create the client and to read a
+//! value from stdin.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::time::Duration;
@@ -22,7 +25,7 @@ use crate::members::MemberCounts;
 use crate::output::{self, Column, OutputFormat};
 use crate::suspicion;
 
-/// Whose key to change, and on which terms.
+/// The flags that `set` and `delete` share: the key's owner, a precondition and a timeout.
 #[derive(Debug, Args)]
 pub struct WriteArgs {
     /// The node whose key to write. Another node is asked through gossip, and its --allow-requests must allow it
@@ -36,7 +39,8 @@ pub struct WriteArgs {
     pub(crate) wait: Duration,
 }
 
-/// For how long a value is there: until it is written again or deleted, if nothing is said.
+/// The flags of `set` that limit a key's lifetime. By default, a value stays until it is overwritten or
+/// deleted.
 #[derive(Debug, Default, Args)]
 pub struct KeyLifetimeArgs {
     /// Expire the key on all nodes after this time: 1ms to ten years
@@ -52,21 +56,23 @@ pub struct KeyLifetimeArgs {
 
 pub(crate) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
     let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    Some(wait).filter(|wait| *wait <= MAX_WAIT).ok_or_else(|| "give an hour at most".to_owned())
+    if wait > MAX_WAIT {
+        return Err("give an hour at most".to_owned());
+    }
+    Ok(wait)
 }
 
-/// `tidings state`.
-pub fn run_state(node: Option<&str>, live: bool, to: &ClientArgs) -> Result<(), CliError> {
-    let client = new_client(to)?;
-    let format = to.print.output;
-    let path = format!("/v1/kv?live={live}");
+/// Runs `tidings state`, which lists the keys of one node or of all nodes.
+pub fn run_state(node: Option<&str>, live_only: bool, client_args: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
+    let format = client_args.print.output;
+    let path = format!("/v1/kv?live={live_only}");
     let body = match node {
         Some(node) => {
-            client
-                .request_resolving_short_name(node, |node| {
-                    client.get(&format!("{path}&owner={}", percent_encode(node)))
-                })?
-                .1
+            let (_, body) = client.request_resolving_short_name(node, |node| {
+                client.get(&format!("{path}&owner={}", percent_encode(node)))
+            })?;
+            body
         }
         None => client.get(&path)?,
     };
@@ -76,13 +82,14 @@ pub fn run_state(node: Option<&str>, live: bool, to: &ClientArgs) -> Result<(), 
     })
 }
 
-/// `tidings get`. At a terminal, it prints the value as a line. Into a pipe or a file, it writes the bytes of the value
-/// and nothing else.
-pub fn run_get(owner: Option<&str>, key: &str, to: &ClientArgs) -> Result<(), CliError> {
-    let client = new_client(to)?;
+/// Runs `tidings get`, which prints the value of a key.
+///
+/// A terminal gets the value as an escaped line. A pipe or a file gets the raw bytes and nothing else.
+pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
     let (_, body) = client
         .request_resolving_short_name(owner.unwrap_or("@self"), |owner| client.get(&key_path(owner, key)))?;
-    if !to.print.output.is_human_readable() {
+    if !client_args.print.output.is_human_readable() {
         return output::print_line(&body);
     }
     let entry: KeyEntryBody = output::parse_response(&body)?;
@@ -92,43 +99,44 @@ pub fn run_get(owner: Option<&str>, key: &str, to: &ClientArgs) -> Result<(), Cl
             ValueBody::Base64(text) => format!("(base64) {text}"),
         });
     }
-    let not_base64 = |error| {
-        let fact = format!("the agent sent a value that is not base64: {error}");
-        CliError::new(ExitKind::Failed, fact, "use an agent of the same version as this command")
+    let invalid_base64_error = |error| {
+        let message = format!("the agent sent a value that is not base64: {error}");
+        CliError::new(ExitKind::Failed, message, "use an agent of the same version as this command")
     };
-    output::print_bytes(&entry.value.to_bytes().map_err(not_base64)?)
+    output::print_bytes(&entry.value.to_bytes().map_err(invalid_base64_error)?)
 }
 
-/// `tidings set`.
+/// Runs `tidings set`, which writes a key. A `value` of `-` is read from stdin.
 pub fn run_set(
     key: &str,
     value: String,
-    lasts: &KeyLifetimeArgs,
-    terms: &WriteArgs,
-    to: &ClientArgs,
+    lifetime: &KeyLifetimeArgs,
+    write_args: &WriteArgs,
+    client_args: &ClientArgs,
 ) -> Result<(), CliError> {
     let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
-    let path = write_request_path(terms, key, lasts);
-    let expected = if lasts.if_absent { Some(ETag(ABSENT_REVISION)) } else { terms.if_version };
-    let body = new_client_for_write(terms, to)?.put(&path, &value, expected)?;
-    output::print_object(to.print.output, &body, |written: WriteReceiptBody| {
-        Ok(format_write_receipt(&written, "set"))
+    let path = write_request_path(write_args, key, lifetime);
+    let expected_etag = if lifetime.if_absent { Some(ETag(ABSENT_REVISION)) } else { write_args.if_version };
+    let body = new_client_for_write(write_args, client_args)?.put(&path, &value, expected_etag)?;
+    output::print_object(client_args.print.output, &body, |receipt: WriteReceiptBody| {
+        Ok(format_write_receipt(&receipt, "set"))
     })
 }
 
-/// `tidings delete`.
-pub fn run_delete(key: &str, terms: &WriteArgs, to: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client_for_write(terms, to)?
-        .delete(&write_request_path(terms, key, &KeyLifetimeArgs::default()), terms.if_version)?;
-    output::print_object(to.print.output, &body, |written: WriteReceiptBody| {
-        Ok(format_write_receipt(&written, "deleted"))
+/// Runs `tidings delete`, which deletes a key.
+pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client_for_write(write_args, client_args)?
+        .delete(&write_request_path(write_args, key, &KeyLifetimeArgs::default()), write_args.if_version)?;
+    output::print_object(client_args.print.output, &body, |receipt: WriteReceiptBody| {
+        Ok(format_write_receipt(&receipt, "deleted"))
     })
 }
 
-/// `tidings status`. With `check`, it fails if not all is well.
-pub fn run_status(check: bool, verbose: bool, to: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(to)?.get("/v1/status")?;
-    let format = to.print.output;
+/// Runs `tidings status`, which prints the health of the agent's node. If `check` is true, any problem makes
+/// the command fail.
+pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.get("/v1/status")?;
+    let format = client_args.print.output;
     output::print_object(format, &body, |status| {
         Ok(format_status_table(&status, verbose || format == OutputFormat::Wide))
     })?;
@@ -143,35 +151,38 @@ pub fn run_status(check: bool, verbose: bool, to: &ClientArgs) -> Result<(), Cli
     ))
 }
 
-/// `tidings leave`.
-pub fn run_leave(to: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(to)?.post("/v1/leave")?;
-    output::print_object(to.print.output, &body, |left: LeaveResponseBody| {
-        Ok(format!("{} has left the cluster", left.name))
+/// Runs `tidings leave`, which makes the agent's node leave the cluster.
+pub fn run_leave(client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.post("/v1/leave")?;
+    output::print_object(client_args.print.output, &body, |response: LeaveResponseBody| {
+        Ok(format!("{} has left the cluster", response.name))
     })
 }
 
-pub(crate) fn new_client(to: &ClientArgs) -> Result<Client, CliError> {
-    Client::new(to, REQUEST_TIMEOUT)
+/// Creates a client with the default [`REQUEST_TIMEOUT`].
+pub(crate) fn new_client(client_args: &ClientArgs) -> Result<Client, CliError> {
+    Client::new(client_args, REQUEST_TIMEOUT)
 }
 
-/// A client that waits as long as the owner of the key has to answer, and [`REQUEST_TIMEOUT`] more for the agent.
-fn new_client_for_write(terms: &WriteArgs, to: &ClientArgs) -> Result<Client, CliError> {
-    Ok(new_client(to)?.with_timeout(REQUEST_TIMEOUT.saturating_add(terms.wait)))
+/// Creates a client whose timeout covers both the wait for the key's owner (`--wait`) and the usual
+/// [`REQUEST_TIMEOUT`].
+fn new_client_for_write(write_args: &WriteArgs, client_args: &ClientArgs) -> Result<Client, CliError> {
+    Ok(new_client(client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(write_args.wait)))
 }
 
-fn write_request_path(terms: &WriteArgs, key: &str, lasts: &KeyLifetimeArgs) -> String {
-    let duration = |length| percent_encode(&humantime::format_duration(length).to_string()).to_string();
-    let ttl = lasts.ttl.map_or_else(String::new, |ttl| format!("&ttl={}", duration(ttl)));
-    let ephemeral = if lasts.ephemeral { "&ephemeral=true" } else { "" };
-    format!("{}?wait={}{ttl}{ephemeral}", key_path(&terms.owner, key), duration(terms.wait))
+fn write_request_path(write_args: &WriteArgs, key: &str, lifetime: &KeyLifetimeArgs) -> String {
+    let encode_duration =
+        |duration| percent_encode(&humantime::format_duration(duration).to_string()).to_string();
+    let ttl = lifetime.ttl.map_or_else(String::new, |ttl| format!("&ttl={}", encode_duration(ttl)));
+    let ephemeral = if lifetime.ephemeral { "&ephemeral=true" } else { "" };
+    format!("{}?wait={}{ttl}{ephemeral}", key_path(&write_args.owner, key), encode_duration(write_args.wait))
 }
 
-/// Reads a value from stdin. Refuses more bytes than a value can have.
+/// Reads a value from stdin. Fails if the input is longer than [`Value::MAX_LEN`].
 pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     let mut value = Vec::new();
-    let limit = u64::try_from(Value::MAX_LEN).unwrap_or(u64::MAX);
-    io::stdin().lock().take(limit.saturating_add(1)).read_to_end(&mut value).map_err(|error| {
+    let max_bytes = u64::try_from(Value::MAX_LEN).unwrap_or(u64::MAX);
+    io::stdin().lock().take(max_bytes.saturating_add(1)).read_to_end(&mut value).map_err(|error| {
         CliError::new(
             ExitKind::Failed,
             format!("stdin can't be read: {error}"),
@@ -183,21 +194,22 @@ pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     }
     Err(CliError::new(
         ExitKind::Failed,
-        format!("stdin has more than {limit} bytes, the most that a value may have"),
+        format!("stdin has more than {max_bytes} bytes, the most that a value may have"),
         "store the value elsewhere, and gossip where it is",
     ))
 }
 
-/// The table of keys, and below it the failure detector's evidence. A `wide` table also has what the protocol counts.
-fn format_state_table(nodes: &[NodeStateBody], me: &str, wide: bool) -> String {
+/// Formats the table of keys, followed by the failure detector's evidence. A `wide` table adds each key's
+/// version and generation.
+fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> String {
     let mut columns = ["OWNER", "KEY", "VALUE", "EXPIRES"].map(Column::LeftAligned).to_vec();
     if wide {
         columns.extend(["VERSION", "GENERATION"].map(Column::RightAligned));
     }
-    // A remark about the owner, which needs no title.
+    // The last column has no title, and notes when the owner is not live.
     columns.push(Column::LeftAligned(""));
     let entries = nodes.iter().flat_map(|node| node.entries.iter().map(move |entry| (node.state, entry)));
-    let row = |(state, entry): (Option<MemberStateBody>, &KeyEntryBody)| {
+    let to_row = |(state, entry): (Option<MemberStateBody>, &KeyEntryBody)| {
         let mut row = vec![
             entry.owner.clone(),
             escape_for_terminal(&entry.key),
@@ -207,29 +219,32 @@ fn format_state_table(nodes: &[NodeStateBody], me: &str, wide: bool) -> String {
         if wide {
             row.extend([entry.version.to_string(), entry.generation.to_string()]);
         }
-        let gone = state.filter(|state| *state != MemberStateBody::Live);
-        row.push(gone.map_or_else(String::new, |state| format!("(owner {})", state.as_str())));
+        let non_live_state = state.filter(|state| *state != MemberStateBody::Live);
+        row.push(non_live_state.map_or_else(String::new, |state| format!("(owner {})", state.as_str())));
         row
     };
-    let rows = entries.clone().map(row);
-    let keys = format_count(entries.count(), "key");
+    let rows = entries.clone().map(to_row);
+    let key_count = format_count(entries.count(), "key");
     let table = output::format_table(&columns, rows);
     let table = table.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
-    let suspected = suspicion::format_suspicion_table(nodes, wide)
+    let suspicion_table = suspicion::format_suspicion_table(nodes, wide)
         .map_or_else(String::new, |table| format!("\n{table}\n\n"));
-    format!("{table}\n{suspected}{keys} of {}, as seen by {me}", format_count(nodes.len(), "node"))
+    format!(
+        "{table}\n{suspicion_table}{key_count} of {}, as seen by {local_name}",
+        format_count(nodes.len(), "node")
+    )
 }
 
-/// When a key ends by itself.
+/// Describes when a key expires: after its TTL, when its owner restarts, or never (`-`).
 fn format_expiry(entry: &KeyEntryBody) -> String {
-    let ttl = entry.ttl_ms.map(|ms| format!("in {}", format_duration(Duration::from_millis(ms))));
+    let ttl = entry.ttl_ms.map(|ttl_ms| format!("in {}", format_duration(Duration::from_millis(ttl_ms))));
     let restart = entry.ephemeral.then(|| "on restart".to_owned());
-    let all: Vec<_> = ttl.into_iter().chain(restart).collect();
-    if all.is_empty() { "-".to_owned() } else { all.join(" or ") }
+    let expiries: Vec<_> = ttl.into_iter().chain(restart).collect();
+    if expiries.is_empty() { "-".to_owned() } else { expiries.join(" or ") }
 }
 
-/// Why not all is well. An older agent does not say it. Then the reasons follow from its warnings and its number of
-/// unreachable nodes.
+/// Returns the problems that `status` reports. Older agents do not send this list, so for them it is derived
+/// from the warnings and the number of unreachable nodes.
 pub fn status_problems(status: &StatusBody) -> Vec<String> {
     if status.ok.is_some() {
         return status.reasons.clone();
@@ -237,23 +252,23 @@ pub fn status_problems(status: &StatusBody) -> Vec<String> {
     unhealthy_reasons(&status.warnings, status.unreachable, &[])
 }
 
-/// How a node is doing. A `verbose` table also has what the protocol counts.
+/// Formats the output of `tidings status`. A `verbose` table adds the protocol's counters and the seeds.
 fn format_status_table(status: &StatusBody, verbose: bool) -> String {
     let mut lines =
         loopback::format_health_summary(&status_problems(status), &status.notes, status.loopback.as_ref());
     if !status.unencrypted.is_empty() {
-        let plain = format_truncated_list(&status.unencrypted, 5);
-        lines.push(format!("  - without encryption: {plain}: give the key file to all nodes"));
+        let unencrypted_nodes = format_truncated_list(&status.unencrypted, 5);
+        lines.push(format!("  - without encryption: {unencrypted_nodes}: give the key file to all nodes"));
     }
-    lines.extend(status.unanswered.iter().map(|one| {
-        let answers = format_count(one.answers, "answer");
-        format!(
+    for one_way_node in &status.unanswered {
+        let answers = format_count(one_way_node.answers, "answer");
+        lines.push(format!(
             "  - {answers} in a row from {} did not arrive here; others reach it",
-            escape_for_terminal(&one.name)
-        )
-    }));
+            escape_for_terminal(&one_way_node.name)
+        ));
+    }
     let encrypted = if status.encrypted { ", encrypted" } else { "" };
-    let census = MemberCounts {
+    let member_counts = MemberCounts {
         live: status.live,
         suspected: status.silent,
         unreachable: status.unreachable,
@@ -261,7 +276,7 @@ fn format_status_table(status: &StatusBody, verbose: bool) -> String {
     };
     let mut rows = vec![
         ("node", format!("{} in cluster {}{encrypted}", status.name, escape_for_terminal(&status.cluster))),
-        ("members", census.to_string()),
+        ("members", member_counts.to_string()),
         ("gossip", loopback::describe_gossip_address(status.gossip, status.loopback.as_ref())),
         ("api", format_api_addresses(status)),
         ("disk", escape_for_terminal(&status.disk)),
@@ -271,47 +286,49 @@ fn format_status_table(status: &StatusBody, verbose: bool) -> String {
         rows.extend(protocol_counter_rows(status));
         rows.extend(status.seeds.iter().map(|seed| ("seed", format_seed_contact(seed))));
     }
-    lines.extend(rows.iter().map(|(name, text)| format!("{name:<10}  {text}")));
+    lines.extend(rows.iter().map(|(label, text)| format!("{label:<10}  {text}")));
     lines.join("\n")
 }
 
-/// Whether a seed answers, and where its setting comes from.
+/// Describes when a seed last replied, how many attempts have been made since, and where the seed was
+/// configured.
 fn format_seed_contact(seed: &SeedBody) -> String {
-    let answered = seed.answered_at.as_deref().and_then(elapsed_since);
-    let answered =
-        answered.map_or("never answered".to_owned(), |ago| format!("answered {} ago", format_duration(ago)));
+    let since_last_reply = seed.answered_at.as_deref().and_then(elapsed_since);
+    let last_reply = since_last_reply
+        .map_or("never answered".to_owned(), |elapsed| format!("answered {} ago", format_duration(elapsed)));
     let attempts = match seed.attempts {
         0 => String::new(),
-        number => {
-            format!(", {} since", format_count(usize::try_from(number).unwrap_or(usize::MAX), "attempt"))
+        count => {
+            format!(", {} since", format_count(usize::try_from(count).unwrap_or(usize::MAX), "attempt"))
         }
     };
     let source = seed
         .source
         .as_deref()
         .map_or_else(String::new, |source| format!(" ({})", escape_for_terminal(source)));
-    format!("{}: {answered}{attempts}{source}", escape_for_terminal(&seed.address))
+    format!("{}: {last_reply}{attempts}{source}", escape_for_terminal(&seed.address))
 }
 
-/// What developers of the protocol read.
+/// Returns the rows that `status --verbose` adds, which are mainly of interest when debugging the protocol.
 fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
     let or_nothing = |text: String| if text.is_empty() { "nothing".to_owned() } else { text };
     let blocked = status.blocked_streams.iter();
     let blocked: Vec<_> = blocked
         .map(|blocked| format!("{} ({})", blocked.address, escape_for_terminal(&blocked.end)))
         .collect();
-    let dropped = status.dropped.iter().filter(|(_, number)| **number > 0);
+    let dropped = status.dropped.iter().filter(|(_, count)| **count > 0);
     let dropped: Vec<_> =
-        dropped.map(|(reason, number)| format!("{number} {}", escape_for_terminal(reason))).collect();
-    let limit =
-        status.write_limit.map_or("not limited".to_owned(), |most| format!("{most} bytes an interval"));
+        dropped.map(|(reason, count)| format!("{count} {}", escape_for_terminal(reason))).collect();
+    let write_limit = status
+        .write_limit
+        .map_or("not limited".to_owned(), |max_bytes| format!("{max_bytes} bytes an interval"));
     [
         ("generation", status.generation.to_string()),
         ("converged", if status.converged { "yes" } else { "not yet" }.to_owned()),
         ("digest", escape_for_terminal(&status.digest)),
         ("rounds", format!("{}, by {}", status.rounds, escape_for_terminal(&status.mode))),
         ("repairs", status.repairs.to_string()),
-        ("writes", limit),
+        ("writes", write_limit),
         ("sent", format_traffic(&status.sent)),
         ("received", format_traffic(&status.received)),
         ("blocked", or_nothing(blocked.join(" · "))),
@@ -319,11 +336,11 @@ fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
     ]
 }
 
-/// All places where the agent serves HTTP.
+/// Lists the TCP address and the Unix socket on which the agent serves HTTP.
 fn format_api_addresses(status: &StatusBody) -> String {
     let socket = status.api_socket.as_ref().filter(|socket| **socket != status.api);
-    let all = [Some(&status.api), socket].into_iter().flatten();
-    all.map(|place| escape_for_terminal(place)).collect::<Vec<_>>().join(" · ")
+    let addresses = [Some(&status.api), socket].into_iter().flatten();
+    addresses.map(|address| escape_for_terminal(address)).collect::<Vec<_>>().join(" · ")
 }
 
 fn format_traffic(traffic: &TrafficBody) -> String {
@@ -333,29 +350,31 @@ fn format_traffic(traffic: &TrafficBody) -> String {
     )
 }
 
-fn format_write_receipt(written: &WriteReceiptBody, deed: &str) -> String {
-    format!("{deed} {} of {}: version {}", escape_for_terminal(&written.key), written.owner, written.version)
+fn format_write_receipt(receipt: &WriteReceiptBody, verb: &str) -> String {
+    format!("{verb} {} of {}: version {}", escape_for_terminal(&receipt.key), receipt.owner, receipt.version)
 }
 
-/// A value as a cell of a table. A long one is cut.
+/// Formats a value for a table cell. Long text is truncated, and binary data is shown only by its length.
 pub(crate) fn format_value_preview(value: &ValueBody) -> String {
     match value {
         ValueBody::Text(text) => {
-            let mut shown: String = escape_for_terminal(text).chars().take(VALUE_PREVIEW_CHARS + 1).collect();
-            if shown.chars().count() > VALUE_PREVIEW_CHARS {
-                shown.pop();
-                shown.push('…');
+            let mut preview: String =
+                escape_for_terminal(text).chars().take(VALUE_PREVIEW_CHARS + 1).collect();
+            if preview.chars().count() > VALUE_PREVIEW_CHARS {
+                preview.pop();
+                preview.push('…');
             }
-            shown
+            preview
         }
         ValueBody::Base64(_) => format!("({} bytes)", value.to_bytes().map_or(0, |bytes| bytes.len())),
     }
 }
 
-/// How long to wait for an answer. An agent reads from memory, and a write takes one fsync.
+/// The default timeout of a request. It is ample, because the agent serves reads from memory and needs one
+/// fsync for a write.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much of a value a table shows, in characters.
+/// The maximum number of characters of a value that a table shows.
 const VALUE_PREVIEW_CHARS: usize = 48;
 
 #[cfg(test)]
@@ -369,8 +388,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn state_shows_values_in_brief() {
-        let entry = |key: &str, value| KeyEntryBody {
+    fn state_table_escapes_and_truncates_values() {
+        let new_entry = |key: &str, value| KeyEntryBody {
             owner: "api-1".to_owned(),
             key: key.to_owned(),
             value,
@@ -381,9 +400,9 @@ mod tests {
             ephemeral: false,
         };
         let entries = vec![
-            entry("a", ValueBody::Text("two\nlines".to_owned())),
-            KeyEntryBody { ttl_ms: Some(29_500), ..entry("b", ValueBody::Text("x".repeat(60))) },
-            KeyEntryBody { ephemeral: true, ..entry("c", ValueBody::Base64("/wA=".to_owned())) },
+            new_entry("a", ValueBody::Text("two\nlines".to_owned())),
+            KeyEntryBody { ttl_ms: Some(29_500), ..new_entry("b", ValueBody::Text("x".repeat(60))) },
+            KeyEntryBody { ephemeral: true, ..new_entry("c", ValueBody::Base64("/wA=".to_owned())) },
         ];
         let nodes = [NodeStateBody {
             name: "api-1".to_owned(),
@@ -400,17 +419,18 @@ mod tests {
             api-1  c    (2 bytes)                                          on restart
             3 keys of 1 node, as seen by api-2"#]]
         .assert_eq(&format_state_table(&nodes, "api-2", false));
-        let gone = [NodeStateBody { state: Some(MemberStateBody::Unreachable), ..nodes[0].clone() }];
+        let unreachable_nodes =
+            [NodeStateBody { state: Some(MemberStateBody::Unreachable), ..nodes[0].clone() }];
         expect![[r#"
             OWNER  KEY  VALUE                                              EXPIRES     VERSION  GENERATION
             api-1  a    two\nlines                                         -                 7           1  (owner unreachable)
             api-1  b    xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…  in 29s            7           1  (owner unreachable)
             api-1  c    (2 bytes)                                          on restart        7           1  (owner unreachable)
-            3 keys of 1 node, as seen by api-2"#]].assert_eq(&format_state_table(&gone, "api-2", true));
+            3 keys of 1 node, as seen by api-2"#]].assert_eq(&format_state_table(&unreachable_nodes, "api-2", true));
     }
 
     #[test]
-    fn status_begins_with_how_things_are() {
+    fn status_table_starts_with_the_health_summary() {
         let traffic = TrafficBody { datagrams: 10, datagram_bytes: 1280, streams: 0, stream_bytes: 0 };
         let mut status = StatusBody {
             name: "api-1".to_owned(),
@@ -467,8 +487,10 @@ mod tests {
             disk        well
             version     0.1.0"#]]
         .assert_eq(&format_status_table(&status, false));
-        let all = format_status_table(&status, true);
-        let more = all.strip_prefix(&format_status_table(&status, false)).expect("it only says more");
+        let verbose_table = format_status_table(&status, true);
+        let extra_rows = verbose_table
+            .strip_prefix(&format_status_table(&status, false))
+            .expect("the verbose table only adds rows");
         expect![[r#"
 
             generation  1
@@ -481,6 +503,6 @@ mod tests {
             received    10 datagrams, 1280 bytes in all · 0 streams, 0 bytes in all
             blocked     127.0.0.1:9 (refused)
             dropped     3 cluster"#]]
-        .assert_eq(more);
+        .assert_eq(extra_rows);
     }
 }

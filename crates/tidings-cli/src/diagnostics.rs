@@ -1,4 +1,7 @@
-//! The commands `why` and `views`.
+//! Implements the diagnostic commands `why` and `views`.
+//!
+//! `why` prints the history of one node's state, with the evidence for each change. `views` compares how the
+//! live nodes see the cluster, which reveals partitions and missing updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,26 +19,26 @@ use crate::members::SUSPECTED_LABEL;
 use crate::output::{self, Column, OutputFormat};
 use crate::timeline::describe_node_change;
 
-/// How many nodes of one opinion are named.
+/// The number of nodes that a list shows by name before it is truncated.
 const MAX_LISTED_NODES: usize = 8;
 
-/// `tidings why`.
-pub fn run_why(node: &str, to: &ClientArgs) -> Result<(), CliError> {
-    let client = new_client(to)?;
+/// Runs `tidings why`, which prints the history of `node` and how the other nodes see it now.
+pub fn run_why(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
     let (node, body) = client.request_resolving_short_name(node, |node| {
         client.get(&format!("/v1/members/{}/history", percent_encode(node)))
     })?;
-    let format = to.print.output;
+    let format = client_args.print.output;
     let body =
         if format.is_human_readable() { body } else { insert_implied_live_entries(&body, &node, &client)? };
     output::print_list(format, &body, |changes: Vec<NodeChangeBody>| {
-        let line = |NodeChangeBody { at, state, was, evidence, .. }: &NodeChangeBody| {
+        let format_change = |NodeChangeBody { at, state, was, evidence, .. }: &NodeChangeBody| {
             format!(
                 "{at}  {}",
                 describe_node_change(&node, state, was.as_deref(), evidence, format == OutputFormat::Wide)
             )
         };
-        let mut lines: Vec<_> = changes.iter().map(line).collect();
+        let mut lines: Vec<_> = changes.iter().map(format_change).collect();
         if lines.is_empty() {
             lines.push(format!(
                 "this agent knows of no change of {} in the last day",
@@ -48,65 +51,75 @@ pub fn run_why(node: &str, to: &ClientArgs) -> Result<(), CliError> {
     })
 }
 
-/// Adds an entry `live` to the history of `node` wherever the node became live without one, for scripts that look for it.
+/// Adds a `live` entry to the JSON `history` of `node` wherever the node became live without one, because
+/// scripts look for that entry.
 ///
-/// The agent records a join, or a return by restart, as a single change, and none for a node that was there before it.
+/// The agent records a join, or a return through a restart, as a single change. It records no change for a
+/// node that was already live when the agent started.
 fn insert_implied_live_entries(history: &str, node: &str, client: &Client) -> Result<String, CliError> {
-    let raw = |entry| to_raw_value(&entry).expect("text and numbers are JSON");
+    let to_raw_json = |entry| to_raw_value(&entry).expect("text and numbers are JSON");
     let changes: Vec<NodeChangeBody> = output::parse_response(history)?;
     // The agent's entries are passed on verbatim, since a later release may have more fields.
-    let verbatim: Vec<Box<RawValue>> = output::parse_response(history)?;
+    let raw_entries: Vec<Box<RawValue>> = output::parse_response(history)?;
     let mut entries = Vec::new();
-    for (index, (change, entry)) in changes.iter().zip(verbatim).enumerate() {
+    for (index, (change, entry)) in changes.iter().zip(raw_entries).enumerate() {
         entries.push(entry);
         if implies_live(change, changes.get(index + 1)) {
-            let mut live = json!({"at": change.at, "state": "live", "was": change.state});
+            let mut live_entry = json!({"at": change.at, "state": "live", "was": change.state});
             if let Some(generation) = change.generation {
-                live["generation"] = generation.into();
+                live_entry["generation"] = generation.into();
             }
-            entries.push(raw(live));
+            entries.push(to_raw_json(live_entry));
         }
     }
     if changes.is_empty() {
         let member: MemberBody =
             output::parse_response(&client.get(&format!("/v1/members/{}", percent_encode(node)))?)?;
-        if let Some(since) = member.since.filter(|_| member.state == MemberStateBody::Live && !member.is_self)
+        if let Some(since) = member.since
+            && member.state == MemberStateBody::Live
+            && !member.is_self
         {
-            entries.push(raw(json!({"at": since, "state": "live", "generation": member.generation})));
+            entries.push(to_raw_json(json!({"at": since, "state": "live", "generation": member.generation})));
         }
     }
     Ok(serde_json::to_string(&entries).expect("text and numbers are JSON"))
 }
 
-/// Whether the node became live with `change`, and the `next` change does not say so.
-fn implies_live(change: &NodeChangeBody, next: Option<&NodeChangeBody>) -> bool {
+/// Returns whether `change` made the node live, and `next_change` does not already record that.
+fn implies_live(change: &NodeChangeBody, next_change: Option<&NodeChangeBody>) -> bool {
     let was_gone = matches!(change.was.as_deref(), Some("unreachable" | "departed"));
     let has_arrived = change.state == "joined" || change.state == "restarted" && was_gone;
     // A node that was already gone when the agent learned of it has both changes at the same time.
-    has_arrived && next.is_none_or(|next| next.state != "live" && next.at != change.at)
+    has_arrived
+        && next_change.is_none_or(|next_change| next_change.state != "live" && next_change.at != change.at)
 }
 
-/// Fetches the agent's own member list. Views do not say which nodes are suspected, but this list does.
+/// Fetches the agent's member list, which, unlike the views, shows which nodes are suspected.
 fn fetch_members(client: &Client) -> Result<Vec<MemberBody>, CliError> {
     output::parse_response(&client.get("/v1/members")?)
 }
 
-/// The last line of `why`: how the other nodes see `node` now. `None` if the node is forgotten, or if there is no other node.
+/// Formats the last line of `tidings why`, which shows how the other nodes currently see `node`. Returns
+/// `None` if the node is forgotten, or if there are no other nodes.
 fn describe_current_state(node: &str, views: &ClusterViewsBody, members: &[MemberBody]) -> Option<String> {
     let node = if node == "@self" { &views.asker } else { node };
     let member = members.iter().find(|member| member.name == node)?;
-    let mut by_state = BTreeMap::<&str, Vec<&str>>::new();
+    let mut observers_by_state = BTreeMap::<&str, Vec<&str>>::new();
     for view in views.nodes.iter().filter(|view| view.state == STATE_ANSWERED && view.name != node) {
-        by_state.entry(state_in_view(view, node, Some(member), &views.asker)).or_default().push(&view.name);
+        observers_by_state
+            .entry(state_in_view(view, node, Some(member), &views.asker))
+            .or_default()
+            .push(&view.name);
     }
     let mut parts = Vec::new();
     if member.is_suspected() {
-        let contact = member.last_contact_ms.map(|ms| format!(", last contact {} s ago", ms / 1_000));
-        parts.push(format!("{SUSPECTED_LABEL}{}", contact.unwrap_or_default()));
+        let last_contact =
+            member.last_contact_ms.map(|elapsed_ms| format!(", last contact {} s ago", elapsed_ms / 1_000));
+        parts.push(format!("{SUSPECTED_LABEL}{}", last_contact.unwrap_or_default()));
         // Only the nodes that have already reached a verdict add anything to that.
-        by_state.retain(|state, _| ![SUSPECTED_LABEL, LIVE_OR_SUSPECTED].contains(state));
+        observers_by_state.retain(|state, _| ![SUSPECTED_LABEL, LIVE_OR_SUSPECTED].contains(state));
     }
-    parts.extend(by_state.iter().map(|(state, names)| {
+    parts.extend(observers_by_state.iter().map(|(state, names)| {
         format!("{state} according to {}", format_truncated_list(names, MAX_LISTED_NODES))
     }));
     let is_silent = views.nodes.iter().any(|view| view.name == node && view.state == "silent");
@@ -116,14 +129,20 @@ fn describe_current_state(node: &str, views: &ClusterViewsBody, members: &[Membe
     (!parts.is_empty()).then(|| format!("{:<24}  {}", "now", parts.join("; ")))
 }
 
-/// The state of `node` in one view. `member` is what the `asker` itself knows about that node.
+/// Returns the state of `node` according to `view`. `member` is the entry for `node` in the member list of
+/// `requester`, the node that collected the views.
 ///
-/// A view lists only unreachable and departed nodes, so its sender may suspect any of the rest. That is likely for a node
-/// that the asker suspects or cannot reach, and such a node is therefore not reported as simply live.
-fn state_in_view(view: &NodeViewBody, node: &str, member: Option<&MemberBody>, asker: &str) -> &'static str {
+/// A view lists only unreachable and departed nodes, so its sender may suspect any other node. That is likely
+/// if the requester suspects the node or cannot reach it, so such a node is reported as "live or suspected".
+fn state_in_view(
+    view: &NodeViewBody,
+    node: &str,
+    member: Option<&MemberBody>,
+    requester: &str,
+) -> &'static str {
     match (member, view.not_live.get(node)) {
         // The member list was fetched after the views, so it is the more recent of the two.
-        (Some(member), _) if view.name == asker => {
+        (Some(member), _) if view.name == requester => {
             if member.is_suspected() {
                 SUSPECTED_LABEL
             } else {
@@ -138,132 +157,149 @@ fn state_in_view(view: &NodeViewBody, node: &str, member: Option<&MemberBody>, a
     }
 }
 
-/// `tidings views`.
-pub fn run_views(node: Option<&str>, to: &ClientArgs) -> Result<(), CliError> {
-    let client = new_client(to)?;
+/// Runs `tidings views`, which compares the views of all nodes, or prints the view of `node` if one is given.
+pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
     let body = client.get("/v1/views")?;
-    let Some(typed) = node else {
-        return output::print_object(to.print.output, &body, |all| {
-            Ok(format_view_comparison(&all, &fetch_members(&client)?))
+    let Some(requested_name) = node else {
+        return output::print_object(client_args.print.output, &body, |views| {
+            Ok(format_view_comparison(&views, &fetch_members(&client)?))
         });
     };
-    let all: ClusterViewsBody = output::parse_response(&body)?;
-    let names = || all.nodes.iter().map(|one| one.name.as_str());
-    let node = match typed {
-        "@self" => &all.asker,
-        _ => {
-            names().find(|name| *name == typed).or_else(|| expand_short_name(typed, names())).unwrap_or(typed)
-        }
+    let views: ClusterViewsBody = output::parse_response(&body)?;
+    let node_names = || views.nodes.iter().map(|view| view.name.as_str());
+    let node = match requested_name {
+        "@self" => &views.asker,
+        _ => node_names()
+            .find(|name| *name == requested_name)
+            .or_else(|| expand_short_name(requested_name, node_names()))
+            .unwrap_or(requested_name),
     };
-    let Some(view) = all.nodes.iter().find(|one| one.name == node) else {
-        let fix = match closest_match(typed, names()) {
-            Some(meant) => format!("did you mean {meant}? `tidings members` lists all"),
+    let Some(view) = views.nodes.iter().find(|view| view.name == node) else {
+        let fix = match closest_match(requested_name, node_names()) {
+            Some(suggestion) => format!("did you mean {suggestion}? `tidings members` lists all"),
             None => "see which there are with `tidings members`".to_owned(),
         };
-        return Err(CliError::new(ExitKind::Failed, format!("no live node {typed:?} is known"), fix));
+        return Err(CliError::new(
+            ExitKind::Failed,
+            format!("no live node {requested_name:?} is known"),
+            fix,
+        ));
     };
-    if to.print.output.is_human_readable() {
-        return output::print_line(&format_node_view(view, &all, &fetch_members(&client)?));
+    if client_args.print.output.is_human_readable() {
+        return output::print_line(&format_node_view(view, &views, &fetch_members(&client)?));
     }
-    let one = ClusterViewsBody { nodes: vec![view.clone()], ..all.clone() };
-    output::print_line(&serde_json::to_string(&one).expect("text and numbers are JSON"))
+    let single_view = ClusterViewsBody { nodes: vec![view.clone()], ..views.clone() };
+    output::print_line(&serde_json::to_string(&single_view).expect("text and numbers are JSON"))
 }
 
-/// How one node sees all others.
-fn format_node_view(view: &NodeViewBody, all: &ClusterViewsBody, members: &[MemberBody]) -> String {
+/// Formats one node's view as a table, with the state and the missing updates of every other node.
+fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     if view.state != STATE_ANSWERED {
         return format!("{} {}", escape_for_terminal(&view.name), describe_missing_view(&view.state));
     }
-    let mut names: BTreeSet<_> = all.nodes.iter().map(|one| &one.name).collect();
-    names.extend(all.nodes.iter().flat_map(|one| one.not_live.keys().chain(one.behind.keys())));
+    let mut names: BTreeSet<_> = views.nodes.iter().map(|view| &view.name).collect();
+    names.extend(views.nodes.iter().flat_map(|view| view.not_live.keys().chain(view.behind.keys())));
     names.remove(&view.name);
     let columns = [Column::LeftAligned("NODE"), Column::LeftAligned("STATE"), Column::LeftAligned("UPDATES")];
     let members: BTreeMap<_, _> = members.iter().map(|member| (&member.name, member)).collect();
-    let row = |name: &&String| {
-        let state = state_in_view(view, name, members.get(*name).copied(), &all.asker);
-        let behind = view.behind.get(*name).map_or_else(|| "all".to_owned(), |by| format!("{by} missing"));
+    let to_row = |name: &&String| {
+        let state = state_in_view(view, name, members.get(*name).copied(), &views.asker);
+        let behind = view
+            .behind
+            .get(*name)
+            .map_or_else(|| "all".to_owned(), |version_count| format!("{version_count} missing"));
         vec![escape_for_terminal(name), state.to_owned(), behind]
     };
     format!(
         "{}\nas seen by {}",
-        output::format_table(&columns, names.iter().map(row)),
+        output::format_table(&columns, names.iter().map(to_row)),
         escape_for_terminal(&view.name)
     )
 }
 
-/// In what the views of all nodes differ, or a line if they don't.
-fn format_view_comparison(all: &ClusterViewsBody, members: &[MemberBody]) -> String {
-    let answered: Vec<_> = all.nodes.iter().filter(|node| node.state == STATE_ANSWERED).collect();
-    let mut subjects: BTreeSet<_> =
-        answered.iter().flat_map(|node| node.behind.keys().chain(node.not_live.keys())).collect();
-    let says =
-        |node: &NodeViewBody, of: &String| (node.behind.get(of).copied(), node.not_live.get(of).copied());
-    // What all say alike is no difference.
-    subjects.retain(|of| answered.iter().any(|node| says(node, of) != says(answered[0], of)));
-    // Nodes that say the same have one row.
+/// Formats a table of the differences between the nodes' views, followed by a summary. If all views agree,
+/// the table is omitted.
+fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> String {
+    let answered: Vec<_> = views.nodes.iter().filter(|view| view.state == STATE_ANSWERED).collect();
+    let mut disputed_nodes: BTreeSet<_> =
+        answered.iter().flat_map(|view| view.behind.keys().chain(view.not_live.keys())).collect();
+    let opinion_of = |view: &NodeViewBody, subject: &String| {
+        (view.behind.get(subject).copied(), view.not_live.get(subject).copied())
+    };
+    // Keep only the nodes about which the views disagree.
+    disputed_nodes.retain(|subject| {
+        answered.iter().any(|view| opinion_of(view, subject) != opinion_of(answered[0], subject))
+    });
+    // Nodes with identical views share a row.
     let mut rows = BTreeMap::<[String; 2], Vec<&str>>::new();
-    for node in &answered {
-        let not_live = node.not_live.iter().filter(|(of, _)| subjects.contains(of));
-        let not_live: Vec<_> =
-            not_live.map(|(of, state)| format!("{} ({})", escape_for_terminal(of), state.as_str())).collect();
-        let behind = node.behind.iter().filter(|(of, _)| subjects.contains(of));
-        let behind: Vec<_> = behind.map(|(of, by)| format!("{} ({by})", escape_for_terminal(of))).collect();
-        let cell = |all: &[String]| {
-            if all.is_empty() { "-".to_owned() } else { format_truncated_list(all, MAX_LISTED_NODES) }
+    for view in &answered {
+        let not_live = view.not_live.iter().filter(|(subject, _)| disputed_nodes.contains(subject));
+        let not_live: Vec<_> = not_live
+            .map(|(subject, state)| format!("{} ({})", escape_for_terminal(subject), state.as_str()))
+            .collect();
+        let behind = view.behind.iter().filter(|(subject, _)| disputed_nodes.contains(subject));
+        let behind: Vec<_> = behind
+            .map(|(subject, version_count)| format!("{} ({version_count})", escape_for_terminal(subject)))
+            .collect();
+        let format_cell = |items: &[String]| {
+            if items.is_empty() { "-".to_owned() } else { format_truncated_list(items, MAX_LISTED_NODES) }
         };
-        rows.entry([cell(&not_live), cell(&behind)]).or_default().push(&node.name);
+        rows.entry([format_cell(&not_live), format_cell(&behind)]).or_default().push(&view.name);
     }
     let mut lines = Vec::new();
-    if !subjects.is_empty() {
+    if !disputed_nodes.is_empty() {
         let columns = ["SEEN BY", "NOT LIVE", "UPDATES MISSING"].map(Column::LeftAligned);
         let rows = rows.into_iter().map(|([not_live, behind], names)| {
             vec![format_truncated_list(&names, MAX_LISTED_NODES), not_live, behind]
         });
         lines.push(output::format_table(&columns, rows));
     }
-    let agreed = answered.first().into_iter().flat_map(|first| &first.not_live);
-    let agreed: Vec<_> = agreed
-        .filter(|(of, _)| !subjects.contains(of))
-        .map(|(of, state)| format!("{} is {}", escape_for_terminal(of), state.as_str()))
+    let consensus = answered.first().into_iter().flat_map(|first_view| &first_view.not_live);
+    let consensus: Vec<_> = consensus
+        .filter(|(subject, _)| !disputed_nodes.contains(subject))
+        .map(|(subject, state)| format!("{} is {}", escape_for_terminal(subject), state.as_str()))
         .collect();
-    let caveats = list_caveats(all, members);
-    let nodes = format_count(answered.len(), "node");
-    let agreed = format_truncated_list(&agreed, MAX_LISTED_NODES);
-    lines.push(match (subjects.is_empty(), agreed.is_empty()) {
+    let caveats = list_caveats(views, members);
+    let node_count = format_count(answered.len(), "node");
+    let consensus = format_truncated_list(&consensus, MAX_LISTED_NODES);
+    lines.push(match (disputed_nodes.is_empty(), consensus.is_empty()) {
         (true, true) if answered.len() == 1 => {
             format!("only {} answered", escape_for_terminal(&answered[0].name))
         }
         (true, false) if answered.len() == 1 => {
-            format!("only {} answered: {agreed}", escape_for_terminal(&answered[0].name))
+            format!("only {} answered: {consensus}", escape_for_terminal(&answered[0].name))
         }
         (true, true) if caveats.is_empty() => {
-            format!("{nodes} agree: all are live, and no updates are missing")
+            format!("{node_count} agree: all are live, and no updates are missing")
         }
-        (true, true) => format!("the {nodes} that answered agree on who is live, and have all updates"),
-        (true, false) if caveats.is_empty() => format!("{nodes} agree: {agreed}"),
-        (true, false) => format!("the {nodes} that answered agree: {agreed}"),
-        (false, true) => format!("{nodes} answered"),
-        (false, false) => format!("{nodes} answered, and agree only on this: {agreed}"),
+        (true, true) => format!("the {node_count} that answered agree on who is live, and have all updates"),
+        (true, false) if caveats.is_empty() => format!("{node_count} agree: {consensus}"),
+        (true, false) => format!("the {node_count} that answered agree: {consensus}"),
+        (false, true) => format!("{node_count} answered"),
+        (false, false) => format!("{node_count} answered, and agree only on this: {consensus}"),
     });
     lines.extend(caveats);
     lines.join("\n")
 }
 
-/// Lists what the answers leave open: the nodes whose views are missing, and the nodes that the asker suspects.
-fn list_caveats(all: &ClusterViewsBody, members: &[MemberBody]) -> Vec<String> {
-    let in_state = |state: &str| -> Vec<_> {
-        all.nodes.iter().filter(|node| node.state == state).map(|node| &node.name).collect()
+/// Lists the limits of the comparison: the nodes whose views are missing, and the nodes that the requesting
+/// node suspects.
+fn list_caveats(views: &ClusterViewsBody, members: &[MemberBody]) -> Vec<String> {
+    let names_in_state = |state: &str| -> Vec<_> {
+        views.nodes.iter().filter(|view| view.state == state).map(|view| &view.name).collect()
     };
-    let own_view = all.nodes.iter().filter(|node| node.name == all.asker).flat_map(|node| &node.not_live);
+    let not_live_locally =
+        views.nodes.iter().filter(|view| view.name == views.asker).flat_map(|view| &view.not_live);
     let unreachable =
-        own_view.filter(|(_, state)| **state == MemberStateBody::Unreachable).map(|(name, _)| name);
+        not_live_locally.filter(|(_, state)| **state == MemberStateBody::Unreachable).map(|(name, _)| name);
     let suspected = members.iter().filter(|member| member.is_suspected()).map(|member| &member.name);
-    let asker = escape_for_terminal(&all.asker);
+    let requester = escape_for_terminal(&views.asker);
     let groups = [
-        (describe_missing_view("silent").to_owned(), in_state("silent")),
-        (describe_missing_view("older").to_owned(), in_state("older")),
-        (format!("not asked, because unreachable from {asker}"), unreachable.collect()),
-        (format!("suspected by {asker}"), suspected.collect()),
+        (describe_missing_view("silent").to_owned(), names_in_state("silent")),
+        (describe_missing_view("older").to_owned(), names_in_state("older")),
+        (format!("not asked, because unreachable from {requester}"), unreachable.collect()),
+        (format!("suspected by {requester}"), suspected.collect()),
     ];
     let groups = groups.iter().filter(|(_, names)| !names.is_empty());
     groups
@@ -271,13 +307,14 @@ fn list_caveats(all: &ClusterViewsBody, members: &[MemberBody]) -> Vec<String> {
         .collect()
 }
 
-/// The state of a node in the view of a node that may or may not suspect it.
+/// The label for a node that a view does not list as unreachable or departed, but that the view's sender
+/// probably suspects.
 const LIVE_OR_SUSPECTED: &str = "live or suspected";
 
-/// The state of a node that said how it sees the others.
+/// The value of [`NodeViewBody::state`] for a node that reported its view.
 const STATE_ANSWERED: &str = "answered";
 
-/// Why a node did not say how it sees the others.
+/// Explains why a node's view is missing, given the view's `state` (`silent` or `older`).
 fn describe_missing_view(state: &str) -> &'static str {
     if state == "silent" { "did not answer" } else { "can't be asked, since its release is too old" }
 }
@@ -288,100 +325,134 @@ mod tests {
 
     use super::*;
 
-    fn view(name: &str, not_live: &[(&str, MemberStateBody)], behind: &[(&str, u64)]) -> NodeViewBody {
+    fn answered_view(
+        name: &str,
+        not_live: &[(&str, MemberStateBody)],
+        behind: &[(&str, u64)],
+    ) -> NodeViewBody {
         NodeViewBody {
             name: name.to_owned(),
             state: STATE_ANSWERED.to_owned(),
             agrees: Some(behind.is_empty()),
-            behind: behind.iter().map(|(of, by)| ((*of).to_owned(), *by)).collect(),
-            not_live: not_live.iter().map(|(of, state)| ((*of).to_owned(), *state)).collect(),
+            behind: behind
+                .iter()
+                .map(|(subject, version_count)| ((*subject).to_owned(), *version_count))
+                .collect(),
+            not_live: not_live.iter().map(|(subject, state)| ((*subject).to_owned(), *state)).collect(),
         }
     }
 
-    fn views(nodes: Vec<NodeViewBody>) -> ClusterViewsBody {
+    fn views_collected_by_a(nodes: Vec<NodeViewBody>) -> ClusterViewsBody {
         ClusterViewsBody { at: String::new(), asker: "a".to_owned(), nodes }
     }
 
-    fn silent(name: &str) -> NodeViewBody {
+    fn silent_view(name: &str) -> NodeViewBody {
         NodeViewBody { name: name.to_owned(), state: "silent".to_owned(), ..NodeViewBody::default() }
     }
 
-    /// A member list with the node `d`, whose last contact was 8.2 s ago.
-    fn members_with_d(state: &str, answers: bool) -> Vec<MemberBody> {
+    /// Returns a member list with only the node `d`, whose last contact was 8.2 s ago.
+    fn member_list_with_node_d(state: &str, is_responsive: bool) -> Vec<MemberBody> {
         let member = json!({
             "name": "d", "address": "127.0.0.1:8434", "generation": 1, "heartbeat": 1, "state": state, "phi": 1.0,
-            "keys": 0, "max_version": 0, "self": false, "answers": answers, "last_contact_ms": 8_200,
+            "keys": 0, "max_version": 0, "self": false, "answers": is_responsive, "last_contact_ms": 8_200,
         });
         vec![serde_json::from_value(member).expect("a member")]
     }
 
     #[test]
-    fn why_does_not_call_a_suspected_node_live() {
-        let now = |all: &ClusterViewsBody, state, answers| {
-            let line = describe_current_state("d", all, &members_with_d(state, answers)).expect("d is known");
+    fn why_does_not_report_a_suspected_node_as_live() {
+        let describe_d = |cluster_views: &ClusterViewsBody, state, is_responsive| {
+            let line =
+                describe_current_state("d", cluster_views, &member_list_with_node_d(state, is_responsive))
+                    .expect("d is known");
             line.strip_prefix("now").expect("a label").trim_start().to_owned()
         };
-        let mut all = views(vec![view("a", &[], &[]), view("b", &[], &[]), view("c", &[], &[]), silent("d")]);
-        assert_eq!(now(&all, "live", false), "suspected, last contact 8 s ago");
-        assert_eq!(now(&all, "live", true), "live according to a, b, c; but it did not answer just now");
-        all.nodes[2] = view("c", &[("d", MemberStateBody::Unreachable)], &[]);
-        assert_eq!(now(&all, "live", false), "suspected, last contact 8 s ago; unreachable according to c");
+        let mut cluster_views = views_collected_by_a(vec![
+            answered_view("a", &[], &[]),
+            answered_view("b", &[], &[]),
+            answered_view("c", &[], &[]),
+            silent_view("d"),
+        ]);
+        assert_eq!(describe_d(&cluster_views, "live", false), "suspected, last contact 8 s ago");
         assert_eq!(
-            now(&all, "unreachable", false),
+            describe_d(&cluster_views, "live", true),
+            "live according to a, b, c; but it did not answer just now"
+        );
+        cluster_views.nodes[2] = answered_view("c", &[("d", MemberStateBody::Unreachable)], &[]);
+        assert_eq!(
+            describe_d(&cluster_views, "live", false),
+            "suspected, last contact 8 s ago; unreachable according to c"
+        );
+        assert_eq!(
+            describe_d(&cluster_views, "unreachable", false),
             "live or suspected according to b; unreachable according to a, c"
         );
-        assert_eq!(describe_current_state("d", &all, &[]), None, "a forgotten node has no state");
+        assert_eq!(describe_current_state("d", &cluster_views, &[]), None, "a forgotten node has no state");
     }
 
     #[test]
-    fn views_do_not_call_a_suspected_node_live() {
-        let all = views(vec![view("a", &[], &[]), view("b", &[], &[]), silent("d")]);
-        let members = members_with_d("live", false);
+    fn views_do_not_report_a_suspected_node_as_live() {
+        let cluster_views = views_collected_by_a(vec![
+            answered_view("a", &[], &[]),
+            answered_view("b", &[], &[]),
+            silent_view("d"),
+        ]);
+        let members = member_list_with_node_d("live", false);
         expect![[r#"
             the 2 nodes that answered agree on who is live, and have all updates
             did not answer: d
             suspected by a: d"#]]
-        .assert_eq(&format_view_comparison(&all, &members));
-        assert!(format_node_view(&all.nodes[0], &all, &members).contains("\nd     suspected  "));
-        assert!(format_node_view(&all.nodes[1], &all, &members).contains("\nd     live or suspected  "));
+        .assert_eq(&format_view_comparison(&cluster_views, &members));
+        assert!(
+            format_node_view(&cluster_views.nodes[0], &cluster_views, &members)
+                .contains("\nd     suspected  ")
+        );
+        assert!(
+            format_node_view(&cluster_views.nodes[1], &cluster_views, &members)
+                .contains("\nd     live or suspected  ")
+        );
     }
 
     #[test]
-    fn views_from_one_side_of_a_partition_speak_only_for_that_side() {
+    fn views_during_a_partition_list_the_nodes_that_were_not_asked() {
         let far_side = [("c", MemberStateBody::Unreachable), ("d", MemberStateBody::Unreachable)];
-        let mut all = views(["a", "b"].map(|name| view(name, &far_side, &[])).to_vec());
+        let mut cluster_views =
+            views_collected_by_a(["a", "b"].map(|name| answered_view(name, &far_side, &[])).to_vec());
         expect![[r#"
             the 2 nodes that answered agree: c is unreachable, d is unreachable
             not asked, because unreachable from a: c, d"#]]
-        .assert_eq(&format_view_comparison(&all, &[]));
-        all.nodes[1] = silent("b");
+        .assert_eq(&format_view_comparison(&cluster_views, &[]));
+        cluster_views.nodes[1] = silent_view("b");
         expect![[r#"
             only a answered: c is unreachable, d is unreachable
             did not answer: b
             not asked, because unreachable from a: c, d"#]]
-        .assert_eq(&format_view_comparison(&all, &[]));
+        .assert_eq(&format_view_comparison(&cluster_views, &[]));
     }
 
     #[test]
-    fn views_that_agree_take_a_line() {
-        let calm = |names: &[&str]| views(names.iter().map(|name| view(name, &[], &[])).collect());
+    fn identical_views_are_summarised_in_one_line() {
+        let converged_views = |names: &[&str]| {
+            views_collected_by_a(names.iter().map(|name| answered_view(name, &[], &[])).collect())
+        };
         expect!["3 nodes agree: all are live, and no updates are missing"]
-            .assert_eq(&format_view_comparison(&calm(&["a", "b", "c"]), &[]));
-        let gone = [("d", MemberStateBody::Departed)];
-        let all = views(["a", "b"].map(|name| view(name, &gone, &[])).to_vec());
-        expect!["2 nodes agree: d is departed"].assert_eq(&format_view_comparison(&all, &[]));
+            .assert_eq(&format_view_comparison(&converged_views(&["a", "b", "c"]), &[]));
+        let departed = [("d", MemberStateBody::Departed)];
+        let cluster_views =
+            views_collected_by_a(["a", "b"].map(|name| answered_view(name, &departed, &[])).to_vec());
+        expect!["2 nodes agree: d is departed"].assert_eq(&format_view_comparison(&cluster_views, &[]));
     }
 
     #[test]
-    fn views_show_only_what_differs() {
-        let e = ("e", MemberStateBody::Unreachable);
-        let f = ("f", MemberStateBody::Departed);
-        let all = views(vec![
-            view("a", &[e, f], &[]),
-            view("b", &[e, f], &[]),
-            view("c", &[f], &[("a", 3)]),
-            view("d", &[f], &[]),
-            silent("g"),
+    fn view_comparison_shows_only_the_differences() {
+        let unreachable_e = ("e", MemberStateBody::Unreachable);
+        let departed_f = ("f", MemberStateBody::Departed);
+        let cluster_views = views_collected_by_a(vec![
+            answered_view("a", &[unreachable_e, departed_f], &[]),
+            answered_view("b", &[unreachable_e, departed_f], &[]),
+            answered_view("c", &[departed_f], &[("a", 3)]),
+            answered_view("d", &[departed_f], &[]),
+            silent_view("g"),
         ]);
         expect![[r#"
             SEEN BY  NOT LIVE         UPDATES MISSING
@@ -391,7 +462,7 @@ mod tests {
             4 nodes answered, and agree only on this: f is departed
             did not answer: g
             not asked, because unreachable from a: e"#]]
-        .assert_eq(&format_view_comparison(&all, &[]));
+        .assert_eq(&format_view_comparison(&cluster_views, &[]));
         expect![[r#"
             NODE  STATE     UPDATES
             a     live      3 missing
@@ -401,7 +472,11 @@ mod tests {
             f     departed  all
             g     live      all
             as seen by c"#]]
-        .assert_eq(&format_node_view(&all.nodes[2], &all, &[]));
-        expect!["g did not answer"].assert_eq(&format_node_view(&all.nodes[4], &all, &[]));
+        .assert_eq(&format_node_view(&cluster_views.nodes[2], &cluster_views, &[]));
+        expect!["g did not answer"].assert_eq(&format_node_view(
+            &cluster_views.nodes[4],
+            &cluster_views,
+            &[],
+        ));
     }
 }

@@ -1,4 +1,8 @@
-//! `tidings keyring`: makes keys, and changes those of a running cluster.
+//! Implements `tidings keyring`, which generates gossip encryption keys and rotates them in a running
+//! cluster.
+//!
+//! As with `consul keyring`, a rotation has three steps: install, use and remove. Each step waits until all
+//! live nodes have applied and saved the change.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +18,7 @@ use crate::client::{Client, ClientArgs, percent_encode};
 use crate::commands::new_client;
 use crate::output::{self, Column, OutputFormat};
 
-/// What to do with the keys that encrypt what goes between nodes.
+/// The subcommands of `tidings keyring`, which manage the keys that encrypt gossip.
 #[derive(Debug, Subcommand)]
 pub enum KeyringCommand {
     /// Print a new random encryption key
@@ -22,14 +26,14 @@ pub enum KeyringCommand {
     /// List the encryption keys of each node
     List {
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Send the encryption keys in a file to all nodes
     Install {
         /// The key file
         file: std::path::PathBuf,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Make all nodes encrypt with a key that they have
     Use(KeySelector),
@@ -37,7 +41,7 @@ pub enum KeyringCommand {
     Remove(KeySelector),
 }
 
-/// A key that is there.
+/// The arguments of `keyring use` and `keyring remove`, which select an installed encryption key.
 #[derive(Debug, Args)]
 pub struct KeySelector {
     /// The key: its fingerprint as `list` shows it, or a file that has it
@@ -46,71 +50,81 @@ pub struct KeySelector {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// How long to wait until all live nodes have taken a change over.
+/// How long to wait for all live nodes to apply a change of the keyring.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often to look.
+/// The interval at which to poll the agent while waiting for a change to propagate.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Runs a subcommand of `tidings keyring`.
 pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
     match command {
         KeyringCommand::Generate => output::print_line(&random_key().map_err(|error| {
             CliError::new(ExitKind::Failed, error.to_string(), "look at this machine's limits")
         })?),
-        KeyringCommand::List { to } => {
-            let body = new_client(to)?.get("/v1/keyring")?;
-            output::print_list(to.print.output, &body, |holders: Vec<KeyringBody>| {
-                Ok(format_keyring_table(&holders))
+        KeyringCommand::List { client_args } => {
+            let body = new_client(client_args)?.get("/v1/keyring")?;
+            output::print_list(client_args.print.output, &body, |keyrings: Vec<KeyringBody>| {
+                Ok(format_keyring_table(&keyrings))
             })
         }
-        KeyringCommand::Install { file, to } => {
-            let keys = read_key_file(file)?;
-            let client = new_client(to)?;
-            client.put("/v1/keyring", keys.as_bytes(), None)?;
-            let names = tidings::config::fingerprints(&keys)
+        KeyringCommand::Install { file, client_args } => {
+            let key_file_text = read_key_file(file)?;
+            let client = new_client(client_args)?;
+            client.put("/v1/keyring", key_file_text.as_bytes(), None)?;
+            let fingerprints = tidings::fingerprints(&key_file_text)
                 .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
-            wait_for_propagation(&client, to.print.output, |keys| {
-                names.iter().all(|name| keys.contains(name))
+            wait_for_propagation(&client, client_args.print.output, |keys| {
+                fingerprints.iter().all(|fingerprint| keys.contains(fingerprint))
             })
         }
-        KeyringCommand::Use(which) => {
-            let client = new_client(&which.to)?;
-            let key = which.fingerprint()?;
-            client.put(&which.request_path(&key), b"", None)?;
-            wait_for_propagation(&client, which.to.print.output, |keys| keys.first() == Some(&key))
+        KeyringCommand::Use(selector) => {
+            let client = new_client(&selector.client_args)?;
+            let fingerprint = selector.fingerprint()?;
+            client.put(&selector.request_path(&fingerprint), b"", None)?;
+            wait_for_propagation(&client, selector.client_args.print.output, |keys| {
+                keys.first() == Some(&fingerprint)
+            })
         }
-        KeyringCommand::Remove(which) => {
-            let client = new_client(&which.to)?;
-            let key = which.fingerprint()?;
-            client.delete(&which.request_path(&key), None)?;
-            wait_for_propagation(&client, which.to.print.output, |keys| !keys.contains(&key))
+        KeyringCommand::Remove(selector) => {
+            let client = new_client(&selector.client_args)?;
+            let fingerprint = selector.fingerprint()?;
+            client.delete(&selector.request_path(&fingerprint), None)?;
+            wait_for_propagation(&client, selector.client_args.print.output, |keys| {
+                !keys.contains(&fingerprint)
+            })
         }
     }
 }
 
 impl KeySelector {
-    /// The fingerprint of the key.
+    /// Returns the fingerprint of the selected key. The argument is either a fingerprint, or the path of a
+    /// file with exactly one key.
     fn fingerprint(&self) -> Result<String, CliError> {
         let text = self.key.trim();
         if text.len() == 8 && text.chars().all(|c| c.is_ascii_hexdigit()) {
             return Ok(text.to_ascii_lowercase());
         }
         let file = Path::new(text);
-        let names = tidings::config::fingerprints(&read_key_file(file)?)
+        let fingerprints = tidings::fingerprints(&read_key_file(file)?)
             .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
-        match names.as_slice() {
-            [name] => Ok(name.clone()),
-            names => {
-                let fact = format!("{text} has {}: {}", format_count(names.len(), "key"), names.join(", "));
-                Err(CliError::new(ExitKind::Usage, fact, "give the fingerprint of one"))
+        match fingerprints.as_slice() {
+            [fingerprint] => Ok(fingerprint.clone()),
+            fingerprints => {
+                let message = format!(
+                    "{text} has {}: {}",
+                    format_count(fingerprints.len(), "key"),
+                    fingerprints.join(", ")
+                );
+                Err(CliError::new(ExitKind::Usage, message, "give the fingerprint of one"))
             }
         }
     }
 
-    fn request_path(&self, key: &str) -> String {
-        format!("/v1/keyring/{}?force={}", percent_encode(key), self.force)
+    fn request_path(&self, fingerprint: &str) -> String {
+        format!("/v1/keyring/{}?force={}", percent_encode(fingerprint), self.force)
     }
 }
 
@@ -118,65 +132,70 @@ fn read_key_file(file: &Path) -> Result<String, CliError> {
     fs::read_to_string(file).map_err(|error| unusable_key_file_error(file, &error.to_string()))
 }
 
-fn unusable_key_file_error(file: &Path, why: &str) -> CliError {
+fn unusable_key_file_error(file: &Path, reason: &str) -> CliError {
     let fix = "give a fingerprint as `tidings keyring list` shows it, or a file with one key per line, as `tidings keyring generate` makes it";
-    CliError::new(ExitKind::Usage, format!("{} can't be used: {why}", file.display()), fix)
+    CliError::new(ExitKind::Usage, format!("{} can't be used: {reason}", file.display()), fix)
 }
 
-/// Waits until `holds` is true of the keys of all live nodes that encrypt, and each has saved them. Then prints the
-/// keys.
+/// Waits until every live node that has keys satisfies `is_applied` and has saved its keys, and then prints
+/// the keyrings. `is_applied` receives the fingerprints of one node's keys.
 fn wait_for_propagation(
     client: &Client,
     format: OutputFormat,
-    holds: impl Fn(&[String]) -> bool,
+    is_applied: impl Fn(&[String]) -> bool,
 ) -> Result<(), CliError> {
-    let until = Instant::now() + PROPAGATION_TIMEOUT;
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     loop {
         let body = client.get("/v1/keyring")?;
-        let holders: Vec<KeyringBody> = output::parse_response(&body)?;
-        let is_late = |holder: &&KeyringBody| {
-            holder.state == MemberStateBody::Live
-                && !holder.keys.is_empty()
-                && !(holds(&holder.keys) && holder.saved)
+        let keyrings: Vec<KeyringBody> = output::parse_response(&body)?;
+        let is_pending = |keyring: &&KeyringBody| {
+            keyring.state == MemberStateBody::Live
+                && !keyring.keys.is_empty()
+                && !(is_applied(&keyring.keys) && keyring.saved)
         };
-        let late: Vec<_> = holders.iter().filter(is_late).collect();
-        if late.is_empty() {
-            return output::print_list(format, &body, |holders: Vec<KeyringBody>| {
-                Ok(format_keyring_table(&holders))
+        let pending: Vec<_> = keyrings.iter().filter(is_pending).collect();
+        if pending.is_empty() {
+            return output::print_list(format, &body, |keyrings: Vec<KeyringBody>| {
+                Ok(format_keyring_table(&keyrings))
             });
         }
-        let names = late.iter().map(|holder| holder.node.as_str()).collect::<Vec<_>>().join(", ");
-        let is_changed = late.iter().all(|holder| holds(&holder.keys));
-        let have_failed = late.iter().all(|holder| holder.save_failed);
-        if is_changed && (have_failed || Instant::now() >= until) {
-            let what = if have_failed { "can't save them" } else { "have not saved them" };
-            let fact = format!("the keys are changed, and these nodes {what}: {names}");
+        let pending_names =
+            pending.iter().map(|keyring| keyring.node.as_str()).collect::<Vec<_>>().join(", ");
+        let all_applied = pending.iter().all(|keyring| is_applied(&keyring.keys));
+        let all_saves_failed = pending.iter().all(|keyring| keyring.save_failed);
+        if all_applied && (all_saves_failed || Instant::now() >= deadline) {
+            let problem = if all_saves_failed { "can't save them" } else { "have not saved them" };
+            let message = format!("the keys are changed, and these nodes {problem}: {pending_names}");
             let fix =
                 "let their agents write the key file, or write the keys into it by hand before a restart";
-            return Err(CliError::new(ExitKind::Failed, fact, fix));
+            return Err(CliError::new(ExitKind::Failed, message, fix));
         }
-        if Instant::now() >= until {
-            let fact = format!("these nodes have not applied the change yet: {names}");
-            return Err(CliError::new(ExitKind::TimedOut, fact, "look again with `tidings keyring list`"));
+        if Instant::now() >= deadline {
+            let message = format!("these nodes have not applied the change yet: {pending_names}");
+            return Err(CliError::new(ExitKind::TimedOut, message, "look again with `tidings keyring list`"));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn format_keyring_table(holders: &[KeyringBody]) -> String {
+fn format_keyring_table(keyrings: &[KeyringBody]) -> String {
     let columns = [
         Column::LeftAligned("NODE"),
         Column::LeftAligned("STATE"),
         Column::LeftAligned("ENCRYPTS WITH"),
         Column::LeftAligned("ALSO OPENS"),
     ];
-    let rows = holders.iter().map(|holder| {
-        let (first, rest) = holder.keys.split_first().map_or(("-", &[][..]), |(first, rest)| (first, rest));
-        let rest = if rest.is_empty() { "-".to_owned() } else { rest.join(", ") };
-        vec![holder.node.clone(), holder.state.as_str().to_owned(), first.to_owned(), rest]
+    let rows = keyrings.iter().map(|keyring| {
+        let (primary_key, secondary_keys) = keyring
+            .keys
+            .split_first()
+            .map_or(("-", &[][..]), |(primary_key, secondary_keys)| (primary_key, secondary_keys));
+        let secondary_keys =
+            if secondary_keys.is_empty() { "-".to_owned() } else { secondary_keys.join(", ") };
+        vec![keyring.node.clone(), keyring.state.as_str().to_owned(), primary_key.to_owned(), secondary_keys]
     });
     let table = output::format_table(&columns, rows);
-    let unsaved: Vec<_> =
-        holders.iter().filter(|holder| !holder.saved).map(|holder| holder.node.as_str()).collect();
-    if unsaved.is_empty() { table } else { format!("{table}\nnot saved: {}", unsaved.join(", ")) }
+    let unsaved_nodes: Vec<_> =
+        keyrings.iter().filter(|keyring| !keyring.saved).map(|keyring| keyring.node.as_str()).collect();
+    if unsaved_nodes.is_empty() { table } else { format!("{table}\nnot saved: {}", unsaved_nodes.join(", ")) }
 }

@@ -1,4 +1,6 @@
-//! How commands show that an agent gossips on loopback only.
+//! Formats the notice that an agent gossips on loopback only, so that other machines cannot join it.
+//!
+//! The notice is prominent if loopback is merely the default, and a short remark if the user chose it.
 
 use std::net::SocketAddr;
 
@@ -7,7 +9,8 @@ use tidings_api::text::escape_for_terminal;
 
 use crate::output;
 
-/// Like [`output::format_health_summary`], but does not claim that all is well if the loopback default keeps other machines out.
+/// Formats the health summary like [`output::format_health_summary`], but adds the notice and does not print
+/// "all is well" if the default of loopback keeps other machines out.
 pub fn format_health_summary(
     reasons: &[String],
     notes: &[String],
@@ -25,12 +28,12 @@ pub fn format_health_summary(
 }
 
 /// Formats the gossip address for a table. A user who chose loopback gets this remark instead of the full notice.
-pub fn describe_gossip_address(gossip: SocketAddr, notice: Option<&LoopbackNotice>) -> String {
+pub fn describe_gossip_address(gossip_address: SocketAddr, notice: Option<&LoopbackNotice>) -> String {
     match notice.filter(|notice| notice.chosen) {
         Some(notice) => {
             let flags = escape_for_terminal(notice.flags.as_deref().unwrap_or("--listen ADDRESS"));
-            format!("{gossip} (loopback only; to let other machines join, use {flags})")
+            format!("{gossip_address} (loopback only; to let other machines join, use {flags})")
         }
-        None => gossip.to_string(),
+        None => gossip_address.to_string(),
     }
 }

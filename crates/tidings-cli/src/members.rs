@@ -1,9 +1,11 @@
-//! The commands `members` and `remove`.
+//! Implements the commands `members` and `remove`.
+//!
+//! The API counts a suspected node as live. The member table shows it as `suspected` instead.
 
 use std::fmt;
 use std::time::Duration;
 
-use tidings_api::body::{KnownOrForgottenMember, MemberStateBody, RemovedNodeBody};
+use tidings_api::body::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
 use tidings_api::error::CliError;
 use tidings_api::text::{escape_for_terminal, format_count, format_duration};
 use tidings_api::time::elapsed_since;
@@ -12,56 +14,75 @@ use crate::client::{ClientArgs, percent_encode};
 use crate::commands::new_client;
 use crate::output::{self, Column, OutputFormat, colourise_state};
 
-/// `tidings members`.
-pub fn run_members(all: bool, to: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(to)?.get(if all { "/v1/members?all=true" } else { "/v1/members" })?;
-    output::print_list(to.print.output, &body, |members| {
+/// Runs `tidings members`, which lists the nodes of the cluster.
+pub fn run_members(include_forgotten: bool, client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.get(if include_forgotten {
+        "/v1/members?all=true"
+    } else {
+        "/v1/members"
+    })?;
+    output::print_list(client_args.print.output, &body, |members| {
         Ok(format_member_table(
             &members,
-            all,
-            to.print.output == OutputFormat::Wide,
+            include_forgotten,
+            client_args.print.output == OutputFormat::Wide,
             output::should_use_colour(),
         ))
     })
 }
 
-/// `tidings remove`.
-pub fn run_remove(node: &str, to: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(to)?.delete(&format!("/v1/members/{}", percent_encode(node)), None)?;
-    output::print_object(to.print.output, &body, |removed| Ok(describe_removal(&removed)))
+/// Runs `tidings remove`, which makes the cluster forget a node that is unreachable or has left.
+pub fn run_remove(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.delete(&format!("/v1/members/{}", percent_encode(node)), None)?;
+    output::print_object(client_args.print.output, &body, |removed| Ok(describe_removal(&removed)))
 }
 
-/// The nodes, and in a `wide` table also what the protocol counts of each.
-fn format_member_table(members: &[KnownOrForgottenMember], all: bool, wide: bool, colours: bool) -> String {
+/// Formats the member table and a summary line. A `wide` table adds protocol details, such as the heartbeat
+/// and phi.
+fn format_member_table(
+    members: &[KnownOrForgottenMember],
+    include_forgotten: bool,
+    wide: bool,
+    use_colour: bool,
+) -> String {
     let mut columns =
         ["NAME", "STATE", "SINCE", "ADDRESS", "ZONE", "RELEASE"].map(Column::LeftAligned).to_vec();
     if wide {
         columns.extend(["LAST CONTACT", "API"].map(Column::LeftAligned));
         columns.extend(["KEYS", "VERSION", "HEARTBEAT", "GENERATION", "PHI"].map(Column::RightAligned));
     }
-    columns.extend(all.then_some(Column::LeftAligned("FORGOTTEN")));
-    // A mark of this node, which needs no title.
+    if include_forgotten {
+        columns.push(Column::LeftAligned("FORGOTTEN"));
+    }
+    // The last column has no title, and marks the agent's own node.
     columns.push(Column::LeftAligned(""));
-    let rows = members.iter().map(|member| member_row(member, all, wide));
+    let rows = members.iter().map(|member| member_row(member, include_forgotten, wide));
     let table = output::format_table(&columns, rows);
-    let known: Vec<_> = members.iter().filter_map(KnownOrForgottenMember::as_known).collect();
-    let of = |state| known.iter().filter(|member| member.state == state).count();
-    let me = known.iter().find(|member| member.is_self).map_or("an agent that is no member", |me| &me.name);
-    let lines: Vec<_> = table.lines().map(|line| colourise_state(line.trim_end(), colours)).collect();
-    let forgotten =
-        if all { format!(" · {} forgotten", members.len() - known.len()) } else { String::new() };
-    let census = MemberCounts {
-        live: of(MemberStateBody::Live),
-        suspected: known.iter().filter(|member| member.is_suspected()).count(),
-        unreachable: of(MemberStateBody::Unreachable),
-        departed: of(MemberStateBody::Departed),
+    let known_members: Vec<_> = members.iter().filter_map(KnownOrForgottenMember::as_known).collect();
+    let count_in_state = |state| known_members.iter().filter(|member| member.state == state).count();
+    let local_name = known_members
+        .iter()
+        .find(|member| member.is_self)
+        .map_or("an agent that is no member", |member| &member.name);
+    let lines: Vec<_> = table.lines().map(|line| colourise_state(line.trim_end(), use_colour)).collect();
+    let forgotten_count = if include_forgotten {
+        format!(" · {} forgotten", members.len() - known_members.len())
+    } else {
+        String::new()
     };
-    format!("{}\n{census}{forgotten}, as seen by {me}", lines.join("\n"))
+    let member_counts = MemberCounts {
+        live: count_in_state(MemberStateBody::Live),
+        suspected: known_members.iter().filter(|member| member.is_suspected()).count(),
+        unreachable: count_in_state(MemberStateBody::Unreachable),
+        departed: count_in_state(MemberStateBody::Departed),
+    };
+    format!("{}\n{member_counts}{forgotten_count}, as seen by {local_name}", lines.join("\n"))
 }
 
-/// The number of nodes in each state. It is displayed with each node counted once, so a suspected node is not called live.
+/// The number of nodes in each state. The `Display` output counts each node once, so it subtracts suspected
+/// nodes from the live ones.
 pub(crate) struct MemberCounts {
-    /// Includes the suspected nodes, as the API does.
+    /// The number of live nodes. As in the API, this includes suspected nodes.
     pub(crate) live: usize,
     pub(crate) suspected: usize,
     pub(crate) unreachable: usize,
@@ -79,87 +100,98 @@ impl fmt::Display for MemberCounts {
     }
 }
 
-fn member_row(member: &KnownOrForgottenMember, all: bool, wide: bool) -> Vec<String> {
-    let text = |text: Option<&str>| {
+fn member_row(member: &KnownOrForgottenMember, include_forgotten: bool, wide: bool) -> Vec<String> {
+    let text_cell = |text: Option<&str>| {
         text.filter(|text| !text.is_empty()).map_or_else(|| "-".to_owned(), escape_for_terminal)
     };
-    let (mut row, counted, forgotten, is_self) = match member {
-        KnownOrForgottenMember::Known(known) => (
+    let (mut row, wide_cells, expiry, is_self) = match member {
+        KnownOrForgottenMember::Known(member) => (
             vec![
-                known.name.clone(),
-                if known.is_suspected() { SUSPECTED_LABEL } else { known.state.as_str() }.to_owned(),
-                // For a suspected node, `since` is when it last became live.
-                if known.is_suspected() { &known.suspected_since } else { &known.since }
-                    .as_deref()
-                    .and_then(elapsed_since)
-                    .map_or_else(|| "-".to_owned(), |ago| format!("{} ago", format_duration(ago))),
-                known.address.to_string(),
-                text(known.zone.as_deref()),
-                text(known.release.as_deref()),
+                member.name.clone(),
+                if member.is_suspected() { SUSPECTED_LABEL } else { member.state.as_str() }.to_owned(),
+                format_state_age(member),
+                member.address.to_string(),
+                text_cell(member.zone.as_deref()),
+                text_cell(member.release.as_deref()),
             ],
             [
-                known.last_contact_ms.map_or_else(|| text(None), format_last_contact),
-                text(known.api.as_deref()),
-                known.keys.to_string(),
-                known.max_version.to_string(),
-                known.heartbeat.to_string(),
-                known.generation.to_string(),
-                format!("{:.1}", known.phi),
+                member.last_contact_ms.map_or_else(|| text_cell(None), format_last_contact),
+                text_cell(member.api.as_deref()),
+                member.keys.to_string(),
+                member.max_version.to_string(),
+                member.heartbeat.to_string(),
+                member.generation.to_string(),
+                format!("{:.1}", member.phi),
             ],
-            known.forgotten_in_ms.map(|ms| format!("in {}", format_duration_ms(ms))),
-            known.is_self,
+            member.forgotten_in_ms.map(|remaining_ms| format!("in {}", format_duration_ms(remaining_ms))),
+            member.is_self,
         ),
-        KnownOrForgottenMember::Forgotten(gone) => (
+        KnownOrForgottenMember::Forgotten(forgotten) => (
             vec![
-                gone.name.clone(),
-                gone.state.as_str().to_owned(),
-                format!("{} ago", format_duration_ms(gone.forgotten_for_ms)),
-                text(None),
-                text(None),
-                text(None),
+                forgotten.name.clone(),
+                forgotten.state.as_str().to_owned(),
+                format!("{} ago", format_duration_ms(forgotten.forgotten_for_ms)),
+                text_cell(None),
+                text_cell(None),
+                text_cell(None),
             ],
             [
-                text(None),
-                text(None),
-                text(None),
-                text(None),
-                gone.heartbeat.map_or_else(|| text(None), |heartbeat| heartbeat.to_string()),
-                gone.generation.to_string(),
-                text(None),
+                text_cell(None),
+                text_cell(None),
+                text_cell(None),
+                text_cell(None),
+                forgotten.heartbeat.map_or_else(|| text_cell(None), |heartbeat| heartbeat.to_string()),
+                forgotten.generation.to_string(),
+                text_cell(None),
             ],
-            Some(format!("remembered for {}", format_duration_ms(gone.remembered_for_ms))),
+            Some(format!("remembered for {}", format_duration_ms(forgotten.remembered_for_ms))),
             false,
         ),
     };
-    row.extend(counted.into_iter().filter(|_| wide));
-    row.extend(all.then(|| text(forgotten.as_deref())));
+    if wide {
+        row.extend(wide_cells);
+    }
+    if include_forgotten {
+        row.push(text_cell(expiry.as_deref()));
+    }
     row.push(if is_self { "this node" } else { "" }.to_owned());
     row
 }
 
+/// Formats how long ago `member` entered the state that the table shows, or `-` if that is unknown.
+fn format_state_age(member: &MemberBody) -> String {
+    // For a suspected node, `since` is when it last became live.
+    let since = if member.is_suspected() { &member.suspected_since } else { &member.since };
+    match since.as_deref().and_then(elapsed_since) {
+        Some(elapsed) => format!("{} ago", format_duration(elapsed)),
+        None => "-".to_owned(),
+    }
+}
+
 fn describe_removal(removed: &RemovedNodeBody) -> String {
     let RemovedNodeBody { name, was, quiet_ms, keys, remembered_for_ms } = removed;
-    let quiet = format_duration_ms(*quiet_ms);
+    let elapsed = format_duration_ms(*quiet_ms);
     if *was == MemberStateBody::Forgotten && *remembered_for_ms == 0 {
         return format!("{name} is not known any more: this agent no longer reports it as missing");
     }
     if *was == MemberStateBody::Forgotten {
-        return format!("{name} was already removed {quiet} ago");
+        return format!("{name} was already removed {elapsed} ago");
     }
     format!(
-        "removed {name} and its {}; its last contact was {quiet} ago\n\
+        "removed {name} and its {}; its last contact was {elapsed} ago\n\
          all nodes forget it within some rounds; if it still runs, it joins again",
         format_count(*keys, "key")
     )
 }
 
-/// How long ago a contact was. Of a live node, tenths of a second matter.
+/// Formats the time since the last contact. Times under ten seconds include tenths, which matter for a live
+/// node.
 fn format_last_contact(millis: u64) -> String {
-    let ago = Duration::from_millis(millis);
-    if ago.as_secs() < 10 {
-        format!("{:.1}s ago", ago.as_secs_f64())
+    let elapsed = Duration::from_millis(millis);
+    if elapsed.as_secs() < 10 {
+        format!("{:.1}s ago", elapsed.as_secs_f64())
     } else {
-        format!("{} ago", format_duration(ago))
+        format!("{} ago", format_duration(elapsed))
     }
 }
 
@@ -167,7 +199,7 @@ fn format_duration_ms(millis: u64) -> String {
     format_duration(Duration::from_millis(millis))
 }
 
-/// The state of a live node that does not answer.
+/// The label that tables show for a live node that does not respond.
 pub(crate) const SUSPECTED_LABEL: &str = "suspected";
 
 #[cfg(test)]
@@ -176,11 +208,9 @@ mod tests {
 
     use tidings_api::body::ForgottenMemberBody;
 
-    use tidings_api::body::MemberBody;
-
     use super::*;
 
-    fn member(name: &str, state: MemberStateBody, phi: f64, is_self: bool) -> KnownOrForgottenMember {
+    fn known_member(name: &str, state: MemberStateBody, phi: f64, is_self: bool) -> KnownOrForgottenMember {
         KnownOrForgottenMember::Known(MemberBody {
             name: name.to_owned(),
             address: ([127, 0, 0, 1], 8434).into(),
@@ -204,11 +234,11 @@ mod tests {
     }
 
     #[test]
-    fn members_show_what_an_operator_asks_for() {
+    fn member_table_shows_state_address_zone_and_release() {
         let members = [
-            member("api-1", MemberStateBody::Live, 0.3, true),
-            member("api-2", MemberStateBody::Live, 7.5, false),
-            member("db", MemberStateBody::Unreachable, 8.25, false),
+            known_member("api-1", MemberStateBody::Live, 0.3, true),
+            known_member("api-2", MemberStateBody::Live, 7.5, false),
+            known_member("db", MemberStateBody::Unreachable, 8.25, false),
         ];
         expect![[r#"
             NAME   STATE        SINCE  ADDRESS         ZONE  RELEASE
@@ -220,13 +250,15 @@ mod tests {
     }
 
     #[test]
-    fn a_suspected_node_shows_since_when_it_is_suspected() {
-        let KnownOrForgottenMember::Known(known) = member("api-2", MemberStateBody::Live, 7.5, false) else {
+    fn since_column_shows_when_a_node_became_suspected() {
+        let KnownOrForgottenMember::Known(live_member) =
+            known_member("api-2", MemberStateBody::Live, 7.5, false)
+        else {
             unreachable!()
         };
-        let before =
+        let days_ago =
             |days: u64| Some(tidings_api::time::timestamp_ago(Duration::from_secs(days * 86_400 + 60)));
-        let suspected = MemberBody { since: before(3), suspected_since: before(1), ..known };
+        let suspected = MemberBody { since: days_ago(3), suspected_since: days_ago(1), ..live_member };
         assert_eq!(
             member_row(&KnownOrForgottenMember::Known(suspected), false, false)[1..3],
             ["suspected", "1d ago"]
@@ -234,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_table_has_all_columns() {
+    fn wide_table_has_all_columns() {
         let forgotten = ForgottenMemberBody {
             name: "old".to_owned(),
             generation: 1_763_950_000_000,
@@ -244,8 +276,8 @@ mod tests {
             remembered_for_ms: 172_739_000,
         };
         let members = [
-            member("api-1", MemberStateBody::Live, 0.3, true),
-            member("db", MemberStateBody::Unreachable, 8.25, false),
+            known_member("api-1", MemberStateBody::Live, 0.3, true),
+            known_member("db", MemberStateBody::Unreachable, 8.25, false),
             KnownOrForgottenMember::Forgotten(forgotten),
         ];
         expect![[r#"
@@ -257,8 +289,8 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_says_what_it_did() {
-        let removed = |was| RemovedNodeBody {
+    fn describes_the_result_of_a_removal() {
+        let removal_from = |was| RemovedNodeBody {
             name: "db".to_owned(),
             was,
             quiet_ms: 95_200,
@@ -268,10 +300,10 @@ mod tests {
         expect![[r#"
             removed db and its 3 keys; its last contact was 1m 35s ago
             all nodes forget it within some rounds; if it still runs, it joins again"#]]
-        .assert_eq(&describe_removal(&removed(MemberStateBody::Unreachable)));
-        let one = RemovedNodeBody { keys: 1, ..removed(MemberStateBody::Departed) };
-        assert!(describe_removal(&one).starts_with("removed db and its 1 key; "));
+        .assert_eq(&describe_removal(&removal_from(MemberStateBody::Unreachable)));
+        let with_one_key = RemovedNodeBody { keys: 1, ..removal_from(MemberStateBody::Departed) };
+        assert!(describe_removal(&with_one_key).starts_with("removed db and its 1 key; "));
         expect!["db was already removed 1m 35s ago"]
-            .assert_eq(&describe_removal(&removed(MemberStateBody::Forgotten)));
+            .assert_eq(&describe_removal(&removal_from(MemberStateBody::Forgotten)));
     }
 }

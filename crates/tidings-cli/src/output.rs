@@ -1,4 +1,7 @@
-//! What goes to stdout: tables for people, JSON for programs.
+//! Prints the output of commands: tables for people, and JSON for programs.
+//!
+//! JSON output is the agent's response passed through unchanged, so it includes fields that this client does
+//! not know.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -9,7 +12,7 @@ use serde_json::value::RawValue;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text::{escape_for_terminal, format_count};
 
-/// How to print.
+/// The `--output` flag, which selects the output format.
 #[derive(Debug, Args)]
 pub struct OutputArgs {
     /// How to print: table, wide (with all columns), json, or jsonl (one element per line)
@@ -17,7 +20,7 @@ pub struct OutputArgs {
     pub output: OutputFormat,
 }
 
-/// How to print.
+/// The format in which a command prints its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
     /// For people
@@ -31,54 +34,56 @@ pub enum OutputFormat {
 }
 
 impl OutputFormat {
-    /// Whether people read it. Programs get JSON.
+    /// Returns whether the format is a table for people, rather than JSON.
     pub fn is_human_readable(self) -> bool {
         matches!(self, Self::Table | Self::Wide)
     }
 }
 
-/// The title of a column, and the side on which its text is aligned.
+/// A table column: its title and the alignment of its cells.
 #[derive(Debug, Clone, Copy)]
 pub enum Column {
-    /// For words.
+    /// A left-aligned column, for text.
     LeftAligned(&'static str),
-    /// For numbers.
+    /// A right-aligned column, for numbers.
     RightAligned(&'static str),
 }
 
-/// Prints a line, and flushes it.
+/// Writes `text` and a newline to stdout, and flushes it.
 pub fn print_line(text: &str) -> Result<(), CliError> {
     print_bytes(format!("{text}\n").as_bytes())
 }
 
-/// Prints bytes as they are, and flushes them.
+/// Writes `bytes` to stdout unchanged, and flushes it.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    out.flush()?;
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes)?;
+    stdout.flush()?;
     Ok(())
 }
 
-/// Prints an agent's answer that is one object.
+/// Prints a response `body` that is a JSON object: verbatim for the JSON formats, and through
+/// `format_as_table` otherwise.
 pub fn print_object<T: DeserializeOwned>(
     format: OutputFormat,
     body: &str,
-    table: impl FnOnce(T) -> Result<String, CliError>,
+    format_as_table: impl FnOnce(T) -> Result<String, CliError>,
 ) -> Result<(), CliError> {
     match format {
-        OutputFormat::Table | OutputFormat::Wide => print_line(&table(parse_response(body)?)?),
+        OutputFormat::Table | OutputFormat::Wide => print_line(&format_as_table(parse_response(body)?)?),
         OutputFormat::Json | OutputFormat::Jsonl => print_line(body),
     }
 }
 
-/// Prints an agent's answer that is an array.
+/// Prints a response `body` that is a JSON array: verbatim for `json`, one element per line for `jsonl`, and
+/// through `format_as_table` otherwise.
 pub fn print_list<T: DeserializeOwned>(
     format: OutputFormat,
     body: &str,
-    table: impl FnOnce(Vec<T>) -> Result<String, CliError>,
+    format_as_table: impl FnOnce(Vec<T>) -> Result<String, CliError>,
 ) -> Result<(), CliError> {
     match format {
-        OutputFormat::Table | OutputFormat::Wide => print_line(&table(parse_response(body)?)?),
+        OutputFormat::Table | OutputFormat::Wide => print_line(&format_as_table(parse_response(body)?)?),
         OutputFormat::Json => print_line(body),
         OutputFormat::Jsonl => parse_response::<Vec<&RawValue>>(body)?
             .into_iter()
@@ -86,7 +91,7 @@ pub fn print_list<T: DeserializeOwned>(
     }
 }
 
-/// Reads an agent's answer.
+/// Parses the JSON body of a response from the agent.
 pub fn parse_response<'a, T: serde::Deserialize<'a>>(body: &'a str) -> Result<T, CliError> {
     serde_json::from_str(body).map_err(|error| {
         CliError::new(
@@ -97,12 +102,12 @@ pub fn parse_response<'a, T: serde::Deserialize<'a>>(body: &'a str) -> Result<T,
     })
 }
 
-/// Whether all is well, the reasons if it is not, and what is worth knowing: a line each. The texts may come from other
-/// nodes.
+/// Formats a headline that says whether there are problems, followed by one line for each of `reasons` and
+/// `notes`. The texts are escaped, because they may come from other nodes.
 pub fn format_health_summary(reasons: &[String], notes: &[String]) -> Vec<String> {
     let mut lines = match reasons.len() {
         0 => vec!["all is well".to_owned()],
-        number => vec![format!("{}:", format_count(number, "problem"))],
+        count => vec![format!("{}:", format_count(count, "problem"))],
     };
     lines.extend(reasons.iter().map(|reason| format!("  ! {}", escape_for_terminal(reason))));
     lines.extend(notes.iter().map(|note| format!("  - {}", escape_for_terminal(note))));
@@ -127,25 +132,30 @@ pub fn format_table(columns: &[Column], rows: impl IntoIterator<Item = Vec<Strin
     table.trim_fmt()
 }
 
-/// Colours the state in the second column of a line, if `colours`.
-pub fn colourise_state(line: &str, colours: bool) -> String {
-    let Some((name, rest)) = line.split_once("  ").filter(|_| colours) else { return line.to_owned() };
+/// Colours the node state in the second column of a table row. Returns the line unchanged if `use_colour` is
+/// false.
+pub fn colourise_state(line: &str, use_colour: bool) -> String {
+    if !use_colour {
+        return line.to_owned();
+    }
+    let Some((name, rest)) = line.split_once("  ") else { return line.to_owned() };
     let rest = rest.trim_start();
-    let word = rest.split("  ").next().unwrap_or_default();
-    let colour = match word {
+    let state = rest.split("  ").next().unwrap_or_default();
+    let ansi_colour = match state {
         "live" => 32,
         "unreachable" => 31,
         "suspected" => 33,
         "departed" | "forgotten" => 90,
         _ => return line.to_owned(),
     };
-    let gap = line.len() - name.len() - rest.len();
-    format!("{name}{:gap$}\u{1b}[{colour}m{word}\u{1b}[0m{}", "", &rest[word.len()..])
+    let padding = line.len() - name.len() - rest.len();
+    format!("{name}{:padding$}\u{1b}[{ansi_colour}m{state}\u{1b}[0m{}", "", &rest[state.len()..])
 }
 
-/// Whether stdout takes colours: it is a terminal, and `NO_COLOR` does not forbid them.
+/// Returns whether to colour the output, which requires that stdout is a terminal and `NO_COLOR` is unset or
+/// empty.
 pub fn should_use_colour() -> bool {
-    io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty())
+    io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 #[cfg(test)]
@@ -168,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_state_is_coloured() {
+    fn colours_only_the_state_column() {
         assert_eq!(colourise_state("live-1   live  x", true), "live-1   \u{1b}[32mlive\u{1b}[0m  x");
         assert_eq!(colourise_state("live  lively  live", true), "live  lively  live");
         assert_eq!(colourise_state("live-1  live", false), "live-1  live");

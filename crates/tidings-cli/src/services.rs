@@ -1,4 +1,7 @@
-//! The commands about services: `service`, `services`, `pick` and `route`.
+//! Implements the service discovery commands: `service`, `services`, `pick` and `route`.
+//!
+//! `service` manages the instances of the agent's own node. The others look up instances and nodes across the
+//! cluster, in the state that the agent already holds.
 
 use std::io::{self, Write as _};
 use std::thread::sleep;
@@ -22,7 +25,7 @@ use crate::drain::{self, DrainArgs};
 use crate::output::{self, Column, OutputFormat};
 use crate::watch;
 
-/// What to do with a service of the agent's node.
+/// The subcommands of `tidings service`, which manage the service instances of the agent's node.
 #[derive(Debug, Subcommand)]
 pub enum ServiceCommand {
     /// List the instances of services, on all nodes: the same as `tidings services`
@@ -32,26 +35,26 @@ pub enum ServiceCommand {
     /// Send a heartbeat for instances with the check ttl:…
     Renew {
         #[command(flatten)]
-        which: InstanceSelector,
+        selector: InstanceSelector,
     },
     /// Deregister all instances of a service at the agent's node, or the one with --id
     Deregister {
         #[command(flatten)]
-        which: InstanceSelector,
+        selector: InstanceSelector,
     },
     /// Take instances out of service, and wait until all nodes know it: before you stop or restart them
     Drain(DrainArgs),
     /// Begin or end maintenance: instances in maintenance are not live
     Maintenance {
         #[command(flatten)]
-        which: InstanceSelector,
+        selector: InstanceSelector,
         /// on: out of service; off: back in service
         state: MaintenanceMode,
     },
     /// Report the load of an instance: `tidings pick` prefers less busy ones
     Load {
         #[command(flatten)]
-        which: InstanceSelector,
+        selector: InstanceSelector,
         /// How many requests it is handling
         requests: u32,
     },
@@ -91,10 +94,11 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "DURATION", requires = "check")]
     remove_after: Option<String>,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// Which instances of the agent's node.
+/// The arguments that select instances of the agent's node: all instances of a service, or the one with a
+/// given ID.
 #[derive(Debug, Args)]
 pub struct InstanceSelector {
     /// The service
@@ -104,7 +108,7 @@ pub struct InstanceSelector {
     #[arg(long, value_parser = parse_label)]
     id: Option<String>,
     #[command(flatten)]
-    pub(crate) to: ClientArgs,
+    pub(crate) client_args: ClientArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -133,51 +137,55 @@ pub struct ServicesArgs {
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// How long one request waits for a change.
+/// How long each blocking query of `services --watch` waits for a change.
 const BLOCKING_QUERY_WAIT: Duration = Duration::from_secs(60);
 
-/// `tidings service …`.
+/// Runs a subcommand of `tidings service`.
 pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
     match command {
         ServiceCommand::List(args) => run_services(args),
         ServiceCommand::Register(args) => run_register(args),
-        ServiceCommand::Renew { which } => for_each_local_instance(which, |client, path, format| {
+        ServiceCommand::Renew { selector } => for_each_local_instance(selector, |client, path, format| {
             let body = client.put(path, b"", None)?;
             output::print_object(format, &body, |instance: InstanceBody| Ok(describe_instance(&instance)))
         }),
-        ServiceCommand::Deregister { which } => for_each_local_instance(which, |client, path, format| {
-            let body = client.delete(path, None)?;
-            output::print_object(format, &body, |gone: InstanceName| Ok(format!("deregistered {gone}")))
-        }),
+        ServiceCommand::Deregister { selector } => {
+            for_each_local_instance(selector, |client, path, format| {
+                let body = client.delete(path, None)?;
+                output::print_object(format, &body, |instance: InstanceName| {
+                    Ok(format!("deregistered {instance}"))
+                })
+            })
+        }
         ServiceCommand::Drain(args) => drain::run(args),
-        ServiceCommand::Maintenance { which, state } => {
+        ServiceCommand::Maintenance { selector, state } => {
             let state = if *state == MaintenanceMode::On { "on" } else { "off" };
-            for_each_local_instance(which, |client, path, format| {
+            for_each_local_instance(selector, |client, path, format| {
                 let body = client.put(&format!("{path}/maintenance"), state.as_bytes(), None)?;
                 output::print_object(format, &body, |instance: InstanceBody| Ok(describe_instance(&instance)))
             })
         }
-        ServiceCommand::Load { which, requests } => {
-            let (client, ids) = select_local_instances(which)?;
+        ServiceCommand::Load { selector, requests } => {
+            let (client, ids) = select_local_instances(selector)?;
             let [id] = ids.as_slice() else {
-                let fact = format!(
+                let message = format!(
                     "{} has {} here: {}",
-                    which.name,
+                    selector.name,
                     format_count(ids.len(), "instance"),
                     ids.join(", ")
                 );
-                return Err(CliError::new(ExitKind::Usage, fact, "say which one with --id"));
+                return Err(CliError::new(ExitKind::Usage, message, "say which one with --id"));
             };
             let body = client.put(
-                &format!("{}/load", instance_path(&which.name, id)),
+                &format!("{}/load", instance_path(&selector.name, id)),
                 requests.to_string().as_bytes(),
                 None,
             )?;
-            output::print_object(which.to.print.output, &body, |name: InstanceName| {
-                Ok(format!("{name} handles {}", format_count(*requests as usize, "request")))
+            output::print_object(selector.client_args.print.output, &body, |instance: InstanceName| {
+                Ok(format!("{instance} handles {}", format_count(*requests as usize, "request")))
             })
         }
     }
@@ -185,12 +193,12 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
 
 fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     let port = parse_required_port(&args.address)
-        .map_err(|wrong| CliError::new(ExitKind::Usage, wrong.message, wrong.fix))?;
+        .map_err(|error| CliError::new(ExitKind::Usage, error.message, error.fix))?;
     let id = args.id.clone().unwrap_or_else(|| port.to_string());
     let mut body = Map::new();
-    let mut put = |name: &str, value: Value| body.insert(name.to_owned(), value);
-    put("address", json!(args.address));
-    put("tags", json!(args.tag));
+    let mut insert_field = |name: &str, value: Value| body.insert(name.to_owned(), value);
+    insert_field("address", json!(args.address));
+    insert_field("tags", json!(args.tag));
     for (name, value) in [
         ("weight", json!(args.weight)),
         ("zone", json!(args.zone)),
@@ -200,48 +208,54 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
         ("remove_after", json!(args.remove_after)),
     ] {
         if !value.is_null() {
-            put(name, value);
+            insert_field(name, value);
         }
     }
     let body = Value::Object(body).to_string();
-    let answer = new_client(&args.to)?.put(&instance_path(&args.name, &id), body.as_bytes(), None)?;
-    output::print_object(args.to.print.output, &answer, |instance: InstanceBody| {
+    let response =
+        new_client(&args.client_args)?.put(&instance_path(&args.name, &id), body.as_bytes(), None)?;
+    output::print_object(args.client_args.print.output, &response, |instance: InstanceBody| {
         if let Some(warning) = &instance.warning {
-            // With stderr closed there is nobody to warn.
+            // The warning is best effort, because stderr may be closed.
             let _ = writeln!(io::stderr(), "warning: {}", escape_for_terminal(warning));
         }
         Ok(describe_instance(&instance))
     })
 }
 
-/// Calls `act` for each instance that `which` names.
+/// Calls `action` with the client, the URL path and the output format for each instance that `selector`
+/// matches. Stops at the first error.
 fn for_each_local_instance(
-    which: &InstanceSelector,
-    act: impl Fn(&Client, &str, OutputFormat) -> Result<(), CliError>,
+    selector: &InstanceSelector,
+    action: impl Fn(&Client, &str, OutputFormat) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let (client, ids) = select_local_instances(which)?;
-    ids.iter().try_for_each(|id| act(&client, &instance_path(&which.name, id), which.to.print.output))
+    let (client, ids) = select_local_instances(selector)?;
+    ids.iter().try_for_each(|id| {
+        action(&client, &instance_path(&selector.name, id), selector.client_args.print.output)
+    })
 }
 
-/// The IDs of the instances of the agent's node that `which` names: the one that it gives, or else all of the service.
-pub(crate) fn select_local_instances(which: &InstanceSelector) -> Result<(Client, Vec<String>), CliError> {
-    let client = new_client(&which.to)?;
-    if let Some(id) = &which.id {
+/// Creates a client, and returns it with the IDs that `selector` matches: the one given by `--id`, or else
+/// those of all instances of the service on the agent's node.
+pub(crate) fn select_local_instances(selector: &InstanceSelector) -> Result<(Client, Vec<String>), CliError> {
+    let client = new_client(&selector.client_args)?;
+    if let Some(id) = &selector.id {
         return Ok((client, vec![id.clone()]));
     }
-    let body = client.get(&format!("/v1/services/{}?node=@self", percent_encode(&which.name)))?;
-    let all: Vec<InstanceBody> = output::parse_response(&body)?;
-    if all.is_empty() {
-        return Err(not_registered_locally_error(&which.name, &client)?);
+    let body = client.get(&format!("/v1/services/{}?node=@self", percent_encode(&selector.name)))?;
+    let instances: Vec<InstanceBody> = output::parse_response(&body)?;
+    if instances.is_empty() {
+        return Err(not_registered_locally_error(&selector.name, &client)?);
     }
-    Ok((client, all.into_iter().map(|instance| instance.id).collect()))
+    Ok((client, instances.into_iter().map(|instance| instance.id).collect()))
 }
 
-/// Says on which machine the command works, if another node has registered the service.
+/// Builds the error for a service that is not registered on the agent's node. If other nodes have the
+/// service, the fix names them. Returns `Err` if the lookup itself fails.
 fn not_registered_locally_error(name: &str, client: &Client) -> Result<CliError, CliError> {
-    let all: Vec<InstanceBody> =
+    let instances: Vec<InstanceBody> =
         output::parse_response(&client.get(&format!("/v1/services/{}", percent_encode(name)))?)?;
-    let mut nodes: Vec<_> = all.iter().map(|one| one.node.as_str()).collect();
+    let mut nodes: Vec<_> = instances.iter().map(|instance| instance.node.as_str()).collect();
     nodes.dedup();
     if nodes.is_empty() {
         return Ok(CliError::new(
@@ -250,10 +264,10 @@ fn not_registered_locally_error(name: &str, client: &Client) -> Result<CliError,
             "see what there is with `tidings services`",
         ));
     }
-    let fact = format!("{name} is not registered at this agent's node");
+    let message = format!("{name} is not registered at this agent's node");
     Ok(CliError::new(
         ExitKind::Failed,
-        fact,
+        message,
         format!("run this command on the machine of {}", format_truncated_list(&nodes, 3)),
     ))
 }
@@ -262,84 +276,94 @@ pub(crate) fn instance_path(name: &str, id: &str) -> String {
     format!("/v1/services/{}/{}", percent_encode(name), percent_encode(id))
 }
 
-/// The part of a query that asks for instances with `tags`.
+/// Formats the query parameters that filter instances by `tags`, each with a leading `&`.
 fn tag_query_params(tags: &[String]) -> String {
     tags.iter().map(|tag| format!("&tag={}", percent_encode(tag))).collect()
 }
 
-/// `tidings services`.
+/// Runs `tidings services`, which lists instances. With `--watch`, it prints the list again after each
+/// change.
 pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
     let name = args.name.as_deref().map_or_else(String::new, |name| format!("/{}", percent_encode(name)));
     let path = format!("/v1/services{name}?live={}{}", args.live, tag_query_params(&args.tag));
-    let format = args.to.print.output;
-    let client = new_client(&args.to)?;
+    let format = args.client_args.print.output;
+    let client = new_client(&args.client_args)?;
     if !args.watch {
         let path = if args.checks { format!("{path}&checks=true") } else { path };
-        return output::print_list(format, &client.get(&path)?, |all: Vec<InstanceWithCheck>| {
-            match &args.name {
-                Some(name) if all.is_empty() => describe_no_match(name, &client),
-                _ => Ok(format_instance_table(&all)),
-            }
-        });
+        return output::print_list(
+            format,
+            &client.get(&path)?,
+            |instances: Vec<InstanceWithCheck>| match &args.name {
+                Some(name) if instances.is_empty() => describe_no_match(name, &client),
+                _ => Ok(format_instance_table(&instances)),
+            },
+        );
     }
     let client = client.with_timeout(BLOCKING_QUERY_WAIT + REQUEST_TIMEOUT);
     let path = format!("{path}&wait={}s", BLOCKING_QUERY_WAIT.as_secs());
-    let mut tag = None;
-    let mut tries = 0;
+    let mut etag = None;
+    let mut reconnect_attempts = 0;
     loop {
-        let (body, new) = match client.get_if_changed(&path, tag.as_deref()) {
-            Ok(answer) => {
-                tries = 0;
-                let Some(answer) = answer else { continue };
-                answer
+        let (body, new_etag) = match client.get_if_changed(&path, etag.as_deref()) {
+            Ok(response) => {
+                reconnect_attempts = 0;
+                let Some(response) = response else { continue };
+                response
             }
-            // The agent may be about to start again.
-            Err(_) if tag.is_some() && tries < watch::MAX_RECONNECT_ATTEMPTS => {
-                tries += 1;
+            // The agent may be restarting, so retry if an earlier request succeeded.
+            Err(_) if etag.is_some() && reconnect_attempts < watch::MAX_RECONNECT_ATTEMPTS => {
+                reconnect_attempts += 1;
                 sleep(watch::RECONNECT_DELAY);
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
         if format.is_human_readable() {
-            let all: Vec<InstanceWithCheck> = output::parse_response(&body)?;
-            let gap = if tag.is_some() { "\n" } else { "" };
-            output::print_line(&format!("{gap}{}", format_instance_table(&all)))?;
+            let instances: Vec<InstanceWithCheck> = output::parse_response(&body)?;
+            let separator = if etag.is_some() { "\n" } else { "" };
+            output::print_line(&format!("{separator}{}", format_instance_table(&instances)))?;
         } else {
             output::print_line(&body)?;
         }
-        tag = Some(new);
+        etag = Some(new_etag);
     }
 }
 
-/// What to say if no instance of the service `name` was found: no node has it, or all instances were left out.
+/// Explains why a lookup of the service `name` returned nothing: either no node has the service, or the
+/// filters excluded all its instances.
 fn describe_no_match(name: &str, client: &Client) -> Result<String, CliError> {
-    let all: Vec<InstanceBody> = output::parse_response(&client.get("/v1/services")?)?;
-    if all.iter().any(|one| one.service == name) {
+    let instances: Vec<InstanceBody> = output::parse_response(&client.get("/v1/services")?)?;
+    if instances.iter().any(|instance| instance.service == name) {
         return Ok(format!("no instance of {name} fits: `tidings services {name}` lists all"));
     }
-    Ok(match closest_match(name, all.iter().map(|one| one.service.as_str())) {
-        Some(meant) => format!("no service {name} is registered: did you mean {meant}?"),
+    Ok(match closest_match(name, instances.iter().map(|instance| instance.service.as_str())) {
+        Some(suggestion) => format!("no service {name} is registered: did you mean {suggestion}?"),
         None => format!("no service {name} is registered"),
     })
 }
 
-/// `tidings pick`.
+/// Runs `tidings pick`, which selects one instance of `service` by the load balancing `strategy` and prints
+/// its address.
 pub fn run_pick(
     service: &str,
-    by: BalancingStrategy,
+    strategy: BalancingStrategy,
     tags: &[String],
     zone: Option<&str>,
-    to: &ClientArgs,
+    client_args: &ClientArgs,
 ) -> Result<(), CliError> {
     let zone = zone.map_or_else(String::new, |zone| format!("&zone={}", percent_encode(zone)));
-    let path =
-        format!("/v1/services/{}/pick?by={by}{}{zone}", percent_encode(service), tag_query_params(tags));
-    let body = new_client(to)?.get(&path)?;
-    output::print_object(to.print.output, &body, |instance: InstanceBody| {
-        if let Some(reason) = instance.reason.as_ref().filter(|_| instance.doubtful) {
+    let path = format!(
+        "/v1/services/{}/pick?by={strategy}{}{zone}",
+        percent_encode(service),
+        tag_query_params(tags)
+    );
+    let body = new_client(client_args)?.get(&path)?;
+    output::print_object(client_args.print.output, &body, |instance: InstanceBody| {
+        if instance.doubtful
+            && let Some(reason) = &instance.reason
+        {
             let InstanceBody { service, id, node, .. } = &instance;
-            // With stderr closed there is nobody to warn.
+            // The warning is best effort, because stderr may be closed.
             let _ = writeln!(
                 io::stderr(),
                 "warning: no instance of {service} is live, and {id} of {node} may not answer: {}",
@@ -350,21 +374,28 @@ pub fn run_pick(
     })
 }
 
-/// `tidings route`.
-pub fn run_route(key: &str, owners: u16, service: Option<&str>, to: &ClientArgs) -> Result<(), CliError> {
+/// Runs `tidings route`, which prints the nodes, or the instances of `service`, to which rendezvous hashing
+/// assigns `key`.
+pub fn run_route(
+    key: &str,
+    node_count: u16,
+    service: Option<&str>,
+    client_args: &ClientArgs,
+) -> Result<(), CliError> {
     let service = service.map_or_else(String::new, |service| format!("&service={}", percent_encode(service)));
-    let body = new_client(to)?.get(&format!("/v1/route/{}?n={owners}{service}", percent_encode(key)))?;
-    output::print_list(to.print.output, &body, |places: Vec<AssignedNodeBody>| {
+    let body = new_client(client_args)?
+        .get(&format!("/v1/route/{}?n={node_count}{service}", percent_encode(key)))?;
+    output::print_list(client_args.print.output, &body, |assigned_nodes: Vec<AssignedNodeBody>| {
         let columns =
             [Column::LeftAligned("NODE"), Column::LeftAligned("ID"), Column::LeftAligned("ADDRESS")];
-        let row = |place: &AssignedNodeBody| {
+        let to_row = |assigned: &AssignedNodeBody| {
             vec![
-                place.name.clone(),
-                place.id.clone().unwrap_or_else(|| "-".to_owned()),
-                place.address.to_string(),
+                assigned.name.clone(),
+                assigned.id.clone().unwrap_or_else(|| "-".to_owned()),
+                assigned.address.to_string(),
             ]
         };
-        Ok(output::format_table(&columns, places.iter().map(row)))
+        Ok(output::format_table(&columns, assigned_nodes.iter().map(to_row)))
     })
 }
 
@@ -379,7 +410,7 @@ fn describe_instance(instance: &InstanceBody) -> String {
     let check = match check {
         Some(check) => format!("its check is {}{every}", escape_for_terminal(check)),
         None if *checked == Some(true) => "its checks came by Consul's API".to_owned(),
-        // Nobody would notice that it can't serve.
+        // Point this out, because without a check a broken instance stays in service.
         None if health == "passing" => {
             "it has no check, so it counts as passing until you add one with --check".to_owned()
         }
@@ -392,25 +423,27 @@ fn describe_instance(instance: &InstanceBody) -> String {
     )
 }
 
-/// Reads the name of a service, or the ID of an instance.
+/// Validates a command-line argument that is a service name or an instance ID.
 pub fn parse_label(text: &str) -> Result<String, String> {
     Label::new(text).map(|label| label.to_string()).map_err(|error| error.to_string())
 }
 
-fn format_instance_table(all: &[InstanceWithCheck]) -> String {
+fn format_instance_table(instances: &[InstanceWithCheck]) -> String {
     let mut columns =
         ["SERVICE", "ID", "NODE", "ADDRESS", "HEALTH", "LIVE", "TAGS"].map(Column::LeftAligned).to_vec();
-    let has_checks = all.iter().any(|one| one.check.is_some());
-    columns.extend(has_checks.then_some(Column::LeftAligned("LAST CHECK")));
-    let row = |InstanceWithCheck { instance, check }: &InstanceWithCheck| {
+    let has_checks = instances.iter().any(|entry| entry.check.is_some());
+    if has_checks {
+        columns.push(Column::LeftAligned("LAST CHECK"));
+    }
+    let to_row = |InstanceWithCheck { instance, check }: &InstanceWithCheck| {
         let tags: Vec<_> = instance.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let InstanceBody { service, id, node, health, live, doubtful, reason, .. } = instance;
-        let why =
+        let reason_suffix =
             reason.as_ref().map_or_else(String::new, |reason| format!(": {}", escape_for_terminal(reason)));
         let live = match (live, doubtful) {
             (true, _) => "yes".to_owned(),
-            (false, true) => format!("doubtful{why}"),
-            (false, false) => format!("no{why}"),
+            (false, true) => format!("doubtful{reason_suffix}"),
+            (false, false) => format!("no{reason_suffix}"),
         };
         let tags = if tags.is_empty() { "-".to_owned() } else { escape_for_terminal(&tags.join(",")) };
         let mut row = vec![service.clone(), id.clone(), node.clone(), format_instance_address(instance)];
@@ -418,29 +451,29 @@ fn format_instance_table(all: &[InstanceWithCheck]) -> String {
         row.extend(check.as_ref().map(format_last_check));
         row
     };
-    let live = all.iter().filter(|one| one.instance.live).count();
-    let table = output::format_table(&columns, all.iter().map(row));
-    let outputs: String = all.iter().filter_map(format_check_output).collect();
-    format!("{table}\n{outputs}{}, {live} live", format_count(all.len(), "instance"))
+    let live_count = instances.iter().filter(|entry| entry.instance.live).count();
+    let table = output::format_table(&columns, instances.iter().map(to_row));
+    let check_outputs: String = instances.iter().filter_map(format_check_output).collect();
+    format!("{table}\n{check_outputs}{}, {live_count} live", format_count(instances.len(), "instance"))
 }
 
-/// The last check of an instance as a cell of a table.
+/// Summarises the result of an instance's last health check for a table cell.
 fn format_last_check(check: &CheckResultBody) -> String {
-    let ago = check
+    let age_suffix = check
         .at
         .as_deref()
         .and_then(elapsed_since)
-        .map_or_else(String::new, |ago| format!(" {} ago", format_duration(ago)));
-    let took = check.took_ms.map_or_else(String::new, |ms| format!(", in {ms} ms"));
+        .map_or_else(String::new, |elapsed| format!(" {} ago", format_duration(elapsed)));
+    let duration_suffix = check.took_ms.map_or_else(String::new, |took_ms| format!(", in {took_ms} ms"));
     match (check.state.as_str(), check.passed) {
         ("answered", _) if check.at.is_none() => "not yet".to_owned(),
-        ("answered", Some(true)) => format!("passed{ago}{took}"),
+        ("answered", Some(true)) => format!("passed{age_suffix}{duration_suffix}"),
         ("answered", Some(false)) => {
             let failures = check.failures.unwrap_or(1);
             let in_a_row = if failures > 1 { format!(", {failures} in a row") } else { String::new() };
-            format!("failed{ago}{took}{in_a_row}")
+            format!("failed{age_suffix}{duration_suffix}{in_a_row}")
         }
-        ("answered", None) => format!("no result{ago}"),
+        ("answered", None) => format!("no result{age_suffix}"),
         ("none", _) => "no check".to_owned(),
         ("silent", _) => "its node did not answer".to_owned(),
         ("older", _) => "its node can't say".to_owned(),
@@ -448,11 +481,12 @@ fn format_last_check(check: &CheckResultBody) -> String {
     }
 }
 
-/// What the last check of an instance printed, below a line that names both.
+/// Formats the output of an instance's last health check, under a heading that names the check and the
+/// instance. Returns `None` if there is no output.
 fn format_check_output(InstanceWithCheck { instance, check }: &InstanceWithCheck) -> Option<String> {
     let check = check.as_ref()?;
     let output = check.output.as_deref()?;
     let lines: String = output.lines().map(|line| format!("  {}\n", escape_for_terminal(line))).collect();
-    let what = escape_for_terminal(check.what.as_deref().unwrap_or("its check"));
-    Some(format!("\n{what} of {} {} on {}:\n{lines}\n", instance.service, instance.id, instance.node))
+    let definition = escape_for_terminal(check.what.as_deref().unwrap_or("its check"));
+    Some(format!("\n{definition} of {} {} on {}:\n{lines}\n", instance.service, instance.id, instance.node))
 }

@@ -1,4 +1,6 @@
-//! The command `timeline`.
+//! Implements `tidings timeline`, which lists the recent changes of nodes and service instances.
+//!
+//! `tidings why` uses the same descriptions for the history of a single node.
 
 use std::time::Duration;
 
@@ -18,14 +20,15 @@ pub struct TimelineArgs {
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
     since: Duration,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// `tidings timeline`.
+/// Runs `tidings timeline`.
 pub fn run(args: &TimelineArgs) -> Result<(), CliError> {
     let since = humantime::format_duration(args.since).to_string();
-    let body = new_client(&args.to)?.get(&format!("/v1/timeline?since={}", percent_encode(&since)))?;
-    output::print_object(args.to.print.output, &body, |timeline| {
+    let body =
+        new_client(&args.client_args)?.get(&format!("/v1/timeline?since={}", percent_encode(&since)))?;
+    output::print_object(args.client_args.print.output, &body, |timeline| {
         Ok(format_timeline_table(&timeline, args.since))
     })
 }
@@ -42,53 +45,58 @@ fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
     if !timeline.changes.is_empty() {
         lines.push(output::format_table(&columns, rows));
     }
-    let writes = timeline.counts.values.iter().map(|value| value.writes as usize).sum();
-    // An agent that started later knows less.
-    let known = elapsed_since(&timeline.began).map_or(since, |began| began.min(since));
-    let more = if timeline.omitted == 0 {
+    let writes = timeline.counts.values.iter().map(|bucket| bucket.writes as usize).sum();
+    // The timeline does not reach back beyond the start of the agent.
+    let covered_duration =
+        elapsed_since(&timeline.began).map_or(since, |agent_uptime| agent_uptime.min(since));
+    let omitted_suffix = if timeline.omitted == 0 {
         String::new()
     } else {
         format!(", and {} more that are no longer kept", timeline.omitted)
     };
-    let changes = format_count(timeline.changes.len(), "change");
+    let change_count = format_count(timeline.changes.len(), "change");
     lines.push(format!(
-        "{changes}{more}; {} in the last {}",
+        "{change_count}{omitted_suffix}; {} in the last {}",
         format_count(writes, "write"),
-        format_duration(known)
+        format_duration(covered_duration)
     ));
     lines.join("\n")
 }
 
-/// What happened, in the words of the manual.
+/// Describes a change of a node or an instance, in the manual's terms.
 fn describe_change(change: &TimelineChangeBody) -> String {
     let TimelineChangeBody { node, state, was, health, checked, reason, evidence, .. } = change;
     if let Some(state) = state {
         return describe_node_change(node, state, was.as_deref(), evidence, false);
     }
-    let said = match health.as_deref() {
+    let description = match health.as_deref() {
         Some("passing") if *checked == Some(false) => "passing, without a check".to_owned(),
         Some("maintenance") => "in maintenance".to_owned(),
         health => escape_for_terminal(health.unwrap_or("-")),
     };
-    reason.as_ref().map_or(said.clone(), |reason| format!("{said}: {}", escape_for_terminal(reason)))
+    match reason {
+        Some(reason) => format!("{description}: {}", escape_for_terminal(reason)),
+        None => description,
+    }
 }
 
-/// What became of `node`, and what spoke for that. If it is to be `whole`, the measures of the protocol are in it.
+/// Describes the change of `node` from `previous_state` to `state`, with the evidence for it. If `verbose` is
+/// true, the cause and phi are always included.
 pub(crate) fn describe_node_change(
     node: &str,
     state: &str,
-    was: Option<&str>,
+    previous_state: Option<&str>,
     evidence: &EvidenceBody,
-    whole: bool,
+    verbose: bool,
 ) -> String {
-    let said = match (state, was) {
+    let description = match (state, previous_state) {
         ("departed", _) => "left".to_owned(),
         ("live", Some("suspected")) => "live, no longer suspected".to_owned(),
         ("live", Some("unreachable" | "departed")) => "returned".to_owned(),
         _ => escape_for_terminal(state),
     };
-    let evidence = evidence.describe(node, whole);
-    if evidence.is_empty() { said } else { format!("{said}: {}", evidence.join("; ")) }
+    let evidence = evidence.describe(node, verbose);
+    if evidence.is_empty() { description } else { format!("{description}: {}", evidence.join("; ")) }
 }
 
 #[cfg(test)]
@@ -99,38 +107,38 @@ mod tests {
     use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
 
     #[test]
-    fn a_timeline_says_what_happened_in_words() {
-        let text = |text: &str| Some(text.to_owned());
-        let node = |second: u8, state: &str, was: Option<&str>| TimelineChangeBody {
+    fn timeline_table_describes_each_change() {
+        let some_string = |text: &str| Some(text.to_owned());
+        let node_change = |second: u8, state: &str, previous_state: Option<&str>| TimelineChangeBody {
             at: format!("2020-01-01T00:00:{second:02}.000Z"),
             node: "api-3".to_owned(),
-            state: text(state),
-            was: was.map(str::to_owned),
+            state: some_string(state),
+            was: previous_state.map(str::to_owned),
             ..TimelineChangeBody::default()
         };
-        let instance = |second: u8, health: &str, reason: Option<&str>| TimelineChangeBody {
-            service: text("pay"),
-            id: text("80"),
-            health: text(health),
+        let instance_change = |second: u8, health: &str, reason: Option<&str>| TimelineChangeBody {
+            service: some_string("pay"),
+            id: some_string("80"),
+            health: some_string(health),
             state: None,
             checked: Some(reason.is_some()),
             reason: reason.map(str::to_owned),
-            ..node(second, "", None)
+            ..node_change(second, "", None)
         };
-        let value = CountBucketBody { at: String::new(), writes: 7, live: 2, suspected: 0, unreachable: 0 };
+        let bucket = CountBucketBody { at: String::new(), writes: 7, live: 2, suspected: 0, unreachable: 0 };
         let timeline = TimelineBody {
             at: String::new(),
             began: "2019-01-01T00:00:00.000Z".to_owned(),
             changes: vec![
-                node(1, "joined", None),
-                node(2, "unreachable", Some("joined")),
-                node(3, "live", Some("unreachable")),
-                instance(4, "passing", None),
-                instance(5, "failing", Some("it takes no connection")),
-                node(6, "departed", Some("live")),
+                node_change(1, "joined", None),
+                node_change(2, "unreachable", Some("joined")),
+                node_change(3, "live", Some("unreachable")),
+                instance_change(4, "passing", None),
+                instance_change(5, "failing", Some("it takes no connection")),
+                node_change(6, "departed", Some("live")),
             ],
             omitted: 3,
-            counts: CountSeriesBody { every_ms: 10_000, values: vec![value] },
+            counts: CountSeriesBody { every_ms: 10_000, values: vec![bucket] },
         };
         expect![[r#"
             AT                        NODE   INSTANCE  CHANGE

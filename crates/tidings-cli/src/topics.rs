@@ -1,4 +1,7 @@
-//! The commands `topics`, `publish`, `subscribe` and `query`.
+//! Implements the publish/subscribe commands `topics`, `publish`, `subscribe` and `query`.
+//!
+//! A query is a message that subscribers answer, as in Serf. `subscribe --answer` produces the answers with a
+//! shell command.
 
 use std::io::{self, BufRead as _, Write as _};
 use std::ops::ControlFlow;
@@ -21,7 +24,7 @@ use crate::commands::{
 use crate::output::{self, Column, OutputFormat};
 use crate::watch::follow_events;
 
-/// What to publish.
+/// The arguments of `tidings publish`.
 #[derive(Debug, Args)]
 pub struct PublishArgs {
     /// The topic: 1 to 128 bytes
@@ -33,10 +36,10 @@ pub struct PublishArgs {
     #[arg(long, conflicts_with = "message")]
     lines: bool,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// What to read.
+/// The arguments of `tidings subscribe`.
 #[derive(Debug, Args)]
 pub struct SubscribeArgs {
     /// The topic
@@ -52,10 +55,10 @@ pub struct SubscribeArgs {
     #[arg(long, value_name = "COMMAND")]
     answer: Option<String>,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// What to ask.
+/// The arguments of `tidings query`.
 #[derive(Debug, Args)]
 pub struct QueryArgs {
     /// The topic
@@ -67,16 +70,18 @@ pub struct QueryArgs {
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_wait_duration)]
     wait: Duration,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// `tidings topics`.
-pub fn run_topics(to: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(to)?.get("/v1/topics")?;
-    output::print_list(to.print.output, &body, |topics: Vec<TopicBody>| Ok(format_topics_table(&topics)))
+/// Runs `tidings topics`, which lists the topics on which nodes have published.
+pub fn run_topics(client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.get("/v1/topics")?;
+    output::print_list(client_args.print.output, &body, |topics: Vec<TopicBody>| {
+        Ok(format_topics_table(&topics))
+    })
 }
 
-/// How many publishers a row names.
+/// The number of publishers that a table row lists by name before it truncates the list.
 const MAX_LISTED_PUBLISHERS: usize = 3;
 
 fn format_topics_table(topics: &[TopicBody]) -> String {
@@ -86,74 +91,83 @@ fn format_topics_table(topics: &[TopicBody]) -> String {
         Column::RightAligned("KEPT"),
         Column::LeftAligned("PUBLISHED BY"),
     ];
-    let row = |TopicBody { topic, publishers }: &TopicBody| {
-        let last = publishers.first().and_then(|one| elapsed_since(one.at.as_deref()?));
-        let kept: usize = publishers.iter().map(|one| one.kept).sum();
-        let names: Vec<_> = publishers.iter().map(|one| &one.node).collect();
-        let last = last.map_or_else(|| "-".to_owned(), |last| format!("{} ago", format_duration(last)));
+    let to_row = |TopicBody { topic, publishers }: &TopicBody| {
+        let last_message_age =
+            publishers.first().and_then(|publisher| elapsed_since(publisher.at.as_deref()?));
+        let kept: usize = publishers.iter().map(|publisher| publisher.kept).sum();
+        let names: Vec<_> = publishers.iter().map(|publisher| &publisher.node).collect();
+        let last_message =
+            last_message_age.map_or_else(|| "-".to_owned(), |age| format!("{} ago", format_duration(age)));
         vec![
             escape_for_terminal(topic),
-            last,
+            last_message,
             kept.to_string(),
             format_truncated_list(&names, MAX_LISTED_PUBLISHERS),
         ]
     };
     format!(
         "{}\n{}",
-        output::format_table(&columns, topics.iter().map(row)),
+        output::format_table(&columns, topics.iter().map(to_row)),
         format_count(topics.len(), "topic")
     )
 }
 
-/// `tidings publish`.
+/// Runs `tidings publish`, which publishes one message, or each line of stdin with `--lines`.
 pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
-    let PublishArgs { topic, message, lines, to } = args;
-    let client = new_client(&to)?;
+    let PublishArgs { topic, message, lines, client_args } = args;
+    let client = new_client(&client_args)?;
     if !lines {
-        let message = message.filter(|message| message != "-").map(String::into_bytes);
-        let message = message.map_or_else(read_value_from_stdin, Ok)?;
-        return publish_message(&client, &topic, &message, &to);
+        let message = match message {
+            Some(message) if message != "-" => message.into_bytes(),
+            _ => read_value_from_stdin()?,
+        };
+        return publish_message(&client, &topic, &message, &client_args);
     }
-    let mut input = io::stdin().lock();
+    let mut stdin = io::stdin().lock();
     loop {
         let mut line = Vec::new();
-        let unread = |error| {
+        let read_error = |error| {
             CliError::new(
                 ExitKind::Failed,
                 format!("stdin can't be read: {error}"),
                 "give the message as an argument",
             )
         };
-        if input.read_until(b'\n', &mut line).map_err(unread)? == 0 {
+        if stdin.read_until(b'\n', &mut line).map_err(read_error)? == 0 {
             return Ok(());
         }
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
-        publish_message(&client, &topic, line.strip_suffix(b"\r").unwrap_or(line), &to)?;
+        publish_message(&client, &topic, line.strip_suffix(b"\r").unwrap_or(line), &client_args)?;
     }
 }
 
-fn publish_message(client: &Client, topic: &str, message: &[u8], to: &ClientArgs) -> Result<(), CliError> {
+fn publish_message(
+    client: &Client,
+    topic: &str,
+    message: &[u8],
+    client_args: &ClientArgs,
+) -> Result<(), CliError> {
     let body = client.post_bytes(&topic_path(topic), message)?;
-    output::print_object(to.print.output, &body, |published: PublishReceiptBody| {
-        Ok(format!("published on {}", escape_for_terminal(&published.topic)))
+    output::print_object(client_args.print.output, &body, |receipt: PublishReceiptBody| {
+        Ok(format!("published on {}", escape_for_terminal(&receipt.topic)))
     })
 }
 
-/// `tidings subscribe`. Prints messages until nobody reads the output any more, or until the agent ends and does not come
-/// back soon.
+/// Runs `tidings subscribe`. Prints messages until `--count` is reached, stdout is closed, or the agent stops
+/// and does not return soon.
 pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
     let since = args.since.map_or_else(String::new, |since| {
         format!("&since={}", percent_encode(&humantime::format_duration(since).to_string()))
     });
     let path = format!("{}?answer={}{since}", topic_path(&args.topic), args.answer.is_some());
-    let client = Arc::new(new_client(&args.to)?);
-    let mut left = args.count;
+    let client = Arc::new(new_client(&args.client_args)?);
+    let mut remaining_messages = args.count;
     follow_events(&client, &path, |json| {
         let delivery: DeliveryBody = output::parse_response(json)?;
         if let (DeliveryBody::Query { .. }, Some(command)) = (&delivery, &args.answer) {
             let client = Arc::clone(&client);
             let command = command.clone();
-            // Others may ask meanwhile.
+            // Answer on another thread, so that a slow command does not delay further queries.
             thread::spawn(move || {
                 if let Err(error) = answer_query_with_command(&client, &delivery, &command) {
                     error.report();
@@ -161,13 +175,14 @@ pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
             });
             return Ok(ControlFlow::Continue(()));
         }
-        match args.to.print.output {
+        match args.client_args.print.output {
             OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_delivery(&delivery))?,
             OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
         }
-        if let (DeliveryBody::Message { .. }, Some(left)) = (delivery, &mut left) {
-            *left -= 1;
-            if *left == 0 {
+        if let (DeliveryBody::Message { .. }, Some(remaining_messages)) = (delivery, &mut remaining_messages)
+        {
+            *remaining_messages -= 1;
+            if *remaining_messages == 0 {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -175,12 +190,16 @@ pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
     })
 }
 
-/// Answers a query with what `command` prints.
-fn answer_query_with_command(client: &Client, query: &DeliveryBody, command: &str) -> Result<(), CliError> {
-    let DeliveryBody::Query { topic, node, query, value, .. } = query else { return Ok(()) };
-    let failed =
-        |fact: String| CliError::new(ExitKind::Failed, fact, "try the command of --answer by itself");
-    let no_command = |error: io::Error| failed(format!("{command:?} can't be run: {error}"));
+/// Runs the shell `command` with the query's payload on stdin, and sends its stdout as the answer.
+fn answer_query_with_command(
+    client: &Client,
+    delivery: &DeliveryBody,
+    command: &str,
+) -> Result<(), CliError> {
+    let DeliveryBody::Query { topic, node, query: query_id, value, .. } = delivery else { return Ok(()) };
+    let command_error =
+        |message: String| CliError::new(ExitKind::Failed, message, "try the command of --answer by itself");
+    let run_error = |error: io::Error| command_error(format!("{command:?} can't be run: {error}"));
     let mut child = Command::new("sh")
         .args(["-c", command])
         .env("TIDINGS_TOPIC", topic)
@@ -188,47 +207,51 @@ fn answer_query_with_command(client: &Client, query: &DeliveryBody, command: &st
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .map_err(no_command)?;
-    let question = value.to_bytes().unwrap_or_default();
-    let input = child.stdin.take();
-    // It need not read the question.
-    let writing = thread::spawn(move || input.map(|mut input| input.write_all(&question)));
-    let done = child.wait_with_output().map_err(no_command)?;
-    drop(writing.join());
-    if !done.status.success() {
-        return Err(failed(format!("{command:?} ended with {}, so {node} gets no answer", done.status)));
+        .map_err(run_error)?;
+    let payload = value.to_bytes().unwrap_or_default();
+    let child_stdin = child.stdin.take();
+    // Write on another thread and ignore errors, because the command does not have to read its stdin.
+    let stdin_writer =
+        thread::spawn(move || child_stdin.map(|mut child_stdin| child_stdin.write_all(&payload)));
+    let child_output = child.wait_with_output().map_err(run_error)?;
+    drop(stdin_writer.join());
+    if !child_output.status.success() {
+        return Err(command_error(format!(
+            "{command:?} ended with {}, so {node} gets no answer",
+            child_output.status
+        )));
     }
-    let answer = done.stdout.strip_suffix(b"\n").unwrap_or(&done.stdout);
-    client.post_bytes(&format!("{}/answers/{}", topic_path(topic), percent_encode(query)), answer)?;
+    let answer = child_output.stdout.strip_suffix(b"\n").unwrap_or(&child_output.stdout);
+    client.post_bytes(&format!("{}/answers/{}", topic_path(topic), percent_encode(query_id)), answer)?;
     Ok(())
 }
 
-/// `tidings query`.
+/// Runs `tidings query`, which sends a query to the subscribers of a topic and prints their answers.
 pub fn run_query(args: QueryArgs) -> Result<(), CliError> {
-    let QueryArgs { topic, message, wait, to } = args;
-    let question = if message == "-" { read_value_from_stdin()? } else { message.into_bytes() };
-    let client = new_client(&to)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
+    let QueryArgs { topic, message, wait, client_args } = args;
+    let payload = if message == "-" { read_value_from_stdin()? } else { message.into_bytes() };
+    let client = new_client(&client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
     let wait = humantime::format_duration(wait).to_string();
     let body = client
-        .post_bytes(&format!("{}/query?wait={}", topic_path(&topic), percent_encode(&wait)), &question)?;
-    output::print_object(to.print.output, &body, |all| Ok(format_answers_table(&all)))
+        .post_bytes(&format!("{}/query?wait={}", topic_path(&topic), percent_encode(&wait)), &payload)?;
+    output::print_object(client_args.print.output, &body, |result| Ok(format_answers_table(&result)))
 }
 
-fn format_answers_table(all: &QueryResultBody) -> String {
-    let row = |answer: &QueryAnswerBody| vec![answer.node.clone(), format_value_preview(&answer.value)];
+fn format_answers_table(result: &QueryResultBody) -> String {
+    let to_row = |answer: &QueryAnswerBody| vec![answer.node.clone(), format_value_preview(&answer.value)];
     let table = output::format_table(
         &[Column::LeftAligned("NODE"), Column::LeftAligned("ANSWER")],
-        all.answers.iter().map(row),
+        result.answers.iter().map(to_row),
     );
-    let mut lines = vec![table, format_count(all.answers.len(), "answer")];
-    let missing = all.missing.iter().map(|(node, number)| format!("{number} at {node}"));
-    for (fact, nodes) in [
+    let mut lines = vec![table, format_count(result.answers.len(), "answer")];
+    let missing = result.missing.iter().map(|(node, count)| format!("{count} at {node}"));
+    for (label, nodes) in [
         ("subscribers that did not answer", missing.collect::<Vec<_>>()),
-        ("live nodes that did not answer", all.silent.clone()),
-        ("live nodes of a release without queries", all.older.clone()),
+        ("live nodes that did not answer", result.silent.clone()),
+        ("live nodes of a release without queries", result.older.clone()),
     ] {
         if !nodes.is_empty() {
-            lines.push(format!("{fact}: {}", nodes.join(", ")));
+            lines.push(format!("{label}: {}", nodes.join(", ")));
         }
     }
     lines.join("\n")
@@ -238,18 +261,18 @@ fn topic_path(topic: &str) -> String {
     format!("/v1/topics/{}", percent_encode(topic))
 }
 
-/// A message as a line for people.
+/// Formats a message, query or gap as one human-readable line.
 fn format_delivery(delivery: &DeliveryBody) -> String {
-    let text = |value: &ValueBody| match value {
+    let format_value = |value: &ValueBody| match value {
         ValueBody::Text(text) => escape_for_terminal(text),
         ValueBody::Base64(text) => format!("(base64) {}", escape_for_terminal(text)),
     };
     match delivery {
         DeliveryBody::Message { node, at, value, .. } => {
-            format!("{at}  {}  {}", escape_for_terminal(node), text(value))
+            format!("{at}  {}  {}", escape_for_terminal(node), format_value(value))
         }
         DeliveryBody::Query { node, value, .. } => {
-            format!("({} asks: {})", escape_for_terminal(node), text(value))
+            format!("({} asks: {})", escape_for_terminal(node), format_value(value))
         }
         DeliveryBody::Gap { node, missed: Some(missed), .. } => {
             format!(

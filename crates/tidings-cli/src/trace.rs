@@ -1,4 +1,6 @@
-//! The command `trace`: when each node had a write, and by which way.
+//! Implements `tidings trace`, which writes a key and reports when and how the write reached each node.
+//!
+//! The output compares the measured times with those that a model of gossip predicts.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use crate::client::{ClientArgs, percent_encode};
 use crate::commands::{REQUEST_TIMEOUT, new_client, parse_wait_duration, read_value_from_stdin};
 use crate::output::{self, Column};
 
-/// What to write, and how long to wait.
+/// The arguments of `tidings trace`.
 #[derive(Debug, Args)]
 pub struct TraceArgs {
     /// The key; it is written at the agent's node
@@ -24,27 +26,28 @@ pub struct TraceArgs {
     #[arg(long, value_parser = parse_wait_duration, default_value = "5s")]
     wait: Duration,
     #[command(flatten)]
-    to: ClientArgs,
+    client_args: ClientArgs,
 }
 
-/// Up to so many nodes, all are listed.
+/// The largest number of nodes for which the table has a row each.
 const MAX_ROWS_BEFORE_TRUNCATION: usize = 30;
-/// How many are listed of more.
+/// The number of rows in a truncated table, which shows the nodes that received the write last.
 const ROWS_WHEN_TRUNCATED: usize = 10;
 
-/// `tidings trace`.
+/// Runs `tidings trace`.
 pub fn run(args: TraceArgs) -> Result<(), CliError> {
-    let TraceArgs { key, value, wait, to } = args;
-    let (content, again) = match value {
+    let TraceArgs { key, value, wait, client_args } = args;
+    let (content, rewrite_param) = match value {
         Some(value) if value == "-" => (read_value_from_stdin()?, ""),
         Some(value) => (value.into_bytes(), ""),
         None => (Vec::new(), "&again=true"),
     };
     let wait_text = humantime::format_duration(wait).to_string();
-    let path = format!("/v1/trace/{}?wait={}{again}", percent_encode(&key), percent_encode(&wait_text));
-    let client = new_client(&to)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
+    let path =
+        format!("/v1/trace/{}?wait={}{rewrite_param}", percent_encode(&key), percent_encode(&wait_text));
+    let client = new_client(&client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
     let body = client.post_bytes(&path, &content)?;
-    output::print_object(to.print.output, &body, |trace| Ok(format_trace_table(&trace)))
+    output::print_object(client_args.print.output, &body, |trace| Ok(format_trace_table(&trace)))
 }
 
 fn format_trace_table(trace: &TraceBody) -> String {
@@ -55,64 +58,68 @@ fn format_trace_table(trace: &TraceBody) -> String {
         Column::RightAligned("COPIES"),
     ];
     let answered: Vec<_> = trace.nodes.iter().filter(|node| node.state == "answered").collect();
-    let left_out =
+    let omitted_rows =
         if answered.len() > MAX_ROWS_BEFORE_TRUNCATION { answered.len() - ROWS_WHEN_TRUNCATED } else { 0 };
-    let row = |node: &&TracedNode| {
-        let after = node.after_ms.unwrap_or_default();
-        let error = node.error_ms.unwrap_or_default();
-        let is_own = node.by.as_deref() == Some(delivery_path_label(ArrivalPath::Own));
-        let after = if is_own {
+    let to_row = |node: &&TracedNode| {
+        let after_ms = node.after_ms.unwrap_or_default();
+        let error_ms = node.error_ms.unwrap_or_default();
+        let is_writer = node.by.as_deref() == Some(delivery_path_label(ArrivalPath::Own));
+        let delay = if is_writer {
             "0 ms".to_owned()
         } else {
-            format!("{} ±{} ms", format_millis(after), format_millis(error))
+            format!("{} ±{} ms", format_millis(after_ms), format_millis(error_ms))
         };
-        let by = node.by.as_deref().map(escape_for_terminal).unwrap_or_default();
+        let arrival_path = node.by.as_deref().map(escape_for_terminal).unwrap_or_default();
         vec![
             escape_for_terminal(&node.name),
-            after,
-            by,
+            delay,
+            arrival_path,
             node.copies.map_or_else(String::new, |copies| copies.to_string()),
         ]
     };
-    let mut lines = vec![output::format_table(&columns, answered.iter().skip(left_out).map(row))];
-    if left_out > 0 {
-        lines.push(format!("and {} before them; -o json has all", format_count(left_out, "node")));
+    let mut lines = vec![output::format_table(&columns, answered.iter().skip(omitted_rows).map(to_row))];
+    if omitted_rows > 0 {
+        lines.push(format!("and {} before them; -o json has all", format_count(omitted_rows, "node")));
     }
-    for (state, fact) in [("silent", "did not answer"), ("older", "have a release that can't be asked")] {
+    for (state, label) in [("silent", "did not answer"), ("older", "have a release that can't be asked")] {
         let nodes =
             trace.nodes.iter().filter(|node| node.state == state).map(|node| escape_for_terminal(&node.name));
         let nodes: Vec<_> = nodes.collect();
         if !nodes.is_empty() {
-            lines.push(format!("{fact}: {}", nodes.join(", ")));
+            lines.push(format!("{label}: {}", nodes.join(", ")));
         }
     }
     let half = trace.nodes.len().div_ceil(2);
-    for (who, number) in
+    for (label, node_count) in
         [(format!("half of {} nodes", trace.nodes.len()), half), ("all".to_owned(), trace.nodes.len())]
     {
-        let had = answered.get(number.wrapping_sub(1)).and_then(|node| node.after_ms);
-        let expected = trace.expected.iter().find(|at| at.nodes >= number);
-        if let (Some(had), Some(ExpectedSpreadBody { after_ms, .. })) = (had, expected) {
+        let measured_ms = answered.get(node_count.wrapping_sub(1)).and_then(|node| node.after_ms);
+        let expected = trace.expected.iter().find(|estimate| estimate.nodes >= node_count);
+        if let (Some(measured_ms), Some(ExpectedSpreadBody { after_ms, .. })) = (measured_ms, expected) {
             lines.push(format!(
-                "{who} had it after {} ms; theory expects about {}",
-                format_millis(had),
+                "{label} had it after {} ms; theory expects about {}",
+                format_millis(measured_ms),
                 format_millis(*after_ms)
             ));
         }
     }
-    let others = answered.len().saturating_sub(1);
+    let other_node_count = answered.len().saturating_sub(1);
     lines.push(match trace.nodes.len() - 1 {
         0 => format!("{} is alone: no other node has it", escape_for_terminal(&trace.owner)),
         _ => {
             let copies =
                 if trace.copies == 1 { "1 copy".to_owned() } else { format!("{} copies", trace.copies) };
-            format!("{} received {copies}, {} bytes in all", format_count(others, "other node"), trace.bytes)
+            format!(
+                "{} received {copies}, {} bytes in all",
+                format_count(other_node_count, "other node"),
+                trace.bytes
+            )
         }
     });
     lines.join("\n")
 }
 
-/// Milliseconds with as many digits as say something.
-fn format_millis(ms: f64) -> String {
-    if ms < 10.0 { format!("{ms:.1}") } else { format!("{ms:.0}") }
+/// Formats milliseconds with one decimal place below 10, and with none otherwise.
+fn format_millis(millis: f64) -> String {
+    if millis < 10.0 { format!("{millis:.1}") } else { format!("{millis:.0}") }
 }

@@ -1,4 +1,6 @@
-//! `tidings wait`: returns when all that is asked holds at once.
+//! Implements `tidings wait`, which polls the agent until all given conditions hold at the same time.
+//!
+//! Scripts use it to wait for members, convergence, readiness, service instances or keys.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::str::FromStr;
@@ -14,7 +16,7 @@ use tidings_api::text::{escape_for_terminal, format_count};
 use crate::client::{Client, ClientArgs, RequestError, key_path, percent_encode};
 use crate::output;
 
-/// The flags of `wait`.
+/// The arguments of `tidings wait`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("condition").required(true).multiple(true)
           .args(["members", "at_least", "converged", "ready", "services", "keys"]))]
@@ -41,17 +43,17 @@ pub struct WaitArgs {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
-    pub(crate) to: ClientArgs,
+    pub(crate) client_args: ClientArgs,
 }
 
-/// The condition that a service has so many live instances.
+/// A `--service` condition: the service has at least `min_instances` live instances.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceCondition {
     name: String,
     min_instances: usize,
 }
 
-/// The condition that a key has a value, or any.
+/// A `--key` condition: the key exists and, if `expected_value` is set, has that value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyCondition {
     owner: String,
@@ -59,7 +61,8 @@ pub(crate) struct KeyCondition {
     expected_value: Option<String>,
 }
 
-/// The conditions, and whether all of them held at the last look.
+/// The result of `tidings wait`, as printed in JSON: whether all conditions held at the last poll, and the
+/// result for each.
 #[derive(Debug, Serialize)]
 struct WaitOutcome {
     met: bool,
@@ -67,7 +70,8 @@ struct WaitOutcome {
     conditions: Vec<ConditionResult>,
 }
 
-/// A condition, and what was found.
+/// The result of evaluating one condition, with descriptions of the expected (`asked`) and the actual
+/// (`found`) state.
 #[derive(Debug, Serialize)]
 struct ConditionResult {
     asked: String,
@@ -79,9 +83,10 @@ impl FromStr for ServiceCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, number) = text.split_once('=').unwrap_or((text, "1"));
-        let least = number.parse().map_err(|_| format!("{number:?} is not a number of instances"))?;
-        Ok(Self { name: name.to_owned(), min_instances: least })
+        let (name, count_text) = text.split_once('=').unwrap_or((text, "1"));
+        let min_count =
+            count_text.parse().map_err(|_| format!("{count_text:?} is not a number of instances"))?;
+        Ok(Self { name: name.to_owned(), min_instances: min_count })
     }
 }
 
@@ -89,48 +94,51 @@ impl FromStr for KeyCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let split = text.split_once('/').map(|(owner, rest)| {
-            // The first `=` that has no backslash before it.
-            let at = rest.match_indices('=').map(|(at, _)| at).find(|at| !rest[..*at].ends_with('\\'));
-            let (key, value) = at.map_or((rest, None), |at| (&rest[..at], Some(&rest[at + 1..])));
-            (owner, key.replace("\\=", "="), value)
-        });
-        match split {
-            Some((owner, key, value)) if !owner.is_empty() && !key.is_empty() => {
-                Ok(Self { owner: owner.to_owned(), key, expected_value: value.map(str::to_owned) })
-            }
-            _ => Err("not of the form OWNER/KEY or OWNER/KEY=VALUE".to_owned()),
+        let invalid = || "not of the form OWNER/KEY or OWNER/KEY=VALUE".to_owned();
+        let (owner, rest) = text.split_once('/').ok_or_else(invalid)?;
+        // The value starts after the first `=` that is not escaped with a backslash.
+        let separator =
+            rest.match_indices('=').map(|(index, _)| index).find(|index| !rest[..*index].ends_with('\\'));
+        let (key, value) = match separator {
+            Some(index) => (&rest[..index], Some(&rest[index + 1..])),
+            None => (rest, None),
+        };
+        let key = key.replace("\\=", "=");
+        if owner.is_empty() || key.is_empty() {
+            return Err(invalid());
         }
+        Ok(Self { owner: owner.to_owned(), key, expected_value: value.map(str::to_owned) })
     }
 }
 
-/// Asks the agent until all conditions hold, or the time is up.
+/// Runs `tidings wait`. Polls the agent until all conditions hold, and fails if the timeout expires first.
 pub fn run(args: &WaitArgs) -> Result<(), CliError> {
-    let began = Instant::now();
-    let client = Client::new(&args.to, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
-    let mut is_quiet = io::stderr().is_terminal();
+    let started_at = Instant::now();
+    let client = Client::new(&args.client_args, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
+    let mut should_report_progress = io::stderr().is_terminal();
     loop {
-        let left = args.timeout.saturating_sub(began.elapsed());
-        let look = evaluate_conditions(args, &client.with_timeout(left.max(MIN_REQUEST_TIMEOUT)));
-        let up = args.timeout.saturating_sub(began.elapsed()).is_zero();
-        match look {
+        let remaining = args.timeout.saturating_sub(started_at.elapsed());
+        let evaluation = evaluate_conditions(args, &client.with_timeout(remaining.max(MIN_REQUEST_TIMEOUT)));
+        let is_timed_out = args.timeout.saturating_sub(started_at.elapsed()).is_zero();
+        match evaluation {
             Ok(conditions) => {
-                let met = conditions.iter().all(|condition| condition.holds);
-                if met || up {
-                    let outcome = WaitOutcome { met, after_ms: began.elapsed().as_millis(), conditions };
+                let all_met = conditions.iter().all(|condition| condition.holds);
+                if all_met || is_timed_out {
+                    let outcome =
+                        WaitOutcome { met: all_met, after_ms: started_at.elapsed().as_millis(), conditions };
                     return report_outcome(&outcome, args);
                 }
-                if is_quiet && began.elapsed() >= PROGRESS_MESSAGE_DELAY {
-                    // With stderr closed there is nobody to tell.
+                if should_report_progress && started_at.elapsed() >= PROGRESS_MESSAGE_DELAY {
+                    // The message is best effort, because stderr may be closed.
                     let _ = writeln!(io::stderr(), "waiting: {}", describe_unmet_conditions(&conditions));
-                    is_quiet = false;
+                    should_report_progress = false;
                 }
             }
-            // The agent may be about to start.
-            Err(CliError::Message { exit_kind: ExitKind::AgentUnreachable, .. }) if !up => {}
-            Err(failure) => return Err(failure),
+            // Keep polling, because the agent may still be starting.
+            Err(CliError::Message { exit_kind: ExitKind::AgentUnreachable, .. }) if !is_timed_out => {}
+            Err(error) => return Err(error),
         }
-        thread::sleep(POLL_INTERVAL.min(args.timeout.saturating_sub(began.elapsed())));
+        thread::sleep(POLL_INTERVAL.min(args.timeout.saturating_sub(started_at.elapsed())));
     }
 }
 
@@ -143,7 +151,7 @@ fn describe_live_count(live: usize, suspected: usize) -> String {
     }
 }
 
-/// Asks the agent for all that the conditions are about.
+/// Fetches the current state from the agent, and evaluates each condition in `args` once.
 fn evaluate_conditions(args: &WaitArgs, client: &Client) -> Result<Vec<ConditionResult>, CliError> {
     let mut conditions = Vec::new();
     if args.members.is_some() || args.at_least.is_some() || args.converged {
@@ -155,10 +163,10 @@ fn evaluate_conditions(args: &WaitArgs, client: &Client) -> Result<Vec<Condition
                 found: describe_live_count(status.live, status.silent),
             });
         }
-        if let Some(least) = args.at_least {
+        if let Some(min_count) = args.at_least {
             conditions.push(ConditionResult {
-                asked: format!("at least {least} live"),
-                holds: status.live >= least,
+                asked: format!("at least {min_count} live"),
+                holds: status.live >= min_count,
                 found: describe_live_count(status.live, status.silent),
             });
         }
@@ -171,35 +179,36 @@ fn evaluate_conditions(args: &WaitArgs, client: &Client) -> Result<Vec<Condition
         }
         // Scripts count the nodes and then look up services, which fails until the agent has its cluster's state.
         if status.live > 1 && !args.ready {
-            let joining = fetch_readiness_problem(client)?.filter(|problem| problem.kind.ends_with(":alone"));
-            conditions.extend(joining.map(|problem| readiness_condition(Some(problem))));
+            let joining_problem =
+                fetch_readiness_problem(client)?.filter(|problem| problem.kind.ends_with(":alone"));
+            conditions.extend(joining_problem.map(|problem| readiness_condition(Some(problem))));
         }
     }
     if args.ready {
         conditions.push(readiness_condition(fetch_readiness_problem(client)?));
     }
-    for ServiceCondition { name, min_instances: least } in &args.services {
-        let live = match client.get(&format!("/v1/services/{}?live=true", percent_encode(name))) {
-            // If none is live, the list has those that may be.
-            Ok(all) => output::parse_response::<Vec<InstanceBody>>(&all)?
+    for ServiceCondition { name, min_instances: min_count } in &args.services {
+        let live_count = match client.get(&format!("/v1/services/{}?live=true", percent_encode(name))) {
+            // If no instance is live, the agent returns the doubtful ones, which must not count.
+            Ok(body) => output::parse_response::<Vec<InstanceBody>>(&body)?
                 .iter()
                 .filter(|instance| instance.live)
                 .count(),
-            // The node does not know any before it has joined its cluster.
+            // The node knows no instances until it has joined its cluster.
             Err(RequestError::Refused(problem)) if problem.kind.ends_with(":starting") => 0,
             Err(error) => return Err(error.into()),
         };
-        let found = format!("{} of {}", format_count(live, "live instance"), escape_for_terminal(name));
-        let asked = format!("{} of {}", format_count(*least, "live instance"), escape_for_terminal(name));
-        conditions.push(ConditionResult { asked, holds: live >= *least, found });
+        let found = format!("{} of {}", format_count(live_count, "live instance"), escape_for_terminal(name));
+        let asked = format!("{} of {}", format_count(*min_count, "live instance"), escape_for_terminal(name));
+        conditions.push(ConditionResult { asked, holds: live_count >= *min_count, found });
     }
-    for wish in &args.keys {
-        conditions.push(evaluate_key_condition(wish, client)?);
+    for condition in &args.keys {
+        conditions.push(evaluate_key_condition(condition, client)?);
     }
     Ok(conditions)
 }
 
-/// Asks `/readyz`, and returns its problem if the agent is not ready.
+/// Requests `/readyz`. Returns the reported problem if the agent is not ready, and `None` if it is.
 fn fetch_readiness_problem(client: &Client) -> Result<Option<ProblemBody>, CliError> {
     match client.get("/readyz") {
         Ok(_) => Ok(None),
@@ -216,53 +225,58 @@ fn readiness_condition(problem: Option<ProblemBody>) -> ConditionResult {
     }
 }
 
-fn evaluate_key_condition(wish: &KeyCondition, client: &Client) -> Result<ConditionResult, CliError> {
+fn evaluate_key_condition(condition: &KeyCondition, client: &Client) -> Result<ConditionResult, CliError> {
     let value = match client
-        .request_resolving_short_name(&wish.owner, |owner| client.get(&key_path(owner, &wish.key)))
+        .request_resolving_short_name(&condition.owner, |owner| client.get(&key_path(owner, &condition.key)))
     {
         Ok((_, body)) => Some(output::parse_response::<KeyEntryBody>(&body)?.value),
         Err(RequestError::Refused(problem)) if problem.status == 404 => None,
         Err(error) => return Err(error.into()),
     };
-    let name = format!("{}/{}", escape_for_terminal(&wish.owner), escape_for_terminal(&wish.key));
+    let full_key =
+        format!("{}/{}", escape_for_terminal(&condition.owner), escape_for_terminal(&condition.key));
     Ok(ConditionResult {
-        asked: match &wish.expected_value {
-            Some(value) => format!("{name} = {}", escape_for_terminal(value)),
-            None => format!("{name} exists"),
+        asked: match &condition.expected_value {
+            Some(value) => format!("{full_key} = {}", escape_for_terminal(value)),
+            None => format!("{full_key} exists"),
         },
-        holds: match &wish.expected_value {
-            Some(wanted) => value == Some(ValueBody::Text(wanted.clone())),
+        holds: match &condition.expected_value {
+            Some(expected) => value == Some(ValueBody::Text(expected.clone())),
             None => value.is_some(),
         },
         found: match value {
-            Some(ValueBody::Text(text)) => format!("{name} = {}", escape_for_terminal(&text)),
-            Some(ValueBody::Base64(_)) => format!("{name} is not text"),
-            None => format!("{name} does not exist"),
+            Some(ValueBody::Text(text)) => format!("{full_key} = {}", escape_for_terminal(&text)),
+            Some(ValueBody::Base64(_)) => format!("{full_key} is not text"),
+            None => format!("{full_key} does not exist"),
         },
     })
 }
 
-/// What was found where a condition does not hold, and what was asked for.
+/// Describes the actual and the expected state for each condition that does not hold.
 fn describe_unmet_conditions(conditions: &[ConditionResult]) -> String {
-    let open = conditions.iter().filter(|condition| !condition.holds);
-    open.map(|open| format!("{} (asked: {})", open.found, open.asked)).collect::<Vec<_>>().join(" · ")
+    let unmet = conditions.iter().filter(|condition| !condition.holds);
+    unmet
+        .map(|condition| format!("{} (asked: {})", condition.found, condition.asked))
+        .collect::<Vec<_>>()
+        .join(" · ")
 }
 
 fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError> {
     let WaitOutcome { met, after_ms, conditions } = outcome;
-    if !args.to.print.output.is_human_readable() {
+    if !args.client_args.print.output.is_human_readable() {
         output::print_line(&serde_json::to_string(outcome).expect("text and numbers are JSON"))?;
     }
     if *met {
-        if !args.to.print.output.is_human_readable() {
+        if !args.client_args.print.output.is_human_readable() {
             return Ok(());
         }
         let found: Vec<_> = conditions.iter().map(|condition| condition.found.as_str()).collect();
         return output::print_line(&format!("{}, after {after_ms} ms", found.join(" · ")));
     }
-    let mut open = conditions.iter().filter(|condition| !condition.holds);
-    let lacks_service = !args.services.is_empty() && open.any(|open| open.asked.contains(" live instance"));
-    let why = if lacks_service { "see why with `tidings services`, " } else { "" };
+    let mut unmet = conditions.iter().filter(|condition| !condition.holds);
+    let lacks_service =
+        !args.services.is_empty() && unmet.any(|condition| condition.asked.contains(" live instance"));
+    let service_hint = if lacks_service { "see why with `tidings services`, " } else { "" };
     Err(CliError::new(
         ExitKind::TimedOut,
         format!(
@@ -271,42 +285,44 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
             describe_unmet_conditions(conditions)
         ),
         format!(
-            "{why}see the cause with `tidings status --api {}`, or allow more with --timeout",
-            args.to.endpoint()
+            "{service_hint}see the cause with `tidings status --api {}`, or allow more with --timeout",
+            args.client_args.endpoint()
         ),
     ))
 }
 
-/// After how long people at a terminal read what is waited for.
+/// The delay after which the command prints the unmet conditions once, if stderr is a terminal.
 const PROGRESS_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
-/// How long to wait before the agent is asked again. This is short compared with an interval of gossip, and long
-/// compared with the time that an answer takes.
+/// The interval between polls. It is short compared with the gossip interval, and long compared with the
+/// agent's response time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The least time that an answer may take. So the agent can still be asked when the time is up, and the error says what
-/// was found.
+/// The minimum timeout of a request. It allows a last poll when the overall timeout has expired, so that the
+/// error can report the actual state.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Option<(String, String, Option<String>)> {
-        text.parse::<KeyCondition>().ok().map(|wish| (wish.owner, wish.key, wish.expected_value))
+    fn parse_key_condition(text: &str) -> Option<(String, String, Option<String>)> {
+        text.parse::<KeyCondition>()
+            .ok()
+            .map(|condition| (condition.owner, condition.key, condition.expected_value))
     }
 
     #[test]
-    fn a_wish_splits_at_the_first_slash_and_the_first_equals_sign_after_it() {
-        let parts =
+    fn key_condition_splits_at_the_first_slash_and_first_unescaped_equals_sign() {
+        let expected_parts =
             |owner: &str, key: &str, value: &str| Some((owner.into(), key.into(), Some(value.to_owned())));
-        assert_eq!(parse("api-1/port=80"), parts("api-1", "port", "80"));
-        assert_eq!(parse("@self/a/b=c=d/e"), parts("@self", "a/b", "c=d/e"));
-        assert_eq!(parse("a/k="), parts("a", "k", ""));
-        assert_eq!(parse(r"a/x\=y=v\=w"), parts("a", "x=y", r"v\=w"));
-        assert_eq!(parse("a/k"), Some(("a".into(), "k".into(), None)), "any value will do");
+        assert_eq!(parse_key_condition("api-1/port=80"), expected_parts("api-1", "port", "80"));
+        assert_eq!(parse_key_condition("@self/a/b=c=d/e"), expected_parts("@self", "a/b", "c=d/e"));
+        assert_eq!(parse_key_condition("a/k="), expected_parts("a", "k", ""));
+        assert_eq!(parse_key_condition(r"a/x\=y=v\=w"), expected_parts("a", "x=y", r"v\=w"));
+        assert_eq!(parse_key_condition("a/k"), Some(("a".into(), "k".into(), None)), "any value will do");
         for text in ["", "a", "a/", "a=v", "/k=v", "a/=v"] {
-            assert_eq!(parse(text), None, "{text:?}");
+            assert_eq!(parse_key_condition(text), None, "{text:?}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! `tidings watch`: a line for each event, as it happens.
+//! Implements `tidings watch`, which prints a snapshot of the cluster and then one line per event.
+//!
+//! The events arrive as server-sent events (SSE). After a disconnect, the client reconnects and resumes with
+//! `Last-Event-ID`. `tidings subscribe` uses the same reader.
 
 use std::collections::BTreeMap;
 use std::io::BufRead;
@@ -15,127 +18,138 @@ use crate::client::{Client, ClientArgs, EventStream, RequestError, percent_encod
 use crate::commands::{REQUEST_TIMEOUT, format_value_preview};
 use crate::output::{self, OutputFormat};
 
-/// Prints events until nobody reads the output any more, or until the agent ends and does not come back soon.
-pub fn run(prefix: &str, only_changes: bool, to: &ClientArgs) -> Result<(), CliError> {
+/// Runs `tidings watch`. Prints events until stdout is closed, or until the agent stops and does not return
+/// soon.
+pub fn run(prefix: &str, only_changes: bool, client_args: &ClientArgs) -> Result<(), CliError> {
     let path = format!("/v1/events?prefix={}", percent_encode(prefix));
-    let client = Client::new(to, REQUEST_TIMEOUT)?;
-    let mut state = None;
+    let client = Client::new(client_args, REQUEST_TIMEOUT)?;
+    let mut phase = None;
     follow_events(&client, &path, |json| {
         let event: EventBody = output::parse_response(json)?;
-        match to.print.output {
-            // A key may be set to the value that it had.
+        match client_args.print.output {
+            // Setting a key to the value that it already had is not a change.
             _ if only_changes && event.changed == Some(false) => {}
-            OutputFormat::Table | OutputFormat::Wide => print_event(&event, &client, &mut state)?,
+            OutputFormat::Table | OutputFormat::Wide => print_event(&event, &client, &mut phase)?,
             OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
         }
         Ok(ControlFlow::Continue(()))
     })
 }
 
-/// What a reader gets before the first change, and again if it missed some.
+/// The part of the event stream that is being printed. A stream starts with a snapshot, and sends another
+/// after a gap.
 enum StreamPhase {
-    /// What is so now. It has the times since when nodes are as they are, as far as the agent knows them.
+    /// The snapshot of the current state. The map has, by node name, when each node entered its state, if the
+    /// agent knows.
     Snapshot(BTreeMap<String, String>),
+    /// The changes that follow the snapshot.
     Changes,
 }
 
-/// Prints an event for people. What is so now stands apart from what changes.
-fn print_event(event: &EventBody, client: &Client, part: &mut Option<StreamPhase>) -> Result<(), CliError> {
-    if part.is_none() || event.kind == "gap" {
+/// Prints an event in human-readable form, with headings that separate the snapshot from later changes.
+/// `phase` is `None` before the first event.
+fn print_event(event: &EventBody, client: &Client, phase: &mut Option<StreamPhase>) -> Result<(), CliError> {
+    if phase.is_none() || event.kind == "gap" {
         if event.kind == "gap" {
             output::print_line(&format_event(event))?;
         }
         let members: Vec<MemberBody> = output::parse_response(&client.get("/v1/members")?)?;
-        let since = members.into_iter().filter_map(|member| Some((member.name, member.since?)));
-        *part = Some(StreamPhase::Snapshot(since.collect()));
+        let state_since = members.into_iter().filter_map(|member| Some((member.name, member.since?)));
+        *phase = Some(StreamPhase::Snapshot(state_since.collect()));
         output::print_line("now:")?;
     }
-    match part {
+    match phase {
         _ if event.kind == "gap" => Ok(()),
         _ if event.kind == "synced" => {
-            *part = Some(StreamPhase::Changes);
+            *phase = Some(StreamPhase::Changes);
             output::print_line("changes:")
         }
-        // What follows says how the node is.
+        // Skip this event, because the next one has the node's current state.
         Some(StreamPhase::Snapshot(_)) if event.kind == "joined" => Ok(()),
-        Some(StreamPhase::Snapshot(since)) => {
-            let is_key = event.key.is_some();
-            let at = since.get(&event.node).filter(|_| !is_key).cloned().unwrap_or_default();
-            let kind = if is_key { "key".to_owned() } else { event.kind.clone() };
+        Some(StreamPhase::Snapshot(state_since)) => {
+            let is_key_event = event.key.is_some();
+            let timestamp =
+                state_since.get(&event.node).filter(|_| !is_key_event).cloned().unwrap_or_default();
+            let kind = if is_key_event { "key".to_owned() } else { event.kind.clone() };
             let phi = None;
             let cause = None;
-            output::print_line(&format_event(&EventBody { at, kind, phi, cause, ..event.clone() }))
+            output::print_line(&format_event(&EventBody { at: timestamp, kind, phi, cause, ..event.clone() }))
         }
         Some(StreamPhase::Changes) | None => output::print_line(&format_event(event)),
     }
 }
 
-/// Hands each event that `GET path` answers with to `take`, as JSON, until that says to stop. Connects again whenever the
-/// answer breaks off.
+/// Passes the JSON of each server-sent event at `path` to `on_event`, until `on_event` returns `Break`.
+/// Reconnects whenever the stream ends.
 pub(crate) fn follow_events(
     client: &Client,
     path: &str,
-    mut take: impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
+    mut on_event: impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
 ) -> Result<(), CliError> {
-    let mut last = String::new();
-    let mut answer = client.open_event_stream(path, None)?;
+    let mut last_event_id = String::new();
+    let mut stream = client.open_event_stream(path, None)?;
     loop {
-        if read_sse_events(answer, &mut last, &mut take)?.is_break() {
+        if read_sse_events(stream, &mut last_event_id, &mut on_event)?.is_break() {
             return Ok(());
         }
-        answer = reconnect(client, path, &last)?;
+        stream = reconnect(client, path, &last_event_id)?;
     }
 }
 
-/// Takes the events of `answer` until it breaks off. `last` is the id of the last one. An event with a name is
-/// about the stream itself, and only its id counts.
+/// Passes the events in `stream` to `on_event` and updates `last_event_id`. Returns `Continue` when the
+/// stream ends, or `Break` if `on_event` does.
+///
+/// Events with an `event:` name carry information about the stream itself, so only their ID is used.
 fn read_sse_events(
-    answer: impl BufRead,
-    last: &mut String,
-    take: &mut impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
+    stream: impl BufRead,
+    last_event_id: &mut String,
+    on_event: &mut impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
 ) -> Result<ControlFlow<()>, CliError> {
-    let mut id = None;
-    let mut name = None;
+    let mut event_id = None;
+    let mut event_name = None;
     let mut data = None;
-    for line in answer.lines() {
+    for line in stream.lines() {
         let Ok(line) = line else { return Ok(ControlFlow::Continue(())) };
         if !line.is_empty() {
             let (field, value) = line.split_once(':').unwrap_or((&line, ""));
             let value = value.strip_prefix(' ').unwrap_or(value).to_owned();
             match field {
-                "id" => id = Some(value),
-                "event" => name = Some(value),
+                "id" => event_id = Some(value),
+                "event" => event_name = Some(value),
                 "data" => data = Some(value),
                 _ => {}
             }
             continue;
         }
-        // An event counts only if it arrived whole. Otherwise it is sent again after the next connection.
-        if let (None, Some(json)) = (name.take(), data.take())
-            && take(&json)?.is_break()
+        // Only a blank line completes an event. The agent resends an incomplete event after the reconnect.
+        if let (None, Some(json)) = (event_name.take(), data.take())
+            && on_event(&json)?.is_break()
         {
             return Ok(ControlFlow::Break(()));
         }
-        *last = id.take().unwrap_or(std::mem::take(last));
+        if let Some(id) = event_id.take() {
+            *last_event_id = id;
+        }
     }
     Ok(ControlFlow::Continue(()))
 }
 
-/// Connects again, and goes on after the event `id`. Gives up after a while.
-fn reconnect(client: &Client, path: &str, id: &str) -> Result<EventStream, RequestError> {
-    let mut tries = 0;
+/// Reopens the event stream after `last_event_id`. Gives up after [`MAX_RECONNECT_ATTEMPTS`] retries.
+fn reconnect(client: &Client, path: &str, last_event_id: &str) -> Result<EventStream, RequestError> {
+    let mut retries = 0;
     loop {
-        // This waits before the first try, too. An agent that is about to end would answer, and end the answer at once.
+        // Wait before the first attempt too, because an agent that is shutting down would accept the request
+        // and close the stream at once.
         sleep(RECONNECT_DELAY);
-        match client.open_event_stream(path, Some(id)) {
-            Ok(answer) => return Ok(answer),
-            Err(error) if tries == MAX_RECONNECT_ATTEMPTS => return Err(error),
-            Err(_) => tries += 1,
+        match client.open_event_stream(path, Some(last_event_id)) {
+            Ok(stream) => return Ok(stream),
+            Err(error) if retries == MAX_RECONNECT_ATTEMPTS => return Err(error),
+            Err(_) => retries += 1,
         }
     }
 }
 
-/// An event as a line for people.
+/// Formats an event as one human-readable line.
 fn format_event(event: &EventBody) -> String {
     let mut parts = vec![
         format!("{:<24}", event.at),
@@ -144,7 +158,7 @@ fn format_event(event: &EventBody) -> String {
     ];
     parts.extend(event.key.as_deref().map(escape_for_terminal));
     parts.extend(event.value.as_ref().map(format_value_preview));
-    parts.extend(event.changed.filter(|is_change| !is_change).map(|_| "(as before)".to_owned()));
+    parts.extend(event.changed.filter(|changed| !changed).map(|_| "(as before)".to_owned()));
     parts.extend(event.phi.map(|phi| format!("phi {phi:.1}")));
     parts.extend(event.cause.as_deref().map(escape_for_terminal));
     parts.extend(event.address.map(|address| address.to_string()));
@@ -153,9 +167,10 @@ fn format_event(event: &EventBody) -> String {
     parts.join("  ")
 }
 
-/// How often to try to reach an agent that is gone, and how long to wait in between. Together this is ten seconds,
-/// enough for a restart.
+/// The maximum number of retries when the agent is unreachable. With [`RECONNECT_DELAY`], they span ten
+/// seconds, which is enough for a restart.
 pub(crate) const MAX_RECONNECT_ATTEMPTS: u32 = 40;
+/// The delay before each attempt to reconnect.
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
@@ -163,16 +178,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_with_a_name_tells_its_id_alone() {
-        let named = ": here\n\nevent: here\nid: 7\ndata:\n\nevent: later\nid: 8\ndata: {}\n\n";
-        let text = format!("{named}data: 1\n\nid: 9\ndata: 2");
-        let mut last = String::new();
-        let mut told = Vec::new();
-        let mut take = |json: &str| {
-            told.push(json.to_owned());
+    fn named_events_only_advance_the_last_event_id() {
+        let named_events = ": here\n\nevent: here\nid: 7\ndata:\n\nevent: later\nid: 8\ndata: {}\n\n";
+        let text = format!("{named_events}data: 1\n\nid: 9\ndata: 2");
+        let mut last_event_id = String::new();
+        let mut received = Vec::new();
+        let mut on_event = |json: &str| {
+            received.push(json.to_owned());
             Ok(ControlFlow::Continue(()))
         };
-        assert!(read_sse_events(text.as_bytes(), &mut last, &mut take).is_ok_and(|flow| flow.is_continue()));
-        assert_eq!((last.as_str(), told), ("8", vec!["1".to_owned()]), "the last event did not come whole");
+        assert!(
+            read_sse_events(text.as_bytes(), &mut last_event_id, &mut on_event)
+                .is_ok_and(|flow| flow.is_continue())
+        );
+        assert_eq!(
+            (last_event_id.as_str(), received),
+            ("8", vec!["1".to_owned()]),
+            "the last event did not come whole"
+        );
     }
 }

@@ -1,4 +1,6 @@
-//! Lets the HTTP client speak over a Unix socket.
+//! A ureq transport that sends HTTP requests over a Unix socket.
+//!
+//! The client uses it when `--api` has the form `unix:PATH`.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -9,7 +11,7 @@ use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, Transport,
 };
 
-/// Connects to the Unix socket at this path, whatever host a URL names.
+/// A connector that opens the Unix socket at this path, regardless of the host in the URL.
 #[derive(Debug)]
 pub(super) struct UnixSocketConnector(pub(super) PathBuf);
 
@@ -42,33 +44,34 @@ impl Transport for UnixSocketTransport {
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let timeout = timeout.for_write();
-        self.stream.set_write_timeout(timeout.not_zero().map(|limit| *limit))?;
+        self.stream.set_write_timeout(timeout.not_zero().map(|duration| *duration))?;
         let output = &self.buffers.output()[..amount];
         self.stream.write_all(output).map_err(|error| map_timeout_error(error, &timeout))
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         let timeout = timeout.for_read();
-        self.stream.set_read_timeout(timeout.not_zero().map(|limit| *limit))?;
-        let read = loop {
+        self.stream.set_read_timeout(timeout.not_zero().map(|duration| *duration))?;
+        let read_result = loop {
             match self.stream.read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                read => break read,
+                read_result => break read_result,
             }
         };
-        let amount = read.map_err(|error| map_timeout_error(error, &timeout))?;
-        self.buffers.input_appended(amount);
-        Ok(amount > 0)
+        let bytes_read = read_result.map_err(|error| map_timeout_error(error, &timeout))?;
+        self.buffers.input_appended(bytes_read);
+        Ok(bytes_read > 0)
     }
 
     fn is_open(&mut self) -> bool {
-        // Each request has a connection of its own. That costs little on one machine.
+        // Connections are not reused, because opening a local socket is cheap.
         false
     }
 }
 
-/// The error of a read or a write. The system says "would block" where the time was up.
+/// Converts an I/O error into a ureq error. `WouldBlock` counts as a timeout, because that is how the
+/// operating system reports an expired socket timeout.
 fn map_timeout_error(error: io::Error, timeout: &NextTimeout) -> Error {
-    let is_late = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
-    if is_late { Error::Timeout(timeout.reason) } else { error.into() }
+    let is_timeout = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
+    if is_timeout { Error::Timeout(timeout.reason) } else { error.into() }
 }

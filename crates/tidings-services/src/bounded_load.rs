@@ -1,117 +1,157 @@
-//! Consistent hashing with bounded loads: an owner that has too much to do is passed over.
+//! Consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam): a request skips the owners of
+//! its key that are overloaded.
+//!
+//! Unlike the paper, this uses the rendezvous order of a [`Ring`] instead of a hash circle, supports weights,
+//! and can include the loads that other callers cause.
 
 use crate::instance::Load;
 use crate::ring::Ring;
 
-/// A [`Ring`] that counts what each member has under way. A key goes to its first owner that has less than 1.25 times
-/// its share. The caller's own requests count, and those of all callers as far as [`update_loads`](Self::update_loads) was told of them.
+/// A [`Ring`] that tracks the requests in flight at each member, so that a popular key cannot overload its
+/// owner.
+///
+/// A request goes to the first owner of its key whose load is below 1.25 times its fair share. The load
+/// counts this caller's requests, and those of other callers if you pass their reports to
+/// [`update_loads`](Self::update_loads).
+///
+/// # Examples
 ///
 /// ```
-/// use tidings_services::{Bounded, Ring, Share};
+/// use tidings_services::{BoundedLoadRing, Ring, RingMemberSpec};
 ///
-/// let ring = Ring::new(["ann", "bob"].map(|name| (name, Share::named(name))));
-/// let mut bounded = Bounded::new(ring);
-/// // All requests are for one key. Its first owner does not get all of them.
-/// let taken: Vec<_> = (0..8).filter_map(|_| bounded.take("popular")).collect();
-/// let of_ann = taken.iter().filter(|taken| bounded.member(taken) == &"ann").count();
-/// assert!((3..=5).contains(&of_ann));
-/// taken.into_iter().for_each(|taken| bounded.done(taken));
+/// let ring = Ring::new(["ann", "bob"].map(|name| (name, RingMemberSpec::from_name(name))));
+/// let mut bounded = BoundedLoadRing::new(ring);
+///
+/// // All requests are for the same key, but they are spread over both members.
+/// let assignments: Vec<_> = (0..8).filter_map(|_| bounded.assign("popular")).collect();
+/// let sent_to_ann = assignments.iter().filter(|assignment| bounded.member(assignment) == &"ann").count();
+/// assert!((3..=5).contains(&sent_to_ann));
+///
+/// // Release each assignment when its request has finished.
+/// for assignment in assignments {
+///     bounded.release(assignment);
+/// }
 /// ```
 #[derive(Debug, Clone)]
 pub struct BoundedLoadRing<M> {
     ring: Ring<M>,
-    /// How many requests of this caller each member has under way.
+    /// The number of this caller's requests in flight at each member, by member index.
     in_flight: Vec<u32>,
-    /// The last load that each member told, and how many requests of this caller it had under way then.
+    /// For each member, its last reported load and the value of `in_flight` when that report arrived. `None`
+    /// if it reports no load.
     reported_loads: Vec<Option<(Load, u32)>>,
     total_weight: f64,
 }
 
-/// A request that a member has taken. It counts until it is passed to [`BoundedLoadRing::release`].
+/// The assignment of one request to a member of a [`BoundedLoadRing`].
+///
+/// The request counts towards the member's load until the assignment is passed to
+/// [`BoundedLoadRing::release`]. Dropping the assignment does not release it.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "what is not done counts for ever"]
 pub struct Assignment(usize);
 
-/// How many times its share a member takes at most.
+/// The factor by which a member's load may exceed its fair share before requests skip the member.
 const MAX_LOAD_FACTOR: f64 = 1.25;
 
 impl<M> BoundedLoadRing<M> {
-    /// A ring whose members have nothing under way.
+    /// Wraps `ring`, with no requests in flight.
     #[must_use]
     pub fn new(ring: Ring<M>) -> Self {
-        let counts = vec![0; ring.members().len()];
-        let loads = vec![None; ring.members().len()];
-        let weights = (0..counts.len()).map(|place| ring.weight_at(place)).sum();
-        Self { ring, in_flight: counts, reported_loads: loads, total_weight: weights }
+        let in_flight = vec![0; ring.members().len()];
+        let reported_loads = vec![None; ring.members().len()];
+        let total_weight = (0..in_flight.len()).map(|index| ring.weight_at(index)).sum();
+        Self { ring, in_flight, reported_loads, total_weight }
     }
 
-    /// Gives a request for `key` to the first owner of the key that has room. `None` if the ring has no members.
+    /// Assigns a request for `key` to the first owner of the key that is not overloaded. Returns `None` if
+    /// the ring has no members.
     pub fn assign(&mut self, key: impl AsRef<[u8]>) -> Option<Assignment> {
         let key = key.as_ref();
-        let all = self.in_flight.len();
-        let levels = self.estimated_loads();
-        let total: f64 = levels.iter().sum();
-        let has_room = |place: &usize| {
-            let share = (total + 1.0) * self.ring.weight_at(*place) / self.total_weight;
-            levels[*place] < (MAX_LOAD_FACTOR * share).max(1.0)
+        let member_count = self.in_flight.len();
+        let loads = self.estimated_loads();
+        let total_load: f64 = loads.iter().sum();
+        let has_capacity = |index: &usize| {
+            let fair_share = (total_load + 1.0) * self.ring.weight_at(*index) / self.total_weight;
+            loads[*index] < (MAX_LOAD_FACTOR * fair_share).max(1.0)
         };
-        let place = [4, all]
+        // Ranking all members is expensive, and one of the first few usually has capacity.
+        let index = [4, member_count]
             .into_iter()
-            .find_map(|most| self.ring.owner_indices(key, most).into_iter().find(has_room))?;
-        self.in_flight[place] += 1;
-        Some(Assignment(place))
+            .find_map(|max_owners| self.ring.owner_indices(key, max_owners).into_iter().find(has_capacity))?;
+        self.in_flight[index] += 1;
+        Some(Assignment(index))
     }
 
-    /// Takes in what members told of their loads, so that the requests of all callers count. Call it whenever the loads may
-    /// have changed. A member without a load counts as average.
+    /// Updates the loads that the members report, so that the requests of all callers count.
+    ///
+    /// Call this whenever the loads may have changed. A member for which `load_of` returns `None` is assumed
+    /// to have the average load.
+    ///
+    /// # Examples
     ///
     /// ```
-    /// use tidings_services::{Bounded, Instance, Ring};
+    /// use tidings_services::{BoundedLoadRing, Instance};
     ///
-    /// /// `instances` are those of the service, as the node knows them now.
-    /// fn hear(bounded: &mut Bounded<Instance>, instances: &[Instance]) {
-    ///     bounded.hear(|member| instances.iter().find(|one| one.is_same(member))?.load);
+    /// Copies the loads from the service's current `instances` into the ring.
+    /// fn refresh_loads(bounded: &mut BoundedLoadRing<Instance>, instances: &[Instance]) {
+    ///     bounded.update_loads(|member| {
+    ///         instances.iter().find(|instance| instance.has_same_identity(member))?.load
+    ///     });
     /// }
     /// ```
-    pub fn update_loads(&mut self, load: impl Fn(&M) -> Option<Load>) {
-        for (place, member) in self.ring.members().iter().enumerate() {
-            let new = load(member);
-            let known = self.reported_loads[place];
-            if new != known.map(|(load, _)| load) {
-                self.reported_loads[place] = new.map(|load| (load, self.in_flight[place]));
+    pub fn update_loads(&mut self, load_of: impl Fn(&M) -> Option<Load>) {
+        for (index, member) in self.ring.members().iter().enumerate() {
+            let new_load = load_of(member);
+            let previous_report = self.reported_loads[index];
+            if new_load != previous_report.map(|(load, _)| load) {
+                self.reported_loads[index] = new_load.map(|load| (load, self.in_flight[index]));
             }
         }
     }
 
-    /// How many requests each member has under way, as far as this caller knows.
+    /// Estimates the requests in flight at each member: its reported load, plus the requests that this caller
+    /// has sent since the report.
     fn estimated_loads(&self) -> Vec<f64> {
-        let told = self.reported_loads.iter().enumerate();
-        let told =
-            told.filter_map(|(place, load)| Some((load.as_ref()?.0.requests, self.ring.weight_at(place))));
-        let (requests, weights) = told.fold((0.0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-        let usual = if weights > 0.0 { requests / weights } else { 0.0 };
-        let level = |(place, load): (usize, &Option<(Load, u32)>)| {
-            let own = self.in_flight[place];
+        let mut requests = 0.0;
+        let mut reported_weight = 0.0;
+        for (index, report) in self.reported_loads.iter().enumerate() {
+            if let Some((load, _)) = report {
+                requests += load.requests;
+                reported_weight += self.ring.weight_at(index);
+            }
+        }
+        let mean_load_per_weight = if reported_weight > 0.0 { requests / reported_weight } else { 0.0 };
+        let estimate_load = |(index, load): (usize, &Option<(Load, u32)>)| {
+            let own_in_flight = self.in_flight[index];
             match load {
-                Some((load, before)) => load.requests + f64::from(own - before),
-                None => f64::from(own).max(usual * self.ring.weight_at(place)),
+                Some((load, in_flight_at_report)) => {
+                    load.requests + f64::from(own_in_flight - in_flight_at_report)
+                }
+                None => f64::from(own_in_flight).max(mean_load_per_weight * self.ring.weight_at(index)),
             }
         };
-        self.reported_loads.iter().enumerate().map(level).collect()
+        self.reported_loads.iter().enumerate().map(estimate_load).collect()
     }
 
-    /// The member that has taken the request.
+    /// Returns the member to which the request was assigned.
+    ///
+    /// # Panics
+    /// May panic if `assignment` came from another ring.
     #[must_use]
-    pub fn member(&self, taken: &Assignment) -> &M {
-        &self.ring.members()[taken.0]
+    pub fn member(&self, assignment: &Assignment) -> &M {
+        &self.ring.members()[assignment.0]
     }
 
-    /// Ends a request, so that its member has room for another one.
-    pub fn release(&mut self, taken: Assignment) {
-        let Assignment(place) = taken;
-        self.in_flight[place] = self.in_flight[place].saturating_sub(1);
-        if let Some((_, before)) = &mut self.reported_loads[place] {
-            *before = (*before).min(self.in_flight[place]);
+    /// Records that the assigned request has finished, which frees capacity at its member.
+    ///
+    /// # Panics
+    /// May panic if `assignment` came from another ring.
+    pub fn release(&mut self, assignment: Assignment) {
+        let Assignment(index) = assignment;
+        self.in_flight[index] = self.in_flight[index].saturating_sub(1);
+        if let Some((_, in_flight_at_report)) = &mut self.reported_loads[index] {
+            *in_flight_at_report = (*in_flight_at_report).min(self.in_flight[index]);
         }
     }
 }
@@ -122,42 +162,48 @@ mod tests {
     use crate::ring::RingMemberSpec;
 
     #[test]
-    fn nobody_has_much_more_than_its_share() {
-        let share =
+    fn no_member_exceeds_its_load_bound() {
+        let member_with_spec =
             |node: u16| (node, RingMemberSpec::from_name(&node.to_string()).with_weight(1 + node % 2));
-        let mut bounded = BoundedLoadRing::new(Ring::new((0..20).map(share)));
-        let taken: Vec<_> =
+        let mut bounded = BoundedLoadRing::new(Ring::new((0..20).map(member_with_spec)));
+        let assignments: Vec<_> =
             (0..3_000_u32).map(|key| bounded.assign((key % 7).to_be_bytes()).expect("a member")).collect();
-        let counts = |node: u16| taken.iter().filter(|taken| *bounded.member(taken) == node).count();
+        let assigned_to =
+            |node: u16| assignments.iter().filter(|assignment| *bounded.member(assignment) == node).count();
         for node in 0..20 {
-            // Ten members have a weight of 1 and ten of 2. So their shares are 100 and 200.
-            let most = if node % 2 == 0 { 126 } else { 251 };
-            assert!(counts(node) <= most, "node {node} has {}", counts(node));
+            // Ten members have weight 1 and ten have weight 2, so their fair shares are 100 and 200.
+            let max_assigned = if node % 2 == 0 { 126 } else { 251 };
+            assert!(assigned_to(node) <= max_assigned, "node {node} has {}", assigned_to(node));
         }
-        taken.into_iter().for_each(|taken| bounded.release(taken));
+        for assignment in assignments {
+            bounded.release(assignment);
+        }
         assert_eq!(bounded.in_flight.iter().sum::<u32>(), 0);
         assert_eq!(BoundedLoadRing::<u8>::new(Ring::new([])).assign("key"), None);
     }
 
-    /// Callers that know only their own requests would all fill the first owner of a popular key.
+    /// If callers counted only their own requests, they would all overload the first owner of a popular key.
     #[test]
-    fn the_requests_of_other_callers_count() {
+    fn reported_loads_of_other_callers_affect_assignment() {
         let ring = Ring::new(["ann", "bob", "cyd"].map(|name| (name, RingMemberSpec::from_name(name))));
-        let first = *ring.owners("popular", 1)[0];
-        let load = |requests, version| Some(Load::new(requests, tidings_core::Version(version)));
+        let first_owner = *ring.owners("popular", 1)[0];
+        let load_report = |requests, version| Some(Load::new(requests, tidings_core::Version(version)));
         let mut bounded = BoundedLoadRing::new(ring);
-        let take = |bounded: &mut BoundedLoadRing<_>| {
-            let taken = bounded.assign("popular").expect("a member");
-            *bounded.member(&taken)
+        let assign_popular_key = |bounded: &mut BoundedLoadRing<_>| {
+            let assignment = bounded.assign("popular").expect("a member");
+            *bounded.member(&assignment)
         };
-        assert_eq!(take(&mut bounded), first);
-        bounded.update_loads(|member| load(if *member == first { 40.0 } else { 20.0 }, 1));
-        assert_ne!(take(&mut bounded), first, "others filled it");
-        // The news has the request from before in it. So two more are known here.
-        bounded.update_loads(|member| load(if *member == first { 28.0 } else { 20.0 }, 2));
-        assert_eq!([take(&mut bounded), take(&mut bounded)], [first, first]);
-        assert_ne!(take(&mut bounded), first, "the own requests since then count, too");
-        bounded.update_loads(|member| load(20.0, 3).filter(|_| *member != first));
-        assert_eq!(take(&mut bounded), first, "it counts as average");
+        assert_eq!(assign_popular_key(&mut bounded), first_owner);
+        bounded.update_loads(|member| load_report(if *member == first_owner { 40.0 } else { 20.0 }, 1));
+        assert_ne!(assign_popular_key(&mut bounded), first_owner, "others filled it");
+        // The new report already includes the earlier request, so there is capacity for two more.
+        bounded.update_loads(|member| load_report(if *member == first_owner { 28.0 } else { 20.0 }, 2));
+        assert_eq!(
+            [assign_popular_key(&mut bounded), assign_popular_key(&mut bounded)],
+            [first_owner, first_owner]
+        );
+        assert_ne!(assign_popular_key(&mut bounded), first_owner, "the own requests since then count, too");
+        bounded.update_loads(|member| load_report(20.0, 3).filter(|_| *member != first_owner));
+        assert_eq!(assign_popular_key(&mut bounded), first_owner, "it counts as average");
     }
 }

@@ -1,4 +1,7 @@
-//! What a node knows of all services, and which instances it names to whom.
+//! The service catalogue of one node, and the rules for which instances a lookup returns.
+//!
+//! A [`Directory`] is an immutable snapshot of the gossiped state, so a lookup needs no network round trip.
+//! The library, the HTTP API and DNS all look up instances here, which keeps their answers consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,241 +15,269 @@ use crate::label::Label;
 use crate::registration::Registration;
 use crate::zone_routing::{CallerCounts, TrafficShare, ZonePreference, single_share, split_by_zone};
 
-/// What a node knows of the services of its cluster. Whoever names instances asks it, so that all name the same ones.
+/// A snapshot of the service instances that a node knows, which answers lookups.
+///
+/// Use [`lookup`](Self::lookup) to list the instances that a client should see, and
+/// [`traffic_shares`](Self::traffic_shares) to divide requests among zones.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Directory {
     instances: Arc<[Instance]>,
     has_joined: bool,
-    /// The services whose instances are not known yet.
+    /// The services whose instances are still being discovered.
     pending_services: BTreeSet<Label>,
     nodes: BTreeMap<NodeName, NodeInfo>,
-    /// The zone of this node, and how many live nodes there are in each zone, and in all.
+    /// The zone of the local node, if it has one.
     own_zone: Option<String>,
+    /// The number of live, responsive nodes in each zone.
     live_nodes_by_zone: BTreeMap<String, usize>,
+    /// The number of live, responsive nodes, including those without a zone.
     live_node_count: usize,
 }
 
-/// What counts of a node here.
+/// The facts about a node that affect lookups of its instances.
 #[derive(Debug, Clone, PartialEq)]
 struct NodeInfo {
     zone: Option<String>,
     has_left: bool,
-    /// Whether this node lost contact with it when it lost contact with all others.
+    /// Whether the local node lost contact with this node at the same time as with all its other peers, which
+    /// suggests a local network failure.
     was_lost_in_isolation: bool,
 }
 
-/// Who asks for instances. What is said of an instance depends on what they do with it:
+/// The kind of client that looks up instances, which determines the instances that [`Directory::lookup`]
+/// returns.
 ///
-/// | the instance | `Caller` | `Balancer` | `Monitor` | `Reader` |
+/// | The instance | `Caller` | `Balancer` | `Monitor` | `Reader` |
 /// |---|---|---|---|---|
 /// | is live | yes | yes | yes | yes |
-/// | is doubtful, and no other is live | yes | yes | yes | yes |
-/// | is doubtful, and this node lost contact with all others at once | no | yes | yes | yes |
-/// | is doubtful, and others are live | no | no | yes | yes |
-/// | fails, or is in maintenance | no | no | yes | yes |
+/// | is doubtful, and no other instance is live | yes | yes | yes | yes |
+/// | is doubtful, and the local node lost contact with all other nodes at once | no | yes | yes | yes |
+/// | is doubtful, and other instances are live | no | no | yes | yes |
+/// | is failing or in maintenance | no | no | yes | yes |
 /// | belongs to a node that has left | no | no | no | yes |
-/// | is at an address that another node has taken | no | no | no | yes |
+/// | is at an address that another node has taken over | no | no | no | yes |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ClientKind {
-    /// Sends requests to any of them.
+    /// A client that sends requests to any returned instance, without checking it first.
     Caller,
-    /// Finds out for itself which of them answer, as `HAProxy` does.
+    /// A load balancer that runs its own health checks, such as `HAProxy`.
     Balancer,
-    /// Wants to know which ones fail, as Prometheus does.
+    /// A monitoring system that also needs the failing instances, such as Prometheus.
     Monitor,
-    /// Wants to see what is known.
+    /// A person or tool that inspects the catalogue, and gets every known instance.
     Reader,
 }
 
-/// Why no instance is named.
+/// The reason why a lookup returned no instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum LookupError {
-    /// The node has not joined its cluster yet. Others may have instances that it does not know. Or the service is
-    /// [pending](Directory::is_pending).
+    /// The answer is not known yet, because the node has not joined its cluster or the service is
+    /// [pending](Directory::is_pending). Other nodes may have instances, so try again later.
     #[error(
         "the node has not joined its cluster yet, or the instances of the service are still being discovered"
     )]
     Unknown,
-    /// No node has registered such a service.
+    /// No node has registered the service.
     #[error("no such service is registered")]
     NoSuchService,
-    /// There are instances, and none that was asked for is live.
+    /// The service has instances, but none of those that match the lookup is live.
     #[error("no instance that was asked for is live")]
     NoneLive,
 }
 
-/// Nodes that were last heard of within this time were lost at once.
+/// Nodes whose last contacts lie within this window count as lost at the same time.
 const SIMULTANEOUS_LOSS_WINDOW: Duration = Duration::from_secs(30);
-/// From how many other nodes on it is likelier that this one is cut off than that all of them crashed at once. A smaller
-/// cluster may have lost a zone.
+/// The number of peers that must be lost at once before the local node assumes that it is cut off, rather
+/// than that all of them crashed. Fewer peers could share one failed zone.
 const MIN_LOST_NODES_FOR_ISOLATION: usize = 3;
 
 impl Directory {
-    /// What the node knows that has these `nodes`, and that heard nothing of those in `silence`. `about` has the zones of
-    /// nodes. `has_joined` says whether it knows all nodes.
+    /// Builds a directory from the state of all `nodes`.
+    ///
+    /// The instances of `unresponsive` nodes are not live. `descriptions` supplies the zone of each node.
+    /// `has_joined` says whether the local node has joined its cluster, and therefore knows all nodes.
     #[must_use]
     pub fn new(
         nodes: &[NodeState],
-        silence: &UnresponsiveNodes,
-        about: &BTreeMap<NodeName, NodeDescription>,
+        unresponsive: &UnresponsiveNodes,
+        descriptions: &BTreeMap<NodeName, NodeDescription>,
         has_joined: bool,
     ) -> Self {
-        let out_of_sight = nodes_lost_in_isolation(nodes, silence);
-        let mut new =
-            Self { instances: collect_instances(nodes, silence).into(), has_joined, ..Self::default() };
-        new.pending_services = find_pending_services(nodes, &new.instances);
+        let lost_in_isolation = nodes_lost_in_isolation(nodes, unresponsive);
+        let mut directory =
+            Self { instances: collect_instances(nodes, unresponsive).into(), has_joined, ..Self::default() };
+        directory.pending_services = find_pending_services(nodes, &directory.instances);
         for NodeState { member, .. } in nodes {
-            let zone = about.get(&member.name).and_then(|about| about.zone.clone());
-            if is_responsive(member, silence) {
-                new.live_node_count += 1;
+            let zone = descriptions.get(&member.name).and_then(|description| description.zone.clone());
+            if is_responsive(member, unresponsive) {
+                directory.live_node_count += 1;
                 if let Some(zone) = &zone {
-                    *new.live_nodes_by_zone.entry(zone.clone()).or_default() += 1;
+                    *directory.live_nodes_by_zone.entry(zone.clone()).or_default() += 1;
                 }
             }
             if member.is_self {
-                new.own_zone.clone_from(&zone);
+                directory.own_zone.clone_from(&zone);
             }
             let has_left = member.standing == MemberState::Departed;
-            let is_out_of_sight = out_of_sight.contains(&member.name);
-            new.nodes.insert(
-                member.name.clone(),
-                NodeInfo { zone, has_left, was_lost_in_isolation: is_out_of_sight },
-            );
+            let was_lost_in_isolation = lost_in_isolation.contains(&member.name);
+            directory.nodes.insert(member.name.clone(), NodeInfo { zone, has_left, was_lost_in_isolation });
         }
-        new
+        directory
     }
 
-    /// The instances of all services, live or not, sorted by service, ID and node.
+    /// Returns the instances of all services, live or not, sorted by service, ID and node.
     #[must_use]
     pub fn instances(&self) -> &Arc<[Instance]> {
         &self.instances
     }
 
-    /// Whether the node has joined its cluster. Before that, there may be instances that it does not know.
+    /// Returns whether the node has joined its cluster. Until then, instances may be missing from the
+    /// directory.
     #[must_use]
     pub fn has_joined(&self) -> bool {
         self.has_joined
     }
 
-    /// Whether a node has [announced](Registration::pending_key) that it is still finding out which instances `service` has,
-    /// and no node has registered any. A lookup then fails with [`LookupError::Unknown`] instead of denying that the service exists.
+    /// Returns whether the instances of `service` are still being discovered: a node has
+    /// [announced](Registration::pending_key) that, and no node has registered an instance yet.
+    ///
+    /// A lookup of a pending service fails with [`LookupError::Unknown`] instead of denying that the service
+    /// exists.
     #[must_use]
     pub fn is_pending(&self, service: &Label) -> bool {
         self.pending_services.contains(service)
     }
 
-    /// The zone of an instance: its own one, or else that of its node.
+    /// Returns the zone of `instance`, falling back to the zone of its node.
     #[must_use]
     pub fn instance_zone<'a>(&'a self, instance: &'a Instance) -> Option<&'a str> {
-        let of_node = || self.nodes.get(&instance.node)?.zone.as_deref();
-        instance.zone.as_deref().or_else(of_node)
+        let node_zone = || self.nodes.get(&instance.node)?.zone.as_deref();
+        instance.zone.as_deref().or_else(node_zone)
     }
 
-    /// Whether `within` lets an instance be chosen. If it stands for no certain zone, it does.
+    /// Returns whether `preference` permits `instance`. Only [`ZonePreference::Zone`] excludes any instances.
     #[must_use]
-    pub fn matches_zone(&self, instance: &Instance, within: &ZonePreference) -> bool {
-        match within {
+    pub fn matches_zone(&self, instance: &Instance, preference: &ZonePreference) -> bool {
+        match preference {
             ZonePreference::Zone(zone) => self.instance_zone(instance) == Some(zone),
             ZonePreference::Near | ZonePreference::Any => true,
         }
     }
 
-    /// Those instances of `service`, or of all services, that `to` is told of, and that `fits` takes. There is at least
-    /// one.
+    /// Returns the instances of `service` that pass `filter` and that suit `client_kind`. If `service` is
+    /// `None`, all services are searched. The result is never empty.
     ///
     /// # Errors
-    /// There is none: [`LookupError`] says why.
+    /// Returns a [`LookupError`] that says why there are no such instances. A [`ClientKind::Monitor`] always
+    /// gets [`LookupError::Unknown`] until the node has joined its cluster.
     pub fn lookup(
         &self,
-        to: ClientKind,
+        client_kind: ClientKind,
         service: Option<&Label>,
-        fits: impl Fn(&Instance) -> bool,
+        filter: impl Fn(&Instance) -> bool,
     ) -> Result<Vec<&Instance>, LookupError> {
-        let is_of = |one: &&Instance| service.is_none_or(|service| one.service == *service);
-        let all: Vec<_> = self.instances.iter().filter(is_of).collect();
-        // A part of what there is tells a monitor that the rest is gone.
-        if !self.has_joined && to == ClientKind::Monitor {
+        let is_of_service = |instance: &&Instance| service.is_none_or(|service| instance.service == *service);
+        let service_instances: Vec<_> = self.instances.iter().filter(is_of_service).collect();
+        // A monitor would conclude from a partial list that the missing instances are gone.
+        if !self.has_joined && client_kind == ClientKind::Monitor {
             return Err(LookupError::Unknown);
         }
-        let mut named: Vec<_> = all.iter().copied().filter(|one| fits(one)).collect();
-        let live: BTreeSet<_> = named.iter().filter(|one| one.is_live).map(|one| &one.service).collect();
-        named.retain(|one| {
-            let seat = self.nodes.get(&one.node);
-            let is_last = one.is_doubtful && !live.contains(&one.service);
-            match to {
-                ClientKind::Caller => one.is_live || is_last,
+        let mut selected: Vec<_> =
+            service_instances.iter().copied().filter(|instance| filter(instance)).collect();
+        let services_with_live_instances: BTreeSet<_> =
+            selected.iter().filter(|instance| instance.is_live).map(|instance| &instance.service).collect();
+        selected.retain(|instance| {
+            let node_info = self.nodes.get(&instance.node);
+            let is_fallback =
+                instance.is_doubtful && !services_with_live_instances.contains(&instance.service);
+            match client_kind {
+                ClientKind::Caller => instance.is_live || is_fallback,
                 ClientKind::Balancer => {
-                    let is_out_of_sight = seat.is_some_and(|seat| seat.was_lost_in_isolation);
-                    one.is_live || is_last || one.is_doubtful && is_out_of_sight
+                    let was_lost_in_isolation =
+                        node_info.is_some_and(|node_info| node_info.was_lost_in_isolation);
+                    instance.is_live || is_fallback || instance.is_doubtful && was_lost_in_isolation
                 }
-                ClientKind::Monitor => !one.is_displaced && !seat.is_some_and(|seat| seat.has_left),
+                ClientKind::Monitor => {
+                    !instance.is_displaced && !node_info.is_some_and(|node_info| node_info.has_left)
+                }
                 ClientKind::Reader => true,
             }
         });
-        if !named.is_empty() {
-            Ok(named)
+        if !selected.is_empty() {
+            Ok(selected)
         } else if !self.has_joined || service.is_some_and(|service| self.is_pending(service)) {
             Err(LookupError::Unknown)
-        } else if all.is_empty() {
+        } else if service_instances.is_empty() {
             Err(LookupError::NoSuchService)
         } else {
             Err(LookupError::NoneLive)
         }
     }
 
-    /// The instances of `service` to which this node's requests go, and which part of them each takes. [`TrafficShare::choose_weighted`]
-    /// chooses one of these portions.
+    /// Divides this node's requests for `service` among groups of instances, according to the zone
+    /// `preference`. Only instances that pass `filter` are considered.
+    ///
+    /// Pass the result to [`TrafficShare::choose_weighted`] to select the group for one request.
     ///
     /// # Errors
-    /// There is none: [`LookupError`] says why.
+    /// Returns a [`LookupError`] if no matching instance can take requests.
     pub fn traffic_shares(
         &self,
         service: &Label,
-        within: &ZonePreference,
-        fits: impl Fn(&Instance) -> bool,
+        preference: &ZonePreference,
+        filter: impl Fn(&Instance) -> bool,
     ) -> Result<Vec<TrafficShare<'_>>, LookupError> {
-        let fits = |one: &Instance| self.matches_zone(one, within) && fits(one);
-        let named = self.lookup(ClientKind::Caller, Some(service), fits)?;
-        if *within != ZonePreference::Near {
-            return Ok(vec![single_share(named, self.live_node_count)]);
+        let zone_and_filter =
+            |instance: &Instance| self.matches_zone(instance, preference) && filter(instance);
+        let selected = self.lookup(ClientKind::Caller, Some(service), zone_and_filter)?;
+        if *preference != ZonePreference::Near {
+            return Ok(vec![single_share(selected, self.live_node_count)]);
         }
         let callers = CallerCounts {
             own_zone: self.own_zone.as_deref(),
             by_zone: &self.live_nodes_by_zone,
             total: self.live_node_count,
         };
-        Ok(split_by_zone(named.into_iter().map(|one| (self.instance_zone(one), one)).collect(), callers))
+        Ok(split_by_zone(
+            selected.into_iter().map(|instance| (self.instance_zone(instance), instance)).collect(),
+            callers,
+        ))
     }
 }
 
-/// The nodes with which this one lost contact at once, if it has none with any other node. If they are many, its own network
-/// is the likelier cause, and they most likely run.
-fn nodes_lost_in_isolation(nodes: &[NodeState], silence: &UnresponsiveNodes) -> BTreeSet<NodeName> {
-    let others = || nodes.iter().map(|state| &state.member).filter(|member| !member.is_self);
-    if others().any(|member| is_responsive(member, silence)) {
+/// Returns the peers that the local node lost at the same time, if it now has contact with no peer at all.
+///
+/// When many peers disappear together, the local network is the more likely cause, and the peers are probably
+/// still running. The result is empty if there are fewer than [`MIN_LOST_NODES_FOR_ISOLATION`].
+fn nodes_lost_in_isolation(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> BTreeSet<NodeName> {
+    let peers = || nodes.iter().map(|state| &state.member).filter(|member| !member.is_self);
+    if peers().any(|member| is_responsive(member, unresponsive)) {
         return BTreeSet::new();
     }
-    let lost = || others().filter(|member| member.standing != MemberState::Departed);
-    // The later a node was heard of, the longer it takes until it is forgotten. One that is taken for live was heard of
-    // just now.
-    let left = |member: &Member| member.forgotten_in.unwrap_or(Duration::MAX);
-    let last = lost().map(left).max().unwrap_or_default();
-    let at_once = lost().filter(|member| left(member).saturating_add(SIMULTANEOUS_LOSS_WINDOW) >= last);
-    let names: BTreeSet<_> = at_once.map(|member| member.name.clone()).collect();
+    let lost_peers = || peers().filter(|member| member.standing != MemberState::Departed);
+    // The time until a node is forgotten shows how recent its last contact was. A node that still counts as
+    // live has no such deadline, and ranks as the most recent.
+    let time_until_forgotten = |member: &Member| member.forgotten_in.unwrap_or(Duration::MAX);
+    let longest_remaining = lost_peers().map(time_until_forgotten).max().unwrap_or_default();
+    let lost_together = lost_peers().filter(|member| {
+        time_until_forgotten(member).saturating_add(SIMULTANEOUS_LOSS_WINDOW) >= longest_remaining
+    });
+    let names: BTreeSet<_> = lost_together.map(|member| member.name.clone()).collect();
     if names.len() >= MIN_LOST_NODES_FOR_ISOLATION { names } else { BTreeSet::new() }
 }
 
-/// The services that are marked as pending and have no instances. Nodes that have left count for neither.
+/// Returns the services that are marked as pending and have no instances. Markers and instances of departed
+/// nodes are ignored.
 fn find_pending_services(nodes: &[NodeState], instances: &[Instance]) -> BTreeSet<Label> {
-    let present = || nodes.iter().filter(|state| state.member.standing != MemberState::Departed);
-    let keys = present().flat_map(|state| state.entries.keys());
+    let current_nodes = || nodes.iter().filter(|state| state.member.standing != MemberState::Departed);
+    let keys = current_nodes().flat_map(|state| state.entries.keys());
     let mut pending: BTreeSet<_> =
         keys.filter_map(|key| Registration::parse_pending_key(key.as_str())).collect();
     if !pending.is_empty() {
-        let names: BTreeSet<_> = present().map(|state| &state.member.name).collect();
-        for instance in instances.iter().filter(|instance| names.contains(&instance.node)) {
+        let current_names: BTreeSet<_> = current_nodes().map(|state| &state.member.name).collect();
+        for instance in instances.iter().filter(|instance| current_names.contains(&instance.node)) {
             pending.remove(&instance.service);
         }
     }

@@ -1,4 +1,7 @@
-//! The instances of services that a node knows, including its own.
+//! Builds service instances from the gossiped state.
+//!
+//! An [`Instance`] combines the [`Registration`] that a node publishes with the failure detector's view of
+//! that node. Together they determine whether the instance is live, doubtful or neither.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,63 +16,68 @@ use crate::displaced::displaced_nodes;
 use crate::label::Label;
 use crate::registration::{Health, Registration, load_key};
 
-/// A running copy of a service, as a node knows it.
+/// A running copy of a service, with its health and liveness as seen by the local node.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Instance {
     /// The name of the service.
     pub service: Label,
-    /// The ID of the instance. No other instance of the service at the same node has it.
+    /// The ID of the instance, which is unique among the service's instances on the same node.
     pub id: Label,
-    /// The node that registered it.
+    /// The node that registered the instance.
     pub node: NodeName,
-    /// The address at which clients reach it.
+    /// The address at which clients reach the instance.
     pub address: SocketAddr,
-    /// Its tags, which say more about it.
+    /// The key-value tags of the instance, by which lookups can filter.
     pub tags: BTreeMap<String, String>,
-    /// Its weight: how much of the load it takes, in proportion to the weights of the others.
+    /// The load balancing weight. An instance receives requests in proportion to its weight.
     pub weight: u16,
-    /// Its failure domain: a rack, a site, or a zone of a cloud.
+    /// The instance's failure domain, such as a rack, a site or a cloud availability zone. If this is `None`,
+    /// lookups use the zone of its node.
     pub zone: Option<String>,
-    /// Its health, as its node reports it.
+    /// The health of the instance, as reported by its node.
     pub health: Health,
-    /// Whether clients can use it now, as far as is known: its health is passing, and its node runs and answers.
+    /// Whether clients can use the instance now: its health is passing, and its node is live and responsive.
     pub is_live: bool,
-    /// Whether it is unknown if the instance is live. It was last known to be passing, but its node is unreachable, does not
-    /// answer, [can no longer observe it](Registration::doubtful), or sends updates that are
-    /// [rejected](UnresponsiveNodes::rejected).
+    /// Whether the instance may be live, but that cannot be confirmed. It was last known to be passing, but
+    /// its node is unreachable, does not respond, [can no longer observe it](Registration::doubtful), or
+    /// sends updates that are [rejected](UnresponsiveNodes::rejected).
     pub is_doubtful: bool,
-    /// Why it is not live. `None` if it is.
+    /// The reason why the instance is not live, or `None` if it is live.
     pub reason: Option<String>,
-    /// Its load, if its node reports one.
+    /// The load of the instance, or `None` if its node reports none.
     pub load: Option<Load>,
-    /// Whether something checks its health. `None` if its node does not say.
+    /// Whether a health check monitors the instance, or `None` if its node does not report this.
     pub checked: Option<bool>,
-    /// Whether another node has taken the address of its node, so that something else would answer in its place.
+    /// Whether another node has taken over the address of the instance's node, so that requests would reach a
+    /// different service.
     pub(crate) is_displaced: bool,
 }
 
-/// The load of an instance.
+/// A report of how busy an instance is, for load balancing.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct Load {
-    /// How many requests it had under way.
+    /// The number of requests that were in flight at the instance.
     pub requests: f64,
-    /// How old the number can be at most, however long ago it came. A node reports a new number when the load changes
-    /// much, so the last one holds until then. `None` if this is not known: then the number ages from when it came.
+    /// An upper bound on the effective age of the report, however long ago it arrived. A node reports again
+    /// when the load changes significantly, so the last report stays accurate until then. If this is `None`,
+    /// the report ages from its arrival.
     pub holds: Option<Duration>,
-    /// The version of the write that reported this load. Each new load has another one.
+    /// The version of the write that reported this load. It distinguishes reports that have the same number
+    /// of requests.
     pub version: Version,
 }
 
 impl Load {
-    /// A load of `requests` under way, reported by the write of this `version`.
+    /// Creates a report of `requests` in flight, published by the write with this `version`.
     #[must_use]
     pub fn new(requests: f64, version: Version) -> Self {
         Self { requests, holds: None, version }
     }
 
-    /// Reads the value of a load: the number of requests, and perhaps `holds` in milliseconds.
+    /// Parses the value of a load key: the number of requests, optionally followed by `holds` in
+    /// milliseconds.
     fn from_value(value: &Value, version: Version) -> Option<Self> {
         let mut numbers = value.as_str()?.split_whitespace();
         let requests: f64 = numbers.next()?.parse().ok()?;
@@ -79,7 +87,7 @@ impl Load {
 }
 
 impl Instance {
-    /// A live instance of weight 1 without tags.
+    /// Creates a live instance with weight 1 and no tags.
     #[must_use]
     pub fn new(service: Label, id: Label, node: NodeName, address: SocketAddr) -> Self {
         let tags = BTreeMap::new();
@@ -104,128 +112,133 @@ impl Instance {
         }
     }
 
-    /// Whether the instance has all these tags.
+    /// Returns whether the instance has all of the given key-value `tags`.
     #[must_use]
     pub fn has_tags(&self, tags: &[(String, String)]) -> bool {
         tags.iter().all(|(key, value)| self.tags.get(key) == Some(value))
     }
 
-    /// Whether `other` is the same instance, at the same or another time.
+    /// Returns whether `other` has the same node, service and ID. Its other fields, such as the health, may
+    /// differ.
     #[must_use]
     pub fn has_same_identity(&self, other: &Self) -> bool {
         (&self.node, &self.id, &self.service) == (&other.node, &other.id, &other.service)
     }
 
-    /// Whether the instance differs from `other` in nothing but the load.
+    /// Returns whether the instance equals `other` in every field except `load`.
     #[must_use]
     pub fn eq_ignoring_load(&self, other: &Self) -> bool {
         Self { load: None, ..self.clone() } == Self { load: None, ..other.clone() }
     }
 }
 
-/// Under the names that it has over HTTP.
+/// Serialises the instance with the field names of the HTTP API.
 impl Serialize for Instance {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let mut all = to.serialize_struct("Instance", 14)?;
-        all.serialize_field("service", &self.service)?;
-        all.serialize_field("id", &self.id)?;
-        all.serialize_field("node", self.node.as_str())?;
-        all.serialize_field("address", &self.address.ip())?;
-        all.serialize_field("port", &self.address.port())?;
-        all.serialize_field("tags", &self.tags)?;
-        all.serialize_field("weight", &self.weight)?;
-        all.serialize_field("zone", &self.zone)?;
-        all.serialize_field("health", &self.health)?;
-        all.serialize_field("live", &self.is_live)?;
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_struct("Instance", 14)?;
+        fields.serialize_field("service", &self.service)?;
+        fields.serialize_field("id", &self.id)?;
+        fields.serialize_field("node", self.node.as_str())?;
+        fields.serialize_field("address", &self.address.ip())?;
+        fields.serialize_field("port", &self.address.port())?;
+        fields.serialize_field("tags", &self.tags)?;
+        fields.serialize_field("weight", &self.weight)?;
+        fields.serialize_field("zone", &self.zone)?;
+        fields.serialize_field("health", &self.health)?;
+        fields.serialize_field("live", &self.is_live)?;
         if self.is_doubtful {
-            all.serialize_field("doubtful", &true)?;
+            fields.serialize_field("doubtful", &true)?;
         } else {
-            all.skip_field("doubtful")?;
+            fields.skip_field("doubtful")?;
         }
         match &self.reason {
-            Some(reason) => all.serialize_field("reason", reason)?,
-            None => all.skip_field("reason")?,
+            Some(reason) => fields.serialize_field("reason", reason)?,
+            None => fields.skip_field("reason")?,
         }
         match &self.load {
-            Some(load) => all.serialize_field("load", &load.requests)?,
-            None => all.skip_field("load")?,
+            Some(load) => fields.serialize_field("load", &load.requests)?,
+            None => fields.skip_field("load")?,
         }
         match &self.checked {
-            Some(checked) => all.serialize_field("checked", checked)?,
-            None => all.skip_field("checked")?,
+            Some(checked) => fields.serialize_field("checked", checked)?,
+            None => fields.skip_field("checked")?,
         }
-        all.end()
+        fields.end()
     }
 }
 
-/// The instances that `nodes` have registered, sorted by service, ID and node. Those of the nodes in `silence` are not
-/// live, since these nodes do not answer, or their keys are [stale](UnresponsiveNodes::is_stale).
+/// Returns the instances that `nodes` have registered, sorted by service, ID and node.
+///
+/// The instances of `unresponsive` nodes are not live, because these nodes do not respond or their keys are
+/// [stale](UnresponsiveNodes::is_stale).
 #[must_use]
-pub fn collect_instances(nodes: &[NodeState], silence: &UnresponsiveNodes) -> Vec<Instance> {
-    let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), silence);
-    let mut all = Vec::new();
+pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> Vec<Instance> {
+    let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), unresponsive);
+    let mut instances = Vec::new();
     for state in nodes {
         for mut instance in
-            state.entries.iter().filter_map(|(key, shown)| parse_instance(state, key, shown, silence))
+            state.entries.iter().filter_map(|(key, entry)| parse_instance(state, key, entry, unresponsive))
         {
             if displaced.contains(&state.member.name) && instance.address.ip() == state.member.address.ip() {
                 instance.is_doubtful = false;
                 instance.is_displaced = true;
                 instance.reason = Some("another node has taken its node's address".to_owned());
             }
-            all.push(instance);
+            instances.push(instance);
         }
     }
-    all.sort_by(|a, b| (&a.service, &a.id, &a.node).cmp(&(&b.service, &b.id, &b.node)));
-    all
+    instances.sort_by(|a, b| (&a.service, &a.id, &a.node).cmp(&(&b.service, &b.id, &b.node)));
+    instances
 }
 
-/// The live ones of `instances`, or the doubtful ones if none is live.
+/// Returns the live `instances`, or the doubtful ones if none is live.
 pub(crate) fn usable_instances<'a>(
     instances: impl IntoIterator<Item = &'a Instance>,
 ) -> impl Iterator<Item = &'a Instance> {
-    let all: Vec<_> = instances.into_iter().collect();
-    let has_live = all.iter().any(|one| one.is_live);
-    all.into_iter().filter(move |one| one.is_live || !has_live && one.is_doubtful)
+    let candidates: Vec<_> = instances.into_iter().collect();
+    let has_live = candidates.iter().any(|instance| instance.is_live);
+    candidates.into_iter().filter(move |instance| instance.is_live || !has_live && instance.is_doubtful)
 }
 
-/// Whether `member` runs and answers.
-pub(crate) fn is_responsive(member: &Member, silence: &UnresponsiveNodes) -> bool {
-    unavailability_reason(member, silence).is_none()
+/// Returns whether `member` is live and responds to other nodes.
+pub(crate) fn is_responsive(member: &Member, unresponsive: &UnresponsiveNodes) -> bool {
+    unavailability_reason(member, unresponsive).is_none()
 }
 
-/// Whether `member` does not answer, and has not said that it leaves.
-fn may_still_be_running(member: &Member, silence: &UnresponsiveNodes) -> bool {
-    member.standing != MemberState::Departed && !is_responsive(member, silence)
+/// Returns whether `member` has stopped responding without announcing that it leaves.
+fn may_still_be_running(member: &Member, unresponsive: &UnresponsiveNodes) -> bool {
+    member.standing != MemberState::Departed && !is_responsive(member, unresponsive)
 }
 
-/// Why no request should go to `member`. `None` if it runs and answers.
-fn unavailability_reason(member: &Member, silence: &UnresponsiveNodes) -> Option<&'static str> {
+/// Returns the reason why `member` should get no requests, or `None` if it is live and responsive.
+fn unavailability_reason(member: &Member, unresponsive: &UnresponsiveNodes) -> Option<&'static str> {
     match member.standing {
         MemberState::Unreachable => Some("its node is unreachable"),
         MemberState::Departed => Some("its node has left"),
-        MemberState::Live if !member.is_self && silence.excludes(&member.name) => {
+        MemberState::Live if !member.is_self && unresponsive.excludes(&member.name) => {
             Some("its node does not answer")
         }
         MemberState::Live => None,
     }
 }
 
+/// Builds the instance that the node with this `state` registers under `key`. Returns `None` if the entry is
+/// not a valid registration.
 fn parse_instance(
     state: &NodeState,
     key: &Key,
-    shown: &VersionedValue,
-    silence: &UnresponsiveNodes,
+    entry: &VersionedValue,
+    unresponsive: &UnresponsiveNodes,
 ) -> Option<Instance> {
     let (service, id) = Registration::parse_key(key.as_str())?;
     let Registration { address, port, tags, weight, zone, health, doubtful, reason, checked, .. } =
-        Registration::from_value(&shown.value)?;
-    let load = state.entries.get(&load_key(&service, &id));
-    let load = load.and_then(|shown| Load::from_value(&shown.value, shown.version));
+        Registration::from_value(&entry.value)?;
+    let load_entry = state.entries.get(&load_key(&service, &id));
+    let load = load_entry.and_then(|entry| Load::from_value(&entry.value, entry.version));
     let ip: IpAddr = address.unwrap_or_else(|| state.member.address.ip());
-    let is_rejected = silence.rejected.binary_search(&state.member.name).is_ok();
-    let is_stale = silence.is_stale(&state.member.name);
-    let reason = unavailability_reason(&state.member, silence).map(str::to_owned).or(match health {
+    let is_rejected = unresponsive.rejected.binary_search(&state.member.name).is_ok();
+    let is_stale = unresponsive.is_stale(&state.member.name);
+    let reason = unavailability_reason(&state.member, unresponsive).map(str::to_owned).or(match health {
         Health::Passing if is_rejected => Some("its node's updates are rejected here".to_owned()),
         Health::Passing if is_stale => Some("its node's latest updates may not have arrived".to_owned()),
         Health::Passing if doubtful => Some(reason.unwrap_or_else(|| "its node can't observe it".to_owned())),
@@ -233,7 +246,7 @@ fn parse_instance(
         Health::Failing => Some(reason.unwrap_or_else(|| "it says so".to_owned())),
         Health::Maintenance => Some(reason.unwrap_or_else(|| "it is in maintenance".to_owned())),
     });
-    let is_unobserved = (doubtful || is_stale) && is_responsive(&state.member, silence);
+    let is_unobserved = (doubtful || is_stale) && is_responsive(&state.member, unresponsive);
     Some(Instance {
         service,
         id,
@@ -245,7 +258,7 @@ fn parse_instance(
         health,
         is_live: reason.is_none(),
         is_doubtful: health == Health::Passing
-            && (is_unobserved || may_still_be_running(&state.member, silence)),
+            && (is_unobserved || may_still_be_running(&state.member, unresponsive)),
         reason,
         load,
         checked,

@@ -1,4 +1,6 @@
-//! The names of services and of their instances.
+//! The validated names of services and IDs of instances.
+//!
+//! Both are restricted to DNS labels, so that they can appear in DNS names and in keys without escaping.
 
 use std::fmt;
 use std::ops::Deref;
@@ -7,41 +9,43 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The name of a service, or the ID of an instance. As in DNS, it has 1 to 63 characters out of `a-z`, `0-9` and `-`.
+/// The name of a service, or the ID of an instance. Like a DNS label, it has 1 to 63 characters from `a-z`,
+/// `0-9` and `-`.
 ///
-/// Upper-case letters are read as lower-case ones, and white space around the text is dropped.
+/// Parsing converts upper-case letters to lower case, and removes surrounding whitespace.
 ///
-/// To compare a label with text, write the text first: `"web" == instance.service`.
+/// To compare a label with a string, put the string on the left: `"web" == instance.service`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(Arc<str>);
 
-/// Why a text is not a [`Label`].
+/// The reason why a string is not a valid [`Label`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LabelError {
-    /// The text is empty.
+    /// The string is empty.
     #[error("a service and an instance need a name: give 1 to 63 of a-z, 0-9 and -")]
     Empty,
-    /// The text is too long.
+    /// The string has this many characters, which is more than [`Label::MAX_LEN`].
     #[error("the name of a service, or the ID of an instance, can't have {0} characters: 63 are possible")]
     TooLong(usize),
-    /// The text has a character that a label cannot have.
+    /// The string contains this character, which labels do not allow.
     #[error("the name of a service, or the ID of an instance, can't have {0:?}: use a-z, 0-9 and -")]
     Character(char),
 }
 
 impl Label {
-    /// How many characters a label has at most.
+    /// The maximum number of characters in a label.
     pub const MAX_LEN: usize = 63;
 
-    /// Reads a label.
+    /// Parses a label, after trimming `text` and converting it to lower case.
     ///
     /// # Errors
-    /// The text is empty, is too long, or has a character that a label cannot have.
+    /// Returns a [`LabelError`] if `text` is empty, is too long, or contains a character other than letters,
+    /// digits and `-`.
     pub fn new(text: &str) -> Result<Self, LabelError> {
         let text = text.trim().to_ascii_lowercase();
-        let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        if let Some(wrong) = text.chars().find(|c| !is_plain(*c)) {
-            return Err(LabelError::Character(wrong));
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        if let Some(invalid_char) = text.chars().find(|c| !is_allowed(*c)) {
+            return Err(LabelError::Character(invalid_char));
         }
         match text.len() {
             0 => Err(LabelError::Empty),
@@ -50,7 +54,7 @@ impl Label {
         }
     }
 
-    /// The label as text.
+    /// Returns the label as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -79,8 +83,8 @@ impl AsRef<str> for Label {
     }
 }
 
-// A label stands on the right only. With another type on its right, `label == text.parse()?` would no longer say what to
-// parse.
+// There is deliberately no `PartialEq<str> for Label`, because it would break type inference in
+// `label == text.parse()?`.
 impl PartialEq<Label> for str {
     fn eq(&self, other: &Label) -> bool {
         *self == *other.0
@@ -94,14 +98,14 @@ impl PartialEq<Label> for &str {
 }
 
 impl Serialize for Label {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&self.0)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
     }
 }
 
 impl<'de> Deserialize<'de> for Label {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Self::new(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::new(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
@@ -116,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_those_of_dns_in_small_letters() {
+    fn accepts_only_dns_labels_and_normalises_case() {
         for text in ["web", "WEB", " Web\r\n"] {
             assert_eq!(Label::new(text).map(|label| label.to_string()), Ok("web".to_owned()));
         }
@@ -127,8 +131,8 @@ mod tests {
             "web" == web && *"web" == web && web.starts_with("we") && web == "web".parse().expect("a label")
         );
         assert_eq!(Label::new(" "), Err(LabelError::Empty));
-        for (text, wrong) in [("a_b", '_'), ("a b", ' '), ("a.b", '.'), ("é", 'é'), ("a/b", '/')] {
-            assert_eq!(Label::new(text), Err(LabelError::Character(wrong)));
+        for (text, invalid_char) in [("a_b", '_'), ("a b", ' '), ("a.b", '.'), ("é", 'é'), ("a/b", '/')] {
+            assert_eq!(Label::new(text), Err(LabelError::Character(invalid_char)));
         }
     }
 }

@@ -1,15 +1,16 @@
-//! Services, routing and load balancing, from what a Tidings node knows of its cluster.
+//! Service discovery, key routing, load balancing and rate limiting, computed from a Tidings node's view of
+//! its cluster.
 //!
-//! This crate only computes: it reads no clock, opens no socket and runs no node. Its caller passes in what a node
-//! knows. The crate `tidings` does that, and has these types, too.
+//! This crate performs no I/O: it reads no clock, opens no socket and runs no node. The caller passes in the
+//! node's state. The crate `tidings` does that for you, and re-exports these types.
 //!
-//! - An [`Instance`] is a running copy of a service. Its node publishes it under one of the node's own keys, as a
-//!   [`Registration`]. [`collect_instances`] reads the instances of all nodes.
-//! - A [`Directory`] says which instances may be named, and to which of them a request goes.
-//! - A [`Ring`] says which members own a key. All nodes that know the same members find the same owners. [`BoundedLoadRing`]
-//!   passes over owners that have too much to do.
-//! - A [`Picker`] chooses the instance that takes the next request.
-//! - A [`Quota`](limit::Quota) is a node's part in a limit that several nodes share.
+//! - An [`Instance`] is a running copy of a service. Its node publishes it as a [`Registration`] under one of
+//!   the node's own keys, and [`collect_instances`] reads the instances of all nodes.
+//! - A [`Directory`] decides which instances a lookup returns, and how requests are divided among zones.
+//! - A [`Ring`] assigns keys to members by rendezvous hashing, so all nodes that know the same members find
+//!   the same owners. A [`BoundedLoadRing`] also skips overloaded owners.
+//! - A [`Picker`] is a client-side load balancer, which chooses the instance for each request.
+//! - A [`Quota`](limit::Quota) is one node's share of a cluster-wide rate limit.
 
 mod bounded_load;
 mod compat;
@@ -42,7 +43,7 @@ pub use ring::{Ring, RingMemberSpec};
 pub use zone_picker::ZoneAwarePicker;
 pub use zone_routing::{TrafficShare, ZonePreference};
 
-// Earlier names, which programs may still use.
+// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {
     Assignment as Taken, BalancingStrategy as By, BoundedLoadRing as Bounded, ClientKind as Asker,

@@ -1,14 +1,16 @@
-//! One limit for several nodes: how much of it each of them may use now.
+//! A rate limit that several nodes share without a coordinator.
 //!
-//! Each node has a [`Ledger`], which all others read: with how much it began, and what it has given to each other node
-//! since. A node holds what it began with and what others gave it, less what it gave. It stops using a part before it
-//! tells that it gives it, so all parts together are the limit, however late or lost the news are (O'Neil, "The Escrow
-//! Transactional Method", 1986; Balegas et al., "Extending Eventually Consistent Cloud Databases for Enforcing Numeric
-//! Invariants", 2015).
+//! This is the escrow method (O'Neil, "The Escrow Transactional Method", 1986; Balegas et al., "Extending
+//! Eventually Consistent Cloud Databases for Enforcing Numeric Invariants", 2015), applied to a rate instead
+//! of a stock. Each node gossips a [`Ledger`] with its starting amount and the total that it has given to
+//! each other node. Its share is its starting amount, plus what it has received, minus what it has given. A
+//! node stops using an amount before it publishes the transfer, so the shares never exceed the limit because
+//! gossip is late or lost.
 //!
-//! A node that has more than its fair share gives to those that lack some. What nobody holds, since a node is gone, is
-//! taken in equal parts after a second. What is held twice, since two groups of nodes did not know each other, is given
-//! up. A limit that is new to all nodes does not wait for that second: see [`Quota::enable_fast_start`].
+//! A node with more than its fair share gives the surplus to nodes that are short. Capacity that no node
+//! holds, for example because a node is gone, is divided equally after one second. Capacity that is held
+//! twice, because two groups of nodes did not know each other, is given up. To avoid the one-second wait for
+//! a new limit, see [`Quota::enable_fast_start`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,77 +25,85 @@ use token_bucket::TokenBucket;
 mod demand;
 mod startup;
 mod token_bucket;
-// Earlier names, which programs may still use.
+// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {MIN_PUBLISH_INTERVAL as APART, PeerLedger as Other, fair_shares as shares, validate_rate as check};
 
 #[cfg(test)]
 mod tests;
 
-/// What a node tells of its part in a limit. It is the value of the node's key `limit/NAME`, as JSON.
+/// The record that a node publishes about its share of a rate limit. It is stored as JSON under the node's
+/// key `limit/NAME`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Ledger {
-    /// The limit for all nodes, in requests a second.
+    /// The cluster-wide limit that is configured on this node, in requests per second.
     pub limit: f64,
-    /// How many requests a second the node needs.
+    /// The node's estimated demand, in requests per second.
     pub demand: f64,
     /// A random number that identifies this ledger.
     pub id: u32,
-    /// With how much of the limit it began.
+    /// The ledger's starting amount in requests per second, before transfers to and from other ledgers.
     pub start: f64,
-    /// How much of it went to each other ledger since.
+    /// The total amount that this ledger has given to each other ledger, by ledger ID, in requests per
+    /// second.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub given: BTreeMap<u32, f64>,
 }
 
-/// The ledger of another node.
+/// Another node's ledger, and whether that node is reachable.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PeerLedger {
-    /// What it told last.
+    /// The ledger that the node published most recently.
     pub ledger: Ledger,
-    /// Since when the node is unreachable.
+    /// When the node became unreachable, or `None` if it is live.
     pub lost: Option<Moment>,
 }
 
-/// Why a limit is refused.
+/// The reason why the definition of a rate limit is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidLimit {
-    /// It is zero, negative, endless, or no number.
+    /// The rate is zero, negative, above 10¹² or NaN.
     #[error("{0} requests a second can't be a limit: give a number above 0, up to 1e12")]
     Rate(f64),
-    /// Its name is empty or too long, or has a control character.
+    /// The name is empty, is too long, or contains a control character.
     #[error("{0:?} can't be the name of a limit: give 1 to 128 bytes without control characters")]
     Name(String),
 }
 
-/// One node's part in a limit that it shares with others.
+/// One node's share of a cluster-wide rate limit.
+///
+/// Call [`try_acquire`](Self::try_acquire) for each request, and [`update`](Self::update) to exchange
+/// capacity with other nodes.
+///
+/// # Examples
 ///
 /// ```
 /// use tidings_core::Moment;
 /// use tidings_services::limit::Quota;
 ///
 /// let now = Moment::default();
-/// // There is no other node, so this one has all of it: ten requests a second.
+/// // This node is alone, so it holds the whole limit of ten requests per second.
 /// let mut quota = Quota::new(10.0, 7, true, now);
-/// assert_eq!(quota.take(1, now), Ok(()));
-/// let wait = quota.take(1, now).expect_err("the next one may come after a tenth of a second");
-/// assert_eq!(quota.take(1, now + wait), Ok(()));
+/// assert_eq!(quota.try_acquire(1, now), Ok(()));
+/// let wait = quota.try_acquire(1, now).expect_err("the next request has to wait a tenth of a second");
+/// assert_eq!(quota.try_acquire(1, now + wait), Ok(()));
 /// ```
 #[derive(Debug, Clone)]
 pub struct Quota {
-    /// The limit that this node was given.
+    /// The cluster-wide limit that is configured on this node, in requests per second.
     limit: f64,
-    /// What it tells, and since when.
+    /// This node's own ledger.
     ledger: Ledger,
+    /// When the ledger was last published, or `None` before the first update.
     published_at: Option<Moment>,
-    /// What each other ledger has given to this one.
+    /// The total amount that each other ledger has given to this one, by ledger ID.
     received_by_ledger: BTreeMap<u32, f64>,
-    /// Whether the ledger changed when it was too soon to tell.
+    /// Whether the ledger has a change that is waiting for [`MIN_PUBLISH_INTERVAL`] to pass.
     has_unpublished_change: bool,
     imbalance: Option<Imbalance>,
-    /// When this node last took a part of what nobody held.
+    /// When this node last acquired capacity that no ledger held.
     acquired_free_at: Option<Moment>,
     startup: Option<StartupState>,
     demand: DemandEstimator,
@@ -101,17 +111,18 @@ pub struct Quota {
     rng: Rng,
 }
 
-/// A difference between the limit and what all ledgers hold.
+/// A difference between the limit and the total that all ledgers hold. It is corrected if it persists.
 #[derive(Debug, Clone)]
 struct Imbalance {
-    /// How much nobody held before any node took its part, or how much was held twice if it is negative.
+    /// The capacity that no ledger held before any node acquired its part. A negative amount is capacity that
+    /// is held twice.
     amount: f64,
     detected_at: Moment,
-    /// The ledgers that `amount` accounts for.
+    /// The IDs of the peer ledgers that were counted in `amount`.
     ledger_ids: BTreeSet<u32>,
 }
 
-/// What a node knows of a ledger that counts.
+/// The current balance and demand of one active ledger, as computed by this node.
 #[derive(Debug)]
 struct LedgerBalance {
     id: u32,
@@ -120,71 +131,81 @@ struct LedgerBalance {
     is_live: bool,
 }
 
-/// The least time between two tellings.
+/// The minimum time between two publications of a node's ledger.
 pub const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
-/// How long something has to be free before it is taken, and held twice before it is given up. News take less.
+/// How long capacity must stay unheld before nodes acquire it. This is longer than a ledger takes to spread.
 const FREE_CAPACITY_DELAY: Duration = Duration::from_secs(1);
+/// How long capacity must stay held twice before nodes give it up. This is longer than a ledger takes to
+/// spread.
 const EXCESS_CAPACITY_DELAY: Duration = Duration::from_millis(300);
-/// What a node keeps that needs nothing, as a part of an equal share. So its first requests don't wait for others.
+/// The fraction of an equal share that an idle node keeps, so that its first requests need not wait for a
+/// transfer.
 const IDLE_SHARE_FRACTION: f64 = 0.02;
-/// Smaller parts of an equal share are not worth a message.
+/// The smallest fraction of an equal share that is worth a transfer or a publication.
 const MIN_TRANSFER_FRACTION: f64 = 0.02;
-/// How many others a ledger may name.
+/// The maximum number of entries in [`Ledger::given`] that a valid ledger may have.
 const MAX_LEDGER_RECIPIENTS: usize = 4_096;
 
 impl Ledger {
-    /// The prefix of the keys of all limits.
+    /// The prefix of all keys that hold ledgers.
     pub const PREFIX: &'static str = "limit/";
 
-    /// The ledger as the value of a key.
+    /// Serialises the ledger as the JSON value of its key.
     #[must_use]
     pub fn to_value(&self) -> Value {
         serde_json::to_vec(self).expect("numbers are JSON").into()
     }
 
-    /// Reads the value of a key. `None` if it is no ledger.
+    /// Parses the value of a ledger's key. Returns `None` if it is malformed, or if its numbers are out of
+    /// range.
     #[must_use]
     pub fn from_value(value: &Value) -> Option<Self> {
         let ledger: Self = serde_json::from_slice(value.as_bytes()).ok()?;
         let amounts = [ledger.demand, ledger.start].into_iter().chain(ledger.given.values().copied());
-        let is_sound = validate_rate(ledger.limit).is_ok()
+        let is_valid = validate_rate(ledger.limit).is_ok()
             && ledger.given.len() <= MAX_LEDGER_RECIPIENTS
             && amounts.into_iter().all(|amount| (0.0..=1e15).contains(&amount));
-        is_sound.then_some(ledger)
+        is_valid.then_some(ledger)
     }
 }
 
-/// Checks a limit in requests a second.
+/// Validates a rate limit, given in requests per second.
 ///
 /// # Errors
-/// No node could keep to it.
+/// Returns [`InvalidLimit::Rate`] unless `limit` is above 0 and at most 10¹².
 pub fn validate_rate(limit: f64) -> Result<(), InvalidLimit> {
     if limit > 0.0 && limit <= 1e12 { Ok(()) } else { Err(InvalidLimit::Rate(limit)) }
 }
 
-/// The fair shares of `all` for nodes with these demands. Who wants less than an equal share gets that, and the others
-/// share the rest. What nobody wants is shared equally.
+/// Divides `total` among nodes with the given `demands` by max-min fairness, and returns the shares in the
+/// same order.
+///
+/// A node that needs less than an equal share gets its demand, and the other nodes share the rest. Capacity
+/// beyond all demands is divided equally.
 #[must_use]
-pub fn fair_shares(all: f64, demands: &[f64]) -> Vec<f64> {
-    let mut order: Vec<_> = (0..demands.len()).collect();
-    order.sort_by(|a, b| demands[*a].total_cmp(&demands[*b]));
-    let mut rest = all;
+pub fn fair_shares(total: f64, demands: &[f64]) -> Vec<f64> {
+    let mut by_demand: Vec<_> = (0..demands.len()).collect();
+    by_demand.sort_by(|a, b| demands[*a].total_cmp(&demands[*b]));
+    let mut remaining = total;
     let mut shares = vec![0.0; demands.len()];
-    for (place, node) in order.iter().enumerate() {
-        shares[*node] = demands[*node].min(rest / count_as_f64(demands.len() - place));
-        rest -= shares[*node];
+    for (rank, index) in by_demand.iter().enumerate() {
+        shares[*index] = demands[*index].min(remaining / count_as_f64(demands.len() - rank));
+        remaining -= shares[*index];
     }
-    let more = rest.max(0.0) / count_as_f64(demands.len().max(1));
-    shares.into_iter().map(|share| share + more).collect()
+    let spare_per_node = remaining.max(0.0) / count_as_f64(demands.len().max(1));
+    shares.into_iter().map(|share| share + spare_per_node).collect()
 }
 
-fn count_as_f64(nodes: usize) -> f64 {
-    f64::from(u32::try_from(nodes).unwrap_or(u32::MAX))
+fn count_as_f64(count: usize) -> f64 {
+    f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }
 
 impl Quota {
-    /// A part in a limit of so many requests a second. If this node is alone, it has all of it at once. Otherwise it has one
-    /// request until others give it more. The random choices come from `seed`.
+    /// Creates this node's quota for a cluster-wide `limit`, in requests per second.
+    ///
+    /// If `is_alone` is true, the node starts with the whole limit. Otherwise it can admit only one request
+    /// until it gets a share. `seed` initialises the random number generator for ledger IDs, so it must
+    /// differ between nodes.
     #[must_use]
     pub fn new(limit: f64, seed: u64, is_alone: bool, now: Moment) -> Self {
         let mut rng = Rng::new(seed);
@@ -208,43 +229,46 @@ impl Quota {
         quota
     }
 
-    /// The limit that this node was given.
+    /// Returns the cluster-wide limit that is configured on this node, in requests per second.
     #[must_use]
     pub fn limit(&self) -> f64 {
         self.limit
     }
 
-    /// Changes the limit. If nodes have different ones, the lowest holds for all.
+    /// Changes the limit, with effect from the next [`update`](Self::update). If live nodes have different
+    /// limits, the lowest applies to all.
     pub fn set_limit(&mut self, limit: f64) {
         self.limit = limit;
     }
 
-    /// Admits a request that counts as `n`, or says after which time there may be room for it. A request that takes more than
-    /// a minute of the whole limit never has room: it gets [`Duration::MAX`].
+    /// Tries to admit a request that counts as `cost` requests, and records it as demand.
     ///
     /// # Errors
-    /// There is no room now.
-    pub fn try_acquire(&mut self, n: u32, now: Moment) -> Result<(), Duration> {
-        let n = f64::from(n);
-        if n <= 0.0 {
+    /// Returns how long to wait before calling [`retry_acquire`](Self::retry_acquire) if there is no capacity
+    /// now. The wait is [`Duration::MAX`] if `cost` exceeds one minute of the whole limit, because such a
+    /// request is never admitted.
+    pub fn try_acquire(&mut self, cost: u32, now: Moment) -> Result<(), Duration> {
+        let cost = f64::from(cost);
+        if cost <= 0.0 {
             return Ok(());
         }
-        if n > 60.0 * self.limit.max(1.0) {
+        if cost > 60.0 * self.limit.max(1.0) {
             return Err(Duration::MAX);
         }
-        self.demand.record_request(n);
-        self.bucket.try_acquire(n, now)
+        self.demand.record_request(cost);
+        self.bucket.try_acquire(cost, now)
     }
 
-    /// Asks again for a request for which there was no room before. It does not count as another one.
+    /// Retries a request that [`try_acquire`](Self::try_acquire) has rejected, without recording it as demand
+    /// again.
     ///
     /// # Errors
-    /// There still is no room.
-    pub fn retry_acquire(&mut self, n: u32, now: Moment) -> Result<(), Duration> {
-        self.bucket.try_acquire(f64::from(n), now)
+    /// Returns how long to wait before the next retry if there is still no capacity.
+    pub fn retry_acquire(&mut self, cost: u32, now: Moment) -> Result<(), Duration> {
+        self.bucket.try_acquire(f64::from(cost), now)
     }
 
-    /// How many requests a second this node may admit now.
+    /// Returns this node's current share of the limit, in requests per second.
     #[must_use]
     pub fn share(&self) -> f64 {
         let received: f64 = self.received_by_ledger.values().sum();
@@ -252,7 +276,8 @@ impl Quota {
         (self.ledger.start + received - given - self.claimed_amount()).max(0.0)
     }
 
-    /// Whether no request has come for a while, so that only news of others can change anything.
+    /// Returns whether the quota has had no recent requests and has no pending work. While it is idle,
+    /// [`update`](Self::update) is needed only when another node's ledger changes.
     #[must_use]
     pub fn is_idle(&self, now: Moment) -> bool {
         self.published_at.is_some()
@@ -261,37 +286,45 @@ impl Quota {
             && self.demand.is_idle(now)
     }
 
-    /// Takes what the other nodes tell, and returns what to tell them. An unreachable node keeps its part for as long as
-    /// `keep`, or until its ledger is gone if that is `None`. Call this when the others tell something, and every 50 ms
-    /// while requests come.
-    pub fn update(&mut self, others: &[&PeerLedger], keep: Option<Duration>, now: Moment) -> Option<Ledger> {
-        let is_kept = |lost: Moment| keep.is_none_or(|keep| now.since(lost) < keep);
-        let present: Vec<_> = others.iter().copied().filter(|other| other.lost.is_none_or(is_kept)).collect();
-        for other in &present {
-            if let Some(amount) = other.ledger.given.get(&self.ledger.id) {
-                let received = self.received_by_ledger.entry(other.ledger.id).or_default();
+    /// Rebalances this node's share against the ledgers of its `peers`. Returns this node's ledger if it has
+    /// to be published.
+    ///
+    /// An unreachable node keeps its share for `retention`, or until its ledger disappears if `retention` is
+    /// `None`. Call this method whenever a peer's ledger changes, and every 50 ms while requests arrive.
+    pub fn update(
+        &mut self,
+        peers: &[&PeerLedger],
+        retention: Option<Duration>,
+        now: Moment,
+    ) -> Option<Ledger> {
+        let is_retained = |lost_at: Moment| retention.is_none_or(|retention| now.since(lost_at) < retention);
+        let active_peers: Vec<_> =
+            peers.iter().copied().filter(|peer| peer.lost.is_none_or(is_retained)).collect();
+        for peer in &active_peers {
+            if let Some(amount) = peer.ledger.given.get(&self.ledger.id) {
+                let received = self.received_by_ledger.entry(peer.ledger.id).or_default();
                 *received = received.max(*amount);
             }
         }
-        let live = present.iter().filter(|other| other.lost.is_none());
-        let limit = live.clone().map(|other| other.ledger.limit).fold(self.limit, f64::min);
+        let live_peers = active_peers.iter().filter(|peer| peer.lost.is_none());
+        let limit = live_peers.clone().map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
         let demand = self.demand.estimate_rate(now) + self.bucket.debt(now);
-        self.advance_startup(limit, &present, now);
-        let mut is_news = self.published_at.is_none();
-        if self.published_at.is_none_or(|told| now.since(told) >= MIN_PUBLISH_INTERVAL) {
-            let ids: BTreeSet<_> = present.iter().map(|other| other.ledger.id).collect();
-            let is_expired = |id: &u32| others.iter().any(|other| other.ledger.id == *id);
-            is_news |= self.settle_absent_ledgers(&ids, is_expired);
-            is_news |= self.correct_imbalance(limit, &present, now);
-            is_news |= self.claim_free_capacity(limit, demand, &present, now);
-            is_news |= std::mem::take(&mut self.has_unpublished_change);
+        self.advance_startup(limit, &active_peers, now);
+        let mut should_publish = self.published_at.is_none();
+        if self.published_at.is_none_or(|published_at| now.since(published_at) >= MIN_PUBLISH_INTERVAL) {
+            let active_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
+            let is_expired = |id: &u32| peers.iter().any(|peer| peer.ledger.id == *id);
+            should_publish |= self.settle_absent_ledgers(&active_ids, is_expired);
+            should_publish |= self.correct_imbalance(limit, &active_peers, now);
+            should_publish |= self.claim_free_capacity(limit, demand, &active_peers, now);
+            should_publish |= std::mem::take(&mut self.has_unpublished_change);
             // A provisional share may have to be surrendered, which is impossible once it is given away.
             let is_provisional = self.published_at.is_none() && self.startup.is_some();
-            is_news |= !is_provisional && self.transfer_surplus(limit, demand, &present);
-            is_news |= self.ledger.limit.total_cmp(&self.limit).is_ne();
+            should_publish |= !is_provisional && self.transfer_surplus(limit, demand, &active_peers);
+            should_publish |= self.ledger.limit.total_cmp(&self.limit).is_ne();
         }
-        self.configure_bucket(limit, 1 + live.count(), now);
-        if !is_news {
+        self.configure_bucket(limit, 1 + live_peers.count(), now);
+        if !should_publish {
             return None;
         }
         self.ledger.limit = self.limit;
@@ -300,22 +333,33 @@ impl Quota {
         Some(self.ledger.clone())
     }
 
-    /// Sets how many requests the bucket admits. What it saves while nothing comes is a fortieth of a second's requests of
-    /// an equal share and of its own. That is a twentieth of the limit for all nodes together.
-    fn configure_bucket(&mut self, limit: f64, nodes: usize, now: Moment) {
+    /// Sets the token bucket's rate to this node's share.
+    ///
+    /// The burst capacity is 1/40 of a second's worth of both an equal share and the node's own share. For
+    /// all nodes together, that adds up to 1/20 of the limit.
+    fn configure_bucket(&mut self, limit: f64, node_count: usize, now: Moment) {
         let share = self.share();
-        self.bucket.set_rate_and_capacity(share, (limit / count_as_f64(nodes) + share) / 40.0, now);
+        self.bucket.set_rate_and_capacity(share, (limit / count_as_f64(node_count) + share) / 40.0, now);
     }
 
-    /// Takes over what went to and came from ledgers that are gone. If one is only out of reach, it may come back, and must
-    /// not find what it gave to this ledger: so that ends, too.
-    fn settle_absent_ledgers(&mut self, present: &BTreeSet<u32>, is_expired: impl Fn(&u32) -> bool) -> bool {
-        let known = self.received_by_ledger.keys().chain(self.ledger.given.keys());
-        let absent: BTreeSet<_> = known.filter(|id| !present.contains(id)).copied().collect();
-        if absent.is_empty() {
+    /// Folds the transfers to and from ledgers that are no longer active into this ledger's starting amount.
+    /// Returns whether the ledger changed.
+    ///
+    /// A ledger for which `is_expired` is true belongs to an unreachable node that may return, and that node
+    /// must not count its old transfers with this ledger again. In that case this node starts a new ledger
+    /// with a new ID.
+    fn settle_absent_ledgers(
+        &mut self,
+        active_ids: &BTreeSet<u32>,
+        is_expired: impl Fn(&u32) -> bool,
+    ) -> bool {
+        let counterparty_ids = self.received_by_ledger.keys().chain(self.ledger.given.keys());
+        let absent_ids: BTreeSet<_> =
+            counterparty_ids.filter(|id| !active_ids.contains(id)).copied().collect();
+        if absent_ids.is_empty() {
             return false;
         }
-        if absent.iter().any(is_expired) {
+        if absent_ids.iter().any(is_expired) {
             self.ledger.start = round_amount(self.share(), self.limit);
             self.ledger.id = random_ledger_id(&mut self.rng);
             self.ledger.given = BTreeMap::new();
@@ -323,7 +367,7 @@ impl Quota {
             self.startup = None;
             return true;
         }
-        for id in absent {
+        for id in absent_ids {
             let received = self.received_by_ledger.remove(&id).unwrap_or_default();
             self.ledger.start += received - self.ledger.given.remove(&id).unwrap_or_default();
         }
@@ -331,117 +375,128 @@ impl Quota {
         true
     }
 
-    /// How much of the limit all ledgers hold together.
-    fn total_held(&self, present: &[&PeerLedger]) -> f64 {
-        let ids: BTreeSet<_> = present.iter().map(|other| other.ledger.id).chain([self.ledger.id]).collect();
-        let lost = |ledger: &Ledger| -> f64 {
-            ledger.given.iter().filter(|(id, _)| !ids.contains(id)).map(|(_, amount)| amount).sum()
+    /// Returns the total capacity that this ledger and those of `active_peers` hold.
+    fn total_held(&self, active_peers: &[&PeerLedger]) -> f64 {
+        let active_ids: BTreeSet<_> =
+            active_peers.iter().map(|peer| peer.ledger.id).chain([self.ledger.id]).collect();
+        let given_to_absent = |ledger: &Ledger| -> f64 {
+            ledger.given.iter().filter(|(id, _)| !active_ids.contains(id)).map(|(_, amount)| amount).sum()
         };
-        let ledgers = present.iter().map(|other| &other.ledger).chain([&self.ledger]);
-        ledgers.map(|ledger| ledger.start - lost(ledger)).sum()
+        let ledgers = active_peers.iter().map(|peer| &peer.ledger).chain([&self.ledger]);
+        ledgers.map(|ledger| ledger.start - given_to_absent(ledger)).sum()
     }
 
-    /// Takes a part of what nobody has held for a while, or gives up a part of what is held twice.
-    fn correct_imbalance(&mut self, limit: f64, present: &[&PeerLedger], now: Moment) -> bool {
-        let all = self.total_held(present);
-        let free = limit - all;
-        // Right after this node took its part, the rest belongs to nodes that are about to take theirs.
-        let is_for_others =
-            free > 0.0 && self.acquired_free_at.is_some_and(|at| now.since(at) < FREE_CAPACITY_DELAY);
-        if free.abs() < limit / 1_000.0 || is_for_others {
+    /// Corrects a persistent difference between the limit and the total held, by acquiring part of the free
+    /// capacity or giving up part of the excess. Returns whether the ledger changed.
+    fn correct_imbalance(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> bool {
+        let total_held = self.total_held(active_peers);
+        let free = limit - total_held;
+        // Just after this node has acquired its part, the rest belongs to nodes that are about to acquire
+        // theirs.
+        let is_reserved_for_peers = free > 0.0
+            && self.acquired_free_at.is_some_and(|acquired_at| now.since(acquired_at) < FREE_CAPACITY_DELAY);
+        if free.abs() < limit / 1_000.0 || is_reserved_for_peers {
             self.imbalance = None;
             return false;
         }
-        let ledgers: BTreeSet<_> = present.iter().map(|other| other.ledger.id).collect();
+        let ledger_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
         let same_sign = |imbalance: &&mut Imbalance| (imbalance.amount > 0.0) == (free > 0.0);
         let Some(imbalance) = self.imbalance.as_mut().filter(same_sign) else {
-            self.imbalance = Some(Imbalance { amount: free, detected_at: now, ledger_ids: ledgers });
+            self.imbalance = Some(Imbalance { amount: free, detected_at: now, ledger_ids });
             return false;
         };
-        if free > 0.0 && !ledgers.is_subset(&imbalance.ledger_ids) {
-            // A new ledger began with a share of what was free.
+        if free > 0.0 && !ledger_ids.is_subset(&imbalance.ledger_ids) {
+            // A new ledger has started with some of the free capacity.
             imbalance.amount = imbalance.amount.min(free);
-            imbalance.ledger_ids = ledgers;
+            imbalance.ledger_ids = ledger_ids;
         }
-        if now.since(imbalance.detected_at)
-            < if free > 0.0 { FREE_CAPACITY_DELAY } else { EXCESS_CAPACITY_DELAY }
-        {
+        let delay = if free > 0.0 { FREE_CAPACITY_DELAY } else { EXCESS_CAPACITY_DELAY };
+        if now.since(imbalance.detected_at) < delay {
             return false;
         }
         if free > 0.0 {
-            let part = self.acquire_free_capacity(limit, present, now);
-            self.add_provisional_share(part);
+            let acquired = self.acquire_free_capacity(limit, active_peers, now);
+            self.add_provisional_share(acquired);
         } else {
             let excess = imbalance.amount;
             self.ledger.start =
-                round_amount(self.ledger.start + (excess * self.share() / all).max(free), limit);
+                round_amount(self.ledger.start + (excess * self.share() / total_held).max(free), limit);
             self.imbalance = None;
         }
         true
     }
 
-    /// Adds this node's part of what nobody holds to its ledger, and returns how much that is.
-    fn acquire_free_capacity(&mut self, limit: f64, present: &[&PeerLedger], now: Moment) -> f64 {
+    /// Adds this node's part of the free capacity to its ledger, and returns the amount added.
+    fn acquire_free_capacity(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> f64 {
         let Some(imbalance) = self.imbalance.take() else { return 0.0 };
-        let live = count_as_f64(1 + present.iter().filter(|other| other.lost.is_none()).count());
-        // All do the same at about the same time. Whoever is late sees less than there was at first, and takes its part of
-        // that.
-        let mut part = (imbalance.amount / live).min(limit - self.total_held(present));
+        let live_count = count_as_f64(1 + active_peers.iter().filter(|peer| peer.lost.is_none()).count());
+        // All nodes do this at about the same time. A late node sees less free capacity than there was, so
+        // the part is computed from the original amount, and capped at what is still free.
+        let mut acquired = (imbalance.amount / live_count).min(limit - self.total_held(active_peers));
         if self.startup.is_some() {
-            // Nodes that began without a provisional share, as those of earlier releases do, take a whole equal share.
-            part = part.min(limit / live - self.ledger.start).max(0.0);
+            // Leave enough for nodes that started without a provisional share, such as those of earlier
+            // releases, because they acquire a whole equal share.
+            acquired = acquired.min(limit / live_count - self.ledger.start).max(0.0);
         }
-        self.ledger.start = round_amount(self.ledger.start + part, limit);
+        self.ledger.start = round_amount(self.ledger.start + acquired, limit);
         self.acquired_free_at = Some(now);
-        part
+        acquired
     }
 
-    /// Gives to those that lack something. Returns whether there is something to tell: that, or what this node lacks.
-    fn transfer_surplus(&mut self, limit: f64, demand: f64, present: &[&PeerLedger]) -> bool {
-        let holders = self.ledger_balances(demand, present);
-        let live: Vec<_> = holders.iter().filter(|holder| holder.is_live).collect();
-        let equal = limit / count_as_f64(live.len());
+    /// Gives this node's surplus to the live nodes that are short of capacity.
+    ///
+    /// Returns whether the ledger has to be published, which is the case after a transfer, or if this node's
+    /// demand has changed while some node is short.
+    fn transfer_surplus(&mut self, limit: f64, demand: f64, active_peers: &[&PeerLedger]) -> bool {
+        let balances = self.ledger_balances(demand, active_peers);
+        let live_balances: Vec<_> = balances.iter().filter(|ledger| ledger.is_live).collect();
+        let equal_share = limit / count_as_f64(live_balances.len());
         let demands: Vec<_> =
-            live.iter().map(|holder| holder.demand.max(IDLE_SHARE_FRACTION * equal)).collect();
-        let all = live.iter().map(|holder| holder.balance).sum();
-        let fair = fair_shares(all, &demands);
-        let lacks = |place: usize| {
-            demands[place].min(fair[place]) - live[place].balance > MIN_TRANSFER_FRACTION * equal
+            live_balances.iter().map(|ledger| ledger.demand.max(IDLE_SHARE_FRACTION * equal_share)).collect();
+        let total_balance = live_balances.iter().map(|ledger| ledger.balance).sum();
+        let fair_share = fair_shares(total_balance, &demands);
+        let is_short = |index: usize| {
+            demands[index].min(fair_share[index]) - live_balances[index].balance
+                > MIN_TRANSFER_FRACTION * equal_share
         };
-        // This node is the first one.
-        let has_more = live[0].balance - fair[0];
-        let is_other = (self.ledger.demand - demand).abs() > MIN_TRANSFER_FRACTION * equal;
-        let poor: Vec<_> = (1..live.len()).filter(|place| lacks(*place)).collect();
-        if has_more < MIN_TRANSFER_FRACTION * equal || poor.is_empty() {
-            return is_other && (lacks(0) || !poor.is_empty());
+        // Index 0 is this node.
+        let own_surplus = live_balances[0].balance - fair_share[0];
+        let has_demand_changed = (self.ledger.demand - demand).abs() > MIN_TRANSFER_FRACTION * equal_share;
+        let recipients: Vec<_> = (1..live_balances.len()).filter(|index| is_short(*index)).collect();
+        if own_surplus < MIN_TRANSFER_FRACTION * equal_share || recipients.is_empty() {
+            return has_demand_changed && (is_short(0) || !recipients.is_empty());
         }
-        let more = (0..live.len()).map(|place| (live[place].balance - fair[place]).max(0.0)).sum::<f64>();
-        for place in poor {
-            let amount = (fair[place] - live[place].balance) * has_more / more;
-            let given = self.ledger.given.entry(live[place].id).or_default();
+        let total_surplus = (0..live_balances.len())
+            .map(|index| (live_balances[index].balance - fair_share[index]).max(0.0))
+            .sum::<f64>();
+        for index in recipients {
+            let amount = (fair_share[index] - live_balances[index].balance) * own_surplus / total_surplus;
+            let given = self.ledger.given.entry(live_balances[index].id).or_default();
             *given = round_amount(*given + amount, limit);
         }
         true
     }
 
-    /// What each ledger holds, this one first.
-    fn ledger_balances(&self, demand: f64, present: &[&PeerLedger]) -> Vec<LedgerBalance> {
+    /// Computes the balance of each active ledger, starting with this node's own.
+    fn ledger_balances(&self, demand: f64, active_peers: &[&PeerLedger]) -> Vec<LedgerBalance> {
         let mut received: BTreeMap<u32, f64> = BTreeMap::new();
-        for ledger in present.iter().map(|other| &other.ledger).chain([&self.ledger]) {
-            ledger.given.iter().for_each(|(id, amount)| *received.entry(*id).or_default() += amount);
+        for ledger in active_peers.iter().map(|peer| &peer.ledger).chain([&self.ledger]) {
+            for (id, amount) in &ledger.given {
+                *received.entry(*id).or_default() += amount;
+            }
         }
-        let holds = |ledger: &Ledger| {
+        let balance_of = |ledger: &Ledger| {
             let received = received.get(&ledger.id).copied().unwrap_or_default();
             (ledger.start + received - ledger.given.values().sum::<f64>()).max(0.0)
         };
-        let own = LedgerBalance { id: self.ledger.id, demand, balance: self.share(), is_live: true };
-        let others = present.iter().map(|PeerLedger { ledger, lost }| LedgerBalance {
+        let own_balance = LedgerBalance { id: self.ledger.id, demand, balance: self.share(), is_live: true };
+        let peer_balances = active_peers.iter().map(|PeerLedger { ledger, lost }| LedgerBalance {
             id: ledger.id,
             demand: ledger.demand,
-            balance: holds(ledger),
+            balance: balance_of(ledger),
             is_live: lost.is_none(),
         });
-        [own].into_iter().chain(others).collect()
+        [own_balance].into_iter().chain(peer_balances).collect()
     }
 }
 
@@ -449,7 +504,8 @@ fn random_ledger_id(rng: &mut Rng) -> u32 {
     u32::try_from(rng.next_u64() >> 32).unwrap_or_default()
 }
 
-/// `amount` with as many decimals as a part of `limit` needs, so that it takes few bytes.
+/// Rounds `amount` to about six significant digits of `limit`, which keeps the ledger's JSON short. Negative
+/// amounts become zero.
 fn round_amount(amount: f64, limit: f64) -> f64 {
     let mut scale = 1.0;
     while limit * scale < 1e5 && scale < 1e12 {

@@ -1,4 +1,6 @@
-//! Instances whose health check did not survive a restart of their node.
+//! Marks instances as failing when their health check did not survive a restart of their node.
+//!
+//! Otherwise such an instance would keep its last health forever, although nothing checks it.
 
 use serde_json::{Value as Json, json};
 use tidings_core::Value;
@@ -7,18 +9,21 @@ use crate::registration::{Health, Registration};
 
 const LOST_CHECK_REASON: &str = "its check was lost in a restart";
 
-/// Fails the instance that a key registers with `value`, because nothing runs its check any more. Returns the new value, which
-/// keeps the fields that this release does not know.
+/// Marks the serialised registration `value` as failing, because its health check no longer runs. Returns the
+/// new value, which preserves fields that this release does not know.
 ///
-/// Returns `None` if the value stays as it is: it claims no check, is in maintenance, or is not a registration.
+/// Returns `None` if there is nothing to change: the instance has no check, is in maintenance, or `value` is
+/// not a valid registration.
 #[must_use]
 pub fn mark_check_lost(value: &Value) -> Option<Value> {
-    Registration::from_value(value)
-        .filter(|read| read.checked == Some(true) && read.health != Health::Maintenance)?;
+    let registration = Registration::from_value(value)?;
+    if registration.checked != Some(true) || registration.health == Health::Maintenance {
+        return None;
+    }
     let mut fields: serde_json::Map<_, _> = serde_json::from_slice(value.as_bytes()).ok()?;
     fields.insert("health".to_owned(), json!(Health::Failing));
     fields.insert("reason".to_owned(), json!(LOST_CHECK_REASON));
-    // Consul's clients see only these results, each of which is `[id, name, status, output]`.
+    // Consul clients see only these check results, each of which is `[id, name, status, output]`.
     let checks = fields.get_mut("consul").and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
     for check in checks.into_iter().flatten().filter_map(Json::as_array_mut) {
         if let [_, _, status, output, ..] = check.as_mut_slice() {
@@ -34,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_instance_that_claims_a_check_fails() {
+    fn fails_only_checked_instances_that_are_not_in_maintenance() {
         let checked = r#"{"port":80,"checked":true,"consul":{"Checks":[["a","b","passing",""]]},"later":1}"#;
         let failed = mark_check_lost(&Value::from(checked)).expect("it claims a check");
         let expected = json!({
@@ -42,13 +47,13 @@ mod tests {
             "consul": {"Checks": [["a", "b", "critical", LOST_CHECK_REASON]]},
         });
         assert_eq!(serde_json::from_slice::<Json>(failed.as_bytes()).ok(), Some(expected));
-        for other in [
+        for unchanged in [
             r#"{"port":80}"#,
             r#"{"port":80,"checked":false}"#,
             r#"{"port":80,"checked":true,"health":"maintenance"}"#,
             "10.0.0.7:80",
         ] {
-            assert_eq!(mark_check_lost(&Value::from(other)), None, "{other}");
+            assert_eq!(mark_check_lost(&Value::from(unchanged)), None, "{unchanged}");
         }
     }
 }

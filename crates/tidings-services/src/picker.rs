@@ -1,4 +1,8 @@
-//! Chooses the instance that takes the next request.
+//! Client-side load balancing among the instances of a service.
+//!
+//! The default strategy follows Dahlin, "Interpreting Stale Load Information" (2000), because gossiped load
+//! reports are always somewhat out of date. The power of two choices, least load, weighted round robin and
+//! weighted random are also available.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,76 +13,82 @@ use tidings_core::{Moment, Rng};
 
 use crate::instance::{Instance, Load, usable_instances};
 
-/// Chooses among the live instances of a service, for one caller.
+/// A client-side load balancer, which chooses among the live instances of a service for one caller.
 ///
-/// By default, it takes into account how old the load figures are (Dahlin, "Interpreting Stale Load Information",
-/// 2000). Since an old figure was reported, many requests have come, and most of them went to instances that had little
-/// to do then. So with fresh figures, requests go to the least loaded instance. With old figures, they go to all
-/// instances in turn. In between, the less loaded an instance is, the more requests it gets.
+/// Call [`update`](Self::update) whenever the instances change, [`pick`](Self::pick) for each request, and
+/// [`release`](Self::release) when the request has finished.
+///
+/// The default strategy accounts for the age of the load reports (Dahlin, "Interpreting Stale Load
+/// Information", 2000), because an instance that was idle some time ago has probably received many requests
+/// since. With fresh reports, requests go to the least loaded instance. With old reports, they go to all
+/// instances in turn. In between, less loaded instances get more requests.
 #[derive(Debug)]
 pub struct Picker {
     strategy: BalancingStrategy,
     rng: Rng,
-    /// The live instances, in the order in which they were given.
+    /// The usable instances, in the order in which they were passed to `update`.
     backends: Vec<Backend>,
-    /// How many callers choose among them, this one included.
+    /// The number of callers that balance over these instances, including this one.
     caller_count: f64,
-    /// How many requests this caller makes in a second.
+    /// A moving average of this caller's requests per second.
     request_rate: f64,
     last_request_at: Option<Moment>,
 }
 
-/// How a [`Picker`] chooses an instance.
+/// The algorithm by which a [`Picker`] chooses an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[non_exhaustive]
 pub enum BalancingStrategy {
-    /// By load, if the load figures are fresh enough. Otherwise in turn.
+    /// Prefers less loaded instances while the load reports are fresh, and approaches round robin as they
+    /// age.
     #[default]
     Adaptive,
-    /// The less loaded one of two random instances.
+    /// Chooses the less loaded of two random instances (the power of two choices).
     TwoChoices,
-    /// The least loaded instance. Callers that know the same load figures choose the same one, until their own requests
-    /// have filled it.
+    /// Chooses the least loaded instance. Callers with the same load reports all choose the same instance,
+    /// until their own requests have raised its load.
     LeastLoad,
-    /// All instances in turn, in proportion to their weights.
+    /// Chooses the instances in turn, in proportion to their weights.
     RoundRobin,
-    /// A random instance, in proportion to the weights.
+    /// Chooses a random instance, with a probability proportional to its weight.
     Random,
 }
 
-/// A text that names no way to choose.
+/// The error for a string that is not the name of a [`BalancingStrategy`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("give adaptive, two-choices, least-load, round-robin or random")]
 pub struct ParseStrategyError;
 
-/// What a caller knows of an instance.
+/// The load balancer's state for one instance.
 #[derive(Debug)]
 struct Backend {
     instance: Arc<Instance>,
     weight: f64,
-    /// The last load figure, and when it came.
+    /// The instance's most recent load report, if it has one.
     load: Option<Load>,
     load_received_at: Moment,
-    /// How many requests of this caller are under way there, and how many were when the load figure came.
+    /// The number of this caller's requests that are in flight at the instance.
     in_flight: u32,
+    /// The value of `in_flight` when the load report arrived. The report is assumed to include those
+    /// requests.
     in_flight_at_load_report: u32,
-    /// How much of the next request the instance has earned.
+    /// The credit for smooth weighted round robin. The backend with the most credit gets the next request.
     round_robin_credit: f64,
 }
 
-/// The estimate of requests since the last load figures is multiplied by this. If the estimate is too high, the load is
-/// spread too evenly. If it is too low, requests pile up at few instances.
+/// The safety factor for the estimated number of requests since the last load reports. An overestimate only
+/// spreads the load too evenly, whereas an underestimate piles requests onto a few instances.
 const REQUEST_ESTIMATE_FACTOR: f64 = 2.0;
-/// The time over which the caller's rate is averaged, in seconds.
+/// The time constant of the moving average of the caller's request rate, in seconds.
 const RATE_WINDOW_SECONDS: f64 = 2.0;
 
 impl Picker {
-    /// A picker that knows no instance yet. Callers with different seeds do not all choose the same instance at the
-    /// same time.
+    /// Creates a picker without instances. Give each caller a different `seed`, so that callers do not all
+    /// choose the same instance at the same time.
     #[must_use]
-    pub fn new(by: BalancingStrategy, seed: u64) -> Self {
+    pub fn new(strategy: BalancingStrategy, seed: u64) -> Self {
         Self {
-            strategy: by,
+            strategy,
             rng: Rng::new(seed),
             backends: Vec::new(),
             caller_count: 1.0,
@@ -87,41 +97,46 @@ impl Picker {
         }
     }
 
-    /// Sets the instances to choose among: the live ones of `instances`, or the doubtful ones if none is live. `callers` is how
-    /// many callers choose among them, this one included. Requests that are under way at instances that stay still count.
-    pub fn update(&mut self, instances: &[Instance], callers: usize, now: Moment) {
-        self.update_from_iter(instances, callers, now);
+    /// Replaces the candidates with the live `instances`, or with the doubtful ones if none is live.
+    ///
+    /// `caller_count` is the number of callers that balance over these instances, including this one.
+    /// Instances that remain candidates keep their count of requests in flight.
+    pub fn update(&mut self, instances: &[Instance], caller_count: usize, now: Moment) {
+        self.update_from_iter(instances, caller_count, now);
     }
 
-    /// The same for instances that are not next to each other.
+    /// Does the same as [`update`](Self::update), for instances that are not in one slice.
     pub(crate) fn update_from_iter<'a>(
         &mut self,
         instances: impl IntoIterator<Item = &'a Instance>,
-        callers: usize,
+        caller_count: usize,
         now: Moment,
     ) {
-        self.caller_count = f64::from(u32::try_from(callers.max(1)).unwrap_or(u32::MAX));
-        let mut known = std::mem::take(&mut self.backends);
+        self.caller_count = f64::from(u32::try_from(caller_count.max(1)).unwrap_or(u32::MAX));
+        let mut previous_backends = std::mem::take(&mut self.backends);
         for instance in usable_instances(instances) {
-            let found = known.iter().position(|server| server.instance.has_same_identity(instance));
-            let mut server =
-                found.map_or_else(|| self.new_backend(instance, now), |place| known.swap_remove(place));
-            if instance.load != server.load {
-                server.load = instance.load;
-                server.load_received_at = now;
-                server.in_flight_at_load_report = server.in_flight;
+            let previous_index =
+                previous_backends.iter().position(|backend| backend.instance.has_same_identity(instance));
+            let mut backend = match previous_index {
+                Some(index) => previous_backends.swap_remove(index),
+                None => self.new_backend(instance, now),
+            };
+            if instance.load != backend.load {
+                backend.load = instance.load;
+                backend.load_received_at = now;
+                backend.in_flight_at_load_report = backend.in_flight;
             }
-            if *server.instance != *instance {
-                server.instance = Arc::new(instance.clone());
-                server.weight = f64::from(instance.weight);
+            if *backend.instance != *instance {
+                backend.instance = Arc::new(instance.clone());
+                backend.weight = f64::from(instance.weight);
             }
-            self.backends.push(server);
+            self.backends.push(backend);
         }
     }
 
     fn new_backend(&mut self, instance: &Instance, now: Moment) -> Backend {
-        #[allow(clippy::cast_precision_loss)] // A random part needs no more bits.
-        let credit = -(self.rng.random_below(1_000) as f64) / 1_000.0;
+        #[allow(clippy::cast_precision_loss)] // The number is below 1,000, so the cast is exact.
+        let initial_credit = -(self.rng.random_below(1_000) as f64) / 1_000.0;
         Backend {
             instance: Arc::new(instance.clone()),
             weight: f64::from(instance.weight),
@@ -129,152 +144,174 @@ impl Picker {
             load_received_at: now,
             in_flight: 0,
             in_flight_at_load_report: 0,
-            round_robin_credit: credit,
+            round_robin_credit: initial_credit,
         }
     }
 
-    /// The instance that takes the next request at `now`. `None` if no instance is live. Call [`release`](Self::release) when
-    /// the request is over.
+    /// Chooses the instance for a request that starts at `now`, or returns `None` if there are no candidates.
+    ///
+    /// Call [`release`](Self::release) when the request has finished.
     pub fn pick(&mut self, now: Moment) -> Option<Arc<Instance>> {
         self.record_request(now);
-        let place = match self.strategy {
+        let index = match self.strategy {
             _ if self.backends.is_empty() => return None,
             BalancingStrategy::Adaptive => {
                 let shares = self.adaptive_shares(now);
                 self.pick_round_robin(&shares)
             }
             BalancingStrategy::RoundRobin => {
-                let weights: f64 = self.backends.iter().map(|server| server.weight).sum();
-                let shares: Vec<_> = self.backends.iter().map(|server| server.weight / weights).collect();
+                let total_weight: f64 = self.backends.iter().map(|backend| backend.weight).sum();
+                let shares: Vec<_> =
+                    self.backends.iter().map(|backend| backend.weight / total_weight).collect();
                 self.pick_round_robin(&shares)
             }
             BalancingStrategy::TwoChoices => {
-                let one = self.pick_random();
-                let other = self.pick_random();
-                let usual = self.mean_load();
-                if self.backends[one].weighted_load(usual) <= self.backends[other].weighted_load(usual) {
-                    one
+                let first = self.pick_random();
+                let second = self.pick_random();
+                let mean_load = self.mean_load();
+                if self.backends[first].weighted_load(mean_load)
+                    <= self.backends[second].weighted_load(mean_load)
+                {
+                    first
                 } else {
-                    other
+                    second
                 }
             }
             BalancingStrategy::LeastLoad => self.pick_least_loaded(),
             BalancingStrategy::Random => self.pick_random(),
         };
-        let server = &mut self.backends[place];
-        server.in_flight += 1;
-        Some(Arc::clone(&server.instance))
+        let backend = &mut self.backends[index];
+        backend.in_flight += 1;
+        Some(Arc::clone(&backend.instance))
     }
 
-    /// Ends a request that `instance` took.
+    /// Records that a request to `instance` has finished. Does nothing if the instance is no longer a
+    /// candidate.
     pub fn release(&mut self, instance: &Instance) {
-        if let Some(server) =
-            self.backends.iter_mut().find(|server| server.instance.has_same_identity(instance))
+        if let Some(backend) =
+            self.backends.iter_mut().find(|backend| backend.instance.has_same_identity(instance))
         {
-            server.in_flight = server.in_flight.saturating_sub(1);
-            server.in_flight_at_load_report = server.in_flight_at_load_report.min(server.in_flight);
+            backend.in_flight = backend.in_flight.saturating_sub(1);
+            backend.in_flight_at_load_report = backend.in_flight_at_load_report.min(backend.in_flight);
         }
     }
 
-    /// The instances to choose among.
+    /// Returns the instances among which the picker currently chooses.
     #[must_use]
     pub fn instances(&self) -> Vec<Arc<Instance>> {
-        self.backends.iter().map(|server| Arc::clone(&server.instance)).collect()
+        self.backends.iter().map(|backend| Arc::clone(&backend.instance)).collect()
     }
 
-    /// Updates the rate of this caller for a request at `now`.
+    /// Updates the moving average of this caller's request rate for a request at `now`.
     fn record_request(&mut self, now: Moment) {
-        let since = self.last_request_at.map_or(RATE_WINDOW_SECONDS, |last| now.since(last).as_secs_f64());
+        let elapsed_seconds = self
+            .last_request_at
+            .map_or(RATE_WINDOW_SECONDS, |last_request_at| now.since(last_request_at).as_secs_f64());
         self.request_rate =
-            self.request_rate * libm::exp(-since / RATE_WINDOW_SECONDS) + 1.0 / RATE_WINDOW_SECONDS;
+            self.request_rate * libm::exp(-elapsed_seconds / RATE_WINDOW_SECONDS) + 1.0 / RATE_WINDOW_SECONDS;
         self.last_request_at = Some(now);
     }
 
-    /// Which part of the next requests each server should get. All requests since the last load figures are taken to
-    /// have brought the least loaded servers to one level. Each server gets what it lacked to that level.
+    /// Computes the fraction of the next requests that each backend should get.
+    ///
+    /// This is water filling: the requests expected since the last load reports raise the least loaded
+    /// backends to a common level, and each backend's share is proportional to its distance from that level.
     fn adaptive_shares(&self, now: Moment) -> Vec<f64> {
-        let ages: Vec<_> = self.backends.iter().filter_map(|server| server.load_age(now)).collect();
-        let all = u32::try_from(ages.len()).unwrap_or(u32::MAX).max(1);
-        let age = (ages.iter().sum::<Duration>() / all).as_secs_f64();
-        let came = (REQUEST_ESTIMATE_FACTOR * self.request_rate * self.caller_count * age).max(1.0);
-        let usual = self.mean_load();
-        let mut levels: Vec<_> =
-            self.backends.iter().map(|server| (server.weighted_load(usual), server.weight)).collect();
-        levels.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-        let mut weights = 0.0;
-        let mut loads = 0.0;
-        let mut level = 0.0;
-        for (own, weight) in levels {
-            if weights > 0.0 && own >= level {
+        let ages: Vec<_> = self.backends.iter().filter_map(|backend| backend.load_age(now)).collect();
+        let report_count = u32::try_from(ages.len()).unwrap_or(u32::MAX).max(1);
+        let mean_age = (ages.iter().sum::<Duration>() / report_count).as_secs_f64();
+        let expected_requests =
+            (REQUEST_ESTIMATE_FACTOR * self.request_rate * self.caller_count * mean_age).max(1.0);
+        let mean_load = self.mean_load();
+        let mut loads_and_weights: Vec<_> =
+            self.backends.iter().map(|backend| (backend.weighted_load(mean_load), backend.weight)).collect();
+        loads_and_weights.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+        let mut filled_weight = 0.0;
+        let mut filled_load = 0.0;
+        let mut target_load = 0.0;
+        for (load, weight) in loads_and_weights {
+            if filled_weight > 0.0 && load >= target_load {
                 break;
             }
-            weights += weight;
-            loads += own * weight;
-            level = (came + loads) / weights;
+            filled_weight += weight;
+            filled_load += load * weight;
+            target_load = (expected_requests + filled_load) / filled_weight;
         }
         self.backends
             .iter()
-            .map(|server| (level - server.weighted_load(usual)).max(0.0) * server.weight / came)
+            .map(|backend| {
+                (target_load - backend.weighted_load(mean_load)).max(0.0) * backend.weight / expected_requests
+            })
             .collect()
     }
 
-    /// The server that has earned the most, once each has got its share of one request.
+    /// Adds each backend's share to its credit, and returns the index of the backend with the most credit,
+    /// which pays for one request.
     fn pick_round_robin(&mut self, shares: &[f64]) -> usize {
-        for (server, share) in self.backends.iter_mut().zip(shares) {
-            server.round_robin_credit += share;
+        for (backend, share) in self.backends.iter_mut().zip(shares) {
+            backend.round_robin_credit += share;
         }
-        let owed = |place: &usize| self.backends[*place].round_robin_credit;
-        let with_share = (0..shares.len()).filter(|place| shares[*place] > 0.0);
-        let place = with_share.max_by(|a, b| owed(a).total_cmp(&owed(b))).unwrap_or(0);
-        self.backends[place].round_robin_credit -= 1.0;
-        place
+        let credit_of = |index: &usize| self.backends[*index].round_robin_credit;
+        let eligible = (0..shares.len()).filter(|index| shares[*index] > 0.0);
+        let index = eligible.max_by(|a, b| credit_of(a).total_cmp(&credit_of(b))).unwrap_or(0);
+        self.backends[index].round_robin_credit -= 1.0;
+        index
     }
 
-    /// The mean load of the servers that report one, in proportion to their weights. A server without a load figure
-    /// counts as this busy.
+    /// Returns the mean load per unit of weight among the backends that report a load. Backends without a
+    /// report are assumed to have this load.
     fn mean_load(&self) -> f64 {
-        let told = self.backends.iter().filter_map(|server| Some((server.load?.requests, server.weight)));
-        let (requests, weights) = told.fold((0.0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-        if weights > 0.0 { requests / weights } else { 0.0 }
+        let mut requests = 0.0;
+        let mut total_weight = 0.0;
+        for backend in &self.backends {
+            if let Some(load) = backend.load {
+                requests += load.requests;
+                total_weight += backend.weight;
+            }
+        }
+        if total_weight > 0.0 { requests / total_weight } else { 0.0 }
     }
 
     fn pick_least_loaded(&mut self) -> usize {
-        let usual = self.mean_load();
-        let levels = self.backends.iter().map(|server| server.weighted_load(usual));
-        let least = levels.fold(f64::INFINITY, f64::min);
-        #[allow(clippy::float_cmp)] // `least` is one of these levels.
-        let all: Vec<_> = (0..self.backends.len())
-            .filter(|place| self.backends[*place].weighted_load(usual) == least)
+        let mean_load = self.mean_load();
+        let weighted_loads = self.backends.iter().map(|backend| backend.weighted_load(mean_load));
+        let min_load = weighted_loads.fold(f64::INFINITY, f64::min);
+        #[allow(clippy::float_cmp)] // `min_load` is one of these values, so exact comparison is correct.
+        let least_loaded: Vec<_> = (0..self.backends.len())
+            .filter(|index| self.backends[*index].weighted_load(mean_load) == min_load)
             .collect();
-        all[self.rng.random_below(all.len())]
+        least_loaded[self.rng.random_below(least_loaded.len())]
     }
 
-    /// A random server, by weight.
+    /// Returns the index of a random backend, chosen with a probability proportional to its weight.
     fn pick_random(&mut self) -> usize {
-        let weights: usize = self.backends.iter().map(|server| usize::from(server.instance.weight)).sum();
-        let mut left = self.rng.random_below(weights.max(1));
-        let hit = self.backends.iter().position(|server| {
-            let weight = usize::from(server.instance.weight);
-            let is_hit = left < weight;
-            left = left.saturating_sub(weight);
-            is_hit
-        });
-        hit.unwrap_or(0)
+        let total_weight: usize =
+            self.backends.iter().map(|backend| usize::from(backend.instance.weight)).sum();
+        let mut remaining = self.rng.random_below(total_weight.max(1));
+        for (index, backend) in self.backends.iter().enumerate() {
+            let weight = usize::from(backend.instance.weight);
+            if remaining < weight {
+                return index;
+            }
+            remaining -= weight;
+        }
+        0
     }
 }
 
 impl Backend {
-    /// How old the server's load figure can be at most. `None` if it has none.
+    /// Returns the effective age of the backend's load report, capped by [`Load::holds`]. Returns `None` if
+    /// there is no report.
     fn load_age(&self, now: Moment) -> Option<Duration> {
-        let heard = now.since(self.load_received_at);
-        self.load.map(|load| load.holds.map_or(heard, |holds| heard.min(holds)))
+        let since_received = now.since(self.load_received_at);
+        self.load.map(|load| load.holds.map_or(since_received, |max_age| since_received.min(max_age)))
     }
 
-    /// How busy the server is, in proportion to its weight. This is its load figure, or `usual` if it has none, and
-    /// what this caller has sent there since.
-    fn weighted_load(&self, usual: f64) -> f64 {
-        let own = f64::from(self.in_flight - self.in_flight_at_load_report.min(self.in_flight));
-        self.load.map_or(usual, |load| load.requests / self.weight) + own / self.weight
+    /// Estimates the backend's load per unit of weight: its reported load, or `mean_load` if it has none,
+    /// plus the requests that this caller has sent since the report.
+    fn weighted_load(&self, mean_load: f64) -> f64 {
+        let sent_since_report = f64::from(self.in_flight - self.in_flight_at_load_report.min(self.in_flight));
+        self.load.map_or(mean_load, |load| load.requests / self.weight) + sent_since_report / self.weight
     }
 }
 
@@ -290,7 +327,7 @@ impl BalancingStrategy {
 
 impl fmt::Display for BalancingStrategy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = Self::NAMES.iter().find(|(_, by)| by == self).map_or("", |(name, _)| name);
+        let name = Self::NAMES.iter().find(|(_, strategy)| strategy == self).map_or("", |(name, _)| name);
         f.pad(name)
     }
 }
@@ -299,7 +336,7 @@ impl FromStr for BalancingStrategy {
     type Err = ParseStrategyError;
 
     fn from_str(text: &str) -> Result<Self, ParseStrategyError> {
-        let named = |(name, _): &&(&str, Self)| name.eq_ignore_ascii_case(text.trim());
-        Self::NAMES.iter().find(named).map(|(_, by)| *by).ok_or(ParseStrategyError)
+        let matches_text = |(name, _): &&(&str, Self)| name.eq_ignore_ascii_case(text.trim());
+        Self::NAMES.iter().find(matches_text).map(|(_, strategy)| *strategy).ok_or(ParseStrategyError)
     }
 }

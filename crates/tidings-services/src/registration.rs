@@ -1,4 +1,7 @@
-//! The registration of an instance: the value of a key, as JSON.
+//! The record by which a node registers an instance of a service.
+//!
+//! There is no central catalogue. A node writes each registration as JSON under its own key
+//! `service/NAME/ID`, and gossip spreads it like any other key.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,36 +12,48 @@ use tidings_core::{Key, Value};
 
 use crate::label::Label;
 
-/// An ID has no underscore, so no release mistakes a key with this suffix for an instance.
+/// The suffix of the key that marks a service as pending. IDs cannot contain an underscore, so no release
+/// mistakes this key for an instance.
 const PENDING_SUFFIX: &str = "/_pending";
 
-/// What a node publishes of one of its instances. It is the value of the node's key `service/NAME/ID`, as JSON:
+/// The definition of a service instance, as published by the node that runs it.
+///
+/// It is stored as JSON under the node's key `service/NAME/ID`. Other nodes read it as an
+/// [`Instance`](crate::Instance).
+///
+/// # Examples
 ///
 /// ```
 /// use tidings_services::Registration;
 ///
-/// let value = br#"{"port": 8080, "tags": {"version": "2"}, "weight": 3, "zone": "a", "health": "passing"}"#;
-/// let registration = Registration::read(&value.into()).expect("it is a registration");
-/// assert_eq!((registration.port, registration.weight), (8080, 3));
+/// let web = Registration::new(8080).with_tag("version", "2").with_weight(3).with_zone("a");
+/// assert_eq!(web.check(), Ok(()));
+///
+/// // The same registration, as it is stored under its key.
+/// let json = br#"{"port": 8080, "tags": {"version": "2"}, "weight": 3, "zone": "a", "health": "passing"}"#;
+/// assert_eq!(Registration::from_value(&json.into()), Some(web));
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Registration {
-    /// The IP address of the instance. `None` stands for that of its node.
+    /// The IP address of the instance. `None` means the address of its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
-    /// Its port.
+    /// The port on which the instance listens. It must not be 0.
     pub port: u16,
-    /// Tags that say more about it: at most 32, each a key and a value of at most 128 bytes.
+    /// Key-value tags by which lookups can filter. There may be up to 32, and each key and value may have up
+    /// to 128 bytes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
-    /// Its weight, from 1 to 65,535: how much of the load it takes, in proportion to the weights of the others.
-    #[serde(default = "one", skip_serializing_if = "is_one")]
+    /// The load balancing weight, from 1 to 65,535. An instance receives requests in proportion to its
+    /// weight.
+    #[serde(default = "default_weight", skip_serializing_if = "is_default_weight")]
     pub weight: u16,
-    /// Its failure domain: a rack, a site, or a zone of a cloud. It has at most 63 bytes.
+    /// The instance's failure domain, such as a rack, a site or a cloud availability zone, in up to 63 bytes.
+    /// `None` means the zone of its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Whether it can serve.
+    /// Whether the instance can serve requests.
     #[serde(default)]
     pub health: Health,
     /// Whether `health` is only the last known value, because the node can no longer observe the instance. A passing
@@ -48,37 +63,37 @@ pub struct Registration {
     /// registration whose health it does not know.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubtful: bool,
-    /// Why it cannot serve or is doubtful, in at most 128 bytes.
+    /// The reason why the instance cannot serve or is doubtful, in up to 128 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Whether something checks its health, as an agent does. `None` if its node does not say, as those of earlier
-    /// releases.
+    /// Whether a health check, such as one that an agent runs, monitors the instance. `None` if the node does
+    /// not report this, as in earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<bool>,
-    /// What only Consul's clients know of it. An agent writes this, and it is left out where a registration is read, since all
-    /// others can do without it.
+    /// Extra data for clients of the Consul-compatible API. The agent writes it, but it is skipped when a
+    /// registration is parsed, because no other reader needs it.
     #[doc(hidden)]
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub consul: Option<serde_json::Value>,
 }
 
-/// Whether an instance can serve.
+/// The health of a service instance, as reported by its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// The instance can serve.
+    /// The instance can serve requests.
     #[default]
     Passing,
-    /// Its check fails, or has not passed yet.
+    /// The instance's health check is failing, or has not passed yet.
     Failing,
-    /// An operator took it out of service.
+    /// The instance was deliberately taken out of service, by an operator or by a drain.
     Maintenance,
 }
 
-/// Why a registration is refused.
+/// The reason why a [`Registration`] is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRegistration {
-    /// The port is 0, which stands for no port.
+    /// The port is 0, to which no client can connect.
     #[error("port 0 is no port that others can ask: give the one that the service listens on")]
     NoPort,
     /// The address is unspecified or multicast, so no client can reach it.
@@ -87,10 +102,11 @@ pub enum InvalidRegistration {
     /// The weight is 0, so the instance would get no requests.
     #[error("the weight is 0: give 1 to 65535, and use maintenance to take an instance out of service")]
     NoWeight,
-    /// There are too many tags.
+    /// The registration has this many tags, which is more than [`Registration::MAX_TAGS`].
     #[error("there are {0} tags: 32 are possible")]
     TooManyTags(usize),
-    /// A tag, a zone or a reason is too long, is empty, or has a control character.
+    /// A tag, the zone or the reason is too long or contains a control character, or a tag key or the zone is
+    /// empty. The variant holds the first 64 characters of that text.
     #[error(
         "{0:?} can't be a tag or a zone: give text without control characters, 128 bytes at most, or 63 for a zone"
     )]
@@ -98,12 +114,13 @@ pub enum InvalidRegistration {
 }
 
 impl Registration {
-    /// The prefix of the keys of all instances.
+    /// The prefix of all keys that hold registrations.
     pub const PREFIX: &'static str = "service/";
-    /// How many tags an instance has at most.
+    /// The maximum number of tags of an instance.
     pub const MAX_TAGS: usize = 32;
 
-    /// An instance of weight 1 at `port` of its node.
+    /// Creates a registration for a passing instance that listens on `port` at its node's address, with
+    /// weight 1.
     #[must_use]
     pub fn new(port: u16) -> Self {
         Self {
@@ -120,19 +137,21 @@ impl Registration {
         }
     }
 
-    /// Sets the IP address of the instance, if it is not that of its node.
+    /// Sets the IP address of the instance. The default is the address of its node.
     #[must_use]
     pub fn with_address(self, address: impl Into<IpAddr>) -> Self {
         Self { address: Some(address.into()), ..self }
     }
 
-    /// Adds a tag.
+    /// Adds a tag, replacing any earlier tag with the same key.
+    ///
+    /// # Examples
     ///
     /// ```
     /// use tidings_services::Registration;
     ///
-    /// let web = Registration::new(8080).tagged("version", "2").weighing(3).within("a");
-    /// assert_eq!((web.tags["version"].as_str(), web.weight), ("2", 3));
+    /// let web = Registration::new(8080).with_tag("version", "2");
+    /// assert_eq!(web.tags["version"], "2");
     /// ```
     #[must_use]
     pub fn with_tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
@@ -140,25 +159,26 @@ impl Registration {
         self
     }
 
-    /// Sets the weight.
+    /// Sets the load balancing weight. The default is 1.
     #[must_use]
     pub fn with_weight(self, weight: u16) -> Self {
         Self { weight, ..self }
     }
 
-    /// Sets the failure domain.
+    /// Sets the zone (failure domain) of the instance. The default is the zone of its node.
     #[must_use]
     pub fn with_zone(self, zone: impl Into<String>) -> Self {
         Self { zone: Some(zone.into()), ..self }
     }
 
-    /// Says that the instance can't serve, and why.
+    /// Marks the instance as failing, with a `reason` that lookups show.
     #[must_use]
     pub fn failing(self, reason: impl Into<String>) -> Self {
         Self { health: Health::Failing, reason: Some(reason.into()), ..self }
     }
 
-    /// Marks the health as unconfirmed, and says why. An instance that is not passing keeps its health and its reason.
+    /// Marks the health as unconfirmed, with a `reason` that lookups show. Has no effect unless the instance
+    /// is passing.
     #[must_use]
     pub fn doubtful(self, reason: impl Into<String>) -> Self {
         if self.health != Health::Passing {
@@ -167,17 +187,18 @@ impl Registration {
         Self { doubtful: true, reason: Some(reason.into()), ..self }
     }
 
-    /// Checks whether clients could use the instance.
+    /// Validates the registration. Nodes ignore registrations that fail this check.
     ///
     /// # Errors
-    /// They could not: see [`InvalidRegistration`].
+    /// Returns [`InvalidRegistration`] if the port or the weight is 0, the address is unspecified or
+    /// multicast, there are too many tags, or a tag, the zone or the reason is not valid text.
     pub fn check(&self) -> Result<(), InvalidRegistration> {
-        let is_text = |text: &str, most| text.len() <= most && !text.contains(char::is_control);
-        let is_name = |text: &str, most| !text.is_empty() && is_text(text, most);
-        let keys = self.tags.keys().filter(|text| !is_name(text, 128));
-        let values = self.tags.values().chain(&self.reason).filter(|text| !is_text(text, 128));
-        let zone = self.zone.iter().filter(|text| !is_name(text, 63));
-        let wrong = keys.chain(values).chain(zone).next();
+        let is_valid_text = |text: &str, max_len| text.len() <= max_len && !text.contains(char::is_control);
+        let is_valid_name = |text: &str, max_len| !text.is_empty() && is_valid_text(text, max_len);
+        let invalid_keys = self.tags.keys().filter(|text| !is_valid_name(text, 128));
+        let invalid_values = self.tags.values().chain(&self.reason).filter(|text| !is_valid_text(text, 128));
+        let invalid_zone = self.zone.iter().filter(|text| !is_valid_name(text, 63));
+        let first_invalid_text = invalid_keys.chain(invalid_values).chain(invalid_zone).next();
         if self.port == 0 {
             Err(InvalidRegistration::NoPort)
         } else if let Some(ip) = self.address.filter(|ip| ip.is_unspecified() || ip.is_multicast()) {
@@ -186,55 +207,57 @@ impl Registration {
             Err(InvalidRegistration::NoWeight)
         } else if self.tags.len() > Self::MAX_TAGS {
             Err(InvalidRegistration::TooManyTags(self.tags.len()))
-        } else if let Some(text) = wrong {
+        } else if let Some(text) = first_invalid_text {
             Err(InvalidRegistration::Text(text.chars().take(64).collect()))
         } else {
             Ok(())
         }
     }
 
-    /// The key of the instance `id` of `service`.
+    /// Returns the key `service/NAME/ID` under which the instance `id` of `service` is registered.
     #[must_use]
     pub fn key(service: &Label, id: &Label) -> Key {
         Key::new(&format!("{}{service}/{id}", Self::PREFIX)).expect("two labels are a short text")
     }
 
-    /// The service and the ID in `key`. `None` if it is not the key of an instance. A key has its labels in lower case.
+    /// Extracts the service name and the instance ID from a registration's `key`. Returns `None` for any
+    /// other key, including one whose labels are not in lower case.
     #[must_use]
     pub fn parse_key(key: &str) -> Option<(Label, Label)> {
         let (service, id) = key.strip_prefix(Self::PREFIX)?.split_once('/')?;
-        let label = |text: &str| Label::new(text).ok().filter(|label| label.as_str() == text);
-        Some((label(service)?, label(id)?))
+        let parse_label =
+            |text: &str| Label::new(text).ok().filter(|parse_label| parse_label.as_str() == text);
+        Some((parse_label(service)?, parse_label(id)?))
     }
 
-    /// The key by which a node says that it is still finding out which instances `service` has. Its value does not matter.
-    /// See [`Directory::is_pending`](crate::Directory::is_pending).
+    /// Returns the key by which a node announces that it is still discovering the instances of `service`. The
+    /// key's value is ignored. See [`Directory::is_pending`](crate::Directory::is_pending).
     #[must_use]
     pub fn pending_key(service: &Label) -> Key {
         Key::new(&format!("{}{service}{PENDING_SUFFIX}", Self::PREFIX)).expect("a label is a short text")
     }
 
-    /// The service in `key`, if that is a [`pending_key`](Self::pending_key).
+    /// Extracts the service name from a [`pending_key`](Self::pending_key). Returns `None` for any other key.
     pub(crate) fn parse_pending_key(key: &str) -> Option<Label> {
         Label::new(key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SUFFIX)?).ok()
     }
 
-    /// The registration as the value of its key.
+    /// Serialises the registration as the JSON value of its key.
     #[must_use]
     pub fn to_value(&self) -> Value {
         Value::from(serde_json::to_vec(self).expect("text and numbers are JSON"))
     }
 
-    /// Reads the value of a key. `None` if it is not a valid registration. Fields that only later releases know are
-    /// ignored.
+    /// Parses the value of a registration's key, ignoring unknown fields from later releases. Returns `None`
+    /// if the value is malformed or fails [`check`](Self::check).
     #[must_use]
     pub fn from_value(value: &Value) -> Option<Self> {
-        let read: Self = serde_json::from_slice(value.as_bytes()).ok()?;
-        read.check().is_ok().then_some(read)
+        let registration: Self = serde_json::from_slice(value.as_bytes()).ok()?;
+        registration.check().is_ok().then_some(registration)
     }
 }
 
-/// The key under which a node publishes the load of an instance.
+/// Returns the key `service/NAME/ID/load`, under which a node publishes the load of an instance.
 #[must_use]
 pub fn load_key(service: &Label, id: &Label) -> Key {
     Key::new(&format!("{}/load", Registration::key(service, id))).expect("two labels are a short text")
@@ -250,12 +273,12 @@ impl fmt::Display for Health {
     }
 }
 
-fn one() -> u16 {
+fn default_weight() -> u16 {
     1
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
-fn is_one(weight: &u16) -> bool {
+fn is_default_weight(weight: &u16) -> bool {
     *weight == 1
 }
 
@@ -268,68 +291,68 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_is_the_json_of_its_key() {
+    fn registrations_round_trip_through_json() {
         let registration = Registration {
             address: Some([10, 0, 0, 7].into()),
             tags: [("version".to_owned(), "2".to_owned())].into(),
             zone: Some("a".to_owned()),
             ..Registration::new(8080)
         };
-        let text =
+        let json =
             r#"{"address":"10.0.0.7","port":8080,"tags":{"version":"2"},"zone":"a","health":"passing"}"#;
-        assert_eq!(registration.to_value().as_str(), Some(text));
+        assert_eq!(registration.to_value().as_str(), Some(json));
         assert_eq!(Registration::from_value(&registration.to_value()), Some(registration));
-        let checked = Registration { checked: Some(false), ..Registration::new(80) };
-        assert_eq!(checked.to_value().as_str(), Some(r#"{"port":80,"health":"passing","checked":false}"#));
-        let of_later = Value::from(br#"{"port": 80, "of_a_later_release": [1]}"#);
-        assert_eq!(Registration::from_value(&of_later), Some(Registration::new(80)));
-        for other in ["10.0.0.7:8080", "{}", r#"{"port": 0}"#, r#"{"port": 70000}"#, "[]", ""] {
-            assert_eq!(Registration::from_value(&Value::from(other)), None, "{other}");
+        let unchecked = Registration { checked: Some(false), ..Registration::new(80) };
+        assert_eq!(unchecked.to_value().as_str(), Some(r#"{"port":80,"health":"passing","checked":false}"#));
+        let with_unknown_field = Value::from(br#"{"port": 80, "of_a_later_release": [1]}"#);
+        assert_eq!(Registration::from_value(&with_unknown_field), Some(Registration::new(80)));
+        for invalid in ["10.0.0.7:8080", "{}", r#"{"port": 0}"#, r#"{"port": 70000}"#, "[]", ""] {
+            assert_eq!(Registration::from_value(&Value::from(invalid)), None, "{invalid}");
         }
     }
 
     #[test]
     fn a_doubtful_registration_has_a_health_that_older_releases_read() {
         let doubtful = Registration::new(80).doubtful("no answer");
-        let text = r#"{"port":80,"health":"passing","doubtful":true,"reason":"no answer"}"#;
-        assert_eq!(doubtful.to_value().as_str(), Some(text));
+        let json = r#"{"port":80,"health":"passing","doubtful":true,"reason":"no answer"}"#;
+        assert_eq!(doubtful.to_value().as_str(), Some(json));
         assert_eq!(Registration::from_value(&doubtful.to_value()), Some(doubtful));
         let failing = Registration::new(80).failing("stopped");
         assert_eq!(failing.clone().doubtful("no answer"), failing);
     }
 
     #[test]
-    fn other_keys_are_left_alone() {
+    fn parses_only_instance_keys() {
         let key = Registration::key(&label("Web"), &label("8080"));
         assert_eq!(key.as_str(), "service/web/8080");
         assert_eq!(Registration::parse_key(key.as_str()), Some((label("web"), label("8080"))));
         assert_eq!(load_key(&label("web"), &label("1")).as_str(), "service/web/1/load");
-        for other in
+        for other_key in
             ["service/web", "service/web/", "service/Web/1", "service/web/1/load", "services/web/1", ""]
         {
-            assert_eq!(Registration::parse_key(other), None, "{other}");
+            assert_eq!(Registration::parse_key(other_key), None, "{other_key}");
         }
     }
 
     #[test]
-    fn what_no_client_could_use_is_refused() {
-        let good = Registration::new(80);
-        let tags = |number: usize| (0..number).map(|tag| (tag.to_string(), String::new())).collect();
-        assert_eq!(Registration { tags: tags(32), ..good.clone() }.check(), Ok(()));
-        for (wrong, why) in [
-            (Registration { port: 0, ..good.clone() }, InvalidRegistration::NoPort),
-            (Registration { weight: 0, ..good.clone() }, InvalidRegistration::NoWeight),
-            (Registration { tags: tags(33), ..good.clone() }, InvalidRegistration::TooManyTags(33)),
+    fn check_rejects_unusable_registrations() {
+        let valid = Registration::new(80);
+        let numbered_tags = |count: usize| (0..count).map(|tag| (tag.to_string(), String::new())).collect();
+        assert_eq!(Registration { tags: numbered_tags(32), ..valid.clone() }.check(), Ok(()));
+        for (invalid, expected_error) in [
+            (Registration { port: 0, ..valid.clone() }, InvalidRegistration::NoPort),
+            (Registration { weight: 0, ..valid.clone() }, InvalidRegistration::NoWeight),
+            (Registration { tags: numbered_tags(33), ..valid.clone() }, InvalidRegistration::TooManyTags(33)),
             (
-                Registration { address: Some([0, 0, 0, 0].into()), ..good.clone() },
+                Registration { address: Some([0, 0, 0, 0].into()), ..valid.clone() },
                 InvalidRegistration::Nowhere([0, 0, 0, 0].into()),
             ),
             (
-                Registration { zone: Some("a\n".to_owned()), ..good.clone() },
+                Registration { zone: Some("a\n".to_owned()), ..valid.clone() },
                 InvalidRegistration::Text("a\n".to_owned()),
             ),
         ] {
-            assert_eq!(wrong.check(), Err(why));
+            assert_eq!(invalid.check(), Err(expected_error));
         }
     }
 }

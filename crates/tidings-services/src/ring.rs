@@ -1,7 +1,8 @@
-//! Which members own a key: rendezvous hashing with weights and zones.
+//! Assigns keys to members by weighted rendezvous hashing (highest random weight).
 //!
-//! Each member has a score for each key, and the members with the highest scores own the key. So a new member takes
-//! keys from the others, and the keys of a member that goes are left to the others. No other key moves.
+//! Each member has a score for each key, and the members with the highest scores own the key. Adding or
+//! removing a member therefore moves only the keys that it gains or loses. Unlike plain rendezvous hashing,
+//! the best member of each zone is ranked first, so that a key's owners span as many zones as possible.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,45 +14,55 @@ use tidings_core::{Member, NodeName, UnresponsiveNodes};
 use crate::description::NodeDescription;
 use crate::instance::{Instance, is_responsive, usable_instances};
 
-/// Says which members own a key. Two nodes that know the same members find the same owners, on every platform and in
-/// every later release.
+/// A mapping from keys to the members that own them, by weighted rendezvous hashing.
+///
+/// Any two nodes that know the same members compute the same owners, on every platform and in every later
+/// release. When a member joins or leaves, only the keys that it gains or loses move.
+///
+/// # Examples
 ///
 /// ```
-/// use tidings_services::{Ring, Share};
+/// use tidings_services::{Ring, RingMemberSpec};
 ///
-/// let ring = Ring::new(["ann", "bob", "cid"].map(|name| (name, Share::named(name))));
-/// assert_eq!(ring.owners("user/7", 2), [&"cid", &"bob"]);
+/// let ring_of = |names: &[&'static str]| {
+///     Ring::new(names.iter().map(|&name| (name, RingMemberSpec::from_name(name))))
+/// };
+/// assert_eq!(ring_of(&["ann", "bob", "cid"]).owners("user/7", 2), [&"cid", &"bob"]);
+///
+/// // When the first owner leaves, the second one takes over.
+/// assert_eq!(ring_of(&["ann", "bob"]).owners("user/7", 1), [&"bob"]);
 /// ```
 #[derive(Debug, Clone)]
 pub struct Ring<M> {
-    /// The members, with those of one class next to each other, and the hash of each member's name.
+    /// The members, sorted so that those of one class are adjacent.
     members: Vec<M>,
+    /// The hash of each member's name, in the same order as `members`.
     name_hashes: Vec<u64>,
     classes: Vec<MemberClass>,
 }
 
-/// What a [`Ring`] knows of a member: its id, its weight and its zone.
+/// The identity, weight and zone of a member of a [`Ring`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RingMemberSpec {
-    /// A hash of the member's name, which identifies it.
+    /// A hash of the member's name, which identifies the member.
     pub id: u64,
-    /// How many keys it owns, in proportion to the weights of the others. A member of weight 0 owns none.
+    /// The member's weight. A member owns keys in proportion to its weight, and none at weight 0.
     pub weight: u16,
-    /// Its failure domain: a rack, a site, or a zone of a cloud.
+    /// The member's failure domain, such as a rack, a site or a cloud availability zone.
     pub zone: Option<String>,
 }
 
-/// The members that have the same weight and the same zone.
+/// A contiguous range of members that have the same weight and zone.
 #[derive(Debug, Clone)]
 struct MemberClass {
     indices: Range<usize>,
     weight: f64,
-    /// The number of the zone.
+    /// The index of the zone in the sorted list of the ring's zones.
     zone_index: usize,
 }
 
-/// A member that may own a key.
+/// A member with its score for the key that is being looked up.
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
     score: f64,
@@ -61,19 +72,19 @@ struct Candidate {
 }
 
 impl RingMemberSpec {
-    /// A member with this name, of weight 1, without a zone.
+    /// Creates the spec of a member with this `name`, weight 1 and no zone.
     #[must_use]
     pub fn from_name(name: &str) -> Self {
         Self { id: hash64(name.as_bytes()), weight: 1, zone: None }
     }
 
-    /// The same member with another weight.
+    /// Sets the member's weight.
     #[must_use]
     pub fn with_weight(self, weight: u16) -> Self {
         Self { weight, ..self }
     }
 
-    /// The same member in `zone`.
+    /// Sets the member's zone.
     #[must_use]
     pub fn with_zone(self, zone: impl Into<String>) -> Self {
         Self { zone: Some(zone.into()), ..self }
@@ -81,126 +92,144 @@ impl RingMemberSpec {
 }
 
 impl<M> Ring<M> {
-    /// A ring of these members. Members of weight 0 are left out.
+    /// Creates a ring from `members` and their specs. Members with weight 0 are omitted.
     #[must_use]
     pub fn new(members: impl IntoIterator<Item = (M, RingMemberSpec)>) -> Self {
-        let mut members: Vec<_> = members.into_iter().filter(|(_, share)| share.weight > 0).collect();
-        let order = |share: &RingMemberSpec| (share.zone.clone(), share.weight, share.id);
-        members.sort_by_cached_key(|(_, share)| order(share));
-        let zones: BTreeSet<_> = members.iter().map(|(_, share)| share.zone.clone()).collect();
-        let zones: BTreeMap<_, _> = zones.into_iter().zip(0..).collect();
+        let mut members: Vec<_> = members.into_iter().filter(|(_, spec)| spec.weight > 0).collect();
+        let sort_key = |spec: &RingMemberSpec| (spec.zone.clone(), spec.weight, spec.id);
+        members.sort_by_cached_key(|(_, spec)| sort_key(spec));
+        let zones: BTreeSet<_> = members.iter().map(|(_, spec)| spec.zone.clone()).collect();
+        let zone_indices: BTreeMap<_, _> = zones.into_iter().zip(0..).collect();
         let mut classes: Vec<MemberClass> = Vec::new();
-        for (place, (_, share)) in members.iter().enumerate() {
-            let weight = f64::from(share.weight);
-            let zone = zones[&share.zone];
+        for (index, (_, spec)) in members.iter().enumerate() {
+            let weight = f64::from(spec.weight);
+            let zone_index = zone_indices[&spec.zone];
             match classes.last_mut() {
                 #[allow(clippy::float_cmp)] // Weights are whole numbers.
-                Some(class) if (class.weight, class.zone_index) == (weight, zone) => {
-                    class.indices.end = place + 1;
+                Some(class) if (class.weight, class.zone_index) == (weight, zone_index) => {
+                    class.indices.end = index + 1;
                 }
-                _ => classes.push(MemberClass { indices: place..place + 1, weight, zone_index: zone }),
+                _ => classes.push(MemberClass { indices: index..index + 1, weight, zone_index }),
             }
         }
-        let (members, shares): (Vec<_>, Vec<_>) = members.into_iter().unzip();
-        Self { members, name_hashes: shares.iter().map(|share: &RingMemberSpec| share.id).collect(), classes }
+        let (members, specs): (Vec<_>, Vec<_>) = members.into_iter().unzip();
+        Self { members, name_hashes: specs.iter().map(|spec: &RingMemberSpec| spec.id).collect(), classes }
     }
 
-    /// The members that own `key`, the first owner first: `most` of them, or all if there are fewer. They are in as
-    /// many different zones as possible, so that copies of the key survive the loss of a zone.
+    /// Returns up to `max_owners` members that own `key`, starting with the primary owner.
+    ///
+    /// The owners are in as many different zones as possible, so that copies of the key survive the loss of a
+    /// zone.
     #[must_use]
-    pub fn owners(&self, key: impl AsRef<[u8]>, most: usize) -> Vec<&M> {
-        self.owner_indices(key.as_ref(), most).into_iter().map(|place| &self.members[place]).collect()
+    pub fn owners(&self, key: impl AsRef<[u8]>, max_owners: usize) -> Vec<&M> {
+        self.owner_indices(key.as_ref(), max_owners).into_iter().map(|index| &self.members[index]).collect()
     }
 
-    /// The members.
+    /// Returns all members of the ring, not necessarily in the order in which they were given.
     #[must_use]
     pub fn members(&self) -> &[M] {
         &self.members
     }
 
-    /// The weight of the member at `place`.
-    pub(crate) fn weight_at(&self, place: usize) -> f64 {
-        let class = self.classes.iter().find(|class| class.indices.contains(&place));
+    /// Returns the weight of the member at `index`.
+    pub(crate) fn weight_at(&self, index: usize) -> f64 {
+        let class = self.classes.iter().find(|class| class.indices.contains(&index));
         class.map_or(0.0, |class| class.weight)
     }
 
-    /// The places of the owners of `key` among the members.
-    pub(crate) fn owner_indices(&self, key: &[u8], most: usize) -> Vec<usize> {
-        let key = hash64(key);
-        let most = most.min(self.members.len());
-        let mut all: Vec<Candidate> = Vec::new();
+    /// Returns the indices in `members` of up to `max_owners` owners of `key`, starting with the primary
+    /// owner.
+    pub(crate) fn owner_indices(&self, key: &[u8], max_owners: usize) -> Vec<usize> {
+        let key_hash = hash64(key);
+        let max_owners = max_owners.min(self.members.len());
+        let mut candidates: Vec<Candidate> = Vec::new();
         for class in &self.classes {
-            self.push_best_candidates(class, key, most, &mut all);
+            self.push_best_candidates(class, key_hash, max_owners, &mut candidates);
         }
-        all.sort_unstable_by(Candidate::cmp_best_first);
+        candidates.sort_unstable_by(Candidate::cmp_best_first);
         // The best member of each zone comes first.
-        let mut seen = BTreeSet::new();
-        let (first, rest): (Vec<Candidate>, _) =
-            all.into_iter().partition(|candidate| seen.insert(candidate.zone_index));
-        first.into_iter().chain(rest).take(most).map(|candidate| candidate.member_index).collect()
+        let mut seen_zones = BTreeSet::new();
+        let (best_per_zone, rest): (Vec<Candidate>, _) =
+            candidates.into_iter().partition(|candidate| seen_zones.insert(candidate.zone_index));
+        best_per_zone
+            .into_iter()
+            .chain(rest)
+            .take(max_owners)
+            .map(|candidate| candidate.member_index)
+            .collect()
     }
 
-    /// Adds the best `most` members of a class. Among members of one weight, a higher hash has a higher score. So only
-    /// the best ones need a logarithm.
-    fn push_best_candidates(&self, class: &MemberClass, key: u64, most: usize, all: &mut Vec<Candidate>) {
-        let mut best: Vec<(u64, usize)> = Vec::with_capacity(most.min(class.indices.len()) + 1);
-        for place in class.indices.clone() {
-            let hash = murmur3_finalize(self.name_hashes[place] ^ key);
-            if best.len() == most && best.last().is_none_or(|(least, _)| hash <= *least) {
-                continue; // This is the usual case.
+    /// Adds the `max_owners` best members of `class` to `candidates`.
+    ///
+    /// Among members of equal weight, a higher hash means a higher score, so the logarithm is computed only
+    /// for the best ones.
+    fn push_best_candidates(
+        &self,
+        class: &MemberClass,
+        key_hash: u64,
+        max_owners: usize,
+        candidates: &mut Vec<Candidate>,
+    ) {
+        let mut best: Vec<(u64, usize)> = Vec::with_capacity(max_owners.min(class.indices.len()) + 1);
+        for index in class.indices.clone() {
+            let hash = murmur3_finalize(self.name_hashes[index] ^ key_hash);
+            if best.len() == max_owners && best.last().is_none_or(|(lowest_hash, _)| hash <= *lowest_hash) {
+                continue; // Most members do not beat the best ones so far.
             }
-            let at = best.partition_point(|(other, _)| *other >= hash);
-            best.insert(at, (hash, place));
-            best.truncate(most);
+            let position = best.partition_point(|(other_hash, _)| *other_hash >= hash);
+            best.insert(position, (hash, index));
+            best.truncate(max_owners);
         }
-        let candidate = |(hash, place)| Candidate {
+        let to_candidate = |(hash, index)| Candidate {
             score: rendezvous_score(hash, class.weight),
             hash,
-            member_index: place,
+            member_index: index,
             zone_index: class.zone_index,
         };
-        all.extend(best.into_iter().map(candidate));
+        candidates.extend(best.into_iter().map(to_candidate));
     }
 }
 
 impl Ring<NodeName> {
-    /// A ring of the live nodes, with the weights and zones that `about` has of them. The nodes in `silence` are left
-    /// out, since they do not answer.
+    /// Creates a ring of the live `members`, with the weights and zones from their `descriptions`.
+    /// `unresponsive` nodes are omitted.
     #[must_use]
     pub fn from_nodes(
         members: &[Member],
-        about: &BTreeMap<NodeName, NodeDescription>,
-        silence: &UnresponsiveNodes,
+        descriptions: &BTreeMap<NodeName, NodeDescription>,
+        unresponsive: &UnresponsiveNodes,
     ) -> Self {
-        let live = members.iter().filter(|member| is_responsive(member, silence));
-        Self::new(live.map(|member| {
-            let NodeDescription { weight, zone, .. } = about.get(&member.name).cloned().unwrap_or_default();
-            let share = RingMemberSpec {
+        let live_members = members.iter().filter(|member| is_responsive(member, unresponsive));
+        Self::new(live_members.map(|member| {
+            let NodeDescription { weight, zone, .. } =
+                descriptions.get(&member.name).cloned().unwrap_or_default();
+            let spec = RingMemberSpec {
                 zone,
                 ..RingMemberSpec::from_name(member.name.as_str()).with_weight(weight.unwrap_or(1))
             };
-            (member.name.clone(), share)
+            (member.name.clone(), spec)
         }))
     }
 }
 
 impl Ring<Instance> {
-    /// A ring of the live ones of `instances`, or of the doubtful ones if none is live, with their weights and zones.
+    /// Creates a ring of the live `instances`, or of the doubtful ones if none is live, with their weights
+    /// and zones.
     #[must_use]
     pub fn from_instances<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> Self {
         Self::new(usable_instances(instances).map(|instance| {
             let name = format!("{}/{}/{}", instance.node, instance.service, instance.id);
-            let share = RingMemberSpec {
+            let spec = RingMemberSpec {
                 zone: instance.zone.clone(),
                 ..RingMemberSpec::from_name(&name).with_weight(instance.weight)
             };
-            (instance.clone(), share)
+            (instance.clone(), spec)
         }))
     }
 }
 
 impl Candidate {
-    /// Sorts the best candidate first.
+    /// Orders candidates by descending score, breaking ties deterministically.
     fn cmp_best_first(&self, other: &Self) -> Ordering {
         other
             .score
@@ -210,25 +239,28 @@ impl Candidate {
     }
 }
 
-/// The first 64 bits of SHA-256.
+/// Returns the first 64 bits of the SHA-256 hash of `bytes`.
 fn hash64(bytes: &[u8]) -> u64 {
     let digest: [u8; 32] = Sha256::digest(bytes).into();
     u64::from_be_bytes(*digest.first_chunk().expect("32 bytes hold 8"))
 }
 
-/// Spreads each bit of `x` over all bits. This is the last step of `MurmurHash3`.
-fn murmur3_finalize(mut x: u64) -> u64 {
-    x = (x ^ (x >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
-    x = (x ^ (x >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
-    x ^ (x >> 33)
+/// Mixes the bits of `hash` with the 64-bit finaliser of `MurmurHash3`.
+fn murmur3_finalize(mut hash: u64) -> u64 {
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    hash ^ (hash >> 33)
 }
 
-/// The score of a member with this `hash` and `weight`. A member with twice the weight has the highest score twice as
-/// often. The logarithm is that of `libm`, which is the same on every platform.
+/// Computes the weighted rendezvous score `weight / -ln(u)`, where `u` is `hash` mapped to the interval (0,
+/// 1).
+///
+/// A member with twice the weight has the highest score twice as often. The logarithm comes from `libm`,
+/// because its result is the same on every platform.
 fn rendezvous_score(hash: u64, weight: f64) -> f64 {
-    #[allow(clippy::cast_precision_loss)] // 52 bits fit.
-    let part = ((hash >> 12) as f64 + 0.5) / 4_503_599_627_370_496.0;
-    weight / -libm::log(part)
+    #[allow(clippy::cast_precision_loss)] // An `f64` holds 52 bits exactly.
+    let uniform = ((hash >> 12) as f64 + 0.5) / 4_503_599_627_370_496.0;
+    weight / -libm::log(uniform)
 }
 
 #[cfg(test)]
@@ -237,9 +269,9 @@ mod tests {
 
     use super::*;
 
-    /// The members `0..nodes`, spread over `zones` zones. Every third one has twice the weight.
-    fn shares(nodes: usize, zones: usize) -> Vec<(usize, RingMemberSpec)> {
-        let share = |node: usize| {
+    /// Returns the members `0..nodes`, spread over `zones` zones. Every third member has weight 2.
+    fn weighted_members(nodes: usize, zones: usize) -> Vec<(usize, RingMemberSpec)> {
+        let member_with_spec = |node: usize| {
             let zone = (zones > 0).then(|| format!("zone {}", node % zones.max(1)));
             (
                 node,
@@ -250,74 +282,83 @@ mod tests {
                 },
             )
         };
-        (0..nodes).map(share).collect()
+        (0..nodes).map(member_with_spec).collect()
     }
 
-    /// Later releases have to find the same owners.
+    /// Later releases must compute the same owners, because a cluster can run several releases at once.
     #[test]
-    fn owners_stay_what_they_are() {
-        let ring = Ring::new(shares(9, 3));
+    fn owners_are_stable_across_releases() {
+        let ring = Ring::new(weighted_members(9, 3));
         let owners: Vec<_> = (0..6).map(|key| ring.owners(format!("key {key}"), 4)).collect();
         expect_test::expect![
             "[[8, 0, 7, 3], [5, 3, 1, 8], [1, 5, 0, 8], [3, 5, 7, 4], [0, 8, 7, 6], [6, 8, 4, 3]]"
         ]
         .assert_eq(&format!("{owners:?}"));
-        let plain = Ring::new((0..100).map(|node| (node, RingMemberSpec::from_name(&node.to_string()))));
-        let owners: Vec<_> = (0..12).map(|key| plain.owners([key], 1)[0]).collect();
+        let unweighted_ring =
+            Ring::new((0..100).map(|node| (node, RingMemberSpec::from_name(&node.to_string()))));
+        let owners: Vec<_> = (0..12).map(|key| unweighted_ring.owners([key], 1)[0]).collect();
         expect_test::expect!["[19, 9, 39, 47, 84, 74, 30, 84, 43, 69, 70, 99]"]
             .assert_eq(&format!("{owners:?}"));
     }
 
     #[test]
-    fn members_own_by_weight() {
+    fn members_own_keys_in_proportion_to_their_weight() {
         let ring = Ring::new([
             ("a", RingMemberSpec::from_name("a")),
             ("b", RingMemberSpec::from_name("b").with_weight(3)),
         ]);
-        let of_b = (0..4_000).filter(|key: &u32| *ring.owners(key.to_be_bytes(), 1)[0] == "b").count();
-        assert!((2_900..3_100).contains(&of_b), "{of_b} of 4000, where 3000 are expected");
-        let none = Ring::new([("a", RingMemberSpec::from_name("a").with_weight(0))]);
-        assert!(none.owners("key", 3).is_empty());
+        let owned_by_b = (0..4_000).filter(|key: &u32| *ring.owners(key.to_be_bytes(), 1)[0] == "b").count();
+        assert!((2_900..3_100).contains(&owned_by_b), "{owned_by_b} of 4000, where 3000 are expected");
+        let empty_ring = Ring::new([("a", RingMemberSpec::from_name("a").with_weight(0))]);
+        assert!(empty_ring.owners("key", 3).is_empty());
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// A new member takes the place of at most one owner of a key. No other owner changes.
+        /// A new member replaces at most one owner of a key, and no other owner changes.
         #[test]
-        fn a_newcomer_takes_from_one(nodes in 1_usize..30, zones in 0_usize..5, most in 1_usize..6, key: u64) {
-            let mut shares = shares(nodes + 1, zones);
-            let after = Ring::new(shares.clone());
-            shares.truncate(nodes);
-            let before = Ring::new(shares);
+        fn a_new_member_replaces_at_most_one_owner(
+            nodes in 1_usize..30, zones in 0_usize..5, max_owners in 1_usize..6, key: u64
+        ) {
+            let mut specs = weighted_members(nodes + 1, zones);
+            let after = Ring::new(specs.clone());
+            specs.truncate(nodes);
+            let before = Ring::new(specs);
             let owners = |ring: &Ring<usize>| -> BTreeSet<usize> {
-                ring.owners(key.to_be_bytes(), most).into_iter().copied().collect()
+                ring.owners(key.to_be_bytes(), max_owners).into_iter().copied().collect()
             };
-            let old = owners(&before);
-            let new = owners(&after);
-            prop_assert!(new.difference(&old).all(|node| *node == nodes), "{old:?} {new:?}");
-            prop_assert!(old.difference(&new).count() <= 1);
-            prop_assert_eq!(new.len(), most.min(nodes + 1));
+            let old_owners = owners(&before);
+            let new_owners = owners(&after);
+            prop_assert!(
+                new_owners.difference(&old_owners).all(|node| *node == nodes),
+                "{old_owners:?} {new_owners:?}"
+            );
+            prop_assert!(old_owners.difference(&new_owners).count() <= 1);
+            prop_assert_eq!(new_owners.len(), max_owners.min(nodes + 1));
         }
 
-        /// The owners of a key are in as many zones as possible.
         #[test]
-        fn copies_are_in_different_zones(nodes in 1_usize..30, zones in 1_usize..5, most in 1_usize..6, key: u64) {
-            let ring = Ring::new(shares(nodes, zones));
-            let found: BTreeSet<_> = ring.owners(key.to_be_bytes(), most).iter().map(|node| **node % zones).collect();
-            prop_assert_eq!(found.len(), most.min(zones).min(nodes));
+        fn owners_span_as_many_zones_as_possible(
+            nodes in 1_usize..30, zones in 1_usize..5, max_owners in 1_usize..6, key: u64
+        ) {
+            let ring = Ring::new(weighted_members(nodes, zones));
+            let owner_zones: BTreeSet<_> =
+                ring.owners(key.to_be_bytes(), max_owners).iter().map(|node| **node % zones).collect();
+            prop_assert_eq!(owner_zones.len(), max_owners.min(zones).min(nodes));
         }
     }
 
-    /// A new member gets about one key in N. The member with the most keys has little more than the mean.
+    /// A new member takes over about one key in N, and the busiest member has only slightly more keys than
+    /// the mean.
     #[test]
     fn keys_are_spread_evenly() {
-        for (nodes, most) in [(10_u32, 1.1), (100, 1.15)] {
-            let ring = |nodes: u32| {
+        for (nodes, max_load_ratio) in [(10_u32, 1.1), (100, 1.15)] {
+            let ring_of_size = |nodes: u32| {
                 Ring::new((0..nodes).map(|node| (node, RingMemberSpec::from_name(&format!("node-{node}")))))
             };
-            let before = ring(nodes);
-            let after = ring(nodes + 1);
+            let before = ring_of_size(nodes);
+            let after = ring_of_size(nodes + 1);
             let mut loads = vec![0_u32; nodes as usize];
             let mut moved = 0;
             for key in 0..1_000 * nodes {
@@ -325,10 +366,16 @@ mod tests {
                 loads[owner(&before) as usize] += 1;
                 moved += u32::from(owner(&before) != owner(&after));
             }
-            let fullest = f64::from(*loads.iter().max().expect("there are nodes")) / 1_000.0;
-            assert!(fullest < most, "{nodes} nodes: the fullest has {fullest} times the mean");
-            let share = f64::from(moved) / 1_000.0 * f64::from(nodes + 1) / f64::from(nodes);
-            assert!((0.85..1.15).contains(&share), "{nodes} nodes: {share} of what a newcomer should take");
+            let peak_load_ratio = f64::from(*loads.iter().max().expect("there are nodes")) / 1_000.0;
+            assert!(
+                peak_load_ratio < max_load_ratio,
+                "{nodes} nodes: the fullest has {peak_load_ratio} times the mean"
+            );
+            let moved_ratio = f64::from(moved) / 1_000.0 * f64::from(nodes + 1) / f64::from(nodes);
+            assert!(
+                (0.85..1.15).contains(&moved_ratio),
+                "{nodes} nodes: {moved_ratio} of what a newcomer should take"
+            );
         }
     }
 }

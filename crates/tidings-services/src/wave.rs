@@ -1,7 +1,8 @@
-//! What to expect of one write: when how many nodes have it. This is a model of how updates spread, and no simulation
-//! of the protocol. So it takes milliseconds, also for a thousand nodes.
+//! A Monte Carlo model of how fast one write spreads through a cluster, by rumors and gossip rounds.
 //!
-//! All nodes are up, nothing is lost, nobody else writes, and all links are equally long.
+//! `tidings trace` compares its measurements with this model. The model does not run the protocol, so it
+//! takes only milliseconds even for a thousand nodes. It assumes that all nodes are up, no message is lost,
+//! no other node writes, and all links have the same latency.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,121 +10,127 @@ use std::time::Duration;
 
 use tidings_core::{Rng, RumorSpread, RumorStopRule};
 
-/// A cluster in which one node writes.
+/// The parameters of a cluster for which to estimate how fast a write spreads.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SpreadModel {
-    /// How many nodes there are.
+    /// The number of nodes in the cluster.
     pub nodes: usize,
-    /// How long a datagram takes from one to another.
+    /// The one-way latency of a datagram between any two nodes.
     pub link: Duration,
-    /// How long a round is, and how many exchanges each node begins in it.
+    /// The gossip interval, which is the length of one round.
     pub interval: Duration,
-    /// See the last field.
+    /// The number of exchanges that each node starts per round.
     pub fanout: u32,
-    /// How long the writer waits for more updates.
+    /// How long the writer waits to batch further updates before it sends the rumor.
     pub hold: Duration,
-    /// How updates spread at once, as rumors.
+    /// The strategy by which updates spread as rumors between rounds.
     pub spread: RumorSpread,
 }
 
-/// When this many nodes should have the write.
+/// The estimated time until a write has reached a given number of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SpreadEstimate {
-    /// How many nodes, the writer included.
+    /// The number of nodes that have the write, including the writer.
     pub nodes: usize,
-    /// After how long, in the median of all runs.
+    /// The median time over all runs of the model. There are 100 runs, or fewer for clusters of thousands of
+    /// nodes.
     pub after: Duration,
-    /// The least and the most of all runs. There are a hundred, or fewer among thousands of nodes.
+    /// The shortest time in any run.
     pub least: Duration,
-    /// See the field before.
+    /// The longest time in any run.
     pub most: Duration,
 }
 
-/// How many runs there are, and how many nodes they have together at most.
+/// The maximum number of runs for one estimate.
 const MAX_RUNS: usize = 100;
+/// The budget for nodes times runs, which reduces the number of runs for large clusters.
 const MAX_NODES_IN_ALL_RUNS: usize = 200_000;
-/// A curve has so many points at most.
+/// The maximum number of points that an estimate returns.
 const MAX_CURVE_POINTS: usize = 64;
-/// How long a node waits at most before it passes news on.
+/// The longest time that a node waits before it relays a rumor.
 const MAX_RELAY_DELAY: Duration = Duration::from_millis(5);
 
 impl SpreadModel {
-    /// The expected times, by rising numbers of nodes. The last one is for all nodes. The same `seed` gives the same
-    /// times.
+    /// Estimates when the write reaches increasing numbers of nodes. The last entry is for the whole cluster.
+    ///
+    /// The result is deterministic for a given `seed`.
     #[must_use]
     pub fn estimate(&self, seed: u64) -> Vec<SpreadEstimate> {
         let mut rng = Rng::new(seed);
         let runs = MAX_RUNS.min(MAX_NODES_IN_ALL_RUNS / self.nodes.max(1)).max(5);
-        let all: Vec<Vec<u64>> = (0..runs).map(|_| SpreadRun::new(self, &mut rng).arrival_times()).collect();
+        let arrivals_by_run: Vec<Vec<u64>> =
+            (0..runs).map(|_| SpreadRun::new(self, &mut rng).arrival_times()).collect();
         let points = MAX_CURVE_POINTS.min(self.nodes);
-        let number = |point: usize| point * self.nodes / points;
-        let after = |nodes: usize| {
-            let mut times: Vec<_> = all.iter().map(|times| Duration::from_micros(times[nodes - 1])).collect();
+        let nodes_at_point = |point: usize| point * self.nodes / points;
+        let estimate_for = |reached_nodes: usize| {
+            let mut times: Vec<_> =
+                arrivals_by_run.iter().map(|times| Duration::from_micros(times[reached_nodes - 1])).collect();
             times.sort_unstable();
-            SpreadEstimate { nodes, after: times[runs / 2], least: times[0], most: times[runs - 1] }
+            SpreadEstimate {
+                nodes: reached_nodes,
+                after: times[runs / 2],
+                least: times[0],
+                most: times[runs - 1],
+            }
         };
-        (1..=points).map(|point| after(number(point))).collect()
+        (1..=points).map(|point| estimate_for(nodes_at_point(point))).collect()
     }
 }
 
-/// One run. Times are in microseconds since the write.
+/// The state of one random run of the model. All times are in microseconds since the write.
 struct SpreadRun<'a> {
     model: &'a SpreadModel,
     rng: &'a mut Rng,
     latency_micros: u64,
     events: BinaryHeap<Reverse<(u64, usize, SpreadEvent)>>,
-    /// When each node had the write, and whether it was offered to it.
+    /// When each node received the write, or `None` if it has not yet.
     received_at: Vec<Option<u64>>,
+    /// Whether each node has requested the write in response to an offer.
     is_pulling: Vec<bool>,
     remaining_nodes: usize,
 }
 
-/// What happens to a node.
+/// An event that is scheduled for one node in a run of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SpreadEvent {
-    /// It gets the write.
+    /// The node receives the write.
     ReceiveWrite,
-    /// It is offered the write.
+    /// The node receives an offer of the write, which it then has to pull.
     ReceiveOffer,
-    /// It sends the write, so many times before and so many of them in vain.
+    /// The node sends the rumor. The fields count its earlier sends, and those of them that went to nodes
+    /// that already had the write.
     SendRumor(u32, u32),
-    /// It begins an exchange of a round.
+    /// The node starts an exchange of a gossip round.
     StartExchange,
 }
 
 impl<'a> SpreadRun<'a> {
-    fn new(wave: &'a SpreadModel, rng: &'a mut Rng) -> Self {
-        let link = clamped_micros(wave.link);
+    fn new(model: &'a SpreadModel, rng: &'a mut Rng) -> Self {
+        let latency_micros = clamped_micros(model.link);
         let events = BinaryHeap::from([Reverse((0, 0, SpreadEvent::ReceiveWrite))]);
-        let had = vec![None; wave.nodes];
-        let is_asking = vec![false; wave.nodes];
-        let left = wave.nodes;
-        let mut run = Self {
-            model: wave,
-            rng,
-            latency_micros: link,
-            events,
-            received_at: had,
-            is_pulling: is_asking,
-            remaining_nodes: left,
-        };
-        let pace = run.exchange_interval();
-        for node in 0..wave.nodes {
-            let begins = run.random_delay(pace);
-            run.schedule(begins, node, SpreadEvent::StartExchange);
+        let received_at = vec![None; model.nodes];
+        let is_pulling = vec![false; model.nodes];
+        let remaining_nodes = model.nodes;
+        let mut run = Self { model, rng, latency_micros, events, received_at, is_pulling, remaining_nodes };
+        let exchange_interval = run.exchange_interval();
+        for node in 0..model.nodes {
+            let first_exchange_at = run.random_delay(exchange_interval);
+            run.schedule(first_exchange_at, node, SpreadEvent::StartExchange);
         }
         run
     }
 
-    /// When the first node had the write, the second one, and so on.
+    /// Runs the model until all nodes have the write, and returns the arrival times in ascending order.
     fn arrival_times(mut self) -> Vec<u64> {
         while self.remaining_nodes > 0 {
-            let Some(Reverse((now, node, what))) = self.events.pop() else { break };
-            match what {
+            let Some(Reverse((now, node, event))) = self.events.pop() else { break };
+            match event {
                 SpreadEvent::ReceiveWrite => self.on_write_received(now, node),
                 SpreadEvent::ReceiveOffer => self.on_offer(now, node),
-                SpreadEvent::SendRumor(times, misses) => self.send_rumor(now, node, times, misses),
+                SpreadEvent::SendRumor(sent_count, redundant_count) => {
+                    self.send_rumor(now, node, sent_count, redundant_count);
+                }
                 SpreadEvent::StartExchange => self.run_exchange(now, node),
             }
         }
@@ -132,21 +139,21 @@ impl<'a> SpreadRun<'a> {
         times
     }
 
-    fn schedule(&mut self, time: u64, node: usize, what: SpreadEvent) {
-        self.events.push(Reverse((time, node, what)));
+    fn schedule(&mut self, time: u64, node: usize, event: SpreadEvent) {
+        self.events.push(Reverse((time, node, event)));
     }
 
-    /// A random part of `span` microseconds.
-    fn random_delay(&mut self, span: u64) -> u64 {
-        span * self.rng.random_below(1_000) as u64 / 1_000
+    /// Returns a random delay below `max_micros`.
+    fn random_delay(&mut self, max_micros: u64) -> u64 {
+        max_micros * self.rng.random_below(1_000) as u64 / 1_000
     }
 
-    /// The time from one exchange of a node to its next one.
+    /// Returns the time between two exchanges that one node starts, in microseconds.
     fn exchange_interval(&self) -> u64 {
         (clamped_micros(self.model.interval) / u64::from(self.model.fanout.max(1))).max(1)
     }
 
-    /// How long nodes wait at least from one time that they send updates to the next one.
+    /// Returns the minimum time between two rumor sends of one node, in microseconds.
     fn relay_interval(&self) -> u64 {
         let is_random = matches!(self.model.spread, RumorSpread::Random { .. });
         clamped_micros(if is_random { self.model.hold.max(MAX_RELAY_DELAY) } else { MAX_RELAY_DELAY })
@@ -161,15 +168,15 @@ impl<'a> SpreadRun<'a> {
         if self.model.spread == RumorSpread::Off {
             return;
         }
-        let wait = if node == 0 {
+        let delay = if node == 0 {
             clamped_micros(self.model.hold)
         } else {
             self.random_delay(self.relay_interval())
         };
-        self.schedule(now + wait, node, SpreadEvent::SendRumor(0, 0));
+        self.schedule(now + delay, node, SpreadEvent::SendRumor(0, 0));
     }
 
-    /// The node asks for what is offered, and gets it two links later.
+    /// Handles an offer: a node that lacks the write requests it, and receives it one round trip later.
     fn on_offer(&mut self, now: u64, node: usize) {
         if self.received_at[node].is_none() && !self.is_pulling[node] {
             self.is_pulling[node] = true;
@@ -177,78 +184,87 @@ impl<'a> SpreadRun<'a> {
         }
     }
 
-    fn send_rumor(&mut self, now: u64, node: usize, times: u32, misses: u32) {
+    fn send_rumor(&mut self, now: u64, node: usize, sent_count: u32, redundant_count: u32) {
         match self.model.spread {
             RumorSpread::Off => {}
             RumorSpread::Ring { eager } => {
-                for (nth, other) in ring_neighbours(self.model.nodes, node).into_iter().rev().enumerate() {
+                for (rank, neighbour) in ring_neighbours(self.model.nodes, node).into_iter().rev().enumerate()
+                {
                     self.schedule(
                         now + self.latency_micros,
-                        other,
-                        if nth < eager { SpreadEvent::ReceiveWrite } else { SpreadEvent::ReceiveOffer },
+                        neighbour,
+                        if rank < eager { SpreadEvent::ReceiveWrite } else { SpreadEvent::ReceiveOffer },
                     );
                 }
             }
-            RumorSpread::Random { partners, feedback, stop } => {
-                let mut times = times;
-                let mut misses = misses;
-                let mut goes_on = self.model.nodes > 1;
+            RumorSpread::Random { partners, feedback, stop: stop_rule } => {
+                let mut sent_count = sent_count;
+                let mut redundant_count = redundant_count;
+                let mut keeps_sending = self.model.nodes > 1;
                 for _ in 0..partners {
-                    let other = self.rng.random_below(self.model.nodes);
-                    self.schedule(now + self.latency_micros, other, SpreadEvent::ReceiveWrite);
-                    times += 1;
-                    misses += u32::from(self.received_at[other].is_some());
-                    goes_on &= !feedback || misses == 0 || !self.should_stop(stop, misses);
-                    goes_on &= feedback || !self.should_stop(stop, times);
+                    let partner = self.rng.random_below(self.model.nodes);
+                    self.schedule(now + self.latency_micros, partner, SpreadEvent::ReceiveWrite);
+                    sent_count += 1;
+                    redundant_count += u32::from(self.received_at[partner].is_some());
+                    let is_done = if feedback {
+                        redundant_count > 0 && self.should_stop(stop_rule, redundant_count)
+                    } else {
+                        self.should_stop(stop_rule, sent_count)
+                    };
+                    keeps_sending &= !is_done;
                 }
-                // Whoever finds nobody stops, too.
-                let most = 4 * (usize::BITS - self.model.nodes.leading_zeros()) + 100;
-                if goes_on && times < most {
-                    self.schedule(now + self.relay_interval(), node, SpreadEvent::SendRumor(times, misses));
+                // Cap the number of sends, in case the stop rule never applies.
+                let max_sends = 4 * (usize::BITS - self.model.nodes.leading_zeros()) + 100;
+                if keeps_sending && sent_count < max_sends {
+                    self.schedule(
+                        now + self.relay_interval(),
+                        node,
+                        SpreadEvent::SendRumor(sent_count, redundant_count),
+                    );
                 }
             }
         }
     }
 
-    fn should_stop(&mut self, stop: RumorStopRule, count: u32) -> bool {
-        match stop {
-            RumorStopRule::Counter(most) => count >= most,
+    fn should_stop(&mut self, stop_rule: RumorStopRule, count: u32) -> bool {
+        match stop_rule {
+            RumorStopRule::Counter(max_count) => count >= max_count,
             RumorStopRule::Coin(sides) => self.rng.random_ratio(1, sides as usize),
         }
     }
 
-    /// An exchange: after one link the partner has been asked, after two it has answered, and after three it has what it
-    /// lacked.
+    /// Models a push-pull exchange with a random partner. The initiator receives the write with the ACK,
+    /// after two link latencies, or the partner receives it with the ACK2, after three.
     fn run_exchange(&mut self, now: u64, node: usize) {
-        let other = self.rng.random_below(self.model.nodes);
-        if self.received_at[other].is_some() && self.received_at[node].is_none() {
+        let partner = self.rng.random_below(self.model.nodes);
+        if self.received_at[partner].is_some() && self.received_at[node].is_none() {
             self.schedule(now + 2 * self.latency_micros, node, SpreadEvent::ReceiveWrite);
-        } else if self.received_at[node].is_some() && self.received_at[other].is_none() {
-            self.schedule(now + 3 * self.latency_micros, other, SpreadEvent::ReceiveWrite);
+        } else if self.received_at[node].is_some() && self.received_at[partner].is_none() {
+            self.schedule(now + 3 * self.latency_micros, partner, SpreadEvent::ReceiveWrite);
         }
         self.schedule(now + self.exchange_interval(), node, SpreadEvent::StartExchange);
     }
 }
 
-/// `span` in microseconds, so that sums of some of them stay in range.
-fn clamped_micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX).min(1 << 48)
+/// Converts `duration` to microseconds, clamped so that sums of such values cannot overflow.
+fn clamped_micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).min(1 << 48)
 }
 
-/// The nodes that stand 1, 4, 16, ... places after and before `node` on a ring of so many.
+/// Returns the nodes that are 1, 4, 16, ... positions after and before `node` on a ring of `nodes` nodes.
 fn ring_neighbours(nodes: usize, node: usize) -> Vec<usize> {
     let distances = std::iter::successors(Some(1), |distance| Some(4 * distance));
-    let mut found = Vec::new();
+    let mut neighbours = Vec::new();
     for distance in distances.take_while(|distance| 2 * distance <= nodes) {
-        for other in [(node + distance) % nodes, (node + nodes - distance) % nodes] {
-            if other != node && !found.contains(&other) {
-                found.push(other);
+        for neighbour in [(node + distance) % nodes, (node + nodes - distance) % nodes] {
+            if neighbour != node && !neighbours.contains(&neighbour) {
+                neighbours.push(neighbour);
             }
         }
     }
-    found
+    neighbours
 }
 
-// Earlier names, which programs may still use.
+// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
 pub use {SpreadEstimate as Expected, SpreadModel as Wave};

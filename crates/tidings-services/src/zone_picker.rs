@@ -1,4 +1,6 @@
-//! Chooses for each request a zone, and an instance there.
+//! Zone-aware load balancing: chooses a zone for each request, and then an instance in that zone.
+//!
+//! The probabilities of the zones come from [`Directory::traffic_shares`](crate::Directory::traffic_shares).
 
 use std::sync::Arc;
 
@@ -8,8 +10,10 @@ use crate::instance::Instance;
 use crate::picker::{BalancingStrategy, Picker};
 use crate::zone_routing::{TrafficShare, weighted_index};
 
-/// Chooses among the instances of a service, for one caller: first a zone, by the odds that all callers know, and then an
-/// instance there, as a [`Picker`] does.
+/// A client-side load balancer that prefers instances in the caller's zone.
+///
+/// For each request, it first chooses a zone at random, with the probabilities of the [`TrafficShare`]s. It
+/// then chooses an instance in that zone, as a [`Picker`] does.
 #[derive(Debug)]
 pub struct ZoneAwarePicker {
     strategy: BalancingStrategy,
@@ -17,7 +21,7 @@ pub struct ZoneAwarePicker {
     zones: Vec<ZoneGroup>,
 }
 
-/// The instances of one zone, or of all.
+/// The picker for the instances of one zone, or for all instances if zones are not used.
 #[derive(Debug)]
 struct ZoneGroup {
     zone_name: Option<String>,
@@ -26,36 +30,41 @@ struct ZoneGroup {
 }
 
 impl ZoneAwarePicker {
-    /// A chooser that knows no instance yet. Callers with different seeds do not all choose the same instance at the same
-    /// time.
+    /// Creates a picker without instances. Give each caller a different `seed`, so that callers do not all
+    /// choose the same instance at the same time.
     #[must_use]
-    pub fn new(by: BalancingStrategy, seed: u64) -> Self {
-        Self { strategy: by, rng: Rng::new(seed), zones: Vec::new() }
+    pub fn new(strategy: BalancingStrategy, seed: u64) -> Self {
+        Self { strategy, rng: Rng::new(seed), zones: Vec::new() }
     }
 
-    /// Sets the instances to choose among, and how many requests go to them. Requests that are under way at instances that
-    /// stay still count.
-    pub fn update(&mut self, portions: &[TrafficShare<'_>], now: Moment) {
-        let mut known = std::mem::take(&mut self.zones);
-        for TrafficShare { zone, odds, callers, instances } in portions {
-            let found = known.iter().position(|known| known.zone_name.as_deref() == *zone);
-            let picker = found.map(|found| known.swap_remove(found).picker);
-            let mut picker = picker.unwrap_or_else(|| Picker::new(self.strategy, self.rng.next_u64()));
+    /// Replaces the candidate instances and the probabilities of their zones with `shares`. Instances that
+    /// remain candidates keep their count of requests in flight.
+    pub fn update(&mut self, shares: &[TrafficShare<'_>], now: Moment) {
+        let mut previous_groups = std::mem::take(&mut self.zones);
+        for TrafficShare { zone, odds, callers, instances } in shares {
+            let previous_index = previous_groups.iter().position(|group| group.zone_name.as_deref() == *zone);
+            let mut picker = match previous_index {
+                Some(index) => previous_groups.swap_remove(index).picker,
+                None => Picker::new(self.strategy, self.rng.next_u64()),
+            };
             picker.update_from_iter(instances.iter().copied(), *callers, now);
             self.zones.push(ZoneGroup { zone_name: zone.map(str::to_owned), probability: *odds, picker });
         }
     }
 
-    /// The instance that takes the next request at `now`. `None` if there is none. Call [`release`](Self::release) when the
-    /// request is over.
+    /// Chooses the instance for a request that starts at `now`, or returns `None` if there are no candidates.
+    ///
+    /// Call [`release`](Self::release) when the request has finished.
     pub fn pick(&mut self, now: Moment) -> Option<Arc<Instance>> {
-        let place = weighted_index(self.zones.iter().map(|zone| zone.probability), self.rng.next_u64())?;
-        self.zones[place].picker.pick(now)
+        let index = weighted_index(self.zones.iter().map(|zone| zone.probability), self.rng.next_u64())?;
+        self.zones[index].picker.pick(now)
     }
 
-    /// Ends a request that `instance` took.
+    /// Records that a request to `instance` has finished.
     pub fn release(&mut self, instance: &Instance) {
-        // Those that do not have it ignore this.
-        self.zones.iter_mut().for_each(|zone| zone.picker.release(instance));
+        // Pickers that do not have the instance ignore the call.
+        for zone in &mut self.zones {
+            zone.picker.release(instance);
+        }
     }
 }

@@ -1,8 +1,9 @@
-//! Near first: a request goes to an instance in the zone of its caller, as long as that zone has room.
+//! Zone-aware routing: a request stays in its caller's zone as long as that zone has capacity.
 //!
-//! A zone with a share c of the callers and a share w of the instances' weights keeps min(1, w / c) of its requests. The
-//! rest goes to the zones that have room, in proportion to their room w - c. Each caller computes this from what all
-//! know, and each instance gets its share of all requests.
+//! A zone with a fraction `c` of the callers and a fraction `w` of the instance weights keeps `min(1, w / c)`
+//! of its requests. The rest goes to the zones with spare capacity, in proportion to `w - c`. Every caller
+//! computes this from the same gossiped state, so each instance gets its fair share of all requests without
+//! coordination.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,140 +12,156 @@ use std::str::FromStr;
 
 use crate::instance::Instance;
 
-/// In which zone to choose an instance.
+/// The zones from which a caller wants an instance to be chosen.
+///
+/// # Examples
 ///
 /// ```
-/// use tidings_services::Within;
+/// use tidings_services::ZonePreference;
 ///
-/// assert_eq!("any".parse(), Ok(Within::Any));
-/// assert_eq!("eu-1".parse(), Ok(Within::Zone("eu-1".to_owned())));
+/// assert_eq!("any".parse(), Ok(ZonePreference::Any));
+/// assert_eq!("eu-1".parse(), Ok(ZonePreference::Zone("eu-1".to_owned())));
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[non_exhaustive]
 pub enum ZonePreference {
-    /// In that of the caller, as long as it has room. Where nodes or instances have no zones, in any.
+    /// Prefers the caller's zone as long as it has capacity. Behaves like `Any` if the caller or the
+    /// instances have no zones.
     #[default]
     Near,
-    /// In any.
+    /// Chooses among all instances, regardless of their zones.
     Any,
-    /// In this one alone.
+    /// Chooses only among the instances in the named zone.
     Zone(String),
 }
 
-/// Some instances of a service, and how many requests go to them.
+/// A group of a service's instances, usually those of one zone, with the fraction of the caller's requests
+/// that it should receive.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct TrafficShare<'a> {
-    /// The zone of all of them. `None` if they are in several, or in none.
+    /// The zone of the instances. `None` if they have no zone, or were not grouped by zone.
     pub zone: Option<&'a str>,
-    /// Which part of the caller's requests goes to them, from 0 to 1.
+    /// The probability, from 0 to 1, that a request of this caller goes to the group.
     pub odds: f64,
-    /// How many callers that send them as much as this one would send as much as all callers do.
+    /// The group's total traffic, as a multiple of the traffic that this caller sends to it. A
+    /// [`Picker`](crate::Picker) uses this as its number of callers.
     pub callers: usize,
-    /// The instances.
+    /// The instances in the group.
     pub instances: Vec<&'a Instance>,
 }
 
-/// The live nodes, which stand for the callers of each service.
+/// The number of callers in each zone. Every live node is assumed to call every service equally often.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CallerCounts<'a> {
-    /// The zone of this one.
+    /// The zone of the local node, if it has one.
     pub(crate) own_zone: Option<&'a str>,
-    /// How many are in each zone.
+    /// The number of live nodes in each zone.
     pub(crate) by_zone: &'a BTreeMap<String, usize>,
-    /// How many there are, also without a zone.
+    /// The number of live nodes, including those without a zone.
     pub(crate) total: usize,
 }
 
-/// What is less than this comes from rounding.
+/// The threshold below which a probability is treated as a rounding error.
 const EPSILON: f64 = 1e-9;
 
-/// Divides `instances`, which are in these zones, by the odds with which the caller's requests go there.
+/// Groups `instances`, each given with its zone, and computes the fraction of the local node's requests that
+/// each group gets. Groups that get no requests are omitted.
 pub(crate) fn split_by_zone<'a>(
     instances: Vec<(Option<&'a str>, &'a Instance)>,
     callers: CallerCounts<'_>,
 ) -> Vec<TrafficShare<'a>> {
-    let mut zones = BTreeMap::<Option<&str>, Vec<&Instance>>::new();
+    let mut instances_by_zone = BTreeMap::<Option<&str>, Vec<&Instance>>::new();
     for (zone, instance) in instances {
-        zones.entry(zone).or_default().push(instance);
+        instances_by_zone.entry(zone).or_default().push(instance);
     }
-    let own = callers.own_zone.filter(|_| zones.keys().any(Option::is_some));
-    let Some(own) = own else {
-        return vec![single_share(zones.into_values().flatten().collect(), callers.total)];
+    let own_zone = callers.own_zone.filter(|_| instances_by_zone.keys().any(Option::is_some));
+    let Some(own_zone) = own_zone else {
+        return vec![single_share(instances_by_zone.into_values().flatten().collect(), callers.total)];
     };
-    let weigh = |all: &[&Instance]| all.iter().map(|one| f64::from(one.weight)).sum::<f64>();
-    let weights: BTreeMap<_, _> = zones.iter().map(|(zone, all)| (*zone, weigh(all))).collect();
-    let odds = zone_probabilities(own, callers.by_zone, &weights);
-    let sum: f64 = weights.values().sum();
-    let portion = |(zone, instances): (Option<&'a str>, _)| {
-        let odds = odds[&zone];
-        // In all, a zone gets its share of all requests, whoever sends them.
-        let callers = count_as_f64(callers.total) * weights[&zone] / sum / odds;
+    let weight_of =
+        |instances: &[&Instance]| instances.iter().map(|instance| f64::from(instance.weight)).sum::<f64>();
+    let weights: BTreeMap<_, _> =
+        instances_by_zone.iter().map(|(zone, instances)| (*zone, weight_of(instances))).collect();
+    let probabilities = zone_probabilities(own_zone, callers.by_zone, &weights);
+    let total_weight: f64 = weights.values().sum();
+    let to_share = |(zone, instances): (Option<&'a str>, _)| {
+        let probability = probabilities[&zone];
+        // Summed over all callers, a zone gets requests in proportion to its weight.
+        let equivalent_callers = count_as_f64(callers.total) * weights[&zone] / total_weight / probability;
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        // A cast stops at the largest number.
-        (odds > EPSILON).then(|| TrafficShare {
+        // The cast saturates, and the value is at least 1.
+        (probability > EPSILON).then(|| TrafficShare {
             zone,
-            odds,
-            callers: callers.round().max(1.0) as usize,
+            odds: probability,
+            callers: equivalent_callers.round().max(1.0) as usize,
             instances,
         })
     };
-    zones.into_iter().filter_map(portion).collect()
+    instances_by_zone.into_iter().filter_map(to_share).collect()
 }
 
-/// All `instances` as one portion.
+/// Returns one share that contains all `instances` and receives all requests.
 pub(crate) fn single_share(instances: Vec<&Instance>, callers: usize) -> TrafficShare<'_> {
     TrafficShare { zone: None, odds: 1.0, callers, instances }
 }
 
-/// For a caller in the zone `own`, which part of its requests goes to each zone. `callers` has how many there are in each
-/// zone, and `weights` the weights of the instances there.
+/// Computes the probability that a request from `own_zone` goes to each zone. `weights` has the total
+/// instance weight of each zone.
 fn zone_probabilities<'a>(
-    own: &str,
-    callers: &BTreeMap<String, usize>,
+    own_zone: &str,
+    callers_by_zone: &BTreeMap<String, usize>,
     weights: &BTreeMap<Option<&'a str>, f64>,
 ) -> BTreeMap<Option<&'a str>, f64> {
-    let all_callers = count_as_f64(callers.values().sum::<usize>().max(1));
-    let all_weights: f64 = weights.values().sum();
-    let of_callers = |zone: Option<&str>| {
-        count_as_f64(zone.and_then(|zone| callers.get(zone)).copied().unwrap_or(0)) / all_callers
+    let total_callers = count_as_f64(callers_by_zone.values().sum::<usize>().max(1));
+    let total_weight: f64 = weights.values().sum();
+    let caller_fraction = |zone: Option<&str>| {
+        count_as_f64(zone.and_then(|zone| callers_by_zone.get(zone)).copied().unwrap_or(0)) / total_callers
     };
-    let of_weights = |zone: Option<&str>| weights.get(&zone).copied().unwrap_or(0.0) / all_weights;
-    let room = |zone: Option<&str>| (of_weights(zone) - of_callers(zone)).max(0.0);
-    let all_room: f64 = weights.keys().map(|zone| room(*zone)).sum();
-    let here = of_callers(Some(own));
-    let there = of_weights(Some(own));
-    let stay = if there > 0.0 { (there / here).min(1.0) } else { 0.0 };
-    let part = |zone: Option<&'a str>| {
-        let of_rest = if all_room > EPSILON { room(zone) / all_room } else { of_weights(zone) };
-        let own = if zone == Some(own) { stay } else { 0.0 };
-        (zone, own + (1.0 - stay) * of_rest)
+    let weight_fraction = |zone: Option<&str>| weights.get(&zone).copied().unwrap_or(0.0) / total_weight;
+    let spare_capacity = |zone: Option<&str>| (weight_fraction(zone) - caller_fraction(zone)).max(0.0);
+    let total_spare_capacity: f64 = weights.keys().map(|zone| spare_capacity(*zone)).sum();
+    let own_caller_fraction = caller_fraction(Some(own_zone));
+    let own_weight_fraction = weight_fraction(Some(own_zone));
+    let kept_fraction =
+        if own_weight_fraction > 0.0 { (own_weight_fraction / own_caller_fraction).min(1.0) } else { 0.0 };
+    let probability_of = |zone: Option<&'a str>| {
+        let overflow_fraction = if total_spare_capacity > EPSILON {
+            spare_capacity(zone) / total_spare_capacity
+        } else {
+            weight_fraction(zone)
+        };
+        let local_fraction = if zone == Some(own_zone) { kept_fraction } else { 0.0 };
+        (zone, local_fraction + (1.0 - kept_fraction) * overflow_fraction)
     };
-    weights.keys().map(|zone| part(*zone)).collect()
+    weights.keys().map(|zone| probability_of(*zone)).collect()
 }
 
 impl<'a> TrafficShare<'a> {
-    /// The portion that takes the next request: one of `portions`, by their odds. `random` has 64 random bits. `None` if there
-    /// are no portions.
+    /// Chooses one of `shares` for the next request, according to their [`odds`](Self::odds). Returns `None`
+    /// if `shares` is empty.
+    ///
+    /// `random` must be 64 uniformly random bits.
     #[must_use]
-    pub fn choose_weighted(portions: &[Self], random: u64) -> Option<&Self> {
-        weighted_index(portions.iter().map(|portion| portion.odds), random).map(|place| &portions[place])
+    pub fn choose_weighted(shares: &[Self], random: u64) -> Option<&Self> {
+        weighted_index(shares.iter().map(|share| share.odds), random).map(|index| &shares[index])
     }
 }
 
-/// A random place, by its odds. `None` if there is no place.
-pub(crate) fn weighted_index(odds: impl Iterator<Item = f64>, random: u64) -> Option<usize> {
-    #[allow(clippy::cast_precision_loss)] // 53 bits fit.
-    let mut left = (random >> 11) as f64 / 9_007_199_254_740_992.0;
-    let mut last = None;
-    for (place, odds) in odds.enumerate() {
-        last = Some(place);
-        if left < odds {
+/// Chooses an index according to `probabilities`, using the 64 random bits in `random`. Returns `None` if
+/// there are no probabilities.
+pub(crate) fn weighted_index(probabilities: impl Iterator<Item = f64>, random: u64) -> Option<usize> {
+    #[allow(clippy::cast_precision_loss)] // An `f64` holds 53 bits exactly.
+    let mut remaining = (random >> 11) as f64 / 9_007_199_254_740_992.0;
+    let mut chosen = None;
+    for (index, probability) in probabilities.enumerate() {
+        chosen = Some(index);
+        if remaining < probability {
             break;
         }
-        left -= odds;
+        remaining -= probability;
     }
-    last
+    chosen
 }
 
 fn count_as_f64(count: usize) -> f64 {
@@ -176,9 +193,10 @@ mod tests {
 
     use super::*;
 
-    /// Sends `requests` from random callers, and returns which part stayed in its zone, and what the busiest instance got
-    /// beside the mean. `zones` has how many callers and how many instances there are in each zone.
-    fn spread(zones: &[(&str, usize, usize)], requests: usize) -> (f64, f64) {
+    /// Sends `requests` from random callers. Returns the fraction that stayed in the caller's zone, and the
+    /// load of the busiest instance relative to the mean. Each entry of `zones` is (name, callers,
+    /// instances).
+    fn simulate_requests(zones: &[(&str, usize, usize)], requests: usize) -> (f64, f64) {
         let label = |text: &str| text.parse().expect("a label");
         let node = tidings_core::NodeName::new("n").expect("a name");
         let instances: Vec<_> = zones
@@ -191,36 +209,44 @@ mod tests {
             .collect();
         let callers: BTreeMap<_, _> =
             zones.iter().map(|(zone, callers, _)| ((*zone).to_owned(), *callers)).collect();
-        let all = callers.values().sum();
-        let portions = |own| {
-            let known = CallerCounts { own_zone: Some(own), by_zone: &callers, total: all };
-            split_by_zone(instances.iter().map(|(zone, one)| (Some(*zone), one)).collect(), known)
+        let total_callers = callers.values().sum();
+        let shares_for = |own_zone| {
+            let caller_counts =
+                CallerCounts { own_zone: Some(own_zone), by_zone: &callers, total: total_callers };
+            split_by_zone(
+                instances.iter().map(|(zone, instance)| (Some(*zone), instance)).collect(),
+                caller_counts,
+            )
         };
-        let portions: Vec<_> = zones.iter().map(|(zone, ..)| portions(*zone)).collect();
+        let shares_by_zone: Vec<_> = zones.iter().map(|(zone, ..)| shares_for(*zone)).collect();
         let mut rng = Rng::new(40);
-        let mut stayed = 0_u32;
-        let mut counts = BTreeMap::<_, u32>::new();
+        let mut local_requests = 0_u32;
+        let mut requests_by_instance = BTreeMap::<_, u32>::new();
         for _ in 0..requests {
-            let mut caller = rng.random_below(all);
-            let mut of_caller = |(_, callers, _): &&(&str, usize, usize)| {
-                let is_it = caller < *callers;
+            let mut caller = rng.random_below(total_callers);
+            let mut contains_caller = |(_, callers, _): &&(&str, usize, usize)| {
+                let is_in_zone = caller < *callers;
                 caller = caller.saturating_sub(*callers);
-                is_it
+                is_in_zone
             };
-            let from = zones.iter().take_while(|zone| !of_caller(zone)).count();
-            let portion =
-                TrafficShare::choose_weighted(&portions[from], rng.next_u64()).expect("there are instances");
-            stayed += u32::from(portion.zone == Some(zones[from].0));
-            *counts.entry(&rng.pick(&portion.instances).expect("it has some").id).or_default() += 1;
+            let zone_index = zones.iter().take_while(|zone| !contains_caller(zone)).count();
+            let share = TrafficShare::choose_weighted(&shares_by_zone[zone_index], rng.next_u64())
+                .expect("there are instances");
+            local_requests += u32::from(share.zone == Some(zones[zone_index].0));
+            *requests_by_instance.entry(&rng.pick(&share.instances).expect("it has some").id).or_default() +=
+                1;
         }
-        let all = count_as_f64(requests);
-        let most = f64::from(*counts.values().max().expect("requests"));
-        (f64::from(stayed) / all, most * count_as_f64(instances.len()) / all)
+        let request_count = count_as_f64(requests);
+        let max_requests = f64::from(*requests_by_instance.values().max().expect("requests"));
+        (
+            f64::from(local_requests) / request_count,
+            max_requests * count_as_f64(instances.len()) / request_count,
+        )
     }
 
     #[test]
-    fn requests_stay_near_and_no_instance_gets_much_more_than_the_others() {
-        for (zones, stay) in [
+    fn requests_stay_in_their_zone_without_overloading_instances() {
+        for (zones, expected_local_fraction) in [
             ([("a", 10, 4), ("b", 10, 4), ("c", 10, 4)], 1.0),
             ([("a", 10, 6), ("b", 10, 4), ("c", 10, 2)], 0.83),
             ([("a", 20, 4), ("b", 5, 4), ("c", 5, 4)], 0.67),
@@ -228,14 +254,17 @@ mod tests {
             ([("a", 10, 0), ("b", 0, 3), ("c", 0, 3)], 0.0),
             ([("a", 1, 1), ("b", 98, 98), ("c", 1, 1)], 1.0),
         ] {
-            let (stayed, most) = spread(&zones, 100_000);
-            assert!((stayed - stay).abs() < 0.01, "{zones:?}: {stayed} stayed");
-            assert!(most < 1.2, "{zones:?}: {most} times the mean");
+            let (local_fraction, peak_load_ratio) = simulate_requests(&zones, 100_000);
+            assert!(
+                (local_fraction - expected_local_fraction).abs() < 0.01,
+                "{zones:?}: {local_fraction} stayed"
+            );
+            assert!(peak_load_ratio < 1.2, "{zones:?}: {peak_load_ratio} times the mean");
         }
     }
 
     #[test]
-    fn the_word_any_is_no_zone() {
+    fn parses_any_as_a_keyword_rather_than_a_zone() {
         assert_eq!(
             [" ANY\n", "Any-1"].map(str::parse),
             [Ok(ZonePreference::Any), Ok(ZonePreference::Zone("Any-1".to_owned()))]

@@ -1,4 +1,7 @@
-//! A token bucket: admits requests at a rate, and some at once after a pause.
+//! A token bucket, which enforces one node's share of a rate limit.
+//!
+//! Unlike a plain token bucket, it can go into debt for a request that is larger than its capacity, and it
+//! staggers the retry times of rejected callers.
 
 use std::time::Duration;
 
@@ -7,50 +10,55 @@ use tidings_core::Moment;
 #[derive(Debug, Clone)]
 pub(super) struct TokenBucket {
     rate: f64,
-    /// How many requests it admits at once after a pause.
+    /// The maximum number of tokens, which is the largest burst after a pause.
     capacity: f64,
-    /// How many it admits at once now. After a request that counts as many, it is negative.
+    /// The tokens that are available now. Negative after a request that cost more than the capacity.
     tokens: f64,
     refilled_at: Moment,
-    /// Until when callers were told to wait.
+    /// The most recent retry time that was given to a rejected caller.
     latest_retry_at: Moment,
 }
 
-/// The longest wait that callers are told. Until then, the rate may have changed.
+/// The longest retry delay that a caller is given, because the rate may change in the meantime.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl TokenBucket {
-    /// A bucket that admits one request, and has no rate yet.
+    /// Creates a bucket with one token and a rate of zero.
     pub(super) fn new(now: Moment) -> Self {
         Self { rate: 0.0, capacity: 1.0, tokens: 1.0, refilled_at: now, latest_retry_at: now }
     }
 
-    pub(super) fn set_rate_and_capacity(&mut self, rate: f64, depth: f64, now: Moment) {
+    pub(super) fn set_rate_and_capacity(&mut self, rate: f64, capacity: f64, now: Moment) {
         self.refill(now);
         self.rate = rate;
-        self.capacity = depth.max(1.0);
+        self.capacity = capacity.max(1.0);
     }
 
-    /// Admits a request that counts as `n`, or says when there may be room. A request larger than the bucket needs a full
-    /// one, and later requests wait until it is paid.
-    pub(super) fn try_acquire(&mut self, n: f64, now: Moment) -> Result<(), Duration> {
+    /// Takes `cost` tokens, or returns how long to wait before retrying.
+    ///
+    /// A request that costs more than the capacity needs a full bucket, and later requests wait until the
+    /// debt is repaid.
+    pub(super) fn try_acquire(&mut self, cost: f64, now: Moment) -> Result<(), Duration> {
         self.refill(now);
-        // A wait is a whole number of microseconds.
-        let lacks = n.min(self.capacity) - self.tokens;
-        if lacks <= 1e-6 * self.rate.max(1.0) {
-            self.tokens -= n;
+        // Tolerate a microsecond's worth of missing tokens, because waits are rounded to whole microseconds.
+        let missing_tokens = cost.min(self.capacity) - self.tokens;
+        if missing_tokens <= 1e-6 * self.rate.max(1.0) {
+            self.tokens -= cost;
             return Ok(());
         }
-        // Callers who all came back at the same time would find room for one.
-        let seconds = |tokens: f64| {
+        // Stagger the retries, because callers that return at the same time would find tokens for only one of
+        // them.
+        let time_to_refill = |tokens: f64| {
             Duration::try_from_secs_f64(tokens / self.rate).unwrap_or(MAX_RETRY_DELAY).min(MAX_RETRY_DELAY)
         };
-        let next = (self.latest_retry_at + seconds(n)).max(now + seconds(lacks)).min(now + MAX_RETRY_DELAY);
-        self.latest_retry_at = next;
-        Err(next.since(now).max(Duration::from_micros(1)))
+        let retry_at = (self.latest_retry_at + time_to_refill(cost))
+            .max(now + time_to_refill(missing_tokens))
+            .min(now + MAX_RETRY_DELAY);
+        self.latest_retry_at = retry_at;
+        Err(retry_at.since(now).max(Duration::from_micros(1)))
     }
 
-    /// What has to be paid of requests that were larger than the bucket.
+    /// Returns the tokens that are still owed for requests that cost more than the capacity.
     pub(super) fn debt(&mut self, now: Moment) -> f64 {
         self.refill(now);
         (-self.tokens).max(0.0)

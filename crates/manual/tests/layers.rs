@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 
 use syn::visit::{self, Visit};
 
-/// The most files that may import each other in a cycle.
-const MAX_CYCLE: usize = 10;
+/// The maximum number of files in one import cycle.
+const MAX_CYCLE_FILES: usize = 10;
 
-/// The top-level modules of the core, from the lowest layer up.
-const CORE: &[&str] = &["planted", "types", "wire", "state", "protocol", "programs gossiper", "serde_impls"];
+/// The top-level modules of the core, from the lowest layer up. Each string lists the modules of one layer.
+const CORE_LAYERS: &[&str] =
+    &["planted", "types", "wire", "state", "protocol", "programs gossiper", "serde_impls"];
 
-/// The top-level modules of the daemon, from the lowest layer up.
-const DAEMON: &[&str] = &[
+/// The top-level modules of the daemon, from the lowest layer up. Each string lists the modules of one layer.
+const DAEMON_LAYERS: &[&str] = &[
     "disk limits log runtime",
     "services",
     "config",
@@ -33,29 +34,29 @@ type Module = Vec<String>;
 struct ImportGraph(BTreeMap<Module, BTreeSet<Module>>);
 
 impl ImportGraph {
-    fn of_crate(name: &str) -> Self {
+    fn from_crate(crate_name: &str) -> Self {
         let mut files = BTreeMap::new();
-        find_modules(&crates().join(name).join("src"), &[], &mut files);
+        find_modules(&crates_dir().join(crate_name).join("src"), &[], &mut files);
         let mut graph = BTreeMap::new();
         for (module, file) in &files {
             let source = fs::read_to_string(file).expect("the source can be read");
             let mut collector = PathCollector::default();
             collector.visit_file(&syn::parse_file(&source).expect("the source is Rust"));
-            let imported = collector.paths.iter().filter_map(|path| resolve(module, path, &files));
+            let imported = collector.paths.iter().filter_map(|path| resolve_import(module, path, &files));
             graph.insert(module.clone(), imported.filter(|other| other != module).collect());
         }
         Self(graph)
     }
 
-    /// Describes each import that points to a higher layer.
+    /// Returns a description of each import that points to a higher layer.
     fn upward_imports(&self, layers: &[&str]) -> Vec<String> {
-        let layer_of = |module: &Module| {
+        let layer_index = |module: &Module| {
             let layer = layers.iter().position(|layer| layer.split(' ').any(|name| name == module[0]));
             layer.unwrap_or_else(|| panic!("add `{}` to a layer, here and in ARCHITECTURE.md", module[0]))
         };
         let mut upward = Vec::new();
         for (module, imports) in &self.0 {
-            for import in imports.iter().filter(|import| layer_of(import) > layer_of(module)) {
+            for import in imports.iter().filter(|import| layer_index(import) > layer_index(module)) {
                 upward.push(format!("{} imports {}", module.join("::"), import.join("::")));
             }
         }
@@ -78,7 +79,7 @@ impl ImportGraph {
         let mut forbidden = BTreeSet::new();
         for (module, reached) in &reachable {
             let cycle: Vec<_> = reached.iter().filter(|other| reachable[**other].contains(module)).collect();
-            if cycle.len() > MAX_CYCLE || cycle.iter().any(|other| other[0] != module[0]) {
+            if cycle.len() > MAX_CYCLE_FILES || cycle.iter().any(|other| other[0] != module[0]) {
                 forbidden.insert(cycle.iter().map(|other| other.join("::")).collect());
             }
         }
@@ -86,7 +87,7 @@ impl ImportGraph {
     }
 }
 
-fn crates() -> PathBuf {
+fn crates_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
@@ -104,12 +105,12 @@ fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<Module, P
 }
 
 /// Returns the module that `path` leads into when it is used in `module`, or `None` if it leaves the crate.
-fn resolve(module: &Module, path: &[String], files: &BTreeMap<Module, PathBuf>) -> Option<Module> {
-    let supers = path.iter().take_while(|segment| *segment == "super").count();
+fn resolve_import(module: &Module, path: &[String], files: &BTreeMap<Module, PathBuf>) -> Option<Module> {
+    let super_count = path.iter().take_while(|segment| *segment == "super").count();
     let (base, rest) = match path[0].as_str() {
         "crate" => (&module[..0], &path[1..]),
         "self" => (&module[..], &path[1..]),
-        _ => (&module[..module.len() - supers], &path[supers..]),
+        _ => (&module[..module.len() - super_count], &path[super_count..]),
     };
     let absolute = [base, rest].concat();
     (1..=absolute.len()).rev().map(|len| absolute[..len].to_vec()).find(|prefix| files.contains_key(prefix))
@@ -153,35 +154,38 @@ impl Visit<'_> for PathCollector {
         visit::visit_path(self, path);
     }
 
-    /// `pub(in crate::module)` imports nothing.
+    /// Skips visibility qualifiers, because the path in `pub(in crate::module)` is not an import.
     fn visit_visibility(&mut self, _: &syn::Visibility) {}
 }
 
 #[test]
-fn the_core_imports_only_downwards() {
-    let graph = ImportGraph::of_crate("tidings-core");
-    assert_eq!(graph.upward_imports(CORE), Vec::<String>::new());
+fn core_modules_import_only_from_lower_layers() {
+    let graph = ImportGraph::from_crate("tidings-core");
+    assert_eq!(graph.upward_imports(CORE_LAYERS), Vec::<String>::new());
     // The state machine holds the programs' data, and the programs act through it, but no file takes part in both.
     assert_eq!(graph.forbidden_cycles(), BTreeSet::new());
 }
 
 #[test]
-fn the_daemon_imports_only_downwards() {
-    let graph = ImportGraph::of_crate("tidings-daemon");
-    assert_eq!(graph.upward_imports(DAEMON), Vec::<String>::new());
+fn daemon_modules_import_only_from_lower_layers() {
+    let graph = ImportGraph::from_crate("tidings-daemon");
+    assert_eq!(graph.upward_imports(DAEMON_LAYERS), Vec::<String>::new());
     assert_eq!(graph.forbidden_cycles(), BTreeSet::new());
 }
 
 #[test]
 fn the_daemon_and_the_client_do_not_depend_on_each_other() {
-    for (name, other) in [("tidings-daemon", "tidings-cli"), ("tidings-cli", "tidings-daemon")] {
-        let manifest = fs::read_to_string(crates().join(name).join("Cargo.toml")).expect("a manifest");
-        assert!(!manifest.contains(other), "{name} depends on {other}");
+    for (crate_name, forbidden_dependency) in
+        [("tidings-daemon", "tidings-cli"), ("tidings-cli", "tidings-daemon")]
+    {
+        let manifest =
+            fs::read_to_string(crates_dir().join(crate_name).join("Cargo.toml")).expect("a manifest");
+        assert!(!manifest.contains(forbidden_dependency), "{crate_name} depends on {forbidden_dependency}");
     }
 }
 
 #[test]
-fn upward_imports_and_cycles_across_modules_are_found() {
+fn detects_upward_imports_and_cycles_across_modules() {
     let module = |path: &str| path.split("::").map(str::to_owned).collect::<Module>();
     let imports = [("low::a", "high::b"), ("high::b", "low::a")];
     let graph = ImportGraph(imports.map(|(from, to)| (module(from), BTreeSet::from([module(to)]))).into());

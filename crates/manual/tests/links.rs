@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 /// The folders whose Markdown pages are checked, relative to the repository root.
-const FOLDERS: [&str; 3] = [".", "docs", "bench"];
+const CHECKED_FOLDERS: [&str; 3] = [".", "docs", "bench"];
 
 /// The links and anchors of a Markdown page.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Page {
                 (Event::Start(Tag::Heading { .. }), _) => heading = Some(String::new()),
                 (Event::Text(text) | Event::Code(text), Some(title)) => title.push_str(&text),
                 (Event::End(TagEnd::Heading(_)), _) => {
-                    page.anchors.extend(heading.take().as_deref().map(anchor));
+                    page.anchors.extend(heading.take().as_deref().map(heading_anchor));
                 }
                 (Event::InlineHtml(html), _) => {
                     let id = html.strip_prefix("<a id=\"").and_then(|rest| rest.strip_suffix("\">"));
@@ -46,7 +46,7 @@ impl Page {
 }
 
 /// Returns the anchor that GitHub generates for a heading.
-fn anchor(heading: &str) -> String {
+fn heading_anchor(heading: &str) -> String {
     let mut anchor = heading.to_lowercase().replace(' ', "-");
     anchor.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
     anchor
@@ -65,35 +65,35 @@ fn is_broken(source: &Path, link: &str) -> bool {
     !target.is_file() || !Page::read(&target).anchors.contains(fragment)
 }
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 #[test]
-fn all_links_lead_somewhere() {
-    let mut checked = 0;
-    let mut broken = Vec::new();
-    for folder in FOLDERS {
-        for entry in fs::read_dir(root().join(folder)).unwrap() {
+fn all_relative_links_resolve() {
+    let mut link_count = 0;
+    let mut broken_links = Vec::new();
+    for folder in CHECKED_FOLDERS {
+        for entry in fs::read_dir(repository_root().join(folder)).unwrap() {
             let path = entry.unwrap().path();
             if path.extension().is_none_or(|extension| extension != "md") {
                 continue;
             }
             for link in Page::read(&path).links {
-                checked += 1;
+                link_count += 1;
                 if is_broken(&path, &link) {
-                    broken.push(format!("{folder}/{}: {link}", path.file_name().unwrap().display()));
+                    broken_links.push(format!("{folder}/{}: {link}", path.file_name().unwrap().display()));
                 }
             }
         }
     }
-    assert!(checked > 200, "only {checked} links were found");
-    assert!(broken.is_empty(), "these links are broken:\n{}", broken.join("\n"));
+    assert!(link_count > 200, "only {link_count} links were found");
+    assert!(broken_links.is_empty(), "these links are broken:\n{}", broken_links.join("\n"));
 }
 
 #[test]
 fn missing_files_and_headings_are_detected() {
-    let readme = root().join("README.md");
+    let readme = repository_root().join("README.md");
     assert!(!is_broken(&readme, "docs/operations.md#when-nodes-cant-connect"));
     assert!(!is_broken(&readme, "#limits"));
     assert!(is_broken(&readme, "docs/operations.md#no-such-heading"));

@@ -1,14 +1,15 @@
-//! The first things that must hold.
+//! Basic properties: simulations are deterministic, batched writes are atomic, a new node fetches all state,
+//! and deletes spread.
 
 use std::time::Duration;
 
 use tidings_sim::{PerMille, Simulation};
 
-use crate::{MINUTE, SECOND, cluster, config, text};
+use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 #[test]
-fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
-    let run = |seed| {
+fn trace_is_determined_by_the_random_seed() {
+    let trace_for_seed = |seed| {
         let mut sim = Simulation::new(seed);
         sim.enable_trace();
         sim.network.latency = (Duration::from_millis(1), Duration::from_millis(90));
@@ -16,23 +17,25 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
         sim.network.duplicates = PerMille(50);
         sim.network.held = PerMille(50);
         sim.network.hold = SECOND;
-        let first = sim.start("node-0", config(), &[]);
-        let nodes: Vec<_> = (1..8).map(|n| sim.start(&format!("node-{n}"), config(), &[first])).collect();
+        let seed_node = sim.start("node-0", config(), &[]);
+        let nodes: Vec<_> =
+            (1..8).map(|index| sim.start(&format!("node-{index}"), config(), &[seed_node])).collect();
         sim.run(5 * SECOND);
         sim.set(nodes[2], "color", "green");
         sim.crash(nodes[4]);
         sim.run(30 * SECOND);
         sim.trace().to_owned()
     };
-    assert_eq!(run(7), run(7));
-    assert_ne!(run(7), run(8));
+    assert_eq!(trace_for_seed(7), trace_for_seed(7));
+    assert_ne!(trace_for_seed(7), trace_for_seed(8));
 }
 
-/// R16: keys written together are seen together, at every moment and by everybody, also where deltas are cut.
+/// Keys that are written in one batch become visible together on every node, even when deltas are truncated
+/// to fit a datagram.
 #[test]
-fn r16_keys_set_together_are_never_seen_apart() {
+fn r16_keys_written_in_one_batch_become_visible_atomically() {
     let mut sim = Simulation::new(16);
-    let nodes = cluster(&mut sim, 6, &config());
+    let nodes = start_cluster(&mut sim, 6, &config());
     sim.network.loss = PerMille(200);
     sim.network.duplicates = PerMille(100);
     sim.network.latency = (Duration::from_millis(1), Duration::from_millis(400));
@@ -42,7 +45,7 @@ fn r16_keys_set_together_are_never_seen_apart() {
         for (pair, &owner) in nodes.iter().take(4).enumerate() {
             sim.set_many(owner, &[(&format!("left-{pair}"), &value), (&format!("right-{pair}"), &value)]);
         }
-        let end = sim.now() + SECOND / 4;
+        let deadline = sim.now() + SECOND / 4;
         sim.run_until(MINUTE, |sim| {
             for (pair, &owner) in nodes.iter().take(4).enumerate() {
                 for &viewer in &nodes {
@@ -51,42 +54,42 @@ fn r16_keys_set_together_are_never_seen_apart() {
                     assert_eq!(left, right, "pair {pair} at {viewer:?}");
                 }
             }
-            sim.now() >= end
+            sim.now() >= deadline
         });
     }
-    sim.run_until(MINUTE, Simulation::has_converged).expect("all is told in the end");
-    let last = format!("59{padding}");
-    assert_eq!(text(&sim, nodes[5], nodes[0], "right-0"), Some(last));
+    sim.run_until(MINUTE, Simulation::has_converged).expect("the cluster converges");
+    let last_value = format!("59{padding}");
+    assert_eq!(value_text(&sim, nodes[5], nodes[0], "right-0"), Some(last_value));
 }
 
-/// A newcomer learns what takes many datagrams, and each of them fits.
+/// A new node fetches state that needs many datagrams, and no datagram exceeds the size limit.
 #[test]
-fn a_cold_join_takes_as_many_exchanges_as_it_needs() {
+fn new_node_fetches_state_that_spans_many_datagrams() {
     let mut sim = Simulation::new(3);
     let ann = sim.start("ann", config(), &[]);
-    for n in 0..500 {
-        sim.set(ann, &format!("key-{n}"), &"v".repeat(100));
+    for index in 0..500 {
+        sim.set(ann, &format!("key-{index}"), &"v".repeat(100));
     }
     let bob = sim.start("bob", config(), &[ann]);
-    let took = sim.run_until(5 * MINUTE, Simulation::has_converged).expect("all is told in the end");
-    assert!(took < 30 * SECOND, "{took:?}");
+    let elapsed = sim.run_until(5 * MINUTE, Simulation::has_converged).expect("the cluster converges");
+    assert!(elapsed < 30 * SECOND, "{elapsed:?}");
     assert_eq!(sim.member(bob, ann).unwrap().keys, 500);
     assert!(sim.counts().largest <= 1_200);
 }
 
 #[test]
-fn a_delete_reaches_everybody_and_stays() {
+fn delete_reaches_all_nodes_after_a_partition_heals() {
     let mut sim = Simulation::new(4);
-    let nodes = cluster(&mut sim, 8, &config());
+    let nodes = start_cluster(&mut sim, 8, &config());
     sim.set(nodes[0], "color", "green");
-    sim.run_until(MINUTE, |sim| nodes.iter().all(|&n| text(sim, n, nodes[0], "color").is_some()))
-        .expect("it is told");
+    sim.run_until(MINUTE, |sim| nodes.iter().all(|&node| value_text(sim, node, nodes[0], "color").is_some()))
+        .expect("the update arrives");
     sim.network.partition(&nodes[..4], &nodes[4..]);
     sim.delete(nodes[0], "color");
     sim.run(MINUTE);
-    assert!(text(&sim, nodes[5], nodes[0], "color").is_some());
+    assert!(value_text(&sim, nodes[5], nodes[0], "color").is_some());
     sim.network.heal();
     sim.run_until(2 * MINUTE, Simulation::has_converged).expect("both halves agree");
     sim.run(MINUTE);
-    assert!(nodes.iter().all(|&node| text(&sim, node, nodes[0], "color").is_none()));
+    assert!(nodes.iter().all(|&node| value_text(&sim, node, nodes[0], "color").is_none()));
 }

@@ -1,4 +1,5 @@
-//! Clusters that encrypt: they work as others do, and what is sent again changes nothing.
+//! Encrypted clusters behave like unencrypted ones, reject replayed datagrams, and can turn encryption on or
+//! off while running.
 
 use std::time::Duration;
 
@@ -6,107 +7,112 @@ use tidings_core::{EventKind, MemberState};
 use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, Key, Keyring};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
-use crate::{SECOND, cluster, durable, knows_all, standing, text};
+use crate::{SECOND, durable_config, member_state, see_each_other_live, start_cluster, value_text};
 
-fn keys(bytes: &[u8]) -> Keyring {
-    Keyring::new(bytes.iter().map(|&byte| Key::new([byte; Key::LEN]))).expect("keys")
+fn keyring(key_bytes: &[u8]) -> Keyring {
+    Keyring::new(key_bytes.iter().map(|&byte| Key::new([byte; Key::LEN]))).expect("keys")
 }
 
-/// Nodes with a key, that all know each other.
-fn encrypted(seed: u64, nodes: usize) -> (Simulation, Vec<NodeIndex>) {
+/// Returns a simulation with `node_count` nodes that share an encryption key and see each other as live.
+fn encrypted_cluster(seed: u64, node_count: usize) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
-    sim.set_encryption(Some(keys(&[7])), false);
+    sim.set_encryption(Some(keyring(&[7])), false);
     sim.enable_capture();
-    let places = cluster(&mut sim, nodes, &durable());
-    sim.run_until(20 * SECOND, |sim| knows_all(sim, &places)).expect("they meet");
-    (sim, places)
+    let nodes = start_cluster(&mut sim, node_count, &durable_config());
+    sim.run_until(20 * SECOND, |sim| see_each_other_live(sim, &nodes)).expect("the cluster forms");
+    (sim, nodes)
 }
 
 #[test]
-fn nodes_with_a_key_meet_and_learn_and_miss_each_other() {
+fn encrypted_cluster_spreads_writes_and_detects_a_crash() {
     for (seed, loss) in [(1, 0), (2, 0), (3, 200), (4, 200)] {
-        let (mut sim, places) = encrypted(seed, 12);
+        let (mut sim, nodes) = encrypted_cluster(seed, 12);
         sim.network.loss = PerMille(loss);
-        sim.set(places[0], "color", "green");
-        let is_known =
-            |sim: &Simulation| places.iter().all(|&place| text(sim, place, places[0], "color").is_some());
-        sim.run_until(20 * SECOND, is_known).expect("all learn it");
-        sim.crash(places[3]);
-        let others: Vec<_> = places.iter().copied().filter(|&place| place != places[3]).collect();
-        let is_missed = |sim: &Simulation| {
-            others.iter().all(|&place| standing(sim, place, places[3]) == Some(MemberState::Unreachable))
+        sim.set(nodes[0], "color", "green");
+        let has_spread =
+            |sim: &Simulation| nodes.iter().all(|&node| value_text(sim, node, nodes[0], "color").is_some());
+        sim.run_until(20 * SECOND, has_spread).expect("all nodes have the write");
+        sim.crash(nodes[3]);
+        let others: Vec<_> = nodes.iter().copied().filter(|&node| node != nodes[3]).collect();
+        let is_crash_detected = |sim: &Simulation| {
+            others.iter().all(|&node| member_state(sim, node, nodes[3]) == Some(MemberState::Unreachable))
         };
-        sim.run_until(20 * SECOND, is_missed).expect("all miss it");
-        sim.restart(places[3], DiskAfterCrash::Kept);
-        sim.run_until(20 * SECOND, |sim| knows_all(sim, &places)).expect("it is back");
-        let plain = sim.captured().iter().filter(|captured| captured.bytes.first() != Some(&b'E')).count();
-        assert_eq!(plain, 0, "nothing goes without encryption");
+        sim.run_until(20 * SECOND, is_crash_detected).expect("all nodes detect the crash");
+        sim.restart(nodes[3], DiskAfterCrash::Kept);
+        sim.run_until(20 * SECOND, |sim| see_each_other_live(sim, &nodes)).expect("the node is live again");
+        let plaintext_count =
+            sim.captured().iter().filter(|captured| captured.bytes.first() != Some(&b'E')).count();
+        assert_eq!(plaintext_count, 0, "every datagram is encrypted");
     }
 }
 
-/// The last word of a crashed node makes it live nowhere, whoever says it again, and also after restarts.
+/// Replaying a crashed node's datagrams does not make it live on any node, even on a node that has restarted
+/// since.
 #[test]
-fn what_was_captured_changes_nothing_when_it_is_sent_again() {
+fn replayed_datagrams_change_nothing() {
     for seed in 0..6 {
-        let (mut sim, places) = encrypted(seed, 6);
-        sim.set(places[5], "color", "green");
+        let (mut sim, nodes) = encrypted_cluster(seed, 6);
+        sim.set(nodes[5], "color", "green");
         sim.run(10 * SECOND);
-        sim.crash(places[5]);
+        sim.crash(nodes[5]);
         sim.run(20 * SECOND);
         if seed % 2 == 0 {
-            // Others have a new life by then.
-            sim.crash(places[1]);
-            sim.restart(places[1], DiskAfterCrash::Kept);
+            // On even seeds, one receiver has a new incarnation by the time of the replay.
+            sim.crash(nodes[1]);
+            sim.restart(nodes[1], DiskAfterCrash::Kept);
             sim.run(10 * SECOND);
         }
-        let all = sim.captured().to_vec();
-        let since = sim.moment();
-        let held = places[..5].iter().map(|&place| sim.core(place).state_hash()).collect::<Vec<_>>();
-        for (number, captured) in all.iter().enumerate() {
-            let others = [places[number % 5], places[(number + 1) % 5]];
-            for to in others.into_iter().chain(Some(captured.to).filter(|to| *to != places[5])) {
-                sim.inject(to, captured.from, &captured.bytes);
+        let recorded = sim.captured().to_vec();
+        let started_at = sim.moment();
+        let state_hashes = nodes[..5].iter().map(|&node| sim.core(node).state_hash()).collect::<Vec<_>>();
+        for (index, captured) in recorded.iter().enumerate() {
+            let others = [nodes[index % 5], nodes[(index + 1) % 5]];
+            for receiver in
+                others.into_iter().chain(Some(captured.to).filter(|receiver| *receiver != nodes[5]))
+            {
+                sim.inject(receiver, captured.from, &captured.bytes);
             }
-            if number % 100 == 0 {
+            if index % 100 == 0 {
                 sim.run(Duration::from_millis(10));
             }
         }
         sim.run(5 * SECOND);
-        for (&place, held) in places[..5].iter().zip(held) {
-            assert_eq!(standing(&sim, place, places[5]), Some(MemberState::Unreachable), "seed {seed}");
-            assert_eq!(sim.core(place).state_hash(), held, "seed {seed}");
-            let events = sim.events(place).iter().filter(|(at, _)| *at > since).count();
-            assert_eq!(events, 0, "seed {seed}");
+        for (&node, state_hash) in nodes[..5].iter().zip(state_hashes) {
+            assert_eq!(member_state(&sim, node, nodes[5]), Some(MemberState::Unreachable), "seed {seed}");
+            assert_eq!(sim.core(node).state_hash(), state_hash, "seed {seed}");
+            let event_count = sim.events(node).iter().filter(|(event_at, _)| *event_at > started_at).count();
+            assert_eq!(event_count, 0, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn nodes_with_other_keys_stay_apart() {
-    let (mut sim, places) = encrypted(1, 4);
-    sim.set_encryption(Some(keys(&[8])), false);
-    let stranger = sim.start("stranger", durable(), &places[..1]);
+fn node_with_a_different_key_cannot_join() {
+    let (mut sim, nodes) = encrypted_cluster(1, 4);
+    sim.set_encryption(Some(keyring(&[8])), false);
+    let outsider = sim.start("stranger", durable_config(), &nodes[..1]);
     sim.run(30 * SECOND);
-    assert!(places.iter().all(|&place| standing(&sim, place, stranger).is_none()));
-    assert!(standing(&sim, stranger, places[0]).is_none());
-    sim.set_encryption(Some(keys(&[7, 8])), false);
-    sim.crash(stranger);
-    sim.restart(stranger, DiskAfterCrash::Kept);
-    let all: Vec<_> = places.iter().copied().chain([stranger]).collect();
-    sim.run_until(20 * SECOND, |sim| knows_all(sim, &all)).expect("with the key it comes in");
+    assert!(nodes.iter().all(|&node| member_state(&sim, node, outsider).is_none()));
+    assert!(member_state(&sim, outsider, nodes[0]).is_none());
+    sim.set_encryption(Some(keyring(&[7, 8])), false);
+    sim.crash(outsider);
+    sim.restart(outsider, DiskAfterCrash::Kept);
+    let all_nodes: Vec<_> = nodes.iter().copied().chain([outsider]).collect();
+    sim.run_until(20 * SECOND, |sim| see_each_other_live(sim, &all_nodes))
+        .expect("the node joins once it has the key");
 }
 
-/// An exchange of two nodes that hold the same has at most 224 bytes, in both messages together.
+/// A gossip exchange between two nodes with identical state takes at most 224 bytes, counting both messages.
 #[test]
 fn an_idle_exchange_stays_small() {
-    let (mut sim, places) = encrypted(1, 2);
+    let (mut sim, nodes) = encrypted_cluster(1, 2);
     sim.run(60 * SECOND);
-    let before = sim.captured().len();
+    let captured_before = sim.captured().len();
     sim.run(60 * SECOND);
-    let idle = &sim.captured()[before..];
-    let bytes: usize = idle.iter().map(|captured| captured.bytes.len()).sum();
-    let exchanges = idle.len() / 2;
-    assert!((100..140).contains(&exchanges), "{exchanges} exchanges of {} nodes", places.len());
+    let idle_datagrams = &sim.captured()[captured_before..];
+    let bytes: usize = idle_datagrams.iter().map(|captured| captured.bytes.len()).sum();
+    let exchanges = idle_datagrams.len() / 2;
+    assert!((100..140).contains(&exchanges), "{exchanges} exchanges of {} nodes", nodes.len());
     println!(
         "{} bytes an exchange, of which {} for the encryption",
         bytes / exchanges,
@@ -115,40 +121,47 @@ fn an_idle_exchange_stays_small() {
     assert!(bytes / exchanges <= 224, "{}", bytes / exchanges);
 }
 
-/// Encryption is switched on and off again in a running cluster, node by node. Nobody is taken for gone meanwhile,
-/// beyond the moment of its own restart.
+/// Encryption is enabled and then disabled in a running cluster, one node at a time. No node is marked as
+/// unreachable in the process.
 #[test]
-fn a_running_cluster_begins_to_encrypt_and_ends_it() {
+fn encryption_can_be_enabled_and_disabled_by_rolling_restarts() {
     for seed in 0..4 {
         let mut sim = Simulation::new(seed);
-        let places = cluster(&mut sim, 6, &durable());
+        let nodes = start_cluster(&mut sim, 6, &durable_config());
         sim.enable_capture();
-        // None stands for a node without keys, as those of earlier releases are.
-        for mode in [Some(true), Some(false), Some(true), None] {
-            sim.set_encryption(mode.map(|_| keys(&[7])), mode.unwrap_or_default());
-            for &place in &places {
-                let since = sim.moment();
-                sim.crash(place);
-                sim.restart(place, DiskAfterCrash::Kept);
-                sim.set(place, "mode", &format!("{mode:?} {place:?}"));
-                let is_known = |sim: &Simulation| {
-                    let value = format!("{mode:?} {place:?}");
-                    places.iter().all(|&viewer| text(sim, viewer, place, "mode").as_ref() == Some(&value))
+        // `None` stands for a node without keys, such as a node of an earlier release.
+        for accepts_plain in [Some(true), Some(false), Some(true), None] {
+            sim.set_encryption(accepts_plain.map(|_| keyring(&[7])), accepts_plain.unwrap_or_default());
+            for &node in &nodes {
+                let started_at = sim.moment();
+                sim.crash(node);
+                sim.restart(node, DiskAfterCrash::Kept);
+                sim.set(node, "mode", &format!("{accepts_plain:?} {node:?}"));
+                let has_spread = |sim: &Simulation| {
+                    let value = format!("{accepts_plain:?} {node:?}");
+                    nodes.iter().all(|&viewer| value_text(sim, viewer, node, "mode").as_ref() == Some(&value))
                 };
-                sim.run_until(20 * SECOND, is_known)
-                    .unwrap_or_else(|| panic!("seed {seed}, {mode:?}, {place:?}: all learn it"));
+                sim.run_until(20 * SECOND, has_spread)
+                    .unwrap_or_else(|| panic!("seed {seed}, {accepts_plain:?}, {node:?}: all learn it"));
                 sim.run(5 * SECOND);
-                for &viewer in &places {
-                    let gone = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
-                    let events =
-                        sim.events(viewer).iter().filter(|(at, event)| *at > since && gone(&event.kind));
-                    assert_eq!(events.count(), 0, "seed {seed}, {mode:?}, {place:?} restarted");
+                for &viewer in &nodes {
+                    let is_unreachable = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
+                    let events = sim
+                        .events(viewer)
+                        .iter()
+                        .filter(|(event_at, event)| *event_at > started_at && is_unreachable(&event.kind));
+                    assert_eq!(events.count(), 0, "seed {seed}, {accepts_plain:?}, {node:?} restarted");
                 }
             }
-            let before = sim.captured().len();
+            let captured_before = sim.captured().len();
             sim.run(30 * SECOND);
-            let plain = sim.captured()[before..].iter().filter(|captured| captured.bytes[0] == b'T').count();
-            assert_eq!(plain == 0, mode.is_some(), "seed {seed}, {mode:?}: {plain} datagrams are plain");
+            let plaintext_count =
+                sim.captured()[captured_before..].iter().filter(|captured| captured.bytes[0] == b'T').count();
+            assert_eq!(
+                plaintext_count == 0,
+                accepts_plain.is_some(),
+                "seed {seed}, {accepts_plain:?}: {plaintext_count} datagrams are plain"
+            );
         }
     }
 }

@@ -1,28 +1,29 @@
-//! What a watcher is told: in order, once, and so that it leads to what is so.
+//! The events that a node emits to watchers: they come in order, without duplicates, and add up to the node's
+//! current state.
 
 use std::collections::BTreeMap;
 
 use tidings_core::{Event, EventKind, MemberState, Version};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
-use crate::{MINUTE, SECOND, cluster, config, durable, standing};
+use crate::{MINUTE, SECOND, config, durable_config, member_state, start_cluster};
 
-/// A world in which every step is looked at.
-fn checked(seed: u64) -> Simulation {
+/// Returns a simulation that checks the protocol's invariants at every step.
+fn checked_simulation(seed: u64) -> Simulation {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
     sim
 }
 
-/// What `viewer` told of `subject`, in order.
-fn told(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> impl Iterator<Item = &Event> {
-    let of_subject = move |event: &&Event| event.node == *sim.name(subject);
-    sim.events(viewer).iter().map(|(_, event)| event).filter(of_subject)
+/// Returns the events that `viewer` emitted about `subject`, in order.
+fn events_about(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> impl Iterator<Item = &Event> {
+    let is_about_subject = move |event: &&Event| event.node == *sim.name(subject);
+    sim.events(viewer).iter().map(|(_, event)| event).filter(is_about_subject)
 }
 
-/// What `viewer` told of the life of `subject`, in order.
-fn standings(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> Vec<MemberState> {
-    let of_event = |event: &Event| match event.kind {
+/// Returns the member states that `viewer` reported for `subject`, in order.
+fn state_transitions(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> Vec<MemberState> {
+    let to_member_state = |event: &Event| match event.kind {
         EventKind::Live => Some(MemberState::Live),
         EventKind::Unreachable { .. } => Some(MemberState::Unreachable),
         EventKind::Departed => Some(MemberState::Departed),
@@ -30,16 +31,16 @@ fn standings(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> Vec<Mem
         EventKind::StreamFailed { .. } => None,
         EventKind::Set { .. } | EventKind::Deleted { .. } => None,
     };
-    told(sim, viewer, subject).filter_map(of_event).collect()
+    events_about(sim, viewer, subject).filter_map(to_member_state).collect()
 }
 
-/// R17: whatever is late, doubled or lost, and through restarts of the owner and of others, nobody shows an older state of a key
-/// after a newer one.
+/// No node emits an older value of a key after a newer one, despite delayed, duplicated and lost datagrams
+/// and restarts of the owner and of other nodes.
 #[test]
-fn r17_no_older_state_shadows_a_newer_one() {
+fn r17_older_value_is_never_emitted_after_a_newer_one() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
-        let mut sim = checked(1_700 + seed as u64);
-        let nodes = cluster(&mut sim, 5, &durable());
+        let mut sim = checked_simulation(1_700 + seed as u64);
+        let nodes = start_cluster(&mut sim, 5, &durable_config());
         sim.network.latency = (SECOND / 100, 2 * SECOND);
         sim.network.loss = PerMille(150);
         sim.network.duplicates = PerMille(150);
@@ -47,127 +48,133 @@ fn r17_no_older_state_shadows_a_newer_one() {
             sim.set(nodes[1], &format!("key-{}", turn % 3), &format!("{turn:03}"));
             sim.run(SECOND / 3);
             if turn % 60 == 40 {
-                let down = nodes[1 + turn / 60 % 2];
-                sim.crash(down);
+                let restarted = nodes[1 + turn / 60 % 2];
+                sim.crash(restarted);
                 sim.run(SECOND);
-                sim.restart(down, if down == nodes[1] { DiskAfterCrash::Kept } else { disk });
+                sim.restart(restarted, if restarted == nodes[1] { DiskAfterCrash::Kept } else { disk });
             }
         }
         sim.network.latency = (SECOND / 1_000, SECOND / 100);
         sim.network.loss = PerMille(0);
-        sim.run_until(MINUTE, Simulation::has_converged).expect("all is told in the end");
+        sim.run_until(MINUTE, Simulation::has_converged).expect("the cluster converges");
         assert_eq!(sim.first_violation(), None);
-        // These two ran all the time.
+        // These two nodes never restarted.
         for viewer in [nodes[0], nodes[4]] {
-            let mut last: BTreeMap<&str, &str> = BTreeMap::new();
-            for event in told(&sim, viewer, nodes[1]) {
+            let mut latest_values: BTreeMap<&str, &str> = BTreeMap::new();
+            for event in events_about(&sim, viewer, nodes[1]) {
                 let EventKind::Set { key, value, .. } = &event.kind else { continue };
                 let value = value.as_str().unwrap();
-                let before = last.insert(key.as_str(), value);
-                assert!(before <= Some(value), "{key}: {value} after {before:?}");
+                let previous = latest_values.insert(key.as_str(), value);
+                assert!(previous <= Some(value), "{key}: {value} after {previous:?}");
             }
-            assert_eq!(last.values().copied().collect::<Vec<_>>(), ["297", "298", "299"]);
+            assert_eq!(latest_values.values().copied().collect::<Vec<_>>(), ["297", "298", "299"]);
         }
     }
 }
 
-/// R18: where there is a disk, versions go on after a restart, at the owner and at all others.
+/// With a data directory, the owner's versions continue after a restart, both on the owner and in the events
+/// of all other nodes.
 #[test]
-fn r18_versions_do_not_fall_after_a_restart() {
-    let mut sim = checked(18);
-    let nodes = cluster(&mut sim, 4, &durable());
-    let mut own = Version(0);
+fn r18_versions_do_not_decrease_after_a_restart() {
+    let mut sim = checked_simulation(18);
+    let nodes = start_cluster(&mut sim, 4, &durable_config());
+    let mut previous_version = Version(0);
     for turn in 0..20 {
         sim.set(nodes[2], "key", &turn.to_string());
-        // Some of these are not on disk yet.
+        // Some of these writes have not reached the disk when the node crashes.
         sim.run(SECOND * (turn % 3));
-        let shown = sim.core(nodes[2]).own_version();
-        assert!(shown >= own, "turn {turn}");
-        own = shown;
+        let current_version = sim.core(nodes[2]).own_version();
+        assert!(current_version >= previous_version, "turn {turn}");
+        previous_version = current_version;
         sim.crash(nodes[2]);
         sim.run(SECOND / 2);
         sim.restart(nodes[2], DiskAfterCrash::Kept);
-        assert!(sim.core(nodes[2]).own_version() >= own, "turn {turn}");
+        assert!(sim.core(nodes[2]).own_version() >= previous_version, "turn {turn}");
     }
     sim.set(nodes[2], "key", "last");
-    sim.run_until(MINUTE, Simulation::has_converged).expect("all is told in the end");
+    sim.run_until(MINUTE, Simulation::has_converged).expect("the cluster converges");
     assert_eq!(sim.first_violation(), None);
     for &viewer in [&nodes[..2], &nodes[3..]].concat().iter() {
-        let versions = told(&sim, viewer, nodes[2]).filter_map(|event| {
+        let versions = events_about(&sim, viewer, nodes[2]).filter_map(|event| {
             if let EventKind::Set { version, .. } = &event.kind { Some(*version) } else { None }
         });
         assert!(versions.is_sorted());
     }
 }
 
-/// R27: somebody who missed much of a node's state is reset, when that node is long dead. It stays dead for it.
+/// A node that missed a collected tombstone has its replica of the owner reset long after the owner has died.
+/// The reset must not make the owner appear live.
 #[test]
-fn r27_a_reset_of_a_dead_nodes_state_makes_nobody_live() {
+fn r27_resetting_the_replica_of_a_dead_node_does_not_mark_it_live() {
     let grace = 10 * SECOND;
-    let mut sim = checked(27);
-    let nodes = cluster(&mut sim, 3, &tidings_core::Config { grace, ..config() });
-    let [owner, witness, away] = nodes[..] else { unreachable!("there are three") };
-    let gc = |sim: &Simulation, viewer: NodeIndex| {
+    let mut sim = checked_simulation(27);
+    let nodes = start_cluster(&mut sim, 3, &tidings_core::Config { grace, ..config() });
+    let [owner, peer, isolated] = nodes[..] else { unreachable!("there are three") };
+    let gc_version = |sim: &Simulation, viewer: NodeIndex| {
         sim.core(viewer).replica(sim.name(owner).id()).map(|replica| replica.gc_version())
     };
     for key in ["deleted", "kept"] {
         sim.set(owner, key, "v");
     }
-    sim.run_until(MINUTE, Simulation::has_converged).expect("all have it");
-    sim.network.partition(&[away], &[owner, witness]);
+    sim.run_until(MINUTE, Simulation::has_converged).expect("all nodes have the write");
+    sim.network.partition(&[isolated], &[owner, peer]);
     sim.delete(owner, "deleted");
-    sim.run_until(MINUTE, |sim| gc(sim, witness) > Some(Version(0))).expect("it is collected");
+    sim.run_until(MINUTE, |sim| gc_version(sim, peer) > Some(Version(0)))
+        .expect("the tombstone is collected");
     sim.crash(owner);
-    let is_dead = |sim: &Simulation, viewer| standing(sim, viewer, owner) == Some(MemberState::Unreachable);
-    sim.run_until(5 * MINUTE, |sim| is_dead(sim, witness) && is_dead(sim, away)).expect("both convict it");
-    // What is heard of it then is old.
+    let is_dead =
+        |sim: &Simulation, viewer| member_state(sim, viewer, owner) == Some(MemberState::Unreachable);
+    sim.run_until(5 * MINUTE, |sim| is_dead(sim, peer) && is_dead(sim, isolated))
+        .expect("both nodes mark the owner as unreachable");
+    // Wait, so that the owner's last heartbeat is old when the partition heals.
     sim.run(MINUTE);
-    let before = [witness, away].map(|viewer| standings(&sim, viewer, owner));
+    let transitions_before = [peer, isolated].map(|viewer| state_transitions(&sim, viewer, owner));
     sim.network.heal();
-    sim.run_until(MINUTE, |sim| gc(sim, away) == gc(sim, witness)).expect("it is reset");
+    sim.run_until(MINUTE, |sim| gc_version(sim, isolated) == gc_version(sim, peer))
+        .expect("the replica is reset");
     sim.run(5 * MINUTE);
-    assert_eq!([witness, away].map(|viewer| standings(&sim, viewer, owner)), before);
-    assert_eq!(sim.value(away, owner, "deleted"), None);
+    assert_eq!([peer, isolated].map(|viewer| state_transitions(&sim, viewer, owner)), transitions_before);
+    assert_eq!(sim.value(isolated, owner, "deleted"), None);
     assert_eq!(sim.first_violation(), None);
 }
 
-/// R50, R56: while links fail, nodes sleep, crash, leave and come back, each is told to be live and not live in turn, never twice
-/// the same, and what is told last is so.
+/// Links fail, and nodes pause, crash, leave and return. No two consecutive membership events about a node
+/// report the same state, and the last one matches the member list.
 #[test]
-fn r50_r56_lives_and_deaths_are_told_in_turn_and_once() {
+fn r50_r56_membership_events_alternate_without_duplicates() {
     for seed in 0..6 {
-        let mut sim = checked(5_000 + seed);
-        let nodes = cluster(&mut sim, 6, &config());
+        let mut sim = checked_simulation(5_000 + seed);
+        let nodes = start_cluster(&mut sim, 6, &config());
         for turn in 0..12_usize {
-            let one = nodes[turn % 5];
-            let other = nodes[(turn + 2) % 5];
+            let faulty = nodes[turn % 5];
+            let link_target = nodes[(turn + 2) % 5];
             match (turn + usize::try_from(seed).unwrap()) % 4 {
-                0 => sim.network.partition(&[one], &[&nodes[..turn % 5], &nodes[turn % 5 + 1..]].concat()),
-                1 => sim.network.cut(one, other),
-                2 => sim.pause(one, tidings_sim::PausedDelivery::Wait),
+                0 => sim.network.partition(&[faulty], &[&nodes[..turn % 5], &nodes[turn % 5 + 1..]].concat()),
+                1 => sim.network.cut(faulty, link_target),
+                2 => sim.pause(faulty, tidings_sim::PausedDelivery::Wait),
                 _ => {
-                    sim.leave(one);
+                    sim.leave(faulty);
                     sim.run(2 * SECOND);
-                    sim.crash(one);
+                    sim.crash(faulty);
                 }
             }
             sim.run(15 * SECOND);
             sim.network.heal();
-            if sim.is_up(one) {
-                sim.resume(one);
+            if sim.is_up(faulty) {
+                sim.resume(faulty);
             } else {
-                sim.restart(one, DiskAfterCrash::Lost);
+                sim.restart(faulty, DiskAfterCrash::Lost);
             }
             sim.run(SECOND * u32::try_from(turn % 3).unwrap());
         }
-        sim.run_until(2 * MINUTE, |sim| crate::knows_all(sim, &nodes)).expect("all are back");
+        sim.run_until(2 * MINUTE, |sim| crate::see_each_other_live(sim, &nodes)).expect("all are back");
         assert_eq!(sim.first_violation(), None, "seed {seed}");
-        // This one ran all the time.
+        // The last node was never faulty, so its events are complete.
         for &subject in &nodes[..5] {
-            let told = standings(&sim, nodes[5], subject);
-            assert!(told.windows(2).all(|pair| pair[0] != pair[1]), "{told:?}");
-            assert_eq!(told.last().copied(), standing(&sim, nodes[5], subject));
-            assert!(told.len() > 2, "{told:?}");
+            let transitions = state_transitions(&sim, nodes[5], subject);
+            assert!(transitions.windows(2).all(|pair| pair[0] != pair[1]), "{transitions:?}");
+            assert_eq!(transitions.last().copied(), member_state(&sim, nodes[5], subject));
+            assert!(transitions.len() > 2, "{transitions:?}");
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Numbers that nobody can have, and words in others' names. Nothing of it sticks.
+//! Forged messages: implausible generations, versions and heartbeats, and state sent in another node's name.
+//!
+//! Each forgery must be either rejected or refuted by its victim, so that it has no lasting effect.
 
 use std::time::Duration;
 
@@ -9,76 +11,92 @@ use tidings_core::{
 };
 use tidings_sim::{NodeIndex, Simulation};
 
-use crate::{MINUTE, SECOND, cluster, config, knows_all, standing, text};
+use crate::{MINUTE, SECOND, config, member_state, see_each_other_live, start_cluster, value_text};
 
-/// A peer that lies about others, in a message with a proper checksum.
-struct Liar<'a> {
+/// A peer that sends false claims about other nodes to one receiver, in messages with valid checksums.
+struct Forger<'a> {
     sim: &'a mut Simulation,
-    to: NodeIndex,
+    receiver: NodeIndex,
 }
 
-impl Liar<'_> {
-    fn tell(&mut self, body: Body) {
-        let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-        let sender = Sender { id: NodeId(99), head, max: Version(0) };
-        self.tell_as(sender, body);
+impl Forger<'_> {
+    fn send(&mut self, body: Body) {
+        let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
+        let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
+        self.send_as(sender, body);
     }
 
-    fn tell_as(&mut self, sender: Sender, body: Body) {
+    fn send_as(&mut self, sender: Sender, body: Body) {
         let bytes = MessageCodec::new("test").encode(&Message { sender, exchange: 7, body });
-        self.sim.inject(self.to, NodeIndex(200).address(), &bytes);
+        self.sim.inject(self.receiver, NodeIndex(200).address(), &bytes);
     }
 
-    /// Says everything that can be said of `subject` with these numbers.
-    fn claim(&mut self, subject: NodeIndex, generation: u64, heartbeat: u64, version: u64) {
+    /// Claims these counters for `subject` in every way possible: in a digest, in a delta, and as the sender
+    /// of a message.
+    fn send_forged_counters(&mut self, subject: NodeIndex, generation: u64, heartbeat: u64, version: u64) {
         let id = self.sim.name(subject).id();
         let generation = Generation(generation);
         let heartbeat = Heartbeat(heartbeat);
-        let max = Version(version);
-        let heads = vec![HeartbeatEntry { id, generation, heartbeat, age: Duration::ZERO }];
-        let lines = vec![DigestEntry { id, generation, max }];
-        self.tell(Body::Syn(Syn { heads, lines, ..empty_syn() }));
-        self.tell(Body::Ack2(news(self.delta(subject, generation, heartbeat, max, "forged"))));
-        let head = HeartbeatState { generation, heartbeat };
-        self.tell_as(Sender { id, head, max }, Body::Syn(empty_syn()));
+        let max_version = Version(version);
+        let heartbeats = vec![HeartbeatEntry { id, generation, heartbeat, age: Duration::ZERO }];
+        let digest_entries = vec![DigestEntry { id, generation, max: max_version }];
+        self.send(Body::Syn(Syn { heads: heartbeats, lines: digest_entries, ..empty_syn() }));
+        self.send(Body::Ack2(single_delta_batch(self.forged_delta(
+            subject,
+            generation,
+            heartbeat,
+            max_version,
+            "forged",
+        ))));
+        let heartbeat_state = HeartbeatState { generation, heartbeat };
+        self.send_as(Sender { id, head: heartbeat_state, max: max_version }, Body::Syn(empty_syn()));
     }
 
-    fn delta(
+    fn forged_delta(
         &self,
         subject: NodeIndex,
         generation: Generation,
         heartbeat: Heartbeat,
-        max: Version,
+        max_version: Version,
         key: &str,
     ) -> Delta {
         let name = self.sim.name(subject).clone();
-        let who = Introduction {
+        let forged_introduction = Introduction {
             name,
             address: subject.address(),
             heartbeat,
             age: Duration::ZERO,
             is_unreachable: false,
         };
-        let entry = Entry::new(Some(Value::from("forged")), max);
-        let entries = if max == Version(0) { vec![] } else { vec![(Key::new(key).unwrap(), entry)] };
+        let entry = Entry::new(Some(Value::from("forged")), max_version);
+        let entries = if max_version == Version(0) { vec![] } else { vec![(Key::new(key).unwrap(), entry)] };
         let owner = self.sim.name(subject).id();
-        let introduction = Some(who);
+        let introduction = Some(forged_introduction);
         let span = DeltaSpan::After(Version(0));
-        Delta { owner, generation, introduction, span, through: max, gc: Version(0), max, entries }
+        Delta {
+            owner,
+            generation,
+            introduction,
+            span,
+            through: max_version,
+            gc: Version(0),
+            max: max_version,
+            entries,
+        }
     }
 }
 
 pub(crate) fn empty_syn() -> Syn {
-    let heads = Vec::new();
+    let heartbeats = Vec::new();
     let evidence = Vec::new();
-    let lines = Vec::new();
+    let digest_entries = Vec::new();
     let sketch = Vec::new();
     Syn {
         is_pull: false,
         summary: Summary(1),
-        heads,
+        heads: heartbeats,
         evidence,
-        lines,
+        lines: digest_entries,
         marks: None,
         sketch,
         window: None,
@@ -89,215 +107,242 @@ pub(crate) fn empty_syn() -> Syn {
     }
 }
 
-fn news(delta: Delta) -> DeltaBatch {
+fn single_delta_batch(delta: Delta) -> DeltaBatch {
     DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }
 }
 
-/// All are live, all hold the same, and what they write still arrives, also what the slandered node writes.
-fn all_is_well(sim: &mut Simulation, nodes: &[NodeIndex]) {
-    for (turn, &node) in nodes.iter().enumerate() {
-        sim.set(node, "after", &turn.to_string());
+/// Asserts that all nodes become live and converge, that new writes of every node arrive (including the
+/// victim's), and that no forged key remains.
+fn assert_cluster_recovers(sim: &mut Simulation, nodes: &[NodeIndex]) {
+    for (index, &node) in nodes.iter().enumerate() {
+        sim.set(node, "after", &index.to_string());
     }
-    let arrived = |sim: &Simulation| {
-        let told = |viewer| nodes.iter().all(|&owner| text(sim, viewer, owner, "after").is_some());
-        nodes.iter().all(|&viewer| told(viewer)) && knows_all(sim, nodes) && sim.has_converged()
+    let has_recovered = |sim: &Simulation| {
+        let has_all_writes =
+            |viewer| nodes.iter().all(|&owner| value_text(sim, viewer, owner, "after").is_some());
+        nodes.iter().all(|&viewer| has_all_writes(viewer))
+            && see_each_other_live(sim, nodes)
+            && sim.has_converged()
     };
-    sim.run_until(2 * MINUTE, arrived).expect("everything still works");
+    sim.run_until(2 * MINUTE, has_recovered).expect("everything still works");
     sim.run(2 * MINUTE);
-    assert!(knows_all(sim, nodes));
+    assert!(see_each_other_live(sim, nodes));
     for &viewer in nodes {
         assert!(
-            nodes.iter().all(|&owner| text(sim, viewer, owner, "forged").is_none()),
-            "a forgery is shown"
+            nodes.iter().all(|&owner| value_text(sim, viewer, owner, "forged").is_none()),
+            "a forged key is visible"
         );
     }
 }
 
-/// Five nodes, one of which is slandered before all of them, in all forms, with numbers made from its own.
-fn slander(
+/// Starts five nodes, and sends each of them forged counters for the third node.
+///
+/// `forge_counters` derives the forged generation, heartbeat and version from the victim's real ones.
+fn cluster_with_forged_counters(
     seed: u64,
-    numbers: impl Fn(HeartbeatState, Version) -> (u64, u64, u64),
+    forge_counters: impl Fn(HeartbeatState, Version) -> (u64, u64, u64),
 ) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
-    let nodes = cluster(&mut sim, 5, &config());
+    let nodes = start_cluster(&mut sim, 5, &config());
     sim.set(nodes[2], "color", "green");
     sim.run(10 * SECOND);
-    for &to in &nodes {
+    for &receiver in &nodes {
         let core = sim.core(nodes[2]);
-        let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
-        let (generation, heartbeat, version) = numbers(head, core.own_version());
-        Liar { sim: &mut sim, to }.claim(nodes[2], generation, heartbeat, version);
+        let heartbeat_state = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
+        let (generation, heartbeat, version) = forge_counters(heartbeat_state, core.own_version());
+        Forger { sim: &mut sim, receiver }.send_forged_counters(nodes[2], generation, heartbeat, version);
     }
     (sim, nodes)
 }
 
-/// R01: a generation far in the future, told of a node by a peer with corrupt memory.
+/// A peer with corrupt memory claims that a node has a generation far in the future.
 #[test]
-fn r01_a_generation_from_the_future_is_not_believed() {
-    let (mut sim, nodes) = slander(1, |head, max| (head.generation.0 + (1 << 30), 1, max.0));
+fn r01_implausibly_high_generation_is_rejected() {
+    let (mut sim, nodes) = cluster_with_forged_counters(1, |heartbeat_state, max_version| {
+        (heartbeat_state.generation.0 + (1 << 30), 1, max_version.0)
+    });
     assert!(nodes.iter().all(|&node| sim.core(node).drop_counts().contains_key("unbelievable")));
-    all_is_well(&mut sim, &nodes);
+    assert_cluster_recovers(&mut sim, &nodes);
 }
 
-/// R01: a generation that could be: the node takes one above.
+/// The forged generation is plausible, so the victim refutes it by moving to a higher one.
 #[test]
-fn r01_a_believable_lie_about_a_generation_is_refuted() {
-    let (mut sim, nodes) = slander(2, |head, max| (head.generation.0 + 3_600_000, 1, max.0 + 1));
-    let lie = sim.core(nodes[2]).generation().0;
+fn r01_plausible_forged_generation_is_refuted() {
+    let (mut sim, nodes) = cluster_with_forged_counters(2, |heartbeat_state, max_version| {
+        (heartbeat_state.generation.0 + 3_600_000, 1, max_version.0 + 1)
+    });
+    let forged_generation = sim.core(nodes[2]).generation().0;
     sim.run(MINUTE);
-    all_is_well(&mut sim, &nodes);
-    assert!(sim.core(nodes[2]).generation().0 >= lie);
+    assert_cluster_recovers(&mut sim, &nodes);
+    assert!(sim.core(nodes[2]).generation().0 >= forged_generation);
 }
 
-/// R04: a peer pushes back an older, or stranger, state of the node itself.
+/// A peer sends a node a version of the node's own state that the node never wrote.
 #[test]
-fn r04_a_nodes_own_keys_are_its_own() {
-    let (mut sim, nodes) = slander(4, |head, max| (head.generation.0, head.heartbeat.0, max.0 + 7));
-    let before = sim.member(nodes[2], nodes[2]).unwrap();
-    assert_eq!(text(&sim, nodes[2], nodes[2], "forged"), None);
-    assert_eq!(text(&sim, nodes[2], nodes[2], "color").as_deref(), Some("green"));
-    all_is_well(&mut sim, &nodes);
-    assert_eq!(before.keys, 1);
-    assert_eq!(text(&sim, nodes[0], nodes[2], "color").as_deref(), Some("green"));
+fn r04_peers_cannot_overwrite_a_nodes_own_keys() {
+    let (mut sim, nodes) = cluster_with_forged_counters(4, |heartbeat_state, max_version| {
+        (heartbeat_state.generation.0, heartbeat_state.heartbeat.0, max_version.0 + 7)
+    });
+    let own_member = sim.member(nodes[2], nodes[2]).unwrap();
+    assert_eq!(value_text(&sim, nodes[2], nodes[2], "forged"), None);
+    assert_eq!(value_text(&sim, nodes[2], nodes[2], "color").as_deref(), Some("green"));
+    assert_cluster_recovers(&mut sim, &nodes);
+    assert_eq!(own_member.keys, 1);
+    assert_eq!(value_text(&sim, nodes[0], nodes[2], "color").as_deref(), Some("green"));
 }
 
-/// R05, R06, R07: counters at their maximum, or a little below: nothing wraps, nothing sticks, nobody is excluded.
+/// Forged counters at or just below `u64::MAX` do not overflow, have no lasting effect, and exclude no node
+/// from the cluster.
 #[test]
 fn r05_r06_r07_counters_near_their_maximum_do_no_harm() {
-    for below in 0..4 {
-        let most = u64::MAX - below;
-        for kind in ["generation", "version", "heartbeat", "all"] {
-            let numbers = |head: HeartbeatState, max: Version| match kind {
-                "generation" => (most, 1, max.0),
-                "version" => (head.generation.0, 1, most),
-                "heartbeat" => (head.generation.0, most, max.0),
-                _ => (most, most, most),
+    for offset in 0..4 {
+        let near_max = u64::MAX - offset;
+        for counter in ["generation", "version", "heartbeat", "all"] {
+            let forge_counters = |heartbeat_state: HeartbeatState, max_version: Version| match counter {
+                "generation" => (near_max, 1, max_version.0),
+                "version" => (heartbeat_state.generation.0, 1, near_max),
+                "heartbeat" => (heartbeat_state.generation.0, near_max, max_version.0),
+                _ => (near_max, near_max, near_max),
             };
-            let (mut sim, nodes) = slander(50 + below, numbers);
+            let (mut sim, nodes) = cluster_with_forged_counters(50 + offset, forge_counters);
             sim.set(nodes[2], "next", "write");
             sim.run(MINUTE);
-            assert_eq!(standing(&sim, nodes[0], nodes[2]), Some(MemberState::Live), "{kind}");
-            assert_eq!(text(&sim, nodes[0], nodes[2], "next").as_deref(), Some("write"), "{kind}");
-            all_is_well(&mut sim, &nodes);
+            assert_eq!(member_state(&sim, nodes[0], nodes[2]), Some(MemberState::Live), "{counter}");
+            assert_eq!(value_text(&sim, nodes[0], nodes[2], "next").as_deref(), Some("write"), "{counter}");
+            assert_cluster_recovers(&mut sim, &nodes);
         }
     }
 }
 
-/// R07: the highest heartbeat that could be. The node goes on above it.
+/// The forged heartbeat is very high but still plausible, so the victim continues counting above it.
 #[test]
-fn r07_a_believable_lie_about_a_heartbeat_is_outrun() {
-    let (mut sim, nodes) = slander(70, |head, max| (head.generation.0, head.heartbeat.0 + 1_000_000, max.0));
+fn r07_node_advances_past_a_plausible_forged_heartbeat() {
+    let (mut sim, nodes) = cluster_with_forged_counters(70, |heartbeat_state, max_version| {
+        (heartbeat_state.generation.0, heartbeat_state.heartbeat.0 + 1_000_000, max_version.0)
+    });
     assert!(sim.core(nodes[2]).heartbeat().0 > 1_000_000);
     sim.run(MINUTE);
-    all_is_well(&mut sim, &nodes);
+    assert_cluster_recovers(&mut sim, &nodes);
 }
 
-/// R09: the announcement of an earlier life's departure, held up on its way.
+/// The leave announcement of an earlier incarnation arrives after the node has restarted.
 #[test]
-fn r09_a_late_departure_of_an_earlier_life_is_void() {
+fn r09_delayed_leave_of_an_earlier_incarnation_is_ignored() {
     let mut sim = Simulation::new(9);
-    let nodes = cluster(&mut sim, 5, &config());
-    let old = sim.core(nodes[2]).generation();
+    let nodes = start_cluster(&mut sim, 5, &config());
+    let old_generation = sim.core(nodes[2]).generation();
     sim.crash(nodes[2]);
     sim.run(SECOND);
     sim.restart(nodes[2], tidings_sim::DiskAfterCrash::Lost);
-    sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("the new life is known");
+    sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("the new incarnation is known");
     sim.run(5 * SECOND);
-    for &to in &nodes {
-        let mut liar = Liar { sim: &mut sim, to };
-        let late = liar.delta(nodes[2], old, Heartbeat(1_000), Version(3), "tidings/departed");
-        liar.tell(Body::Ack2(news(late)));
+    for &receiver in &nodes {
+        let mut forger = Forger { sim: &mut sim, receiver };
+        let late_departure =
+            forger.forged_delta(nodes[2], old_generation, Heartbeat(1_000), Version(3), "tidings/departed");
+        forger.send(Body::Ack2(single_delta_batch(late_departure)));
     }
-    assert!(knows_all(&sim, &nodes));
-    all_is_well(&mut sim, &nodes);
+    assert!(see_each_other_live(&sim, &nodes));
+    assert_cluster_recovers(&mut sim, &nodes);
 }
 
-/// A departure in another's name, of its present life: it says that it is still there.
+/// A forged leave announcement for a node's current incarnation is accepted at first, and then refuted by
+/// that node.
 #[test]
 fn a_forged_departure_is_refuted() {
     let mut sim = Simulation::new(11);
-    let nodes = cluster(&mut sim, 5, &config());
+    let nodes = start_cluster(&mut sim, 5, &config());
     let generation = sim.core(nodes[2]).generation();
-    let mut liar = Liar { sim: &mut sim, to: nodes[0] };
-    let forged = liar.delta(nodes[2], generation, Heartbeat(1_000), Version(3), "tidings/departed");
-    liar.tell(Body::Ack2(news(forged)));
-    assert_eq!(standing(&sim, nodes[0], nodes[2]), Some(MemberState::Departed));
-    sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("it is still there");
-    all_is_well(&mut sim, &nodes);
+    let mut forger = Forger { sim: &mut sim, receiver: nodes[0] };
+    let forged = forger.forged_delta(nodes[2], generation, Heartbeat(1_000), Version(3), "tidings/departed");
+    forger.send(Body::Ack2(single_delta_batch(forged)));
+    assert_eq!(member_state(&sim, nodes[0], nodes[2]), Some(MemberState::Departed));
+    sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("the node refutes the leave");
+    assert_cluster_recovers(&mut sim, &nodes);
 }
 
-/// State in a live owner's name that is too large for any datagram: whoever was told can't show it to the owner, but
-/// says how far it has come, and the owner goes on above that.
+/// The forged state of a live owner is too large for a datagram, so the receiver cannot relay it to the
+/// owner. The receiver's digest still reveals the forged version, and the owner continues above that version.
 #[test]
-fn a_forgery_too_large_to_relay_does_not_stick() {
-    for reset in [true, false] {
+fn forged_state_too_large_for_a_datagram_is_refuted() {
+    for is_reset in [true, false] {
         let mut sim = Simulation::new(12);
-        let nodes = cluster(&mut sim, 4, &config());
+        let nodes = start_cluster(&mut sim, 4, &config());
         sim.set(nodes[2], "color", "green");
         sim.run(10 * SECOND);
         let generation = sim.core(nodes[2]).generation();
-        let own = sim.core(nodes[2]).own_version();
-        let mut liar = Liar { sim: &mut sim, to: nodes[0] };
-        let max = Version(own.0 + 1_000);
-        let mut forged = liar.delta(nodes[2], generation, Heartbeat(1), max, "forged");
+        let own_version = sim.core(nodes[2]).own_version();
+        let mut forger = Forger { sim: &mut sim, receiver: nodes[0] };
+        let max_version = Version(own_version.0 + 1_000);
+        let mut forged = forger.forged_delta(nodes[2], generation, Heartbeat(1), max_version, "forged");
         forged.entries[0].1.value = Some(Value::from(vec![b'x'; 3_000]));
-        if reset {
+        if is_reset {
             forged.span = DeltaSpan::Reset;
-            forged.gc = max;
+            forged.gc = max_version;
         } else {
-            forged.span = DeltaSpan::After(own);
+            forged.span = DeltaSpan::After(own_version);
             forged.introduction = None;
         }
-        liar.tell(Body::Ack2(news(forged)));
-        assert!(text(&sim, nodes[0], nodes[2], "forged").is_some(), "it is believed at first");
+        forger.send(Body::Ack2(single_delta_batch(forged)));
+        assert!(value_text(&sim, nodes[0], nodes[2], "forged").is_some(), "it is believed at first");
         sim.run(2 * MINUTE);
-        all_is_well(&mut sim, &nodes);
-        assert_eq!(text(&sim, nodes[0], nodes[2], "color").as_deref(), Some("green"));
+        assert_cluster_recovers(&mut sim, &nodes);
+        assert_eq!(value_text(&sim, nodes[0], nodes[2], "color").as_deref(), Some("green"));
     }
 }
 
-/// Evidence from somebody whom nobody knows convicts nobody, even where there is no patience. The same from a member is
-/// believed for as long as it takes the accused to show that it runs.
+/// Failure evidence from an unknown sender convicts no node, even with `patience` set to zero. The same
+/// evidence from a member is accepted until the accused node refutes it.
 #[test]
-fn evidence_of_strangers_is_not_heard() {
+fn failure_evidence_from_unknown_nodes_is_ignored() {
     for from_a_member in [false, true] {
         let mut sim = Simulation::new(13);
-        let nodes = cluster(&mut sim, 5, &Config { patience: 0, ..config() });
+        let nodes = start_cluster(&mut sim, 5, &Config { patience: 0, ..config() });
         sim.run(10 * SECOND);
         let mut convicted = false;
-        for &to in nodes.iter().filter(|&&to| to != nodes[2]) {
+        for &receiver in nodes.iter().filter(|&&receiver| receiver != nodes[2]) {
             let core = sim.core(nodes[2]);
             let id = core.name().id();
             let generation = core.generation();
             let heartbeat = core.heartbeat();
             let accusers: Vec<_> = nodes.iter().map(|&node| (sim.name(node).id(), 90)).collect();
-            let head = HeartbeatEntry { id, generation, heartbeat, age: SECOND };
-            let evidence = vec![Evidence { head, since: Duration::ZERO, until: Duration::ZERO, accusers }];
-            let liar = nodes[if to == nodes[0] { 1 } else { 0 }];
-            let core = sim.core(liar);
-            let name = sim.name(liar).id();
-            let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
-            let member = Sender { id: name, head, max: core.own_version() };
+            let heartbeat_entry = HeartbeatEntry { id, generation, heartbeat, age: SECOND };
+            let evidence = vec![Evidence {
+                head: heartbeat_entry,
+                since: Duration::ZERO,
+                until: Duration::ZERO,
+                accusers,
+            }];
+            let impersonated = nodes[if receiver == nodes[0] { 1 } else { 0 }];
+            let core = sim.core(impersonated);
+            let member_id = sim.name(impersonated).id();
+            let heartbeat_state =
+                HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
+            let member_sender = Sender { id: member_id, head: heartbeat_state, max: core.own_version() };
             let syn = Syn { evidence, ..empty_syn() };
-            let mut liar = Liar { sim: &mut sim, to };
-            // A node that was convicted for a lie is a stranger, too, for a while.
-            let strangers =
-                |sim: &Simulation| sim.core(to).drop_counts().get("stranger").copied().unwrap_or(0);
-            let before = strangers(liar.sim);
+            let mut forger = Forger { sim: &mut sim, receiver };
+            // A member that was convicted on forged evidence also counts as an unknown sender for a while.
+            let unknown_sender_drops =
+                |sim: &Simulation| sim.core(receiver).drop_counts().get("stranger").copied().unwrap_or(0);
+            let drops_before = unknown_sender_drops(forger.sim);
             match from_a_member {
-                true => liar.tell_as(member, Body::Syn(syn)),
-                false => liar.tell(Body::Syn(syn)),
+                true => forger.send_as(member_sender, Body::Syn(syn)),
+                false => forger.send(Body::Syn(syn)),
             }
-            let refused = strangers(&sim) > before;
-            assert_eq!(refused, !from_a_member, "a stranger's evidence is counted, and not heard");
+            let refused = unknown_sender_drops(&sim) > drops_before;
+            assert_eq!(refused, !from_a_member, "only an unknown sender's evidence is dropped");
             sim.run(SECOND / 2);
-            convicted |= standing(&sim, to, nodes[2]) != Some(MemberState::Live);
+            convicted |= member_state(&sim, receiver, nodes[2]) != Some(MemberState::Live);
         }
-        let heard = nodes.iter().any(|&node| {
-            let gone = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
-            sim.events(node).iter().any(|(_, event)| gone(&event.kind))
+        let was_reported_unreachable = nodes.iter().any(|&node| {
+            let is_unreachable = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
+            sim.events(node).iter().any(|(_, event)| is_unreachable(&event.kind))
         });
-        assert!(from_a_member || (!convicted && !heard), "a stranger convicted a healthy node");
-        sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("a lie does not last");
+        assert!(
+            from_a_member || (!convicted && !was_reported_unreachable),
+            "an unknown sender got a healthy node convicted"
+        );
+        sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes))
+            .expect("the forged evidence is refuted");
     }
 }

@@ -1,39 +1,42 @@
-//! What the protocol does, shown in virtual time. A test named `rNN_` is a failure that some gossip system had.
+//! Tests of the protocol on simulated clusters, in virtual time.
+//!
+//! Each module covers one area of the protocol, and this file holds the helpers that they share. A test whose
+//! name starts with `rNN_` reproduces a failure that another gossip system has had.
 
+mod address_validation;
+mod announcements;
 mod basics;
+mod change_requests;
 mod churn;
 mod deletes;
 mod encryption;
 mod events;
+mod failure_detection;
 mod forgery;
+mod gossip_modes;
+mod incarnations;
 mod islands;
-mod large;
-mod liveness;
-mod lives;
+mod large_clusters;
 mod membership;
-mod model;
-mod modes;
-mod names;
+mod model_checking;
 mod neighbours;
+mod network_conditions;
+mod network_paths;
+mod node_identity;
 mod overload;
 mod partitions;
-mod paths;
-mod planted;
-mod present;
-mod proof;
+mod planted_faults;
+mod regressions;
 mod removal;
-mod requests;
 mod restarts;
-mod routing;
 mod rumors;
-mod scenarios;
-mod seeds;
+mod scenario_validation;
+mod service_routing;
 mod services;
-mod spread;
+mod spread_time;
 mod streams;
 mod topics;
-mod traces;
-mod weather;
+mod write_traces;
 
 use std::time::Duration;
 
@@ -47,35 +50,38 @@ fn config() -> Config {
     Config::new("test")
 }
 
-fn durable() -> Config {
+fn durable_config() -> Config {
     Config { durable: true, ..config() }
 }
 
-/// Nodes that all have the first as their seed, and know each other.
-fn cluster(sim: &mut Simulation, count: usize, config: &Config) -> Vec<NodeIndex> {
-    let first = NodeIndex(sim.node_indices().len());
-    let nodes: Vec<_> =
-        (0..count).map(|n| sim.start(&format!("node-{}", first.0 + n), config.clone(), &[first])).collect();
-    sim.run_until(2 * MINUTE, |sim| knows_all(sim, &nodes)).expect("the cluster forms");
+/// Starts `count` nodes that use the first of them as their seed, and runs until they all see each other as
+/// live.
+fn start_cluster(sim: &mut Simulation, count: usize, config: &Config) -> Vec<NodeIndex> {
+    let seed_node = NodeIndex(sim.node_indices().len());
+    let nodes: Vec<_> = (0..count)
+        .map(|offset| sim.start(&format!("node-{}", seed_node.0 + offset), config.clone(), &[seed_node]))
+        .collect();
+    sim.run_until(2 * MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("the cluster forms");
     nodes
 }
 
-/// Whether each of `nodes` believes that all of them run.
-fn knows_all(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
-    nodes.iter().all(|&viewer| live(sim, viewer) == nodes.len())
+/// Returns whether each of `nodes` counts exactly as many live members as there are `nodes`.
+fn see_each_other_live(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
+    nodes.iter().all(|&viewer| live_count(sim, viewer) == nodes.len())
 }
 
-/// How many nodes `viewer` believes to run, itself included.
-fn live(sim: &Simulation, viewer: NodeIndex) -> usize {
-    sim.core(viewer).member_counts().iter().find(|(standing, _)| *standing == MemberState::Live).unwrap().1
+/// Returns how many nodes `viewer` considers live, including itself.
+fn live_count(sim: &Simulation, viewer: NodeIndex) -> usize {
+    sim.core(viewer).member_counts().iter().find(|(state, _)| *state == MemberState::Live).unwrap().1
 }
 
-/// What `viewer` believes of `subject`.
-fn standing(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> Option<MemberState> {
+/// Returns the state of `subject` in the member list of `viewer`, or `None` if `viewer` does not know
+/// `subject`.
+fn member_state(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> Option<MemberState> {
     sim.member(viewer, subject).map(|member| member.standing)
 }
 
-/// What `viewer` sees under `key` of `owner`, as text.
-fn text(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, key: &str) -> Option<String> {
-    sim.value(viewer, owner, key).map(|shown| shown.value.to_string())
+/// Returns the value of `owner`'s `key` in the replica that `viewer` holds, as text.
+fn value_text(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, key: &str) -> Option<String> {
+    sim.value(viewer, owner, key).map(|versioned| versioned.value.to_string())
 }

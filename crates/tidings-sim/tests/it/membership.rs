@@ -1,4 +1,8 @@
-//! Who is known, and who is believed to run, when much happens at once: incidents that others report, as counts.
+//! Membership in large clusters under stress: mass starts, partitions, and nodes that are starved of CPU or
+//! lose packets.
+//!
+//! The tests model incidents reported for other gossip systems, and put bounds on detection times, traffic
+//! and false positives.
 
 use std::time::Duration;
 
@@ -7,182 +11,204 @@ use tidings_sim::{LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, S
 
 use crate::{SECOND, config};
 
-/// A cluster on a local network that has known itself for a while.
-fn lan(seed: u64, nodes: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+/// Returns a converged cluster with LAN latencies that has run for about twenty seconds.
+fn lan_cluster(seed: u64, node_count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (SECOND / 2_000, SECOND * 3 / 2_000);
-    let places = sim.start_with_known_members(nodes, config);
+    let nodes = sim.start_with_known_members(node_count, config);
     sim.run(20 * SECOND + u32::try_from(seed % 10).unwrap() * SECOND / 10);
-    (sim, places)
+    (sim, nodes)
 }
 
-/// How often anybody convicted a node that is none of `ill`, since `since`.
-fn convictions_but(sim: &Simulation, ill: &[NodeIndex], since: Moment) -> usize {
-    let ill: Vec<_> = ill.iter().map(|&place| sim.name(place)).collect();
-    let at = |place: NodeIndex| {
-        let events = sim.events(place).iter().filter(|(at, _)| *at >= since);
-        let convicts = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
-        events.filter(|(_, event)| convicts(&event.kind) && !ill.contains(&&event.node)).count()
+/// Returns how many times, since `since`, any node has marked a node outside `faulty` as unreachable.
+fn count_convictions_except(sim: &Simulation, faulty: &[NodeIndex], since: Moment) -> usize {
+    let faulty_names: Vec<_> = faulty.iter().map(|&node| sim.name(node)).collect();
+    let convictions_at = |node: NodeIndex| {
+        let events = sim.events(node).iter().filter(|(event_at, _)| *event_at >= since);
+        let is_conviction = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
+        events.filter(|(_, event)| is_conviction(&event.kind) && !faulty_names.contains(&&event.node)).count()
     };
-    sim.node_indices().into_iter().map(at).sum()
+    sim.node_indices().into_iter().map(convictions_at).sum()
 }
 
-fn until_all_take_for(
+/// Runs until all `viewers` report `subject` in the `expected` state, and returns the seconds that they took,
+/// in ascending order.
+fn run_until_all_report_state(
     sim: &mut Simulation,
-    of: NodeIndex,
-    by: &[NodeIndex],
-    standing: MemberState,
+    subject: NodeIndex,
+    viewers: &[NodeIndex],
+    expected: MemberState,
 ) -> Vec<f64> {
-    let name = sim.name(of).clone();
-    let holds = |core: &Gossiper| {
-        core.state(&name, Moment::default()).is_some_and(|state| state.member.standing == standing)
+    let name = sim.name(subject).clone();
+    let reports_expected = |core: &Gossiper| {
+        core.state(&name, Moment::default()).is_some_and(|state| state.member.standing == expected)
     };
-    let times = sim.run_until_each(by, 120 * SECOND, holds);
-    assert_eq!(times.len(), by.len(), "all come to it");
-    times.iter().map(Duration::as_secs_f64).collect()
+    let arrival_times = sim.run_until_each(viewers, 120 * SECOND, reports_expected);
+    assert_eq!(arrival_times.len(), viewers.len(), "all viewers report the expected state");
+    arrival_times.iter().map(Duration::as_secs_f64).collect()
 }
 
-/// All convict a crashed node as soon as the first one does, also where a quarter of all messages is lost, for a few messages
-/// each.
+/// All nodes mark a crashed node as unreachable within half a second of the first, even under 25 % loss, and
+/// each sends only a few extra messages.
 #[test]
-fn all_see_a_crash_at_once_at_any_loss() {
-    for (loss, most) in [(0, 30.0), (250, 60.0)] {
-        let mut beside = 0.0;
+fn all_nodes_detect_a_crash_at_nearly_the_same_time() {
+    for (loss, max_messages) in [(0, 30.0), (250, 60.0)] {
+        let mut extra_messages = 0.0;
         for seed in 0..4_u64 {
-            let (mut sim, places) = lan(seed, 128, &config());
+            let (mut sim, nodes) = lan_cluster(seed, 128, &config());
             sim.network.loss = PerMille(loss);
             sim.run(30 * SECOND);
-            let victim = places[usize::try_from(seed).unwrap() * 13];
-            let others: Vec<_> = places.iter().copied().filter(|&place| place != victim).collect();
-            let before = sim.counts();
+            let victim = nodes[usize::try_from(seed).unwrap() * 13];
+            let others: Vec<_> = nodes.iter().copied().filter(|&node| node != victim).collect();
+            let counts_before = sim.counts();
             sim.crash(victim);
-            let times = until_all_take_for(&mut sim, victim, &others, MemberState::Unreachable);
-            let first = times[0];
-            let last = times[times.len() - 1];
-            assert!(first >= 2.0 && last - first < 0.5, "seed {seed}, loss {loss}: {first} to {last}");
-            let counts = sim.counts() - before;
-            beside += (counts.syns + counts.help + counts.pushes) as f64 / 128.0 - last;
+            let arrival_times =
+                run_until_all_report_state(&mut sim, victim, &others, MemberState::Unreachable);
+            let first_secs = arrival_times[0];
+            let last_secs = arrival_times[arrival_times.len() - 1];
+            assert!(
+                first_secs >= 2.0 && last_secs - first_secs < 0.5,
+                "seed {seed}, loss {loss}: {first_secs} to {last_secs}"
+            );
+            let counts = sim.counts() - counts_before;
+            extra_messages += (counts.syns + counts.help + counts.pushes) as f64 / 128.0 - last_secs;
         }
-        println!("loss {loss}: {:.1} messages of each node", beside / 4.0);
-        assert!(beside / 4.0 <= most, "{:.1} messages of each node", beside / 4.0);
+        println!("loss {loss}: {:.1} messages of each node", extra_messages / 4.0);
+        assert!(extra_messages / 4.0 <= max_messages, "{:.1} messages of each node", extra_messages / 4.0);
     }
 }
 
-/// S14: two halves that saw nothing of each other for sixty intervals are one again within five rounds, or within three where
-/// each begins three exchanges: all hold the same and take each other for live.
+/// Two halves that were partitioned for sixty intervals converge within five rounds of healing, or within
+/// three rounds at a fan-out of three.
 #[test]
-fn s14_halves_are_one_again_within_a_few_rounds() {
-    for (fanout, goal) in [(1, 5.0), (3, 3.0)] {
-        let mut sum = 0.0;
+fn partitioned_halves_converge_within_a_few_rounds() {
+    for (fanout, max_intervals) in [(1, 5.0), (3, 3.0)] {
+        let mut total_secs = 0.0;
         for seed in 0..4 {
             let mut sim = Simulation::new(1_400 + seed);
             sim.network.latency = (SECOND / 10, SECOND / 10);
-            let places = sim.start_warm(40, &Config { fanout, ..config() });
-            let (one, other) = places.split_at(20);
-            sim.network.partition(one, other);
+            let nodes = sim.start_warm(40, &Config { fanout, ..config() });
+            let (left, right) = nodes.split_at(20);
+            sim.network.partition(left, right);
             sim.run(30 * SECOND);
-            places.iter().for_each(|&place| sim.set(place, "key", "value"));
+            for &node in &nodes {
+                sim.set(node, "key", "value");
+            }
             sim.run(30 * SECOND + u32::try_from(seed).unwrap() * SECOND / 6);
             sim.network.heal();
-            sum += sim
+            total_secs += sim
                 .run_until(60 * SECOND, Simulation::has_converged)
-                .expect("they are one again")
+                .expect("the halves merge")
                 .as_secs_f64();
         }
-        println!("fan-out {fanout}: {:.2} intervals", sum / 4.0);
-        assert!(sum / 4.0 <= goal, "fan-out {fanout}: {:.2} intervals", sum / 4.0);
+        println!("fan-out {fanout}: {:.2} intervals", total_secs / 4.0);
+        assert!(total_secs / 4.0 <= max_intervals, "fan-out {fanout}: {:.2} intervals", total_secs / 4.0);
     }
 }
 
-/// M14: a node that all gave up, and that is back, is back for all as soon as a write would be known to all, twice that at
-/// most.
+/// When a node that all others marked as unreachable returns, they all see it as live within twice the time
+/// that a write needs to spread.
 #[test]
-fn m14_a_return_is_news_for_all() {
-    for (seed, nodes) in [(0, 250), (1, 250), (2, 1_000)] {
-        let (mut sim, places) = lan(seed, nodes, &config());
-        let lost = places[7];
-        let others = [&places[..7], &places[8..]].concat();
-        sim.network.partition(&[lost], &others);
-        until_all_take_for(&mut sim, lost, &others, MemberState::Unreachable);
+fn return_of_an_unreachable_node_spreads_quickly() {
+    for (seed, node_count) in [(0, 250), (1, 250), (2, 1_000)] {
+        let (mut sim, nodes) = lan_cluster(seed, node_count, &config());
+        let isolated = nodes[7];
+        let others = [&nodes[..7], &nodes[8..]].concat();
+        sim.network.partition(&[isolated], &others);
+        run_until_all_report_state(&mut sim, isolated, &others, MemberState::Unreachable);
         sim.run(10 * SECOND);
         sim.network.heal();
-        let times = until_all_take_for(&mut sim, lost, &others, MemberState::Live);
-        let last = times[times.len() - 1];
-        assert!(last <= 2.0 * 7.7, "seed {seed}: {last}");
-        assert!(last - times[0] < 0.5, "seed {seed}: once one knows it, all do: {} to {last}", times[0]);
+        let arrival_times = run_until_all_report_state(&mut sim, isolated, &others, MemberState::Live);
+        let last_secs = arrival_times[arrival_times.len() - 1];
+        assert!(last_secs <= 2.0 * 7.7, "seed {seed}: {last_secs}");
+        assert!(
+            last_secs - arrival_times[0] < 0.5,
+            "seed {seed}: once one knows it, all do: {} to {last_secs}",
+            arrival_times[0]
+        );
     }
 }
 
-/// A newcomer to many takes none of them for dead, though their heads are old where there are many.
+/// A node that joins a large cluster marks no member as unreachable, although heartbeats are old in a cluster
+/// of that size.
 #[test]
-fn a_newcomer_to_many_takes_none_for_dead() {
-    let (mut sim, places) = lan(3, 600, &config());
+fn new_node_in_a_large_cluster_marks_no_member_unreachable() {
+    let (mut sim, nodes) = lan_cluster(3, 600, &config());
     sim.run(20 * SECOND);
-    let newcomer = sim.start("newcomer", config(), &[places[0]]);
-    sim.run_until(20 * SECOND, |sim| sim.core(newcomer).member_counts()[0] == (MemberState::Live, 601))
-        .expect("it knows all");
+    let new_node = sim.start("newcomer", config(), &[nodes[0]]);
+    sim.run_until(20 * SECOND, |sim| sim.core(new_node).member_counts()[0] == (MemberState::Live, 601))
+        .expect("the new node sees all members");
     sim.run(10 * SECOND);
-    assert_eq!(convictions_but(&sim, &[], Moment::default()), 0);
+    assert_eq!(count_convictions_except(&sim, &[], Moment::default()), 0);
 }
 
-/// M12, smaller: all that start at once with one seed know each other within fifteen intervals.
+/// Two hundred nodes that start at the same time with one seed see each other as live within fifteen
+/// intervals.
 #[test]
-fn m12_all_that_start_at_once_know_each_other_soon() {
+fn nodes_started_together_discover_each_other_within_fifteen_intervals() {
     let mut sim = Simulation::new(12);
-    let start = |number| sim.start(&format!("node-{number}"), config(), &[NodeIndex(0)]);
-    let places: Vec<_> = (0..200).map(start).collect();
-    let all_live = |core: &Gossiper| core.member_counts()[0] == (MemberState::Live, 200);
-    let times = sim.run_until_each(&places, 15 * SECOND, all_live);
-    assert_eq!(times.len(), 200);
-    assert_eq!(convictions_but(&sim, &[], Moment::default()), 0);
+    let start_node = |index| sim.start(&format!("node-{index}"), config(), &[NodeIndex(0)]);
+    let nodes: Vec<_> = (0..200).map(start_node).collect();
+    let sees_all_live = |core: &Gossiper| core.member_counts()[0] == (MemberState::Live, 200);
+    let arrival_times = sim.run_until_each(&nodes, 15 * SECOND, sees_all_live);
+    assert_eq!(arrival_times.len(), 200);
+    assert_eq!(count_convictions_except(&sim, &[], Moment::default()), 0);
 }
 
-/// M8, smaller: nodes that run for a twentieth of each second convict nobody who is well, and no more do the others.
+/// Four nodes run for only a twentieth of each second. Neither they nor the other nodes mark a healthy node
+/// as unreachable.
 #[test]
-fn m8_the_starved_do_no_harm_to_the_healthy() {
-    let (mut sim, places) = lan(8, 50, &config());
-    let since = sim.moment();
+fn cpu_starved_nodes_do_not_get_healthy_nodes_marked_unreachable() {
+    let (mut sim, nodes) = lan_cluster(8, 50, &config());
+    let started_at = sim.moment();
     for _ in 0..120 {
-        places[..4].iter().for_each(|&place| sim.pause(place, PausedDelivery::Wait));
+        for &node in &nodes[..4] {
+            sim.pause(node, PausedDelivery::Wait);
+        }
         sim.run(SECOND * 19 / 20);
-        places[..4].iter().for_each(|&place| sim.resume(place));
+        for &node in &nodes[..4] {
+            sim.resume(node);
+        }
         sim.run(SECOND / 20);
     }
-    assert_eq!(convictions_but(&sim, &places[..4], since), 0);
+    assert_eq!(count_convictions_except(&sim, &nodes[..4], started_at), 0);
 }
 
-/// M10, smaller: who loses four of five messages it sends harms nobody else.
+/// One node loses 80 % of the messages that it sends. No other node is marked as unreachable as a result.
 #[test]
-fn m10_the_lossy_do_no_harm_to_the_healthy() {
-    let (mut sim, places) = lan(10, 100, &config());
-    let since = sim.moment();
-    let links = Links::from_to([places[0]], places.iter().copied());
+fn lossy_node_does_not_get_healthy_nodes_marked_unreachable() {
+    let (mut sim, nodes) = lan_cluster(10, 100, &config());
+    let started_at = sim.moment();
+    let links = Links::from_to([nodes[0]], nodes.iter().copied());
     sim.network.add_rule(Rule { links, trouble: LinkFault::Loss(PerMille(800)) });
     sim.run(300 * SECOND);
-    assert_eq!(convictions_but(&sim, &places[..1], since), 0);
+    assert_eq!(count_convictions_except(&sim, &nodes[..1], started_at), 0);
 }
 
-/// M11, smaller: who hears nothing for twenty seconds, and all for twenty, is heard all the time: nobody changes its mind more
-/// than twice.
+/// Five nodes receive nothing for twenty seconds out of every forty, but can always send. Healthy nodes never
+/// mark each other as unreachable, and mark each of the five at most once on average.
 #[test]
-fn m11_the_deaf_are_heard() {
-    let (mut sim, places) = lan(11, 50, &config());
-    let since = sim.moment();
+fn intermittent_inbound_loss_does_not_cause_flapping() {
+    let (mut sim, nodes) = lan_cluster(11, 50, &config());
+    let started_at = sim.moment();
     for _ in 0..3 {
-        let links = Links::from_to(places.iter().copied(), places[..5].iter().copied());
+        let links = Links::from_to(nodes.iter().copied(), nodes[..5].iter().copied());
         let rule = sim.network.add_rule(Rule { links, trouble: LinkFault::Cut });
         sim.run(20 * SECOND);
         sim.network.remove_rule(rule);
         sim.run(20 * SECOND);
     }
-    // The deaf take all others for unreachable, who are right not to agree: one is convicted by one of the others once at most.
-    let names: Vec<_> = places[..5].iter().map(|&place| sim.name(place)).collect();
-    let by_the_healthy = |place: &NodeIndex| {
-        let events = sim.events(*place).iter().filter(|(at, _)| *at >= since);
-        let given_up = events.filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }));
-        given_up.map(|(_, event)| names.contains(&&event.node)).collect::<Vec<_>>()
+    // The cut-off nodes suspect all others, but the healthy nodes must not adopt those verdicts.
+    let cut_off_names: Vec<_> = nodes[..5].iter().map(|&node| sim.name(node)).collect();
+    let convicted_are_cut_off = |node: &NodeIndex| {
+        let events = sim.events(*node).iter().filter(|(event_at, _)| *event_at >= started_at);
+        let convictions = events.filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }));
+        convictions.map(|(_, event)| cut_off_names.contains(&&event.node)).collect::<Vec<_>>()
     };
-    let all: Vec<_> = places[5..].iter().flat_map(by_the_healthy).collect();
-    assert!(all.iter().all(|is_of_the_deaf| *is_of_the_deaf), "the healthy convict the healthy");
-    assert!(all.len() <= 45 * 5, "{} convictions by {} pairs", all.len(), 45 * 5);
+    let verdicts: Vec<_> = nodes[5..].iter().flat_map(convicted_are_cut_off).collect();
+    assert!(
+        verdicts.iter().all(|is_about_cut_off_node| *is_about_cut_off_node),
+        "a healthy node convicted another healthy node"
+    );
+    assert!(verdicts.len() <= 45 * 5, "{} convictions by {} pairs", verdicts.len(), 45 * 5);
 }

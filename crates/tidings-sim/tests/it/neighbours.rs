@@ -1,4 +1,5 @@
-//! Nodes that gossip with a few neighbours only, and know everybody's state all the same.
+//! Restricted topologies (line, ring and star), in which each node gossips only with its neighbours but still
+//! learns the state of every node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,151 +10,177 @@ use tidings_core::{
 };
 use tidings_sim::{NodeIndex, Simulation};
 
-use crate::{MINUTE, SECOND, config, knows_all};
+use crate::{MINUTE, SECOND, config, see_each_other_live};
 
-const COUNT: usize = 16;
+const NODE_COUNT: usize = 16;
 
-/// The neighbours of each node.
-type Links = Vec<Vec<usize>>;
+/// The indices of each node's neighbours.
+type AdjacencyList = Vec<Vec<usize>>;
 
-fn line(count: usize) -> Links {
-    let near = |n: usize| n.checked_sub(1).into_iter().chain(Some(n + 1).filter(|&next| next < count));
-    (0..count).map(|n| near(n).collect()).collect()
+fn line_topology(count: usize) -> AdjacencyList {
+    let neighbours =
+        |index: usize| index.checked_sub(1).into_iter().chain(Some(index + 1).filter(|&next| next < count));
+    (0..count).map(|index| neighbours(index).collect()).collect()
 }
 
-fn ring() -> Links {
-    (0..COUNT).map(|n| vec![(n + COUNT - 1) % COUNT, (n + 1) % COUNT]).collect()
+fn ring_topology() -> AdjacencyList {
+    (0..NODE_COUNT)
+        .map(|index| vec![(index + NODE_COUNT - 1) % NODE_COUNT, (index + 1) % NODE_COUNT])
+        .collect()
 }
 
-fn star(count: usize) -> Links {
-    (0..count).map(|n| if n == 0 { (1..count).collect() } else { vec![0] }).collect()
+fn star_topology(count: usize) -> AdjacencyList {
+    (0..count).map(|index| if index == 0 { (1..count).collect() } else { vec![0] }).collect()
 }
 
-/// A cluster whose datagrams [`only_links_are_used`] can check.
-fn start(seed: u64, links: &Links) -> (Simulation, Vec<NodeIndex>) {
+/// Starts a cluster with tracing enabled, so that [`assert_traffic_matches_links`] can check its datagrams.
+fn start_traced(seed: u64, links: &AdjacencyList) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.enable_trace();
-    start_in(sim, links, &config())
+    start_topology(sim, links, &config())
 }
 
-fn start_with(seed: u64, links: &Links, config: &Config) -> (Simulation, Vec<NodeIndex>) {
-    start_in(Simulation::new(seed), links, config)
+fn start_with_config(seed: u64, links: &AdjacencyList, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+    start_topology(Simulation::new(seed), links, config)
 }
 
-fn start_in(mut sim: Simulation, links: &Links, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+fn start_topology(
+    mut sim: Simulation,
+    links: &AdjacencyList,
+    config: &Config,
+) -> (Simulation, Vec<NodeIndex>) {
     let nodes: Vec<_> =
-        (0..links.len()).map(|n| sim.start(&format!("node-{n}"), config.clone(), &[])).collect();
-    for (&node, near) in nodes.iter().zip(links) {
-        sim.set_neighbours(node, &near.iter().map(|&n| nodes[n]).collect::<Vec<_>>());
+        (0..links.len()).map(|index| sim.start(&format!("node-{index}"), config.clone(), &[])).collect();
+    for (&node, neighbours) in nodes.iter().zip(links) {
+        sim.set_neighbours(node, &neighbours.iter().map(|&index| nodes[index]).collect::<Vec<_>>());
     }
     (sim, nodes)
 }
 
-/// No datagram goes past a link, and all are used.
-fn only_links_are_used(sim: &Simulation, links: &Links) {
-    let mut used = BTreeSet::new();
+/// Asserts that datagrams travelled only between neighbours, and that every link carried some.
+fn assert_traffic_matches_links(sim: &Simulation, links: &AdjacencyList) {
+    let mut used_links = BTreeSet::new();
     for line in sim.trace().lines() {
-        if let Some((before, after)) = line.split_once(" -> ") {
-            let ends = (before.rsplit(' ').next().unwrap(), after.split(' ').next().unwrap());
-            used.insert((ends.0.parse::<usize>().unwrap(), ends.1.parse::<usize>().unwrap()));
+        if let Some((sender_part, receiver_part)) = line.split_once(" -> ") {
+            let endpoints =
+                (sender_part.rsplit(' ').next().unwrap(), receiver_part.split(' ').next().unwrap());
+            used_links.insert((endpoints.0.parse::<usize>().unwrap(), endpoints.1.parse::<usize>().unwrap()));
         }
     }
-    let linked = links.iter().enumerate().flat_map(|(from, near)| near.iter().map(move |&to| (from, to)));
-    assert_eq!(used, linked.collect());
+    let expected_links =
+        links.iter().enumerate().flat_map(|(from, neighbours)| neighbours.iter().map(move |&to| (from, to)));
+    assert_eq!(used_links, expected_links.collect());
 }
 
-/// Nobody convicted anybody since then, and all know that they hold the same.
-fn all_were_calm(sim: &Simulation, nodes: &[NodeIndex], since: Duration) {
+/// Asserts that no node has marked another as unreachable after `since`, and that every node reports itself
+/// as converged.
+fn assert_converged_without_convictions(sim: &Simulation, nodes: &[NodeIndex], since: Duration) {
     for &node in nodes {
-        let after = |at: &Moment| at.since(Moment::default()) > since;
-        let convictions = sim
-            .events(node)
-            .iter()
-            .filter(|(at, event)| after(at) && matches!(event.kind, EventKind::Unreachable { .. }));
+        let is_recent = |event_at: &Moment| event_at.since(Moment::default()) > since;
+        let convictions = sim.events(node).iter().filter(|(event_at, event)| {
+            is_recent(event_at) && matches!(event.kind, EventKind::Unreachable { .. })
+        });
         assert_eq!(convictions.count(), 0, "node {node:?} of {}", nodes.len());
         assert!(sim.core(node).is_converged());
     }
 }
 
-/// Heads are old when they reach the far end of a long line. That is their way, and no sign of death.
+/// Heartbeats are old when they reach the far end of a long line. The failure detector must not mistake that
+/// delay for a crash.
 #[test]
-fn a_long_line_stays_calm() {
-    let (mut sim, nodes) = start_with(9, &line(60), &config());
-    sim.run_until(20 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+fn long_line_topology_has_no_false_positives() {
+    let (mut sim, nodes) = start_with_config(9, &line_topology(60), &config());
+    sim.run_until(20 * MINUTE, |sim| see_each_other_live(sim, &nodes))
+        .expect("all nodes see each other as live");
     sim.run(10 * MINUTE);
-    let since = sim.now();
+    let started_at = sim.now();
     sim.run(60 * MINUTE);
-    all_were_calm(&sim, &nodes, since);
+    assert_converged_without_convictions(&sim, &nodes, started_at);
 }
 
-/// A line, a ring and a star converge from nothing, stay calm for an hour, and no datagram goes past a link.
+/// A line, a ring and a star converge from a cold start, have no false positives for an hour, and send
+/// datagrams only between neighbours.
 #[test]
-fn line_ring_and_star_converge_and_stay_calm() {
-    for (seed, links) in [line(COUNT), ring(), star(COUNT)].into_iter().enumerate() {
-        let (mut sim, nodes) = start(seed as u64, &links);
-        sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+fn line_ring_and_star_converge_without_false_positives() {
+    for (seed, links) in
+        [line_topology(NODE_COUNT), ring_topology(), star_topology(NODE_COUNT)].into_iter().enumerate()
+    {
+        let (mut sim, nodes) = start_traced(seed as u64, &links);
+        sim.run_until(10 * MINUTE, |sim| see_each_other_live(sim, &nodes))
+            .expect("all nodes see each other as live");
         sim.run(2 * MINUTE);
-        let since = sim.now();
+        let started_at = sim.now();
         for &node in &nodes {
             sim.set(node, "color", "green");
         }
-        sim.run_until(MINUTE, Simulation::has_converged).expect("all hold the same");
+        sim.run_until(MINUTE, Simulation::has_converged).expect("the cluster converges");
         sim.run(60 * MINUTE);
-        all_were_calm(&sim, &nodes, since);
-        only_links_are_used(&sim, &links);
+        assert_converged_without_convictions(&sim, &nodes, started_at);
+        assert_traffic_matches_links(&sim, &links);
     }
 }
 
-/// From the end of a line of sixteen to the other takes fifteen links. Over each of them an exchange begins once in an
-/// interval on the mean: half of the rounds of either end. In a ring it is half as far; in a star two links, of which
-/// each leaf takes its own at once.
+/// A write crosses fifteen links in a line of sixteen nodes. Each link carries one exchange per interval on
+/// average, because each end uses it in half of its rounds. A ring halves the distance. A star has two hops,
+/// and each leaf uses its link in every round.
 #[test]
-fn news_travels_in_about_as_many_rounds_as_there_are_links() {
-    for (links, from, least, most) in
-        [(line(COUNT), 0, 9.0, 19.0), (ring(), 0, 5.0, 10.0), (star(COUNT), 1, 1.0, 2.5)]
-    {
-        let mut sum = 0.0;
+fn write_takes_about_one_round_per_hop() {
+    for (links, writer, min_intervals, max_intervals) in [
+        (line_topology(NODE_COUNT), 0, 9.0, 19.0),
+        (ring_topology(), 0, 5.0, 10.0),
+        (star_topology(NODE_COUNT), 1, 1.0, 2.5),
+    ] {
+        let mut total_secs = 0.0;
         for seed in 0..40 {
-            let by_rounds = Config { mongering: RumorSpread::Off, ..config() };
-            let (mut sim, nodes) = start_with(1_000 + seed, &links, &by_rounds);
-            sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+            let no_rumors_config = Config { mongering: RumorSpread::Off, ..config() };
+            let (mut sim, nodes) = start_with_config(1_000 + seed, &links, &no_rumors_config);
+            sim.run_until(10 * MINUTE, |sim| see_each_other_live(sim, &nodes))
+                .expect("all nodes see each other as live");
             sim.run(MINUTE + u32::try_from(seed).unwrap() * SECOND / 40);
-            sim.set(nodes[from], "color", "green");
-            sum += sim.run_until(10 * MINUTE, Simulation::has_converged).expect("it arrives").as_secs_f64();
+            sim.set(nodes[writer], "color", "green");
+            total_secs += sim
+                .run_until(10 * MINUTE, Simulation::has_converged)
+                .expect("the write arrives")
+                .as_secs_f64();
         }
-        println!("{:.2} intervals", sum / 40.0);
-        assert!((least..most).contains(&(sum / 40.0)), "{:.2}", sum / 40.0);
+        println!("{:.2} intervals", total_secs / 40.0);
+        assert!((min_intervals..max_intervals).contains(&(total_secs / 40.0)), "{:.2}", total_secs / 40.0);
     }
 }
 
-/// A node that crashes is missed by all, also by those that never gossiped with it, and welcomed back.
+/// All nodes detect a crash and the later restart, including nodes that never gossiped with the crashed node.
 #[test]
-fn a_crash_is_seen_past_the_neighbours() {
-    let (mut sim, nodes) = start(7, &ring());
+fn crash_is_detected_beyond_direct_neighbours() {
+    let (mut sim, nodes) = start_traced(7, &ring_topology());
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
-    sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+    sim.run_until(10 * MINUTE, |sim| see_each_other_live(sim, &nodes))
+        .expect("all nodes see each other as live");
     sim.run(2 * MINUTE);
     sim.crash(nodes[5]);
-    let rest: Vec<_> = nodes.iter().copied().filter(|&node| node != nodes[5]).collect();
-    let gone = |sim: &Simulation| {
-        rest.iter()
-            .all(|&node| crate::standing(sim, node, nodes[5]) == Some(tidings_core::MemberState::Unreachable))
+    let others: Vec<_> = nodes.iter().copied().filter(|&node| node != nodes[5]).collect();
+    let is_crash_detected = |sim: &Simulation| {
+        others.iter().all(|&node| {
+            crate::member_state(sim, node, nodes[5]) == Some(tidings_core::MemberState::Unreachable)
+        })
     };
-    sim.run_until(5 * MINUTE, gone).expect("all miss it");
+    sim.run_until(5 * MINUTE, is_crash_detected).expect("all nodes detect the crash");
     sim.restart(nodes[5], tidings_sim::DiskAfterCrash::Kept);
-    sim.run_until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all again");
-    only_links_are_used(&sim, &ring());
+    sim.run_until(5 * MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("all nodes are live again");
+    assert_traffic_matches_links(&sim, &ring_topology());
 }
 
-/// A datagram in a neighbour's name, with somebody else's id, makes nobody a neighbour.
+/// A datagram that comes from a neighbour's address but carries another node's id does not make that node a
+/// neighbour.
 #[test]
-fn a_forged_sender_is_no_neighbour() {
-    let (mut sim, nodes) = start(8, &line(5));
-    sim.run_until(10 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
+fn forged_sender_id_does_not_create_a_neighbour() {
+    let (mut sim, nodes) = start_traced(8, &line_topology(5));
+    sim.run_until(10 * MINUTE, |sim| see_each_other_live(sim, &nodes))
+        .expect("all nodes see each other as live");
     let id = sim.name(nodes[4]).id();
-    let head = HeartbeatState { generation: sim.core(nodes[4]).generation(), heartbeat: Heartbeat(1) };
+    let heartbeat_state =
+        HeartbeatState { generation: sim.core(nodes[4]).generation(), heartbeat: Heartbeat(1) };
     let message = Message {
-        sender: Sender { id, head, max: Version(0) },
+        sender: Sender { id, head: heartbeat_state, max: Version(0) },
         exchange: 7,
         body: Body::Ack2(DeltaBatch::default()),
     };
@@ -161,34 +188,42 @@ fn a_forged_sender_is_no_neighbour() {
         sim.inject(nodes[0], nodes[1].address(), &MessageCodec::new("test").encode(&message));
         sim.run(SECOND);
     }
-    only_links_are_used(&sim, &line(5));
+    assert_traffic_matches_links(&sim, &line_topology(5));
 }
 
-/// A hub answers its leaves in a fixed order, eight heads at a time: none is told of the same eight for ever. Of 48 other leaves, one
-/// may be heard of some thirty beats late.
+/// A hub replies to its leaves in a fixed order, with eight heartbeats per reply. No leaf may receive the
+/// same eight forever. With 48 leaves, a heartbeat can arrive about thirty rounds late.
 #[test]
-fn the_hub_of_a_star_tells_each_leaf_of_all_the_others() {
+fn star_hub_relays_all_heartbeats_to_each_leaf() {
     for (seed, (count, fanout)) in [(13, 3), (17, 1), (25, 1), (49, 1)].into_iter().enumerate() {
         let config = Config { fanout, ..config() };
-        let (mut sim, nodes) = start_with(seed as u64, &star(count), &config);
+        let (mut sim, nodes) = start_with_config(seed as u64, &star_topology(count), &config);
         sim.run(3 * MINUTE);
-        let beats = |at: NodeIndex, of: NodeIndex| {
-            sim.core(at).heartbeat_state(sim.name(of).id()).map_or(0, |head| head.heartbeat.0)
+        let known_heartbeat = |viewer: NodeIndex, subject: NodeIndex| {
+            sim.core(viewer)
+                .heartbeat_state(sim.name(subject).id())
+                .map_or(0, |heartbeat_state| heartbeat_state.heartbeat.0)
         };
-        for &of in &nodes[1..] {
-            let latest = nodes[1..].iter().map(|&at| beats(at, of)).min().unwrap();
-            assert!(latest + 45 > beats(of, of), "{count} nodes: {latest} of {}", beats(of, of));
+        for &subject in &nodes[1..] {
+            let oldest_heartbeat =
+                nodes[1..].iter().map(|&viewer| known_heartbeat(viewer, subject)).min().unwrap();
+            assert!(
+                oldest_heartbeat + 45 > known_heartbeat(subject, subject),
+                "{count} nodes: {oldest_heartbeat} of {}",
+                known_heartbeat(subject, subject)
+            );
         }
     }
 }
 
-/// Where nobody asks, a leaf hears of the others when its hub happens to push to it, and reckons with that.
+/// In push mode, a leaf receives heartbeats only when the hub happens to push to it. Its failure detector
+/// allows for those long gaps.
 #[test]
-fn a_leaf_that_is_seldom_pushed_to_convicts_nobody() {
+fn star_leaves_have_no_false_positives_in_push_mode() {
     for seed in 0..8 {
         let config = Config { mode: Mode::Push, ..config() };
-        let (mut sim, nodes) = start_with(seed, &star(13), &config);
+        let (mut sim, nodes) = start_with_config(seed, &star_topology(13), &config);
         sim.run(20 * MINUTE);
-        all_were_calm(&sim, &nodes, Duration::ZERO);
+        assert_converged_without_convictions(&sim, &nodes, Duration::ZERO);
     }
 }

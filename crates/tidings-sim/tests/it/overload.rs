@@ -1,142 +1,171 @@
-//! Nodes that share processors: what they do where there is too little of these, and when many of them die at once.
+//! Nodes that share the CPUs of a simulated host: how they behave when CPU time is scarce, and when many
+//! nodes start or crash at once.
 
 use tidings_core::{Config, EventKind, Gossiper, MemberState};
 use tidings_sim::{Host, HostId, NodeIndex, Simulation};
 
-use crate::{SECOND, config, knows_all, standing};
+use crate::{SECOND, config, member_state, see_each_other_live};
 
-/// Puts all nodes on one host, which has `times` what they need at rest.
-fn crowd(sim: &mut Simulation, places: &[NodeIndex], times: f64) -> HostId {
+/// Puts `nodes` on one new host, which has `cpu_factor` times the CPU time that they need when idle.
+fn place_on_shared_host(sim: &mut Simulation, nodes: &[NodeIndex], cpu_factor: f64) -> HostId {
     let host = sim.add_host(Host { processors: 1, ..Host::default() });
-    let at_rest = Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() * f64::from(u32::try_from(places.len()).unwrap());
-    sim.set_cpu_share(host, times * at_rest);
-    sim.assign_to_host(host, places);
+    let idle_cpu = Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() * f64::from(u32::try_from(nodes.len()).unwrap());
+    sim.set_cpu_share(host, cpu_factor * idle_cpu);
+    sim.assign_to_host(host, nodes);
     host
 }
 
-/// Whoever starts many nodes on one machine has them at rest soon, and nobody is taken for dead on the way.
+/// Two hundred nodes that start on one machine soon settle to idle traffic, and none is marked as unreachable
+/// on the way.
 #[test]
-fn nodes_that_start_together_on_one_host_come_to_rest() {
+fn nodes_started_together_on_one_host_settle_to_idle_traffic() {
     let mut sim = Simulation::new(11);
-    let mut places = Vec::new();
-    for number in 0..200 {
-        let seeds: Vec<_> = places.first().copied().into_iter().collect();
-        places.push(sim.start(&format!("n{number}"), config(), &seeds));
+    let mut nodes = Vec::new();
+    for index in 0..200 {
+        let seeds: Vec<_> = nodes.first().copied().into_iter().collect();
+        nodes.push(sim.start(&format!("n{index}"), config(), &seeds));
     }
-    crowd(&mut sim, &places, 5.0);
-    let all_live =
-        |sim: &Simulation| places.iter().all(|&place| sim.core(place).member_counts()[0].1 == places.len());
-    let mut waited = 0;
-    while !all_live(&sim) {
-        waited += 1;
-        assert!(waited <= 15, "they know each other within fifteen seconds");
+    place_on_shared_host(&mut sim, &nodes, 5.0);
+    let are_all_live =
+        |sim: &Simulation| nodes.iter().all(|&node| sim.core(node).member_counts()[0].1 == nodes.len());
+    let mut waited_secs = 0;
+    while !are_all_live(&sim) {
+        waited_secs += 1;
+        assert!(waited_secs <= 15, "they know each other within fifteen seconds");
         sim.run(SECOND);
     }
     sim.run(5 * SECOND);
-    let before = sim.counts().messages();
+    let messages_before = sim.counts().messages();
     sim.run(10 * SECOND);
-    let sent = sim.counts().messages() - before;
-    assert!(sent <= 3 * 10 * places.len() as u64, "at rest, a round takes two messages or three: {sent}");
-    let given_up = |place: &&NodeIndex| {
-        sim.events(**place).iter().any(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }))
+    let messages_sent = sim.counts().messages() - messages_before;
+    assert!(
+        messages_sent <= 3 * 10 * nodes.len() as u64,
+        "at rest, a round takes two messages or three: {messages_sent}"
+    );
+    let has_convicted = |node: &&NodeIndex| {
+        sim.events(**node).iter().any(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }))
     };
-    assert_eq!(places.iter().find(given_up), None);
+    assert_eq!(nodes.iter().find(has_convicted), None);
 }
 
-/// Nodes that join at once tell of each other in few and short messages.
+/// Nodes that join at the same time discover each other with few, small messages.
 #[test]
-fn many_that_join_at_once_send_little() {
+fn mass_join_needs_little_traffic() {
     let mut sim = Simulation::new(14);
     sim.network.latency = (SECOND / 2_000, SECOND * 3 / 2_000);
-    let start = |number: usize| sim.start(&format!("n{number}"), config(), &[NodeIndex(0)][..number.min(1)]);
-    let places: Vec<_> = (0..128).map(start).collect();
-    let took = sim.run_until(10 * SECOND, |sim| knows_all(sim, &places)).expect("they know each other");
+    let start_node =
+        |index: usize| sim.start(&format!("n{index}"), config(), &[NodeIndex(0)][..index.min(1)]);
+    let nodes: Vec<_> = (0..128).map(start_node).collect();
+    let elapsed =
+        sim.run_until(10 * SECOND, |sim| see_each_other_live(sim, &nodes)).expect("they know each other");
     let counts = sim.counts();
-    let bytes = (counts.bytes + counts.stream_bytes) / 128;
-    let messages = counts.messages() / 128;
-    println!("{took:?}, {bytes} bytes and {messages} messages each");
-    assert!(bytes <= 11_500, "{bytes} bytes each");
-    assert!(messages <= 40, "{messages} messages each");
+    let bytes_per_node = (counts.bytes + counts.stream_bytes) / 128;
+    let messages_per_node = counts.messages() / 128;
+    println!("{elapsed:?}, {bytes_per_node} bytes and {messages_per_node} messages each");
+    assert!(bytes_per_node <= 11_500, "{bytes_per_node} bytes each");
+    assert!(messages_per_node <= 40, "{messages_per_node} messages each");
 }
 
-/// A third of all nodes crash, on hosts with little to spare. The others find out soon, at a low cost, and take no running node
-/// for dead.
+/// A third of all nodes crash on hosts with little spare CPU. The survivors detect exactly those nodes,
+/// quickly and with little traffic.
 #[test]
-fn all_learn_that_a_third_crashed_on_busy_hosts() {
+fn crash_of_a_third_of_the_nodes_is_detected_on_busy_hosts() {
     let mut sim = Simulation::new(200);
     sim.network.latency = (SECOND / 10_000, SECOND / 1_000);
-    let places = sim.start_with_known_members(200, &config());
-    for group in places.chunks(50) {
-        crowd(&mut sim, group, 2.5);
+    let nodes = sim.start_with_known_members(200, &config());
+    for group in nodes.chunks(50) {
+        place_on_shared_host(&mut sim, group, 2.5);
     }
     sim.run(10 * SECOND);
-    let (dead, left): (Vec<NodeIndex>, Vec<NodeIndex>) = places.iter().partition(|place| place.0 % 3 == 0);
-    dead.iter().for_each(|&place| sim.crash(place));
-    let before = sim.counts().messages();
-    let unreachable = |sim: &Simulation, place| sim.core(place).member_counts()[1].1;
-    let took =
-        sim.run_until(25 * SECOND, |sim| left.iter().all(|&place| unreachable(sim, place) == dead.len()));
-    let sent = (sim.counts().messages() - before) / left.len() as u64;
-    assert!(took.is_some() && sent <= 450, "{took:?}, {sent} messages each");
-    let is_gone = |place: &&NodeIndex| {
-        dead.iter()
-            .any(|&gone| sim.core(**place).member_state(sim.id(gone)) != Some(MemberState::Unreachable))
+    let (crashed, survivors): (Vec<NodeIndex>, Vec<NodeIndex>) =
+        nodes.iter().partition(|node| node.0 % 3 == 0);
+    for &node in &crashed {
+        sim.crash(node);
+    }
+    let messages_before = sim.counts().messages();
+    let unreachable_count = |sim: &Simulation, node| sim.core(node).member_counts()[1].1;
+    let elapsed = sim.run_until(25 * SECOND, |sim| {
+        survivors.iter().all(|&node| unreachable_count(sim, node) == crashed.len())
+    });
+    let messages_sent = (sim.counts().messages() - messages_before) / survivors.len() as u64;
+    assert!(elapsed.is_some() && messages_sent <= 450, "{elapsed:?}, {messages_sent} messages each");
+    let missed_a_crash = |node: &&NodeIndex| {
+        crashed.iter().any(|&crashed_node| {
+            sim.core(**node).member_state(sim.id(crashed_node)) != Some(MemberState::Unreachable)
+        })
     };
-    assert_eq!(left.iter().find(is_gone), None, "they are the right ones");
+    assert_eq!(survivors.iter().find(missed_a_crash), None, "the unreachable nodes are the crashed ones");
 }
 
-/// A node that does not get its turn in time knows that, and no longer once it does.
+/// A node that is scheduled too late counts its late rounds, and the count falls again once it has enough CPU
+/// time.
 #[test]
-fn who_is_overloaded_knows_it() {
+fn node_reports_late_rounds_only_while_overloaded() {
     let mut sim = Simulation::new(13);
-    let places = sim.start_with_known_members(20, &config());
-    let host = crowd(&mut sim, &places, 20.0);
+    let nodes = sim.start_with_known_members(20, &config());
+    let host = place_on_shared_host(&mut sim, &nodes, 20.0);
     sim.run(10 * SECOND);
-    let late = |sim: &Simulation| places.iter().filter(|&&place| sim.core(place).late_rounds() >= 3).count();
-    assert_eq!(late(&sim), 0);
+    let overloaded_count =
+        |sim: &Simulation| nodes.iter().filter(|&&node| sim.core(node).late_rounds() >= 3).count();
+    assert_eq!(overloaded_count(&sim), 0);
     sim.set_cpu_share(host, 0.000_5);
     sim.run(20 * SECOND);
-    assert!(late(&sim) > 10, "{}", late(&sim));
+    assert!(overloaded_count(&sim) > 10, "{}", overloaded_count(&sim));
     sim.set_cpu_share(host, 1.0);
     sim.run(5 * SECOND);
-    assert_eq!(late(&sim), 0);
+    assert_eq!(overloaded_count(&sim), 0);
 }
 
-/// A third of a cluster dies at once. The others know it soon, take nobody else for dead, and do not try everybody.
+/// A third of the cluster crashes at once. The survivors detect that quickly, mark no running node as
+/// unreachable, and do not each probe every node.
 #[test]
-fn the_death_of_a_third_costs_the_others_little() {
+fn death_of_a_third_of_the_nodes_is_detected_with_little_traffic() {
     let mut sim = Simulation::new(12);
     sim.network.latency = (SECOND / 5_000, SECOND / 500);
-    let places = sim.start_with_known_members(300, &Config { ..config() });
-    crowd(&mut sim, &places, 20.0);
+    let nodes = sim.start_with_known_members(300, &Config { ..config() });
+    place_on_shared_host(&mut sim, &nodes, 20.0);
     sim.run(10 * SECOND);
-    let (dead, left): (Vec<_>, Vec<_>) = places.iter().partition(|place| place.0 % 3 == 0);
-    dead.iter().for_each(|&place| sim.crash(place));
-    let before = sim.counts().messages();
+    let (crashed, survivors): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.0 % 3 == 0);
+    for &node in &crashed {
+        sim.crash(node);
+    }
+    let messages_before = sim.counts().messages();
     sim.run(12 * SECOND);
-    let sent = (sim.counts().messages() - before) / left.len() as u64;
-    let pairs = left.iter().flat_map(|&by| dead.iter().map(move |&of| (by, of)));
-    let known = pairs.filter(|&(by, of)| standing(&sim, by, of) == Some(MemberState::Unreachable)).count();
-    let is_wrong = |&(by, of): &(NodeIndex, NodeIndex)| standing(&sim, by, of) != Some(MemberState::Live);
-    let others = left.iter().flat_map(|&by| left.iter().map(move |&of| (by, of)));
-    assert_eq!(others.filter(|(by, of)| by != of).find(is_wrong), None);
-    println!("{sent} messages each, {known} of {} known", dead.len() * left.len());
-    assert!(100 * known >= 98 * dead.len() * left.len(), "{known} verdicts of {}", dead.len() * left.len());
-    assert!(sent <= 1_500, "{sent} messages for each that is left");
+    let messages_sent = (sim.counts().messages() - messages_before) / survivors.len() as u64;
+    let pairs = survivors.iter().flat_map(|&viewer| crashed.iter().map(move |&subject| (viewer, subject)));
+    let detected_count = pairs
+        .filter(|&(viewer, subject)| member_state(&sim, viewer, subject) == Some(MemberState::Unreachable))
+        .count();
+    let is_false_positive = |&(viewer, subject): &(NodeIndex, NodeIndex)| {
+        member_state(&sim, viewer, subject) != Some(MemberState::Live)
+    };
+    let survivor_pairs =
+        survivors.iter().flat_map(|&viewer| survivors.iter().map(move |&subject| (viewer, subject)));
+    assert_eq!(survivor_pairs.filter(|(viewer, subject)| viewer != subject).find(is_false_positive), None);
+    println!("{messages_sent} messages each, {detected_count} of {} known", crashed.len() * survivors.len());
+    assert!(
+        100 * detected_count >= 98 * crashed.len() * survivors.len(),
+        "{detected_count} verdicts of {}",
+        crashed.len() * survivors.len()
+    );
+    assert!(messages_sent <= 1_500, "{messages_sent} messages for each that is left");
 }
 
-/// Reports and evidence get lost where processors have little to spare. In the end, all know of each death all the same.
+/// Probe reports and evidence get lost when CPU time is scarce. Every survivor still detects every crash
+/// eventually.
 #[test]
-fn all_know_who_died_where_there_is_little_to_spare() {
+fn every_crash_is_eventually_detected_when_cpu_is_scarce() {
     let mut sim = Simulation::new(156);
-    let places = sim.start_with_known_members(150, &config());
-    for places in places.chunks(50) {
-        crowd(&mut sim, places, 4.0);
+    let nodes = sim.start_with_known_members(150, &config());
+    for group in nodes.chunks(50) {
+        place_on_shared_host(&mut sim, group, 4.0);
     }
     sim.run(10 * SECOND);
-    let (dead, left): (Vec<_>, Vec<_>) = places.iter().partition(|place| place.0 % 3 == 0);
-    dead.iter().for_each(|&place| sim.crash(place));
-    let knows = |core: &Gossiper| core.member_counts()[1].1 == dead.len();
-    let times = sim.run_until_each(&left, 45 * SECOND, knows);
-    assert_eq!(times.len(), left.len(), "nodes that know all deaths");
+    let (crashed, survivors): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.0 % 3 == 0);
+    for &node in &crashed {
+        sim.crash(node);
+    }
+    let has_detected_all = |core: &Gossiper| core.member_counts()[1].1 == crashed.len();
+    let detection_times = sim.run_until_each(&survivors, 45 * SECOND, has_detected_all);
+    assert_eq!(detection_times.len(), survivors.len(), "survivors that detected every crash");
 }

@@ -1,4 +1,4 @@
-//! What lookups say during and just after a partition. A node must not present what it missed as current.
+//! Service lookups during and just after a partition. A node must not present stale health as current.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use tidings_core::{EventKind, MemberState};
 use tidings_services::{Health, Label, Registration, collect_instances};
 use tidings_sim::{NodeIndex, Simulation, StreamFault};
 
-use crate::{MINUTE, SECOND, cluster, config, live, standing};
+use crate::{MINUTE, SECOND, config, live_count, member_state, start_cluster};
 
-/// A cluster of six nodes that has run for a minute, in which the last node has a healthy instance.
-fn settled(seed: u64) -> (Simulation, Vec<NodeIndex>) {
+/// Returns a cluster of six nodes that has run for a minute, in which the last node has a healthy instance.
+fn settled_cluster(seed: u64) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
-    let nodes = cluster(&mut sim, 6, &config());
+    let nodes = start_cluster(&mut sim, 6, &config());
     set_health(&mut sim, nodes[5], Health::Passing);
     sim.run(MINUTE);
     (sim, nodes)
@@ -25,7 +25,7 @@ fn set_health(sim: &mut Simulation, owner: NodeIndex, health: Health) {
     sim.set(owner, key.as_str(), registration.to_value().as_str().expect("it is JSON"));
 }
 
-fn reports_live(sim: &Simulation, viewer: NodeIndex) -> bool {
+fn reports_live_instance(sim: &Simulation, viewer: NodeIndex) -> bool {
     let core = sim.core(viewer);
     let now = sim.moment();
     collect_instances(&core.snapshot(now).nodes, &core.unresponsive_nodes(now))
@@ -33,18 +33,18 @@ fn reports_live(sim: &Simulation, viewer: NodeIndex) -> bool {
         .any(|instance| instance.is_live)
 }
 
-/// Drops everything that the nodes in `from` send to those in `to`.
-fn cut(sim: &mut Simulation, from: &[NodeIndex], to: &[NodeIndex]) {
-    for &sender in from {
-        for &receiver in to {
+/// Drops all traffic from `senders` to `receivers`. The opposite direction stays open.
+fn cut_one_way(sim: &mut Simulation, senders: &[NodeIndex], receivers: &[NodeIndex]) {
+    for &sender in senders {
+        for &receiver in receivers {
             sim.network.cut(sender, receiver);
         }
     }
 }
 
 fn became_live(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex, since: Duration) -> bool {
-    sim.events(viewer).iter().any(|(at, event)| {
-        at.since(Default::default()) >= since
+    sim.events(viewer).iter().any(|(event_at, event)| {
+        event_at.since(Default::default()) >= since
             && event.node == *sim.name(subject)
             && event.kind == EventKind::Live
     })
@@ -53,17 +53,17 @@ fn became_live(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex, since: D
 #[test]
 fn a_node_that_died_during_a_partition_does_not_come_back_when_it_heals() {
     for seed in 0..20 {
-        let (mut sim, nodes) = settled(seed);
-        cut(&mut sim, &nodes[2..], &nodes[..2]);
+        let (mut sim, nodes) = settled_cluster(seed);
+        cut_one_way(&mut sim, &nodes[2..], &nodes[..2]);
         sim.run(15 * SECOND);
         sim.crash(nodes[5]);
         sim.run(10 * SECOND);
-        let healed = sim.now();
+        let healed_at = sim.now();
         sim.network.heal();
         sim.run(20 * SECOND);
         for &viewer in &nodes[..2] {
-            assert!(!became_live(&sim, viewer, nodes[5], healed), "seed {seed}");
-            assert_eq!(live(&sim, viewer), 5, "seed {seed}");
+            assert!(!became_live(&sim, viewer, nodes[5], healed_at), "seed {seed}");
+            assert_eq!(live_count(&sim, viewer), 5, "seed {seed}");
         }
     }
 }
@@ -71,104 +71,115 @@ fn a_node_that_died_during_a_partition_does_not_come_back_when_it_heals() {
 #[test]
 fn an_instance_that_failed_during_a_partition_is_not_live_when_it_heals() {
     for seed in 0..20 {
-        let (mut sim, nodes) = settled(seed);
+        let (mut sim, nodes) = settled_cluster(seed);
         sim.network.partition(&nodes[..5], &nodes[5..]);
         set_health(&mut sim, nodes[5], Health::Failing);
         sim.run(20 * SECOND);
         sim.network.heal();
-        let is_wrong = |sim: &Simulation| nodes.iter().any(|&viewer| reports_live(sim, viewer));
-        assert_eq!(sim.run_until(20 * SECOND, is_wrong), None, "seed {seed}");
+        let any_reports_live =
+            |sim: &Simulation| nodes.iter().any(|&viewer| reports_live_instance(sim, viewer));
+        assert_eq!(sim.run_until(20 * SECOND, any_reports_live), None, "seed {seed}");
     }
 }
 
 #[test]
 fn a_healthy_instance_is_live_again_soon_after_a_partition() {
     for seed in 0..20 {
-        let (mut sim, nodes) = settled(seed);
+        let (mut sim, nodes) = settled_cluster(seed);
         sim.network.partition(&nodes[..5], &nodes[5..]);
         sim.run(20 * SECOND);
         sim.network.heal();
-        let is_back = |sim: &Simulation| nodes.iter().all(|&viewer| reports_live(sim, viewer));
-        assert!(sim.run_until(5 * SECOND, is_back).is_some(), "seed {seed}");
+        let all_report_live =
+            |sim: &Simulation| nodes.iter().all(|&viewer| reports_live_instance(sim, viewer));
+        assert!(sim.run_until(5 * SECOND, all_report_live).is_some(), "seed {seed}");
     }
 }
 
 #[test]
 fn a_node_that_cannot_send_does_not_keep_a_failed_instance_live() {
-    for (seed, mute) in (0..20).zip([1, 2].into_iter().cycle()) {
-        let (mut sim, nodes) = settled(seed);
-        cut(&mut sim, &nodes[..mute], &nodes[mute..]);
+    for (seed, muted_count) in (0..20).zip([1, 2].into_iter().cycle()) {
+        let (mut sim, nodes) = settled_cluster(seed);
+        cut_one_way(&mut sim, &nodes[..muted_count], &nodes[muted_count..]);
         sim.run(10 * SECOND);
         set_health(&mut sim, nodes[5], Health::Failing);
         sim.run(8 * SECOND);
-        assert_eq!(sim.run_until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
+        assert_eq!(sim.run_until(MINUTE, |sim| reports_live_instance(sim, nodes[0])), None, "seed {seed}");
     }
 }
 
 #[test]
-fn a_failed_instance_of_a_node_that_cannot_receive_is_not_live_for_newcomers() {
-    for (seed, first_deaf) in (0..20).zip([4, 5].into_iter().cycle()) {
-        let (mut sim, nodes) = settled(seed);
-        cut(&mut sim, &nodes[..first_deaf], &nodes[first_deaf..]);
+fn failed_instance_of_a_node_that_cannot_receive_is_not_live_for_new_nodes() {
+    for (seed, first_cut_off) in (0..20).zip([4, 5].into_iter().cycle()) {
+        let (mut sim, nodes) = settled_cluster(seed);
+        cut_one_way(&mut sim, &nodes[..first_cut_off], &nodes[first_cut_off..]);
         let join = |sim: &mut Simulation, name: &str| {
-            let newcomer = sim.start(name, config(), &nodes[..1]);
-            cut(sim, &[newcomer], &nodes[first_deaf..]);
-            newcomer
+            let new_node = sim.start(name, config(), &nodes[..1]);
+            cut_one_way(sim, &[new_node], &nodes[first_cut_off..]);
+            new_node
         };
-        let early = join(&mut sim, "early");
+        let early_joiner = join(&mut sim, "early");
         sim.run(15 * SECOND);
         set_health(&mut sim, nodes[5], Health::Failing);
         sim.run(12 * SECOND);
-        let late = join(&mut sim, "late");
-        let is_wrong = |sim: &Simulation| {
-            [nodes[0], early, late]
+        let late_joiner = join(&mut sim, "late");
+        let any_reports_live = |sim: &Simulation| {
+            [nodes[0], early_joiner, late_joiner]
                 .into_iter()
-                .any(|node| sim.core(node).has_joined() && reports_live(sim, node))
+                .any(|node| sim.core(node).has_joined() && reports_live_instance(sim, node))
         };
-        assert_eq!(sim.run_until(MINUTE, is_wrong), None, "seed {seed}");
+        assert_eq!(sim.run_until(MINUTE, any_reports_live), None, "seed {seed}");
     }
 }
 
 #[test]
 fn a_failed_instance_stays_doubtful_while_the_missed_updates_are_fetched() {
     for seed in 0..10 {
-        let (mut sim, nodes) = settled(seed);
-        cut(&mut sim, &nodes[..5], &nodes[5..]);
+        let (mut sim, nodes) = settled_cluster(seed);
+        cut_one_way(&mut sim, &nodes[..5], &nodes[5..]);
         sim.run(15 * SECOND);
         sim.set(nodes[5], "long", &"x".repeat(30_000));
         set_health(&mut sim, nodes[5], Health::Failing);
         sim.run(15 * SECOND);
         sim.network.streams = StreamFault::Slow(3 * SECOND);
         sim.network.heal();
-        assert_eq!(sim.run_until(MINUTE, |sim| reports_live(sim, nodes[0])), None, "seed {seed}");
+        assert_eq!(sim.run_until(MINUTE, |sim| reports_live_instance(sim, nodes[0])), None, "seed {seed}");
     }
 }
 
 #[test]
 fn an_instance_stays_live_if_its_updates_arrive_through_other_nodes() {
     for seed in 0..10 {
-        let (mut sim, nodes) = settled(seed);
+        let (mut sim, nodes) = settled_cluster(seed);
         sim.network.partition(&nodes[..1], &nodes[5..]);
         for turn in 0..60 {
             sim.set(nodes[5], "turn", &turn.to_string());
-            assert_eq!(sim.run_until(SECOND, |sim| !reports_live(sim, nodes[0])), None, "seed {seed}");
+            assert_eq!(
+                sim.run_until(SECOND, |sim| !reports_live_instance(sim, nodes[0])),
+                None,
+                "seed {seed}"
+            );
         }
     }
 }
 
-/// A node that came back lately is not marked as unreachable again for sixty intervals.
+/// A node that recently came back is not marked as unreachable again for sixty intervals, so its crash leaves
+/// it suspected but nominally live.
 #[test]
-fn a_newcomer_does_not_report_a_node_as_live_whose_verdict_is_pending() {
+fn new_node_does_not_report_instances_of_a_suspected_node_as_live() {
     for seed in 0..10 {
-        let (mut sim, nodes) = settled(seed);
+        let (mut sim, nodes) = settled_cluster(seed);
         sim.network.partition(&nodes[..5], &nodes[5..]);
         sim.run(20 * SECOND);
         sim.network.heal();
         sim.run(10 * SECOND);
         sim.crash(nodes[5]);
         sim.run(10 * SECOND);
-        assert_eq!(standing(&sim, nodes[0], nodes[5]), Some(MemberState::Live));
-        let newcomer = sim.start("newcomer", config(), &nodes[..1]);
-        assert_eq!(sim.run_until(20 * SECOND, |sim| reports_live(sim, newcomer)), None, "seed {seed}");
+        assert_eq!(member_state(&sim, nodes[0], nodes[5]), Some(MemberState::Live));
+        let new_node = sim.start("newcomer", config(), &nodes[..1]);
+        assert_eq!(
+            sim.run_until(20 * SECOND, |sim| reports_live_instance(sim, new_node)),
+            None,
+            "seed {seed}"
+        );
     }
 }

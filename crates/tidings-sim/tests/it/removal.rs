@@ -1,4 +1,7 @@
-//! Nodes that are removed, or gone for long: forgotten by all, brought back by nobody but themselves, and at no lasting cost.
+//! Forgetting nodes, either on an operator's command or after `forget_after`.
+//!
+//! Death certificates keep stale replicas from resurrecting a forgotten node, and only the node itself can
+//! return. Forgotten nodes must cost no memory or traffic in the long run.
 
 use std::time::Duration;
 
@@ -8,106 +11,117 @@ use tidings_core::{
 };
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
-use crate::{MINUTE, SECOND, cluster, config, knows_all, live, standing, text};
+use crate::{
+    MINUTE, SECOND, config, live_count, member_state, see_each_other_live, start_cluster, value_text,
+};
 
-/// A cluster that forgets soon.
-fn brief() -> Config {
+/// Returns a configuration that forgets unreachable and departed nodes after two minutes.
+fn short_forget_config() -> Config {
     Config { forget_after: 2 * MINUTE, ..config() }
 }
 
-fn knows(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> bool {
+fn has_member(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> bool {
     sim.member(viewer, subject).is_some()
 }
 
-fn is_remembered(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> bool {
+fn has_death_certificate(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> bool {
     let forgotten = sim.core(viewer).forgotten_nodes(sim.moment());
-    forgotten.iter().any(|one| one.name == *sim.name(subject))
+    forgotten.iter().any(|entry| entry.name == *sim.name(subject))
 }
 
-fn until_convicted(sim: &mut Simulation, by: &[NodeIndex], subject: NodeIndex) {
-    let all = |sim: &Simulation| {
-        by.iter().all(|&place| standing(sim, place, subject) == Some(MemberState::Unreachable))
+fn run_until_unreachable(sim: &mut Simulation, viewers: &[NodeIndex], subject: NodeIndex) {
+    let all_see_unreachable = |sim: &Simulation| {
+        viewers.iter().all(|&node| member_state(sim, node, subject) == Some(MemberState::Unreachable))
     };
-    sim.run_until(2 * MINUTE, all).expect("all convict it");
+    sim.run_until(2 * MINUTE, all_see_unreachable).expect("all viewers mark the node as unreachable");
 }
 
-fn until_forgotten(sim: &mut Simulation, by: &[NodeIndex], subject: NodeIndex, limit: Duration) -> Duration {
-    sim.run_until(limit, |sim| by.iter().all(|&place| !knows(sim, place, subject))).expect("all forget it")
+fn run_until_forgotten(
+    sim: &mut Simulation,
+    viewers: &[NodeIndex],
+    subject: NodeIndex,
+    limit: Duration,
+) -> Duration {
+    sim.run_until(limit, |sim| viewers.iter().all(|&node| !has_member(sim, node, subject)))
+        .expect("all viewers forget the node")
 }
 
-/// A node leaves, and its process ends.
-fn leave(sim: &mut Simulation, place: NodeIndex) {
-    sim.leave(place);
-    sim.run_until(MINUTE, |sim| sim.core(place).has_left()).expect("it leaves");
-    sim.crash(place);
+/// Makes `node` leave gracefully, and then ends its process.
+fn leave_and_stop(sim: &mut Simulation, node: NodeIndex) {
+    sim.leave(node);
+    sim.run_until(MINUTE, |sim| sim.core(node).has_left()).expect("the leave completes");
+    sim.crash(node);
 }
 
-/// How often a node told its user that another one joined.
-fn joins(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> usize {
+/// Returns how many `Joined` events `viewer` emitted for `subject`.
+fn join_event_count(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> usize {
     let is_join =
         |event: &tidings_core::Event| event.kind == EventKind::Joined && event.node == *sim.name(subject);
     sim.events(viewer).iter().filter(|(_, event)| is_join(event)).count()
 }
 
 #[test]
-fn whoever_is_removed_is_forgotten_by_all_at_once_and_the_command_says_what_it_did() {
+fn removal_spreads_at_once_and_reports_what_it_removed() {
     let mut sim = Simulation::new(1);
     sim.enable_checker();
-    let nodes = cluster(&mut sim, 16, &config());
+    let nodes = start_cluster(&mut sim, 16, &config());
     sim.set(nodes[3], "color", "green");
     sim.run(5 * SECOND);
     sim.crash(nodes[3]);
     let others: Vec<_> = nodes.iter().copied().filter(|&node| node != nodes[3]).collect();
-    until_convicted(&mut sim, &others, nodes[3]);
-    let removed = sim.remove(nodes[0], nodes[3]).expect("it is unreachable");
+    run_until_unreachable(&mut sim, &others, nodes[3]);
+    let removed = sim.remove(nodes[0], nodes[3]).expect("an unreachable node can be removed");
     assert_eq!((removed.was, removed.keys), (Some(MemberState::Unreachable), 1));
     assert!(removed.quiet > 2 * SECOND && removed.remembered_for == 2 * config().forget_after);
-    let took = until_forgotten(&mut sim, &others, nodes[3], MINUTE);
-    assert!(took < SECOND, "all forget it within {took:?}");
-    assert!(others.iter().all(|&place| is_remembered(&sim, place, nodes[3])));
-    let again = sim.remove(nodes[5], nodes[3]).expect("it was forgotten before");
-    assert_eq!((again.was, again.keys), (None, 0));
+    let elapsed = run_until_forgotten(&mut sim, &others, nodes[3], MINUTE);
+    assert!(elapsed < SECOND, "all forget it within {elapsed:?}");
+    assert!(others.iter().all(|&node| has_death_certificate(&sim, node, nodes[3])));
+    let removed_again = sim.remove(nodes[5], nodes[3]).expect("removing a forgotten node succeeds");
+    assert_eq!((removed_again.was, removed_again.keys), (None, 0));
     sim.run(MINUTE);
     assert!(sim.has_converged() && sim.first_violation().is_none(), "{:?}", sim.first_violation());
 }
 
 #[test]
-fn the_live_oneself_and_strangers_are_not_removed() {
+fn removal_rejects_the_local_node_live_nodes_and_unknown_nodes() {
     let mut sim = Simulation::new(2);
-    let nodes = cluster(&mut sim, 3, &config());
-    let stranger = sim.start("stranger", Config::new("another"), &[]);
-    let node = |place| sim.name(place).clone();
-    let [me, live, unknown] = [node(nodes[0]), node(nodes[1]), node(stranger)];
-    assert_eq!(sim.remove(nodes[0], nodes[0]), Err(RemoveError::Myself { node: me }));
-    assert_eq!(sim.remove(nodes[0], nodes[1]), Err(RemoveError::Live { node: live }));
-    assert_eq!(sim.remove(nodes[0], stranger), Err(RemoveError::Unknown { node: unknown }));
-    assert!(knows_all(&sim, &nodes));
+    let nodes = start_cluster(&mut sim, 3, &config());
+    let outsider = sim.start("stranger", Config::new("another"), &[]);
+    let node_name = |node| sim.name(node).clone();
+    let [own_name, live_name, unknown_name] = [node_name(nodes[0]), node_name(nodes[1]), node_name(outsider)];
+    assert_eq!(sim.remove(nodes[0], nodes[0]), Err(RemoveError::Myself { node: own_name }));
+    assert_eq!(sim.remove(nodes[0], nodes[1]), Err(RemoveError::Live { node: live_name }));
+    assert_eq!(sim.remove(nodes[0], outsider), Err(RemoveError::Unknown { node: unknown_name }));
+    assert!(see_each_other_live(&sim, &nodes));
 }
 
-/// Whoever is removed while it runs says so, in the same life, and all know it again with all that it has.
+/// A node that is removed while it is still running refutes the removal within the same incarnation, and all
+/// peers fetch its keys again.
 #[test]
-fn a_living_node_refutes_its_removal() {
+fn running_node_refutes_its_removal() {
     for seed in 0..10 {
         let mut sim = Simulation::new(300 + seed);
         sim.enable_checker();
-        let nodes = cluster(&mut sim, 8, &config());
+        let nodes = start_cluster(&mut sim, 8, &config());
         sim.set(nodes[5], "color", "green");
         sim.run(5 * SECOND);
         let paused = nodes[5];
         let others = [&nodes[..5], &nodes[6..]].concat();
-        let life = sim.core(paused).generation();
+        let generation = sim.core(paused).generation();
         sim.pause(paused, PausedDelivery::AreLost);
-        until_convicted(&mut sim, &others, paused);
-        sim.remove(nodes[0], paused).expect("it is unreachable");
-        until_forgotten(&mut sim, &others, paused, MINUTE);
+        run_until_unreachable(&mut sim, &others, paused);
+        sim.remove(nodes[0], paused).expect("an unreachable node can be removed");
+        run_until_forgotten(&mut sim, &others, paused, MINUTE);
         sim.resume(paused);
-        let took = sim.run_until(MINUTE, |sim| knows_all(sim, &nodes)).expect("all know it again");
-        assert!(took < 15 * SECOND, "seed {seed}: all know it again in {took:?}");
-        let green = |sim: &Simulation| {
-            others.iter().all(|&place| text(sim, place, paused, "color").as_deref() == Some("green"))
+        let elapsed = sim
+            .run_until(MINUTE, |sim| see_each_other_live(sim, &nodes))
+            .expect("all nodes see the node as live again");
+        assert!(elapsed < 15 * SECOND, "seed {seed}: all know it again in {elapsed:?}");
+        let all_have_key = |sim: &Simulation| {
+            others.iter().all(|&node| value_text(sim, node, paused, "color").as_deref() == Some("green"))
         };
-        sim.run_until(MINUTE, green).expect("all have its key");
-        assert_eq!(sim.core(paused).generation(), life, "it goes on in its life");
+        sim.run_until(MINUTE, all_have_key).expect("all nodes have the key");
+        assert_eq!(sim.core(paused).generation(), generation, "the node keeps its incarnation");
         sim.run(2 * MINUTE);
         assert!(
             sim.has_converged() && sim.first_violation().is_none(),
@@ -117,248 +131,299 @@ fn a_living_node_refutes_its_removal() {
     }
 }
 
-/// R19 (CASSANDRA-2371, 2961, 5216): a node is removed while a peer is cut off for longer than anything is kept; after the heal
-/// nobody brings it back.
+/// A node is removed while a peer is partitioned, in some runs for longer than death certificates last. The
+/// peer does not resurrect the node when the partition heals (CASSANDRA-2371, 2961, 5216).
 #[test]
-fn r19_whoever_is_removed_while_a_peer_is_away_never_reappears() {
-    for (seed, away) in (0..6).zip([MINUTE, 3 * MINUTE / 2, 3 * MINUTE, 5 * MINUTE, 8 * MINUTE, 12 * MINUTE])
+fn r19_node_removed_during_a_partition_never_reappears() {
+    for (seed, partition_duration) in
+        (0..6).zip([MINUTE, 3 * MINUTE / 2, 3 * MINUTE, 5 * MINUTE, 8 * MINUTE, 12 * MINUTE])
     {
         let mut sim = Simulation::new(1_900 + seed);
         sim.enable_checker();
-        let nodes = cluster(&mut sim, 10, &brief());
+        let nodes = start_cluster(&mut sim, 10, &short_forget_config());
         let dead = nodes[4];
         let peer = nodes[7];
         let others: Vec<_> = nodes.iter().copied().filter(|&node| node != dead && node != peer).collect();
         sim.network.partition(&[peer], &others);
-        // The peer sees more of it than the others do.
+        // The partitioned peer receives later heartbeats from the node than the others do.
         sim.run(3 * SECOND);
         sim.crash(dead);
-        until_convicted(&mut sim, &others, dead);
-        sim.remove(nodes[0], dead).expect("it is unreachable");
-        until_forgotten(&mut sim, &others, dead, MINUTE);
-        sim.run(away);
+        run_until_unreachable(&mut sim, &others, dead);
+        sim.remove(nodes[0], dead).expect("an unreachable node can be removed");
+        run_until_forgotten(&mut sim, &others, dead, MINUTE);
+        sim.run(partition_duration);
         sim.network.heal();
-        let rest = [others.as_slice(), &[peer]].concat();
-        let settled = |sim: &Simulation| {
-            !knows(sim, peer, dead) && rest.iter().all(|&place| live(sim, place) == rest.len())
+        let survivors = [others.as_slice(), &[peer]].concat();
+        let has_settled = |sim: &Simulation| {
+            !has_member(sim, peer, dead)
+                && survivors.iter().all(|&node| live_count(sim, node) == survivors.len())
         };
-        let took = sim.run_until(3 * MINUTE, settled).expect("the peer forgets it");
+        let elapsed = sim.run_until(3 * MINUTE, has_settled).expect("the peer forgets it");
         sim.run(10 * MINUTE);
-        for &place in &others {
-            assert_eq!(joins(&sim, place, dead), 1, "away for {away:?}, heal took {took:?}");
-            assert!(!knows(&sim, place, dead));
+        for &node in &others {
+            assert_eq!(
+                join_event_count(&sim, node, dead),
+                1,
+                "away for {partition_duration:?}, heal took {elapsed:?}"
+            );
+            assert!(!has_member(&sim, node, dead));
         }
         assert!(
             sim.has_converged() && sim.first_violation().is_none(),
-            "away for {away:?}: {:?}",
+            "away for {partition_duration:?}: {:?}",
             sim.first_violation()
         );
     }
 }
 
-/// R20 (piko 314, chitchat 155): two hundred names come and go, by crashes and departures; all forget them, nobody brings them
-/// back, and the table is as small as it was.
+/// Two hundred nodes join and then crash or leave. All are forgotten, none is resurrected, and the member
+/// table returns to its original size (piko 314, chitchat 155).
 #[test]
-fn r20_after_two_hundred_names_the_table_is_as_small_as_before() {
+fn r20_member_table_shrinks_back_after_two_hundred_transient_nodes() {
     let mut sim = Simulation::new(20);
     sim.enable_checker();
-    let nodes = cluster(&mut sim, 8, &brief());
+    let nodes = start_cluster(&mut sim, 8, &short_forget_config());
     for turn in 0..50 {
-        let guests: Vec<_> =
-            (0..4).map(|guest| sim.start(&format!("guest-{turn}-{guest}"), brief(), &[nodes[0]])).collect();
+        let transient_nodes: Vec<_> = (0..4)
+            .map(|offset| sim.start(&format!("guest-{turn}-{offset}"), short_forget_config(), &[nodes[0]]))
+            .collect();
         sim.run(15 * SECOND);
-        for (number, guest) in guests.into_iter().enumerate() {
-            if number % 2 == 0 { sim.crash(guest) } else { leave(&mut sim, guest) }
+        for (index, transient) in transient_nodes.into_iter().enumerate() {
+            if index % 2 == 0 { sim.crash(transient) } else { leave_and_stop(&mut sim, transient) }
         }
-        let most = nodes.iter().map(|&place| sim.core(place).node_ids().len()).max().unwrap();
-        // Those of the last two minutes, and who is being convicted.
-        assert!(most <= 8 + 4 * 12, "{most} nodes are known in turn {turn}");
+        let max_known = nodes.iter().map(|&node| sim.core(node).node_ids().len()).max().unwrap();
+        // The bound allows for the nodes of the last two minutes, and those whose crash is still being
+        // detected.
+        assert!(max_known <= 8 + 4 * 12, "{max_known} nodes are known in turn {turn}");
     }
-    sim.run(2 * brief().forget_after);
-    for &place in &nodes {
-        assert_eq!(sim.core(place).node_ids().len(), nodes.len(), "{:?}", sim.first_violation());
+    sim.run(2 * short_forget_config().forget_after);
+    for &node in &nodes {
+        assert_eq!(sim.core(node).node_ids().len(), nodes.len(), "{:?}", sim.first_violation());
     }
-    sim.run(2 * brief().forget_after);
-    for &place in &nodes {
-        assert_eq!(sim.core(place).bookkeeping_stats(sim.moment()).certificates, 0, "certificates end");
+    sim.run(2 * short_forget_config().forget_after);
+    for &node in &nodes {
+        assert_eq!(
+            sim.core(node).bookkeeping_stats(sim.moment()).certificates,
+            0,
+            "death certificates expire"
+        );
     }
     assert!(
-        knows_all(&sim, &nodes) && sim.has_converged() && sim.first_violation().is_none(),
+        see_each_other_live(&sim, &nodes) && sim.has_converged() && sim.first_violation().is_none(),
         "{:?}",
         sim.first_violation()
     );
 }
 
-/// I6: while ten times as many nodes join and leave as there are, no more is held than of the live and of those that departed
-/// within the time after which they are forgotten, and whoever joins succeeds.
+/// Two hundred nodes join and leave a cluster of twenty. Every join succeeds, and each node holds only live
+/// members and those that left within `forget_after`.
 #[test]
-fn i6_what_is_held_under_churn_is_of_the_live_and_the_lately_gone() {
+fn churn_keeps_only_live_and_recently_departed_nodes_in_memory() {
     let mut sim = Simulation::new(6);
-    let nodes = cluster(&mut sim, 20, &brief());
-    let pace = 5 * SECOND;
-    let mut gone = Vec::new();
+    let nodes = start_cluster(&mut sim, 20, &short_forget_config());
+    let join_interval = 5 * SECOND;
+    let mut departure_times = Vec::new();
     for turn in 0..200 {
-        let guest = sim.start(&format!("guest-{turn}"), brief(), &[nodes[turn % 20]]);
-        sim.run(pace);
-        assert!(live(&sim, guest) >= 20, "guest {turn} joins");
-        leave(&mut sim, guest);
-        gone.push(sim.moment());
-        let recent = gone.iter().filter(|at| sim.moment().since(**at) <= brief().forget_after + pace).count();
-        for &place in &nodes {
-            let held = sim.core(place).node_ids().len();
-            let load = sim.core(place).bookkeeping_stats(sim.moment());
-            assert!(held <= 20 + 1 + recent, "{held} nodes are held, {recent} left of late");
-            assert!(load.certificates <= 2 * (recent + 1), "{load:?}");
+        let transient = sim.start(&format!("guest-{turn}"), short_forget_config(), &[nodes[turn % 20]]);
+        sim.run(join_interval);
+        assert!(live_count(&sim, transient) >= 20, "guest {turn} joins");
+        leave_and_stop(&mut sim, transient);
+        departure_times.push(sim.moment());
+        let recent_departures = departure_times
+            .iter()
+            .filter(|left_at| {
+                sim.moment().since(**left_at) <= short_forget_config().forget_after + join_interval
+            })
+            .count();
+        for &node in &nodes {
+            let known_count = sim.core(node).node_ids().len();
+            let stats = sim.core(node).bookkeeping_stats(sim.moment());
+            assert!(
+                known_count <= 20 + 1 + recent_departures,
+                "{known_count} nodes are held, {recent_departures} left of late"
+            );
+            assert!(stats.certificates <= 2 * (recent_departures + 1), "{stats:?}");
         }
     }
 }
 
-/// R28 (memberlist 254): whoever left is purged, and what is told in the calm is what it was.
+/// Departed nodes are eventually purged, and idle traffic returns to its earlier level (memberlist 254).
 #[test]
 fn r28_departed_nodes_are_purged() {
     let mut sim = Simulation::new(28);
-    let nodes = cluster(&mut sim, 12, &brief());
-    let idle = |sim: &mut Simulation| {
-        let before = sim.counts();
+    let nodes = start_cluster(&mut sim, 12, &short_forget_config());
+    let idle_bytes_per_minute = |sim: &mut Simulation| {
+        let counts_before = sim.counts();
         sim.run(MINUTE);
-        (sim.counts() - before).bytes
+        (sim.counts() - counts_before).bytes
     };
     sim.run(2 * MINUTE);
-    let before = idle(&mut sim);
-    let guests: Vec<_> = (0..40).map(|n| sim.start(&format!("guest-{n}"), brief(), &[nodes[0]])).collect();
+    let baseline_bytes = idle_bytes_per_minute(&mut sim);
+    let transient_nodes: Vec<_> = (0..40)
+        .map(|index| sim.start(&format!("guest-{index}"), short_forget_config(), &[nodes[0]]))
+        .collect();
     sim.run(MINUTE);
-    guests.iter().for_each(|&guest| leave(&mut sim, guest));
-    sim.run(brief().forget_after + MINUTE / 2);
-    assert!(nodes.iter().all(|&place| sim.core(place).node_ids().len() == 12));
-    let while_told = idle(&mut sim);
-    // One after the other ceases to be told, not quite at the same time.
-    let while_ending = idle(&mut sim);
-    sim.run(4 * brief().forget_after);
-    let after = idle(&mut sim);
-    println!("bytes in a minute: {before} before, {while_told}, {while_ending}, {after} after");
-    assert!(while_told < before * 5 / 4 && while_ending < 3 * before && after < before * 11 / 10);
+    for &transient in &transient_nodes {
+        leave_and_stop(&mut sim, transient);
+    }
+    sim.run(short_forget_config().forget_after + MINUTE / 2);
+    assert!(nodes.iter().all(|&node| sim.core(node).node_ids().len() == 12));
+    let bytes_with_certificates = idle_bytes_per_minute(&mut sim);
+    // Traffic rises for a while, because the certificates do not stop being gossiped at quite the same time.
+    let bytes_while_expiring = idle_bytes_per_minute(&mut sim);
+    sim.run(4 * short_forget_config().forget_after);
+    let final_bytes = idle_bytes_per_minute(&mut sim);
+    println!(
+        "bytes in a minute: {baseline_bytes} before, {bytes_with_certificates}, {bytes_while_expiring}, {final_bytes} after"
+    );
+    assert!(
+        bytes_with_certificates < baseline_bytes * 5 / 4
+            && bytes_while_expiring < 3 * baseline_bytes
+            && final_bytes < baseline_bytes * 11 / 10
+    );
 }
 
-/// Whether a node that slept for a weekend has the others believe in one that died meanwhile.
-fn the_dead_return_with_a_sleeper() -> bool {
+/// Pauses a node for longer than death certificates last, and returns whether it then reintroduces a node
+/// that crashed during the pause.
+fn resumed_node_resurrects_dead_node() -> bool {
     let mut sim = Simulation::new(30);
-    let nodes = cluster(&mut sim, 5, &brief());
-    let sleeper = nodes[0];
+    let nodes = start_cluster(&mut sim, 5, &short_forget_config());
+    let paused = nodes[0];
     let dead = nodes[1];
     let others = &nodes[2..];
-    sim.pause(sleeper, PausedDelivery::AreLost);
+    sim.pause(paused, PausedDelivery::AreLost);
     sim.crash(dead);
-    until_forgotten(&mut sim, others, dead, 4 * MINUTE);
-    sim.run(3 * brief().forget_after);
-    let before = joins(&sim, others[0], dead);
-    sim.resume(sleeper);
+    run_until_forgotten(&mut sim, others, dead, 4 * MINUTE);
+    sim.run(3 * short_forget_config().forget_after);
+    let joins_before = join_event_count(&sim, others[0], dead);
+    sim.resume(paused);
     sim.run(MINUTE);
-    assert!(nodes.iter().all(|&by| by == dead || standing(&sim, by, sleeper) == Some(MemberState::Live)));
-    assert!(!knows(&sim, sleeper, dead), "it forgets the dead node, too");
-    joins(&sim, others[0], dead) > before
+    assert!(
+        nodes
+            .iter()
+            .all(|&viewer| viewer == dead || member_state(&sim, viewer, paused) == Some(MemberState::Live))
+    );
+    assert!(!has_member(&sim, paused, dead), "the resumed node forgets the dead node too");
+    join_event_count(&sim, others[0], dead) > joins_before
 }
 
 #[test]
-fn nobody_returns_with_a_node_that_slept_for_longer_than_death_certificates_last() {
-    assert!(!the_dead_return_with_a_sleeper());
+fn pause_longer_than_death_certificates_last_resurrects_no_node() {
+    assert!(!resumed_node_resurrects_dead_node());
     plant(Some(PlantedFault::AcceptsExpiredIntroduction));
-    let returned = the_dead_return_with_a_sleeper();
+    let is_resurrected = resumed_node_resurrects_dead_node();
     plant(None);
-    assert!(returned, "the fault that this rule mends");
+    assert!(is_resurrected, "the planted fault must change the result");
 }
 
-/// A node is cut off, and then sleeps for longer than others are remembered. They run, and it says nothing else when it wakes.
+/// A node is partitioned, and then paused for longer than `forget_after`. When it resumes, it does not forget
+/// its peers, which are still running.
 #[test]
-fn a_node_that_slept_while_it_was_cut_off_forgets_nobody_who_runs() {
+fn node_paused_during_a_partition_forgets_no_running_node() {
     let mut sim = Simulation::new(31);
-    let nodes = cluster(&mut sim, 5, &brief());
-    let (sleeper, others) = nodes.split_first().unwrap();
+    let nodes = start_cluster(&mut sim, 5, &short_forget_config());
+    let (paused, others) = nodes.split_first().unwrap();
     sim.network.partition(&nodes[..1], others);
     sim.run(MINUTE / 2);
-    assert_eq!(live(&sim, *sleeper), 1);
-    sim.pause(*sleeper, PausedDelivery::AreLost);
+    assert_eq!(live_count(&sim, *paused), 1);
+    sim.pause(*paused, PausedDelivery::AreLost);
     sim.network.heal();
-    sim.run(2 * brief().forget_after);
-    sim.resume(*sleeper);
+    sim.run(2 * short_forget_config().forget_after);
+    sim.resume(*paused);
     sim.run(MINUTE / 2);
-    assert_eq!(live(&sim, *sleeper), 5);
-    let forgot =
+    assert_eq!(live_count(&sim, *paused), 5);
+    let is_forgotten_event =
         |(_, event): &(Moment, tidings_core::Event)| matches!(event.kind, EventKind::Forgotten { .. });
-    assert!(!sim.events(*sleeper).iter().any(forgot));
+    assert!(!sim.events(*paused).iter().any(is_forgotten_event));
 }
 
-/// R29 (foca 31, 15): restarts are new lives of the same node, and never more nodes, also where a fifth of all messages is lost.
+/// A restart starts a new incarnation of the same member and never adds a member, even under 20 % loss (foca
+/// 31, 15).
 #[test]
-fn r29_a_cluster_knows_as_many_nodes_as_it_has_however_often_they_restart() {
+fn r29_restarts_do_not_inflate_the_member_count() {
     let mut sim = Simulation::new(29);
-    let nodes = sim.start_with_known_members(100, &brief());
+    let nodes = sim.start_with_known_members(100, &short_forget_config());
     sim.network.loss = PerMille(200);
     for turn in 0..20 {
-        for part in nodes.chunks(10).skip(turn % 2).step_by(2) {
-            part.iter().for_each(|&place| sim.crash(place));
+        for batch in nodes.chunks(10).skip(turn % 2).step_by(2) {
+            for &node in batch {
+                sim.crash(node);
+            }
             sim.run(SECOND);
-            part.iter().for_each(|&place| sim.restart(place, DiskAfterCrash::Lost));
+            for &node in batch {
+                sim.restart(node, DiskAfterCrash::Lost);
+            }
         }
         sim.run(5 * SECOND);
-        assert!(nodes.iter().all(|&place| sim.core(place).node_ids().len() <= nodes.len()));
+        assert!(nodes.iter().all(|&node| sim.core(node).node_ids().len() <= nodes.len()));
     }
     sim.network.loss = PerMille(0);
-    sim.run_until(3 * MINUTE, |sim| knows_all(sim, &nodes)).expect("all know all");
-    assert!(nodes.iter().all(|&place| sim.core(place).bookkeeping_stats(sim.moment()).certificates == 0));
+    sim.run_until(3 * MINUTE, |sim| see_each_other_live(sim, &nodes))
+        .expect("all nodes see each other as live");
+    assert!(nodes.iter().all(|&node| sim.core(node).bookkeeping_stats(sim.moment()).certificates == 0));
 }
 
-/// M14 (CASSANDRA-14001): a node that all believe to be dead comes back, and all know it within twice the time that news takes,
-/// whether they took it for unreachable or had forgotten it.
+/// A node that all others had marked as unreachable, or had forgotten, restarts. They all see it as live
+/// within twice the time that a write needs to spread, plus two intervals (CASSANDRA-14001).
 #[test]
-fn m14_whoever_returns_from_the_dead_is_known_to_all_at_once() {
+fn restart_of_an_unreachable_or_removed_node_spreads_quickly() {
     for is_removed in [false, true] {
         let mut sim = Simulation::new(14);
         let nodes = sim.start_with_known_members(1_000, &config());
         let dead = nodes[777];
         let others = [&nodes[..777], &nodes[778..]].concat();
         sim.run(10 * SECOND);
-        // How long news takes, by rounds and rumors together.
+        // Measure how long a write takes to spread, by rounds and rumors together.
         sim.set(nodes[3], "key", "value");
-        let spread = sim
-            .run_until(MINUTE, |sim| others.iter().all(|&place| text(sim, place, nodes[3], "key").is_some()))
-            .expect("the news spreads");
+        let spread_time = sim
+            .run_until(MINUTE, |sim| {
+                others.iter().all(|&node| value_text(sim, node, nodes[3], "key").is_some())
+            })
+            .expect("the write spreads");
         sim.crash(dead);
-        until_convicted(&mut sim, &others, dead);
+        run_until_unreachable(&mut sim, &others, dead);
         if is_removed {
-            sim.remove(nodes[3], dead).expect("it is unreachable");
-            until_forgotten(&mut sim, &others, dead, MINUTE);
+            sim.remove(nodes[3], dead).expect("an unreachable node can be removed");
+            run_until_forgotten(&mut sim, &others, dead, MINUTE);
         }
         sim.restart(dead, DiskAfterCrash::Lost);
-        sim.run_until(MINUTE, |sim| sim.core(dead).has_started()).expect("it begins");
-        let back = |sim: &Simulation| {
-            others.iter().all(|&place| standing(sim, place, dead) == Some(MemberState::Live))
+        sim.run_until(MINUTE, |sim| sim.core(dead).has_started()).expect("the node starts");
+        let all_see_live = |sim: &Simulation| {
+            others.iter().all(|&node| member_state(sim, node, dead) == Some(MemberState::Live))
         };
-        let took = sim.run_until(MINUTE, back).expect("all take it for live");
-        // It begins with a round, and learns of somebody to tell.
-        let most = 2 * spread + 2 * config().interval;
-        assert!(took <= most, "removed: {is_removed}: {took:?}, and news takes {spread:?}");
+        let elapsed = sim.run_until(MINUTE, all_see_live).expect("all nodes see the node as live");
+        // The restarted node first needs a round to discover a peer to notify.
+        let max_elapsed = 2 * spread_time + 2 * config().interval;
+        assert!(elapsed <= max_elapsed, "removed: {is_removed}: {elapsed:?}, and news takes {spread_time:?}");
     }
 }
 
-/// Both halves of a cluster forget the other one, and are one again when the way is free, without a new life of anybody.
+/// The two halves of a partitioned cluster forget each other. They merge when the partition heals, and no
+/// node starts a new incarnation.
 #[test]
-fn halves_that_forgot_each_other_are_one_again() {
+fn halves_that_forgot_each_other_merge_after_healing() {
     for seed in 0..6 {
         let mut sim = Simulation::new(500 + seed);
         sim.enable_checker();
-        let nodes = cluster(&mut sim, 12, &brief());
-        nodes.iter().for_each(|&place| sim.set(place, "key", "value"));
+        let nodes = start_cluster(&mut sim, 12, &short_forget_config());
+        for &node in &nodes {
+            sim.set(node, "key", "value");
+        }
         sim.run(10 * SECOND);
-        let lives: Vec<_> = nodes.iter().map(|&place| sim.core(place).generation()).collect();
-        let (one, other) = nodes.split_at(6);
-        sim.network.partition(one, other);
+        let generations: Vec<_> = nodes.iter().map(|&node| sim.core(node).generation()).collect();
+        let (left, right) = nodes.split_at(6);
+        sim.network.partition(left, right);
         sim.run(4 * MINUTE);
-        assert!(nodes.iter().all(|&place| sim.core(place).node_ids().len() == 6));
+        assert!(nodes.iter().all(|&node| sim.core(node).node_ids().len() == 6));
         sim.network.heal();
-        let took = sim.run_until(5 * MINUTE, |sim| knows_all(sim, &nodes)).expect("they are one again");
+        let elapsed =
+            sim.run_until(5 * MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("the halves merge");
         sim.run(2 * MINUTE);
-        assert!(took < MINUTE, "seed {seed}: after {took:?}");
-        assert!(nodes.iter().map(|&place| sim.core(place).generation()).eq(lives), "nobody begins a life");
+        assert!(elapsed < MINUTE, "seed {seed}: after {elapsed:?}");
+        assert!(
+            nodes.iter().map(|&node| sim.core(node).generation()).eq(generations),
+            "no node starts a new incarnation"
+        );
         assert!(
             sim.has_converged() && sim.first_violation().is_none(),
             "seed {seed}: {:?}",
@@ -367,65 +432,76 @@ fn halves_that_forgot_each_other_are_one_again() {
     }
 }
 
-/// A message of somebody who is no node, with a proper checksum.
-fn inject(sim: &mut Simulation, to: NodeIndex, deltas: Vec<Delta>) {
-    let head = HeartbeatState { generation: sim.core(to).generation(), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(99), head, max: Version(0) };
+/// Sends `deltas` to `receiver` from a sender that is not a member, in a message with a valid checksum.
+fn inject_forged_deltas(sim: &mut Simulation, receiver: NodeIndex, deltas: Vec<Delta>) {
+    let heartbeat_state =
+        HeartbeatState { generation: sim.core(receiver).generation(), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
     let message =
         Message { sender, exchange: 7, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
-    sim.inject(to, NodeIndex(200).address(), &MessageCodec::new("test").encode(&message));
+    sim.inject(receiver, NodeIndex(200).address(), &MessageCodec::new("test").encode(&message));
 }
 
-/// Whatever a stranger says of a node that runs, those that hear from it keep it, and others know it again once it refuted that.
+/// An unknown sender forges a death certificate for a running node. Peers in contact with that node keep it,
+/// and the others learn of it again once it has refuted the certificate.
 #[test]
-fn a_strangers_certificate_does_not_silence_a_living_node() {
+fn forged_death_certificate_does_not_evict_a_running_node() {
     let mut sim = Simulation::new(40);
     sim.enable_checker();
-    let nodes = cluster(&mut sim, 6, &config());
+    let nodes = start_cluster(&mut sim, 6, &config());
     sim.run(10 * SECOND);
     let victim = nodes[2];
-    let newcomer = sim.start("newcomer", config(), &[nodes[0]]);
-    for (beyond, until) in [(0, 3_600), (50, 3_600), (50, 20 * 365 * 24 * 3_600)] {
+    let new_node = sim.start("newcomer", config(), &[nodes[0]]);
+    for (heartbeat_lead, expiry_secs) in [(0, 3_600), (50, 3_600), (50, 20 * 365 * 24 * 3_600)] {
         let core = sim.core(victim);
-        let heartbeat = Heartbeat(core.heartbeat().0 + beyond);
-        let head = HeartbeatState { generation: core.generation(), heartbeat };
-        let entered = Moment::default();
-        let until = Moment::from_micros(until * 1_000_000);
+        let heartbeat = Heartbeat(core.heartbeat().0 + heartbeat_lead);
+        let heartbeat_state = HeartbeatState { generation: core.generation(), heartbeat };
+        let entered_at = Moment::default();
+        let expires_at = Moment::from_micros(expiry_secs * 1_000_000);
         let name = sim.name(victim).clone();
-        let delta = Delta::forgotten(name.id(), DeathCertificate { name, head, entered, until });
-        nodes.iter().chain([&newcomer]).for_each(|&to| inject(&mut sim, to, vec![delta.clone()]));
-        let keeps = |sim: &Simulation| nodes.iter().chain([&newcomer]).all(|&place| live(sim, place) == 7);
-        sim.run_until(MINUTE, keeps).expect("all believe that all run");
+        let delta = Delta::forgotten(
+            name.id(),
+            DeathCertificate { name, head: heartbeat_state, entered: entered_at, until: expires_at },
+        );
+        for &receiver in nodes.iter().chain([&new_node]) {
+            inject_forged_deltas(&mut sim, receiver, vec![delta.clone()]);
+        }
+        let all_see_seven_live =
+            |sim: &Simulation| nodes.iter().chain([&new_node]).all(|&node| live_count(sim, node) == 7);
+        sim.run_until(MINUTE, all_see_seven_live).expect("all believe that all run");
         sim.run(20 * SECOND);
-        assert!(keeps(&sim), "all keep it");
+        assert!(all_see_seven_live(&sim), "the victim stays live");
     }
     assert!(sim.core(victim).heartbeat() > Heartbeat(50));
     assert!(sim.has_converged() && sim.first_violation().is_none(), "{:?}", sim.first_violation());
 }
 
-/// No number of certificates of nodes that nobody knows takes more room than is configured, and all of it is given back.
+/// A node stores at most `max_nodes` death certificates for unknown nodes, and they all expire.
 #[test]
-fn strangers_certificates_are_bounded() {
+fn number_of_forged_death_certificates_is_bounded() {
     let mut sim = Simulation::new(41);
-    let config = Config { max_nodes: 50, ..brief() };
-    let nodes = cluster(&mut sim, 3, &config);
-    for number in 0..200 {
-        let name = NodeName::new(&format!("nobody-{number}")).unwrap();
-        let head =
-            HeartbeatState { generation: sim.core(nodes[0]).generation(), heartbeat: Heartbeat(number) };
-        let entered = Moment::default();
-        let until = Moment::from_micros(Moment::NEVER.as_micros() >> 20);
-        inject(
+    let config = Config { max_nodes: 50, ..short_forget_config() };
+    let nodes = start_cluster(&mut sim, 3, &config);
+    for index in 0..200 {
+        let name = NodeName::new(&format!("nobody-{index}")).unwrap();
+        let heartbeat_state =
+            HeartbeatState { generation: sim.core(nodes[0]).generation(), heartbeat: Heartbeat(index) };
+        let entered_at = Moment::default();
+        let expires_at = Moment::from_micros(Moment::NEVER.as_micros() >> 20);
+        inject_forged_deltas(
             &mut sim,
             nodes[0],
-            vec![Delta::forgotten(name.id(), DeathCertificate { name, head, entered, until })],
+            vec![Delta::forgotten(
+                name.id(),
+                DeathCertificate { name, head: heartbeat_state, entered: entered_at, until: expires_at },
+            )],
         );
     }
-    let held = |sim: &Simulation| {
-        nodes.iter().map(|&place| sim.core(place).bookkeeping_stats(sim.moment()).certificates).max()
+    let max_certificates = |sim: &Simulation| {
+        nodes.iter().map(|&node| sim.core(node).bookkeeping_stats(sim.moment()).certificates).max()
     };
-    assert_eq!(held(&sim), Some(50));
-    sim.run(2 * brief().forget_after + MINUTE);
-    assert_eq!(held(&sim), Some(0), "they end when this node's own would");
-    assert!(knows_all(&sim, &nodes) && sim.has_converged());
+    assert_eq!(max_certificates(&sim), Some(50));
+    sim.run(2 * short_forget_config().forget_after + MINUTE);
+    assert_eq!(max_certificates(&sim), Some(0), "forged certificates expire like local ones");
+    assert!(see_each_other_live(&sim, &nodes) && sim.has_converged());
 }

@@ -1,5 +1,7 @@
-//! Restarts in the worst moments: what an earlier life said comes late, disks and clocks are not what they were, and thousands
-//! restart at once. All of it before the checker's eyes.
+//! Restarts under the worst conditions: messages of an earlier incarnation arrive late, disks are stale or
+//! lost, clocks are wrong, and thousands of nodes restart at once.
+//!
+//! Most of these tests run with the invariant checker enabled.
 
 use std::time::Duration;
 
@@ -7,393 +9,444 @@ use tidings_core::{Config, EventKind, Generation, MemberState, NodeName, Rng};
 use tidings_sim::checker::Violation;
 use tidings_sim::{DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
 
-use crate::{MINUTE, SECOND, cluster, config, durable, knows_all, live, standing, text};
+use crate::{
+    MINUTE, SECOND, config, durable_config, live_count, member_state, see_each_other_live, start_cluster,
+    value_text,
+};
 
-const HOUR: i64 = 3_600_000;
-const DAY: i64 = 24 * HOUR;
-const YEAR: i64 = 365 * DAY;
+const HOUR_MILLIS: i64 = 3_600_000;
+const DAY_MILLIS: i64 = 24 * HOUR_MILLIS;
+const YEAR_MILLIS: i64 = 365 * DAY_MILLIS;
 
-/// A simulation that is held against the promises at every step.
-fn checked(seed: u64) -> Simulation {
+/// Returns a simulation that checks the protocol's invariants at every step.
+fn checked_simulation(seed: u64) -> Simulation {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
     sim
 }
 
-/// Waits until all of `nodes` know all, in their present lives, and hold the same.
+/// Runs until all `nodes` see each other as live and hold the same state, and asserts that no invariant was
+/// violated.
 #[track_caller]
-fn settle(sim: &mut Simulation, nodes: &[NodeIndex], limit: Duration) {
-    // What was written just now is on its way to the disk, and not yet a difference.
+fn run_until_converged(sim: &mut Simulation, nodes: &[NodeIndex], limit: Duration) {
+    // A write that is still on its way to the disk does not count as a difference yet.
     sim.run(SECOND / 10);
-    let took = sim.run_until(limit, |sim| are_one(sim, nodes));
+    let elapsed = sim.run_until(limit, |sim| are_live_and_converged(sim, nodes));
     assert_eq!(sim.first_violation(), None::<&Violation>);
-    took.expect("all are one in time");
+    elapsed.expect("the cluster converges in time");
 }
 
-fn are_one(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
-    knows_all(sim, nodes) && sim.has_converged()
+fn are_live_and_converged(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
+    see_each_other_live(sim, nodes) && sim.has_converged()
 }
 
-/// How long news takes to the last of so many nodes by rounds alone, in intervals of a second: log2 n + ln n.
-fn t_last(nodes: usize) -> Duration {
-    let nodes = nodes as f64;
-    Duration::from_secs_f64(nodes.log2() + nodes.ln())
+/// Returns the theoretical time for gossip rounds alone to spread a write to `node_count` nodes: log2 n + ln
+/// n intervals of one second.
+fn expected_spread_time(node_count: usize) -> Duration {
+    let node_count = node_count as f64;
+    Duration::from_secs_f64(node_count.log2() + node_count.ln())
 }
 
-/// Holds back what `from` sends to `to`, until so much later.
-fn delay(sim: &mut Simulation, from: &[NodeIndex], to: &[NodeIndex], by: Duration) -> tidings_sim::RuleId {
-    let links = Links::from_to(from.iter().copied(), to.iter().copied());
-    let until = sim.now() + by;
-    sim.network.add_rule(Rule { links, trouble: LinkFault::Wait { until } })
+/// Holds back all traffic from `senders` to `receivers` until `duration` has passed.
+fn delay_links(
+    sim: &mut Simulation,
+    senders: &[NodeIndex],
+    receivers: &[NodeIndex],
+    duration: Duration,
+) -> tidings_sim::RuleId {
+    let links = Links::from_to(senders.iter().copied(), receivers.iter().copied());
+    let release_at = sim.now() + duration;
+    sim.network.add_rule(Rule { links, trouble: LinkFault::Wait { until: release_at } })
 }
 
-/// Lets a node say good-bye, and ends it.
-fn leave(sim: &mut Simulation, place: NodeIndex) {
-    sim.leave(place);
-    sim.run_until(20 * SECOND, |sim| sim.core(place).has_left()).expect("it leaves");
-    sim.crash(place);
+/// Makes `node` leave gracefully, and then ends its process.
+fn leave_and_stop(sim: &mut Simulation, node: NodeIndex) {
+    sim.leave(node);
+    sim.run_until(20 * SECOND, |sim| sim.core(node).has_left()).expect("the leave completes");
+    sim.crash(node);
 }
 
-/// What `viewer` was told of the node `name` since `from`.
-fn told(sim: &Simulation, viewer: NodeIndex, name: &str, from: Duration) -> Vec<EventKind> {
-    let since = |at: tidings_core::Moment| at.since(tidings_core::Moment::default()) > from;
-    let events = sim.events(viewer).iter().filter(|(at, event)| since(*at) && event.node.as_str() == name);
+/// Returns the events that `viewer` emitted about the node called `name` after `start_time`.
+fn events_since(sim: &Simulation, viewer: NodeIndex, name: &str, start_time: Duration) -> Vec<EventKind> {
+    let is_recent =
+        |event_at: tidings_core::Moment| event_at.since(tidings_core::Moment::default()) > start_time;
+    let events = sim
+        .events(viewer)
+        .iter()
+        .filter(|(event_at, event)| is_recent(*event_at) && event.node.as_str() == name);
     events.map(|(_, event)| event.kind.clone()).collect()
 }
 
-/// R08: back at once after leaving, by way of one that heard the departure and one that could not, and that answers late.
+/// A node restarts right after leaving. Only one of its two seeds knows that it left, and one of them replies
+/// late.
 #[test]
-fn r08_a_return_by_peers_that_know_different_things_is_a_new_life() {
+fn r08_node_rejoins_through_seeds_that_disagree_about_its_leave() {
     for (seed, disk) in
         [DiskAfterCrash::Kept, DiskAfterCrash::Lost, DiskAfterCrash::Kept, DiskAfterCrash::Lost]
             .into_iter()
             .enumerate()
     {
-        let mut sim = checked(800 + seed as u64);
-        let mut nodes = cluster(&mut sim, 5, &durable());
-        let last = sim.start("returns", durable(), &nodes[..2]);
-        nodes.push(last);
-        settle(&mut sim, &nodes, MINUTE);
-        let before = sim.core(last).generation();
-        sim.network.partition(&nodes[1..2], &[nodes[0], nodes[2], nodes[3], nodes[4], last]);
-        leave(&mut sim, last);
-        let heard = |sim: &Simulation, at| standing(sim, at, last) == Some(MemberState::Departed);
-        sim.run_until(10 * SECOND, |sim| heard(sim, nodes[0])).expect("one of its seeds hears of it");
-        assert!(!heard(&sim, nodes[1]), "and the other one can't");
+        let mut sim = checked_simulation(800 + seed as u64);
+        let mut nodes = start_cluster(&mut sim, 5, &durable_config());
+        let restarted = sim.start("returns", durable_config(), &nodes[..2]);
+        nodes.push(restarted);
+        run_until_converged(&mut sim, &nodes, MINUTE);
+        let old_generation = sim.core(restarted).generation();
+        sim.network.partition(&nodes[1..2], &[nodes[0], nodes[2], nodes[3], nodes[4], restarted]);
+        leave_and_stop(&mut sim, restarted);
+        let sees_departed =
+            |sim: &Simulation, viewer| member_state(sim, viewer, restarted) == Some(MemberState::Departed);
+        sim.run_until(10 * SECOND, |sim| sees_departed(sim, nodes[0])).expect("one seed sees the leave");
+        assert!(!sees_departed(&sim, nodes[1]), "the partitioned seed does not see the leave");
         sim.network.heal();
-        let late = delay(&mut sim, &nodes[seed % 2..=seed % 2], &[last], 3 * SECOND);
-        sim.restart(last, disk);
+        let delay_rule = delay_links(&mut sim, &nodes[seed % 2..=seed % 2], &[restarted], 3 * SECOND);
+        sim.restart(restarted, disk);
         sim.run(3 * SECOND);
-        sim.network.remove_rule(late);
-        settle(&mut sim, &nodes, MINUTE);
+        sim.network.remove_rule(delay_rule);
+        run_until_converged(&mut sim, &nodes, MINUTE);
         sim.run(MINUTE);
-        assert!(are_one(&sim, &nodes), "and it stays");
-        assert!(sim.core(last).generation() > before);
+        assert!(are_live_and_converged(&sim, &nodes), "the cluster stays converged");
+        assert!(sim.core(restarted).generation() > old_generation);
     }
 }
 
-/// R09: all that a life said at its end comes when the next life is known: nobody takes that one for departed.
+/// The leave messages of one incarnation arrive after the next incarnation is known. No node marks the new
+/// incarnation as departed.
 #[test]
-fn r09_a_departure_that_comes_after_the_next_life_does_not_end_it() {
+fn r09_delayed_leave_does_not_affect_the_next_incarnation() {
     for seed in 0..10 {
-        let mut sim = checked(900 + seed);
-        let nodes = cluster(&mut sim, 6, &durable());
-        settle(&mut sim, &nodes, MINUTE);
-        let last = nodes[5];
+        let mut sim = checked_simulation(900 + seed);
+        let nodes = start_cluster(&mut sim, 6, &durable_config());
+        run_until_converged(&mut sim, &nodes, MINUTE);
+        let restarted = nodes[5];
         let others = &nodes[..5];
-        let late = delay(&mut sim, &[last], others, 20 * SECOND);
-        leave(&mut sim, last);
-        sim.network.remove_rule(late);
-        sim.restart(last, if seed % 2 == 0 { DiskAfterCrash::Kept } else { DiskAfterCrash::Lost });
-        let generation = sim.core(last).generation();
-        let known = |sim: &Simulation| {
+        let delay_rule = delay_links(&mut sim, &[restarted], others, 20 * SECOND);
+        leave_and_stop(&mut sim, restarted);
+        sim.network.remove_rule(delay_rule);
+        sim.restart(restarted, if seed % 2 == 0 { DiskAfterCrash::Kept } else { DiskAfterCrash::Lost });
+        let generation = sim.core(restarted).generation();
+        let all_see_new_incarnation = |sim: &Simulation| {
             others.iter().all(|&viewer| {
-                let member = sim.member(viewer, last);
-                member.is_some_and(|m| m.generation == generation && m.standing == MemberState::Live)
+                let member = sim.member(viewer, restarted);
+                member.is_some_and(|member| {
+                    member.generation == generation && member.standing == MemberState::Live
+                })
             })
         };
-        sim.run_until(10 * SECOND, known).expect("the new life is known first");
-        let since = sim.now();
+        sim.run_until(10 * SECOND, all_see_new_incarnation).expect("the new incarnation is known first");
+        let started_at = sim.now();
         sim.run(MINUTE);
         assert_eq!(sim.first_violation(), None);
         for &viewer in others {
-            assert_eq!(told(&sim, viewer, "node-5", since), [], "seed {seed}: the late departure is no news");
+            assert_eq!(
+                events_since(&sim, viewer, "node-5", started_at),
+                [],
+                "seed {seed}: the late departure is no news"
+            );
         }
-        assert!(are_one(&sim, &nodes));
+        assert!(are_live_and_converged(&sim, &nodes));
     }
 }
 
-/// R10: two owners of one name with the same key and with keys of their own, that ran apart: once they meet, one is left within
-/// some rounds: the one that began first, since the other has just begun. Until then each may go above the other's generation once or
-/// twice (G2), so that an observer sees a value change four times at most, and never again.
+/// Two processes with one name run apart, each with a shared key and a key of its own. When they meet, the
+/// more recently started one yields within a few rounds.
+///
+/// Until then, each may raise its generation above the other's once or twice (rule G2). An observer therefore
+/// sees the shared value change at most four times.
 #[test]
-fn r10_values_of_two_owners_of_one_name_come_to_rest() {
+fn r10_values_stop_flapping_after_a_name_conflict() {
     let mut slowest = Duration::ZERO;
     for seed in 0..40 {
         let mut sim = Simulation::new(1_000 + seed);
-        let nodes = cluster(&mut sim, 6, &config());
+        let nodes = start_cluster(&mut sim, 6, &config());
         sim.network.partition(&[NodeIndex(6)], &nodes);
-        let twin = sim.start("node-3", config(), &[nodes[0]]);
+        let duplicate = sim.start("node-3", config(), &[nodes[0]]);
         sim.run(10 * SECOND);
-        for (owner, value) in [(nodes[3], "first"), (twin, "second")] {
+        for (owner, value) in [(nodes[3], "first"), (duplicate, "second")] {
             sim.set(owner, "same", value);
             sim.set(owner, value, "own");
         }
         sim.run(10 * SECOND);
         sim.network.heal();
-        let since = sim.now();
-        let conflict = |sim: &Simulation, place| sim.core(place).name_conflict().is_some();
-        let met = |sim: &Simulation| conflict(sim, nodes[3]) || conflict(sim, twin);
-        slowest = slowest.max(sim.run_until(20 * SECOND, met).expect("one of them gives way"));
-        assert!(!(conflict(&sim, nodes[3]) && conflict(&sim, twin)), "and only one");
-        assert!(conflict(&sim, twin), "seed {seed}: whoever has just begun gives way");
-        let loser = twin;
+        let started_at = sim.now();
+        let has_conflict = |sim: &Simulation, node| sim.core(node).name_conflict().is_some();
+        let is_conflict_detected =
+            |sim: &Simulation| has_conflict(sim, nodes[3]) || has_conflict(sim, duplicate);
+        slowest = slowest.max(sim.run_until(20 * SECOND, is_conflict_detected).expect("one process yields"));
+        assert!(!(has_conflict(&sim, nodes[3]) && has_conflict(&sim, duplicate)), "only one process yields");
+        assert!(has_conflict(&sim, duplicate), "seed {seed}: whoever has just begun gives way");
+        let loser = duplicate;
         sim.crash(loser);
         sim.run(MINUTE);
         for &viewer in nodes.iter().filter(|&&node| node != nodes[3]) {
-            let told = told(&sim, viewer, "node-3", since);
-            let same = told
+            let events = events_since(&sim, viewer, "node-3", started_at);
+            let shared_key_events = events
                 .iter()
                 .filter(|kind| matches!(kind, EventKind::Set { key, .. } if key.as_str() == "same"));
-            assert!(same.count() <= 4, "seed {seed}: {told:?}");
-            let own = ["first", "second"].map(|key| text(&sim, viewer, nodes[3], key).is_some());
-            assert!(own[0] != own[1], "one owner's keys, and nothing of the other one");
+            assert!(shared_key_events.count() <= 4, "seed {seed}: {events:?}");
+            let has_own_keys =
+                ["first", "second"].map(|key| value_text(&sim, viewer, nodes[3], key).is_some());
+            assert!(has_own_keys[0] != has_own_keys[1], "one owner's keys, and nothing of the other one");
         }
     }
     println!("one of two gave way after {:.1} intervals at most", slowest.as_secs_f64());
 }
 
-/// R10: two processes of one name that know of nobody, until a third one comes that knows both.
+/// Two processes with one name know no peers, until a third node starts with both as its seeds.
 #[test]
-fn r10_of_two_owners_that_a_newcomer_brings_together_the_elder_stays() {
+fn r10_older_process_wins_a_name_conflict_revealed_by_a_third_node() {
     for seed in 0..200 {
         let mut sim = Simulation::new(1_200 + seed);
-        let elder = sim.start("twin", config(), &[]);
+        let older = sim.start("twin", config(), &[]);
         sim.run(10 * SECOND);
         let younger = sim.start("twin", config(), &[]);
         sim.run(SECOND / 3);
-        sim.start("between", config(), &[elder, younger]);
-        let conflict = |sim: &Simulation, place| sim.core(place).name_conflict().is_some();
-        let met = |sim: &Simulation| conflict(sim, elder) || conflict(sim, younger);
-        sim.run_until(20 * SECOND, met).expect("one of them gives way");
-        assert!(!conflict(&sim, elder), "seed {seed}: the one that began first stays");
+        sim.start("between", config(), &[older, younger]);
+        let has_conflict = |sim: &Simulation, node| sim.core(node).name_conflict().is_some();
+        let is_conflict_detected = |sim: &Simulation| has_conflict(sim, older) || has_conflict(sim, younger);
+        sim.run_until(20 * SECOND, is_conflict_detected).expect("one process yields");
+        assert!(!has_conflict(&sim, older), "seed {seed}: the one that began first stays");
     }
 }
 
-/// R11: another name at a known address, and what the old one said there comes before the newcomer, or after it.
+/// A node with a new name takes over a known address. The previous node's last messages arrive either before
+/// or after the new node's.
 #[test]
-fn r11_late_words_of_the_old_name_at_an_address_do_not_mix_the_two_up() {
+fn r11_delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
     for seed in 0..10 {
-        let mut sim = checked(1_100 + seed);
-        let nodes = cluster(&mut sim, 5, &config());
+        let mut sim = checked_simulation(1_100 + seed);
+        let nodes = start_cluster(&mut sim, 5, &config());
         sim.set(nodes[3], "mine", "old");
-        settle(&mut sim, &nodes, MINUTE);
-        let place = nodes[3];
-        let rest = [0, 1, 2, 4].map(|n| nodes[n]);
-        let late = delay(&mut sim, &[place], &rest, if seed % 2 == 0 { Duration::ZERO } else { 6 * SECOND });
-        sim.set(place, "mine", "older");
+        run_until_converged(&mut sim, &nodes, MINUTE);
+        let reused = nodes[3];
+        let others = [0, 1, 2, 4].map(|index| nodes[index]);
+        let delay_rule = delay_links(
+            &mut sim,
+            &[reused],
+            &others,
+            if seed % 2 == 0 { Duration::ZERO } else { 6 * SECOND },
+        );
+        sim.set(reused, "mine", "older");
         sim.run(2 * SECOND);
-        sim.crash(place);
-        sim.network.remove_rule(late);
-        sim.rename(place, "other");
-        let old = NodeName::new("node-3").unwrap();
-        let told_apart = |sim: &Simulation| {
-            rest.iter().all(|&viewer| {
-                let state = sim.core(viewer).state(&old, sim.moment());
-                let gone = state.is_some_and(|state| state.member.standing == MemberState::Unreachable);
-                gone && standing(sim, viewer, place) == Some(MemberState::Live)
+        sim.crash(reused);
+        sim.network.remove_rule(delay_rule);
+        sim.rename(reused, "other");
+        let old_name = NodeName::new("node-3").unwrap();
+        let are_distinguished = |sim: &Simulation| {
+            others.iter().all(|&viewer| {
+                let state = sim.core(viewer).state(&old_name, sim.moment());
+                let is_old_unreachable =
+                    state.is_some_and(|state| state.member.standing == MemberState::Unreachable);
+                is_old_unreachable && member_state(sim, viewer, reused) == Some(MemberState::Live)
             })
         };
-        sim.run_until(2 * MINUTE, told_apart).expect("both are known for what they are");
+        sim.run_until(2 * MINUTE, are_distinguished)
+            .expect("the old node is unreachable and the new one is live");
         sim.run(2 * MINUTE);
         assert_eq!(sim.first_violation(), None);
-        assert!(told_apart(&sim) && rest.iter().all(|&viewer| text(&sim, viewer, place, "mine").is_none()));
+        assert!(
+            are_distinguished(&sim)
+                && others.iter().all(|&viewer| value_text(&sim, viewer, reused, "mine").is_none())
+        );
     }
 }
 
-/// R13: a node that lost its disk comes back, where it was or elsewhere: one member, in a new life, and none of its old keys.
+/// A node that lost its disk returns, at the same address or a new one. It is still one member, with a new
+/// incarnation and none of its old keys.
 #[test]
-fn r13_a_wiped_node_is_the_same_member_in_a_new_life() {
-    for (seed, elsewhere) in [false, true, false, true].into_iter().enumerate() {
-        let mut sim = checked(1_300 + seed as u64);
-        let mut nodes = cluster(&mut sim, 5, &durable());
+fn r13_wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
+    for (seed, at_new_address) in [false, true, false, true].into_iter().enumerate() {
+        let mut sim = checked_simulation(1_300 + seed as u64);
+        let mut nodes = start_cluster(&mut sim, 5, &durable_config());
         sim.set_many(nodes[4], &[("kept", "1"), ("again", "1")]);
-        settle(&mut sim, &nodes, MINUTE);
-        let before = sim.core(nodes[4]).generation();
+        run_until_converged(&mut sim, &nodes, MINUTE);
+        let old_generation = sim.core(nodes[4]).generation();
         sim.crash(nodes[4]);
         sim.run(SECOND * u32::try_from(seed).unwrap());
-        if elsewhere {
-            nodes[4] = sim.start("node-4", durable(), &[nodes[0]]);
+        if at_new_address {
+            nodes[4] = sim.start("node-4", durable_config(), &[nodes[0]]);
         } else {
             sim.restart(nodes[4], DiskAfterCrash::Lost);
         }
-        sim.run_until(10 * SECOND, |sim| sim.core(nodes[4]).has_started()).expect("it begins");
+        sim.run_until(10 * SECOND, |sim| sim.core(nodes[4]).has_started()).expect("the node starts");
         sim.set(nodes[4], "again", "2");
-        settle(&mut sim, &nodes, MINUTE);
+        run_until_converged(&mut sim, &nodes, MINUTE);
         for &viewer in &nodes {
             let members = sim.core(viewer).members(sim.moment());
             assert_eq!(members.len(), 5);
-            assert!(sim.member(viewer, nodes[4]).unwrap().generation > before);
-            assert_eq!(text(&sim, viewer, nodes[4], "kept"), None);
-            assert_eq!(text(&sim, viewer, nodes[4], "again").as_deref(), Some("2"));
+            assert!(sim.member(viewer, nodes[4]).unwrap().generation > old_generation);
+            assert_eq!(value_text(&sim, viewer, nodes[4], "kept"), None);
+            assert_eq!(value_text(&sim, viewer, nodes[4], "again").as_deref(), Some("2"));
         }
     }
 }
 
-/// R35: what was answered to an earlier life comes to the next one: it asked for none of it.
+/// Replies to an earlier incarnation's requests arrive at the next incarnation, which must ignore them.
 #[test]
-fn r35_answers_to_the_life_before_change_nothing_of_the_next() {
+fn r35_replies_to_an_earlier_incarnation_do_not_affect_the_next() {
     for seed in 0..10 {
-        let mut sim = checked(3_500 + seed);
-        let mut nodes = cluster(&mut sim, 5, &durable());
-        let late = delay(&mut sim, &nodes, &[NodeIndex(5)], 8 * SECOND);
-        let last = sim.start("late", durable(), &nodes[..2]);
-        nodes.push(last);
+        let mut sim = checked_simulation(3_500 + seed);
+        let mut nodes = start_cluster(&mut sim, 5, &durable_config());
+        let delay_rule = delay_links(&mut sim, &nodes, &[NodeIndex(5)], 8 * SECOND);
+        let restarted = sim.start("late", durable_config(), &nodes[..2]);
+        nodes.push(restarted);
         sim.run(SECOND * u32::try_from(1 + seed % 5).unwrap());
-        sim.crash(last);
-        sim.network.remove_rule(late);
-        sim.restart(last, if seed % 2 == 0 { DiskAfterCrash::Kept } else { DiskAfterCrash::Lost });
-        let generation = sim.core(last).generation();
-        settle(&mut sim, &nodes, MINUTE);
+        sim.crash(restarted);
+        sim.network.remove_rule(delay_rule);
+        sim.restart(restarted, if seed % 2 == 0 { DiskAfterCrash::Kept } else { DiskAfterCrash::Lost });
+        let generation = sim.core(restarted).generation();
+        run_until_converged(&mut sim, &nodes, MINUTE);
         sim.run(MINUTE);
-        assert!(are_one(&sim, &nodes));
-        assert_eq!(sim.core(last).generation(), generation, "no late answer moved it to another life");
-        assert!(sim.core(last).name_conflict().is_none(), "nor made it give way to itself");
+        assert!(are_live_and_converged(&sim, &nodes));
+        assert_eq!(
+            sim.core(restarted).generation(),
+            generation,
+            "a late reply must not start a new incarnation"
+        );
+        assert!(sim.core(restarted).name_conflict().is_none(), "a late reply must not cause a name conflict");
     }
 }
 
-/// R42: a newcomer crashes at every step of its start, and another node comes up at its address at once.
+/// A new node crashes at each step of its startup, and another node immediately starts at its address.
 #[test]
-fn r42_a_crash_at_any_step_of_a_start_does_not_hinder_the_successor() {
-    let mut unknown = 0;
-    let mut known = 0;
+fn r42_crash_during_startup_does_not_block_the_next_node_at_that_address() {
+    let mut undiscovered_count = 0;
+    let mut discovered_count = 0;
     for step in 0..250 {
-        let mut sim = checked(4_200 + step);
-        let mut nodes = sim.start_warm(5, &durable());
-        let orphan = sim.start("orphan", durable(), &nodes[..2]);
+        let mut sim = checked_simulation(4_200 + step);
+        let mut nodes = sim.start_warm(5, &durable_config());
+        let orphan = sim.start("orphan", durable_config(), &nodes[..2]);
         // Messages take one millisecond, and saving two.
         sim.run(Duration::from_micros(150 * step));
         sim.crash(orphan);
         sim.rename(orphan, "successor");
         nodes.push(orphan);
-        settle(&mut sim, &nodes, 30 * SECOND);
-        let old = NodeName::new("orphan").unwrap();
-        let gone = |sim: &Simulation| {
-            let states = nodes.iter().filter_map(|&viewer| sim.core(viewer).state(&old, sim.moment()));
+        run_until_converged(&mut sim, &nodes, 30 * SECOND);
+        let old_name = NodeName::new("orphan").unwrap();
+        let is_old_unreachable = |sim: &Simulation| {
+            let states = nodes.iter().filter_map(|&viewer| sim.core(viewer).state(&old_name, sim.moment()));
             states.into_iter().all(|state| state.member.standing == MemberState::Unreachable)
         };
-        sim.run_until(30 * SECOND, |sim| gone(sim) && knows_all(sim, &nodes))
-            .expect("the orphan is given up");
-        let is_known = sim.core(nodes[0]).state(&old, sim.moment()).is_some();
-        *(if is_known { &mut known } else { &mut unknown }) += 1;
+        sim.run_until(30 * SECOND, |sim| is_old_unreachable(sim) && see_each_other_live(sim, &nodes))
+            .expect("the crashed node is marked as unreachable");
+        let is_known = sim.core(nodes[0]).state(&old_name, sim.moment()).is_some();
+        if is_known {
+            discovered_count += 1;
+        } else {
+            undiscovered_count += 1;
+        }
         assert_eq!(sim.first_violation(), None);
     }
-    println!("nobody had heard of {unknown} orphans, and of {known} all had");
-    assert!(unknown > 20 && known > 20);
+    println!("nobody had heard of {undiscovered_count} orphans, and of {discovered_count} all had");
+    assert!(undiscovered_count > 20 && discovered_count > 20);
 }
 
-/// A stale copy of the disk, with the clock as it was, or set back: the node goes on in a life above all that it had, with what
-/// the copy has; what it wrote since is gone everywhere, and what others wrote is not touched. No version means two things: the
-/// checker looks at each.
+/// A node restarts from a stale copy of its disk, with its clock either correct or set back. It continues
+/// with the copy's keys, in a generation above all that it has used.
+///
+/// Its writes since the copy disappear on all nodes, and other nodes' writes are untouched. The checker
+/// verifies that no version stands for two different writes.
 #[test]
-fn a_stale_copy_of_a_disk_goes_on_above_what_was_told() {
-    for (seed, skew) in [0, 0, -HOUR, -HOUR].into_iter().enumerate() {
-        let mut sim = checked(5_000 + seed as u64);
-        let nodes = cluster(&mut sim, 5, &durable());
-        let last = nodes[4];
+fn node_restored_from_a_stale_disk_uses_a_higher_generation() {
+    for (seed, skew_millis) in [0, 0, -HOUR_MILLIS, -HOUR_MILLIS].into_iter().enumerate() {
+        let mut sim = checked_simulation(5_000 + seed as u64);
+        let nodes = start_cluster(&mut sim, 5, &durable_config());
+        let restarted = nodes[4];
         for turn in 0..12 {
-            sim.set(last, &format!("turn-{turn}"), "old");
+            sim.set(restarted, &format!("turn-{turn}"), "old");
             sim.set(nodes[0], "others", &turn.to_string());
             sim.run(SECOND);
         }
-        settle(&mut sim, &nodes, MINUTE);
-        let before = sim.core(last).generation();
-        sim.crash(last);
+        run_until_converged(&mut sim, &nodes, MINUTE);
+        let old_generation = sim.core(restarted).generation();
+        sim.crash(restarted);
         sim.run(SECOND * 10);
-        sim.set_clock_skew(last, skew);
-        sim.restart(last, DiskAfterCrash::Stale);
-        sim.run_until(10 * SECOND, |sim| sim.core(last).has_started()).expect("it begins");
-        sim.set(last, "turn-11", "new");
-        settle(&mut sim, &nodes, MINUTE);
-        assert!(sim.core(last).generation() > before);
+        sim.set_clock_skew(restarted, skew_millis);
+        sim.restart(restarted, DiskAfterCrash::Stale);
+        sim.run_until(10 * SECOND, |sim| sim.core(restarted).has_started()).expect("the node starts");
+        sim.set(restarted, "turn-11", "new");
+        run_until_converged(&mut sim, &nodes, MINUTE);
+        assert!(sim.core(restarted).generation() > old_generation);
         for &viewer in &nodes {
-            assert_eq!(text(&sim, viewer, last, "turn-0").as_deref(), Some("old"));
-            assert_eq!(text(&sim, viewer, last, "turn-10"), None, "the copy was made before");
-            assert_eq!(text(&sim, viewer, last, "turn-11").as_deref(), Some("new"));
-            assert_eq!(text(&sim, viewer, nodes[0], "others").as_deref(), Some("11"));
+            assert_eq!(value_text(&sim, viewer, restarted, "turn-0").as_deref(), Some("old"));
+            assert_eq!(value_text(&sim, viewer, restarted, "turn-10"), None, "the copy was made before");
+            assert_eq!(value_text(&sim, viewer, restarted, "turn-11").as_deref(), Some("new"));
+            assert_eq!(value_text(&sim, viewer, nodes[0], "others").as_deref(), Some("11"));
         }
     }
 }
 
-/// I2: a node begins a life with its clock ten years ahead, alone, so that nobody can refuse it and it saves that generation.
-/// Its next life, with the right clock, is seen by all within twice the time that news takes; and nobody ever adopted a generation
-/// beyond belief.
+/// An isolated node starts with its clock ten years ahead, so no peer can refuse that generation and the node
+/// saves it. After a restart with the correct clock, all peers see the node within twice the time that a
+/// write needs to spread. No peer ever adopts the implausible generation.
 #[test]
-fn i2_a_boot_ten_years_ahead_is_over_soon_after_the_clock_is_right() {
+fn node_recovers_from_a_generation_saved_with_a_clock_ten_years_ahead() {
     let mut slowest = Duration::ZERO;
     for seed in 0..20 {
-        let mut sim = checked(200 + seed);
-        let nodes = cluster(&mut sim, 8, &durable());
-        let last = nodes[7];
+        let mut sim = checked_simulation(200 + seed);
+        let nodes = start_cluster(&mut sim, 8, &durable_config());
+        let restarted = nodes[7];
         let others = &nodes[..7];
-        sim.set(last, "before", "1");
-        settle(&mut sim, &nodes, MINUTE);
-        let right = sim.core(last).generation();
-        sim.crash(last);
-        sim.network.partition(&[last], others);
-        sim.set_clock_skew(last, 10 * YEAR);
-        sim.restart(last, DiskAfterCrash::Kept);
-        sim.run_until(10 * SECOND, |sim| sim.core(last).has_started()).expect("it begins, alone");
-        assert!(sim.core(last).generation().0 > right.0 + YEAR.unsigned_abs());
-        sim.set(last, "ahead", "1");
+        sim.set(restarted, "before", "1");
+        run_until_converged(&mut sim, &nodes, MINUTE);
+        let old_generation = sim.core(restarted).generation();
+        sim.crash(restarted);
+        sim.network.partition(&[restarted], others);
+        sim.set_clock_skew(restarted, 10 * YEAR_MILLIS);
+        sim.restart(restarted, DiskAfterCrash::Kept);
+        sim.run_until(10 * SECOND, |sim| sim.core(restarted).has_started())
+            .expect("the isolated node starts");
+        assert!(sim.core(restarted).generation().0 > old_generation.0 + YEAR_MILLIS.unsigned_abs());
+        sim.set(restarted, "ahead", "1");
         sim.run(10 * SECOND);
-        sim.crash(last);
+        sim.crash(restarted);
         sim.network.heal();
-        sim.set_clock_skew(last, 0);
-        sim.restart(last, DiskAfterCrash::Kept);
-        sim.run_until(5 * SECOND, |sim| sim.core(last).has_started()).expect("it begins");
-        sim.set(last, "after", "1");
-        let bound = Generation(right.0 + 2 * DAY.unsigned_abs());
-        let is_seen = |sim: &Simulation| {
-            let seen = |&viewer: &NodeIndex| {
-                let believed = sim.member(viewer, last).unwrap().generation;
-                assert!(believed < bound, "{believed} is adopted");
-                let all = ["before", "ahead", "after"];
-                all.iter().all(|key| text(sim, viewer, last, key).is_some())
-                    && standing(sim, viewer, last) == Some(MemberState::Live)
+        sim.set_clock_skew(restarted, 0);
+        sim.restart(restarted, DiskAfterCrash::Kept);
+        sim.run_until(5 * SECOND, |sim| sim.core(restarted).has_started()).expect("the node starts");
+        sim.set(restarted, "after", "1");
+        let max_plausible = Generation(old_generation.0 + 2 * DAY_MILLIS.unsigned_abs());
+        let all_see_restart = |sim: &Simulation| {
+            let sees_restart = |&viewer: &NodeIndex| {
+                let known_generation = sim.member(viewer, restarted).unwrap().generation;
+                assert!(known_generation < max_plausible, "{known_generation} is adopted");
+                let keys = ["before", "ahead", "after"];
+                keys.iter().all(|key| value_text(sim, viewer, restarted, key).is_some())
+                    && member_state(sim, viewer, restarted) == Some(MemberState::Live)
             };
-            others.iter().all(seen)
+            others.iter().all(sees_restart)
         };
-        let took = sim.run_until(MINUTE, is_seen).expect("it is seen");
+        let elapsed = sim.run_until(MINUTE, all_see_restart).expect("it is seen");
         assert_eq!(sim.first_violation(), None);
-        slowest = slowest.max(took);
+        slowest = slowest.max(elapsed);
     }
     println!("seen by all {:.1} intervals after its start at most", slowest.as_secs_f64());
-    assert!(slowest <= 2 * t_last(8), "{slowest:?}");
+    assert!(slowest <= 2 * expected_spread_time(8), "{slowest:?}");
 }
 
-/// I3: four hundred days pass by the wall clocks, and all restart one after the other: nobody refuses anybody.
+/// All wall clocks advance by four hundred days, and the nodes then restart one by one. No generation is
+/// refused.
 #[test]
-fn i3_a_rolling_restart_after_four_hundred_days_rejects_nobody() {
-    let mut sim = checked(300);
-    let nodes = cluster(&mut sim, 9, &durable());
+fn rolling_restart_after_four_hundred_days_rejects_no_node() {
+    let mut sim = checked_simulation(300);
+    let nodes = start_cluster(&mut sim, 9, &durable_config());
     for &node in &nodes {
         sim.set(node, "kept", "1");
     }
-    settle(&mut sim, &nodes, MINUTE);
+    run_until_converged(&mut sim, &nodes, MINUTE);
     for &node in &nodes {
-        sim.set_clock_skew(node, 400 * DAY);
+        sim.set_clock_skew(node, 400 * DAY_MILLIS);
     }
     sim.run(10 * SECOND);
     for (turn, &node) in nodes.iter().enumerate() {
-        let before = sim.core(node).generation();
+        let old_generation = sim.core(node).generation();
         sim.crash(node);
         sim.run(SECOND * u32::try_from(turn % 4).unwrap());
         let disk = if turn % 3 == 2 { DiskAfterCrash::Lost } else { DiskAfterCrash::Kept };
         sim.restart(node, disk);
-        settle(&mut sim, &nodes, 20 * SECOND);
-        assert!(sim.core(node).generation() > before);
-        assert_eq!(text(&sim, nodes[0], node, "kept").is_some(), disk == DiskAfterCrash::Kept);
+        run_until_converged(&mut sim, &nodes, 20 * SECOND);
+        assert!(sim.core(node).generation() > old_generation);
+        assert_eq!(value_text(&sim, nodes[0], node, "kept").is_some(), disk == DiskAfterCrash::Kept);
     }
     assert_eq!(sim.counts().refusals, 0);
     for &node in &nodes {
@@ -401,50 +454,56 @@ fn i3_a_rolling_restart_after_four_hundred_days_rejects_nobody() {
     }
 }
 
-/// All of `count` nodes restart within ten seconds, in random order, and without disks. How long after the last restart it took until
-/// each saw each of the others live, in its present life.
+/// Restarts all `count` nodes within ten seconds, in random order and without their disks. Returns the time
+/// from the last restart until every node sees the current incarnation of every other as live.
 fn restart_storm(count: usize, seed: u64) -> Duration {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
     sim.network.loss = PerMille(10);
     let nodes = sim.start_with_known_members(count, &Config { max_nodes: 2 * count, ..config() });
-    let mut order = nodes.clone();
-    Rng::new(seed).shuffle(&mut order);
-    let pause = 10 * SECOND / u32::try_from(count).unwrap();
-    for &node in &order {
+    let mut restart_order = nodes.clone();
+    Rng::new(seed).shuffle(&mut restart_order);
+    let restart_spacing = 10 * SECOND / u32::try_from(count).unwrap();
+    for &node in &restart_order {
         sim.crash(node);
         sim.restart(node, DiskAfterCrash::Lost);
-        sim.run(pause);
+        sim.run(restart_spacing);
     }
-    let since = sim.now();
-    let limit = 3 * t_last(count);
-    while !(nodes.iter().all(|&viewer| live(&sim, viewer) == count) && sim.has_converged()) {
-        assert!(sim.now() - since <= limit, "somebody is not seen by everybody after {limit:?}");
+    let started_at = sim.now();
+    let limit = 3 * expected_spread_time(count);
+    while !(nodes.iter().all(|&viewer| live_count(&sim, viewer) == count) && sim.has_converged()) {
+        assert!(sim.now() - started_at <= limit, "somebody is not seen by everybody after {limit:?}");
         sim.run(SECOND / 2);
     }
-    let lives: Vec<_> =
+    let generations: Vec<_> =
         nodes.iter().map(|&node| (sim.name(node).id(), sim.core(node).generation())).collect();
     for &viewer in &nodes {
         let core = sim.core(viewer);
-        for &(id, generation) in &lives {
-            assert_eq!(core.heartbeat_state(id).map(|head| head.generation), Some(generation));
+        for &(id, generation) in &generations {
+            assert_eq!(
+                core.heartbeat_state(id).map(|heartbeat_state| heartbeat_state.generation),
+                Some(generation)
+            );
         }
     }
-    sim.now() - since
+    sim.now() - started_at
 }
 
-/// I4: see below; three hundred of them.
+/// A smaller version of the next test, fast enough to run every time.
 #[test]
-fn i4_three_hundred_nodes_that_restart_at_once_all_see_each_other() {
-    let took = restart_storm(300, 400);
-    println!("each saw each {:.1} intervals after the last restart", took.as_secs_f64());
+fn restart_storm_of_300_nodes_converges() {
+    let elapsed = restart_storm(300, 400);
+    println!("each saw each {:.1} intervals after the last restart", elapsed.as_secs_f64());
 }
 
-/// I4: 4,500 nodes restart within ten seconds in random order. Each sees each 5 intervals after the last restart, where
-/// 3 `t_last` are 61. That takes seventeen minutes of processor time and eleven gigabytes; both grow with the square of the nodes.
+/// 4,500 nodes restart within ten seconds, in random order. They all see each other 5 intervals after the
+/// last restart, against a limit of 61 (three times `expected_spread_time`).
+///
+/// The test takes seventeen minutes of CPU time and eleven gigabytes of memory. Both grow with the square of
+/// the number of nodes.
 #[test]
-#[ignore = "it takes a quarter of an hour and eleven gigabytes"]
-fn i4_four_thousand_five_hundred_nodes_that_restart_at_once_all_see_each_other() {
-    let took = restart_storm(4_500, 450);
-    println!("each saw each {:.1} intervals after the last restart", took.as_secs_f64());
+#[ignore = "takes a quarter of an hour and eleven gigabytes"]
+fn restart_storm_of_4500_nodes_converges() {
+    let elapsed = restart_storm(4_500, 450);
+    println!("each saw each {:.1} intervals after the last restart", elapsed.as_secs_f64());
 }

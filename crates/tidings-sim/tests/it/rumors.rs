@@ -1,4 +1,7 @@
-//! How what is new spreads at once: rumors, by the counts.
+//! Rumor mongering, which spreads an update immediately instead of waiting for the next gossip round.
+//!
+//! The tests put bounds on latency and message counts, for the default strategy and for the random ones of
+//! Demers et al.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,16 +12,16 @@ use tidings_core::{
 };
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
-use crate::{MINUTE, SECOND, cluster, config, live, text};
+use crate::{MINUTE, SECOND, config, live_count, start_cluster, value_text};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-fn with(mongering: &str) -> Config {
-    Config { mongering: mongering.parse().unwrap(), ..config() }
+fn config_with_rumors(strategy: &str) -> Config {
+    Config { mongering: strategy.parse().unwrap(), ..config() }
 }
 
-/// Nodes on a local network that have known each other for a while.
-fn warm(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+/// Returns a converged cluster with LAN latencies that has run for a few seconds.
+fn lan_cluster(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (MILLISECOND / 2, MILLISECOND * 3 / 2);
     let nodes = sim.start_with_known_members(count, config);
@@ -26,207 +29,229 @@ fn warm(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>
     (sim, nodes)
 }
 
-/// One write of 64 bytes: when the last had it, and what went over the network by then.
-fn write(sim: &mut Simulation, nodes: &[NodeIndex], writer: NodeIndex) -> (Duration, TrafficCounts) {
+/// Writes a 64-byte value on `writer`. Returns the time until the last of `nodes` has it, and the traffic
+/// until then.
+fn measure_write(sim: &mut Simulation, nodes: &[NodeIndex], writer: NodeIndex) -> (Duration, TrafficCounts) {
     let owner = sim.name(writer).clone();
-    let before = sim.counts();
+    let counts_before = sim.counts();
     sim.set(writer, "key", &"v".repeat(64));
-    let times = sim.run_until_each(nodes, MINUTE, |core| core.value(&owner, "key").is_some());
-    assert_eq!(times.len(), nodes.len());
-    (times[times.len() - 1], sim.counts() - before)
+    let arrival_times = sim.run_until_each(nodes, MINUTE, |core| core.value(&owner, "key").is_some());
+    assert_eq!(arrival_times.len(), nodes.len());
+    (arrival_times[arrival_times.len() - 1], sim.counts() - counts_before)
 }
 
-/// Without loss, everybody has a write within a tenth of a second, and is sent one copy.
+/// Without loss, every node has a write within a tenth of a second, and receives one copy of it.
 #[test]
-fn one_copy_each_reaches_all_at_once() {
-    for (count, runs, rumors, limit) in [(128, 30, 4.8, 60), (1_000, 3, 7.2, 70)] {
+fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
+    for (count, runs, max_rumors_per_node, limit_millis) in [(128, 30, 4.8, 60), (1_000, 3, 7.2, 70)] {
         let mut copies = 0;
-        let mut told = 0;
+        let mut rumor_count = 0;
         for seed in 0..runs {
-            let (mut sim, nodes) = warm(seed, count, &config());
-            let (last, spent) = write(&mut sim, &nodes, nodes[usize::try_from(seed).unwrap() * 7 % count]);
-            assert!(last < limit * MILLISECOND, "seed {seed}: {last:?}");
-            copies += spent.entries;
-            told += spent.rumors;
+            let (mut sim, nodes) = lan_cluster(seed, count, &config());
+            let (last_arrival, traffic) =
+                measure_write(&mut sim, &nodes, nodes[usize::try_from(seed).unwrap() * 7 % count]);
+            assert!(last_arrival < limit_millis * MILLISECOND, "seed {seed}: {last_arrival:?}");
+            copies += traffic.entries;
+            rumor_count += traffic.rumors;
         }
-        let each = |sum: u64| sum as f64 / (count as u64 * runs) as f64;
-        println!("{count} nodes: {:.2} copies, {:.2} rumors each", each(copies), each(told));
-        assert!(each(copies) <= 1.02 && each(told) <= rumors, "{} {}", each(copies), each(told));
+        let per_node = |total: u64| total as f64 / (count as u64 * runs) as f64;
+        println!("{count} nodes: {:.2} copies, {:.2} rumors each", per_node(copies), per_node(rumor_count));
+        assert!(
+            per_node(copies) <= 1.02 && per_node(rumor_count) <= max_rumors_per_node,
+            "{} {}",
+            per_node(copies),
+            per_node(rumor_count)
+        );
     }
 }
 
-/// A quarter of all messages lost: all have it within half a second, in every run but a few, and in all of them in the end.
+/// Under 25 % loss, a write reaches all nodes within 200 ms in the median run and within 1.2 seconds in all
+/// runs but one. It arrives eventually in every run.
 #[test]
-fn a_lossy_network_takes_longer_and_misses_nobody() {
-    let mut times = Vec::new();
+fn write_reaches_all_nodes_despite_25_percent_loss() {
+    let mut arrival_times = Vec::new();
     for seed in 0..40 {
-        let (mut sim, nodes) = warm(seed, 128, &config());
+        let (mut sim, nodes) = lan_cluster(seed, 128, &config());
         sim.network.loss = PerMille(250);
         sim.run(10 * SECOND);
-        times.push(write(&mut sim, &nodes, nodes[0]).0);
+        arrival_times.push(measure_write(&mut sim, &nodes, nodes[0]).0);
     }
-    times.sort_unstable();
-    println!("{:?} {:?}", times[20], times[39]);
-    assert!(times[20] <= 200 * MILLISECOND && times[38] <= 1_200 * MILLISECOND, "{times:?}");
+    arrival_times.sort_unstable();
+    println!("{:?} {:?}", arrival_times[20], arrival_times[39]);
+    assert!(
+        arrival_times[20] <= 200 * MILLISECOND && arrival_times[38] <= 1_200 * MILLISECOND,
+        "{arrival_times:?}"
+    );
 }
 
-/// However much is written, a node tells no more rumors than its budget allows, and all have everything in the end.
+/// However many writes there are, a node sends no more rumors than its budget allows, and every write still
+/// arrives.
 #[test]
-fn under_load_rumors_keep_to_their_budget_and_nothing_is_lost() {
-    let tight = Config { rumor_datagrams: 40, ..config() };
-    let (mut sim, nodes) = warm(1, 32, &tight);
-    let before = sim.counts();
+fn rumors_stay_within_their_budget_under_load() {
+    let limited_config = Config { rumor_datagrams: 40, ..config() };
+    let (mut sim, nodes) = lan_cluster(1, 32, &limited_config);
+    let counts_before = sim.counts();
     let seconds = 10;
     for step in 0..100 * seconds {
         sim.set(nodes[step % 32], &format!("key-{}", step / 32), &"v".repeat(64));
         sim.run(SECOND / 100);
     }
-    let spent = sim.counts() - before;
-    let most = 32 * (40 * seconds as u64 + 40);
-    assert!(spent.rumors <= most && spent.asks <= most, "{spent:?}, {most}");
-    assert!(spent.rumors > most / 2, "the budget is used: {spent:?}");
+    let traffic = sim.counts() - counts_before;
+    let max_datagrams = 32 * (40 * seconds as u64 + 40);
+    assert!(traffic.rumors <= max_datagrams && traffic.asks <= max_datagrams, "{traffic:?}, {max_datagrams}");
+    assert!(traffic.rumors > max_datagrams / 2, "the budget is used: {traffic:?}");
     sim.run_until(MINUTE, Simulation::has_converged).expect("nothing is lost");
 }
 
-/// Many updates share a datagram: what one node writes in a while is offered at once.
+/// Updates that one node writes within a short time are offered together, in one datagram.
 #[test]
-fn what_is_written_together_is_offered_together() {
-    let (mut sim, nodes) = warm(2, 32, &config());
+fn writes_in_quick_succession_share_a_rumor() {
+    let (mut sim, nodes) = lan_cluster(2, 32, &config());
     let owner = sim.name(nodes[3]).clone();
-    let before = sim.counts();
+    let counts_before = sim.counts();
     for key in 0..20 {
         sim.set(nodes[3], &format!("key-{key}"), "value");
         sim.run(MILLISECOND / 2);
     }
     sim.run_until_each(&nodes, SECOND, |core| core.value(&owner, "key-19").is_some());
-    let spent = sim.counts() - before;
-    assert!(spent.rumors <= 32 * 6 && spent.asks <= 40, "{spent:?}");
+    let traffic = sim.counts() - counts_before;
+    assert!(traffic.rumors <= 32 * 6 && traffic.asks <= 40, "{traffic:?}");
 }
 
-/// Halves that were parted: the first exchange across brings news, and all else is at once.
+/// After a partition heals, the first exchange between the halves carries the missed write, and rumors then
+/// spread it through the other half at once.
 #[test]
-fn what_anti_entropy_finds_is_offered_again() {
-    let (mut sim, nodes) = warm(3, 40, &Config { patience: 1_000, threshold: 100.0, ..config() });
-    let (one, other) = nodes.split_at(20);
-    sim.network.partition(one, other);
+fn update_found_by_anti_entropy_spreads_as_a_rumor() {
+    let (mut sim, nodes) = lan_cluster(3, 40, &Config { patience: 1_000, threshold: 100.0, ..config() });
+    let (left, right) = nodes.split_at(20);
+    sim.network.partition(left, right);
     sim.set(nodes[0], "key", "value");
     sim.run(20 * SECOND);
-    assert!(other.iter().all(|&node| text(&sim, node, nodes[0], "key").is_none()));
+    assert!(right.iter().all(|&node| value_text(&sim, node, nodes[0], "key").is_none()));
     sim.network.heal();
     let owner = sim.name(nodes[0]).clone();
-    let times = sim.run_until_each(other, MINUTE, |core| core.value(&owner, "key").is_some());
-    let first = times[0];
-    let last = times[19];
-    assert!(last - first < 100 * MILLISECOND, "{first:?} and {last:?}");
+    let arrival_times = sim.run_until_each(right, MINUTE, |core| core.value(&owner, "key").is_some());
+    let first_arrival = arrival_times[0];
+    let last_arrival = arrival_times[19];
+    assert!(last_arrival - first_arrival < 100 * MILLISECOND, "{first_arrival:?} and {last_arrival:?}");
 }
 
-/// A newcomer is known to all as soon as the first one heard of it, and whoever leaves is gone as soon.
+/// All nodes learn of a new node right after the first one does, and a leave spreads just as fast.
 #[test]
-fn joins_and_departures_are_rumors_too() {
-    let (mut sim, mut nodes) = warm(4, 60, &config());
-    let new = sim.start("newcomer", config(), &[nodes[0]]);
-    let id = sim.name(new).id();
-    let times = sim.run_until_each(&nodes, MINUTE, |core| core.member_state(id).is_some());
-    assert!(times[59] - times[0] < 60 * MILLISECOND, "{:?} and {:?}", times[0], times[59]);
-    nodes.push(new);
+fn joins_and_leaves_spread_as_rumors() {
+    let (mut sim, mut nodes) = lan_cluster(4, 60, &config());
+    let new_node = sim.start("newcomer", config(), &[nodes[0]]);
+    let id = sim.name(new_node).id();
+    let arrival_times = sim.run_until_each(&nodes, MINUTE, |core| core.member_state(id).is_some());
+    assert!(
+        arrival_times[59] - arrival_times[0] < 60 * MILLISECOND,
+        "{:?} and {:?}",
+        arrival_times[0],
+        arrival_times[59]
+    );
+    nodes.push(new_node);
     sim.run(5 * SECOND);
-    assert_eq!(live(&sim, new), 61);
+    assert_eq!(live_count(&sim, new_node), 61);
     let leaver = nodes.swap_remove(7);
     let id = sim.name(leaver).id();
     sim.leave(leaver);
-    let times =
+    let arrival_times =
         sim.run_until_each(&nodes, MINUTE, |core| core.member_state(id) == Some(MemberState::Departed));
-    assert!(times[59] < 100 * MILLISECOND, "{:?}", times[59]);
+    assert!(arrival_times[59] < 100 * MILLISECOND, "{:?}", arrival_times[59]);
 }
 
-/// A value above a datagram is offered like any, and fetched by stream.
+/// A value that is larger than a datagram is offered like any other, and then fetched over a stream.
 #[test]
 fn a_large_value_is_offered_and_fetched() {
-    let (mut sim, nodes) = warm(5, 16, &config());
+    let (mut sim, nodes) = lan_cluster(5, 16, &config());
     let owner = sim.name(nodes[2]).clone();
-    let before = sim.counts();
+    let counts_before = sim.counts();
     sim.set(nodes[2], "large", &"v".repeat(20_000));
-    let times = sim.run_until_each(&nodes, MINUTE, |core| core.value(&owner, "large").is_some());
-    let spent = sim.counts() - before;
-    assert_eq!(times.len(), 16);
-    assert!(times[15] < SECOND && spent.largest <= 1_200, "{:?} {spent:?}", times[15]);
+    let arrival_times = sim.run_until_each(&nodes, MINUTE, |core| core.value(&owner, "large").is_some());
+    let traffic = sim.counts() - counts_before;
+    assert_eq!(arrival_times.len(), 16);
+    assert!(arrival_times[15] < SECOND && traffic.largest <= 1_200, "{:?} {traffic:?}", arrival_times[15]);
 }
 
-/// What is sent unasked and builds upon something that is missing is asked for from its sender: one round trip.
+/// When a pushed delta builds on a missing version, the receiver requests that version from the sender, which
+/// takes one round trip.
 #[test]
 fn a_gap_is_repaired_from_its_sender_in_one_round_trip() {
     let mut sim = Simulation::new(6);
-    let nodes = cluster(&mut sim, 2, &with("ring+1"));
+    let nodes = start_cluster(&mut sim, 2, &config_with_rumors("ring+1"));
     sim.run(10 * SECOND);
     // The first write is lost on its way.
     sim.network.cut(nodes[0], nodes[1]);
     sim.set(nodes[0], "first", "1");
     sim.run(100 * MILLISECOND);
     sim.network.heal();
-    assert_eq!(text(&sim, nodes[1], nodes[0], "first"), None);
+    assert_eq!(value_text(&sim, nodes[1], nodes[0], "first"), None);
     sim.set(nodes[0], "second", "2");
-    let took =
-        sim.run_until(SECOND, |sim| text(sim, nodes[1], nodes[0], "first").is_some()).expect("it comes");
-    // 20 ms of holding, one way for the push, and a round trip for the request.
-    assert!(took <= 24 * MILLISECOND, "{took:?}");
-    assert_eq!(text(&sim, nodes[1], nodes[0], "second").as_deref(), Some("2"));
+    let elapsed = sim
+        .run_until(SECOND, |sim| value_text(sim, nodes[1], nodes[0], "first").is_some())
+        .expect("the missing write arrives");
+    // The limit is 20 ms of `hold`, one hop for the push, and a round trip for the request.
+    assert!(elapsed <= 24 * MILLISECOND, "{elapsed:?}");
+    assert_eq!(value_text(&sim, nodes[1], nodes[0], "second").as_deref(), Some("2"));
 }
 
-/// Demers' rumors die out by themselves; those whom they miss, the rounds reach.
+/// The random rumors of Demers et al. die out before they reach every node. Gossip rounds reach the rest.
 #[test]
 fn random_rumors_reach_most_and_rounds_the_rest() {
-    for (way, least, most) in [
+    for (strategy, min_reached_share, max_copies_per_node) in [
         ("blind-counter-3", 0.9, 3.2),
         ("blind-coin-3", 0.85, 3.6),
         ("feedback-counter-2", 0.9, 3.2),
         ("feedback-coin-3", 0.9, 4.0),
         ("blind-counter-2x3", 0.85, 3.2),
     ] {
-        let mut reached = 0;
+        let mut reached_count = 0;
         let mut copies = 0;
         for seed in 0..6 {
-            let (mut sim, nodes) = warm(seed, 100, &with(way));
+            let (mut sim, nodes) = lan_cluster(seed, 100, &config_with_rumors(strategy));
             let owner = sim.name(nodes[9]).clone();
-            let before = sim.counts();
+            let counts_before = sim.counts();
             sim.set(nodes[9], "key", "value");
-            reached +=
+            reached_count +=
                 sim.run_until_each(&nodes, SECOND / 2, |core| core.value(&owner, "key").is_some()).len();
-            copies += (sim.counts() - before).entries;
+            copies += (sim.counts() - counts_before).entries;
             sim.run_until(MINUTE, Simulation::has_converged).expect("the rounds reach all");
         }
-        println!("{way}: {reached} of 600, {copies} copies");
-        assert!(reached as f64 >= least * 600.0, "{way}: {reached}");
-        assert!(copies as f64 <= most * 600.0, "{way}: {copies}");
+        println!("{strategy}: {reached_count} of 600, {copies} copies");
+        assert!(reached_count as f64 >= min_reached_share * 600.0, "{strategy}: {reached_count}");
+        assert!(copies as f64 <= max_copies_per_node * 600.0, "{strategy}: {copies}");
     }
 }
 
-/// Who asks with a number that was never offered is a stranger, and gets no more than it paid for.
+/// An ASK whose exchange number matches no offer does not validate its sender's address, so the amplification
+/// limit applies to the reply.
 #[test]
-fn a_stranger_that_asks_gets_three_times_what_it_sent() {
+fn unsolicited_ask_gets_at_most_three_times_its_size() {
     let mut sim = Simulation::new(7);
-    let nodes = cluster(&mut sim, 2, &config());
+    let nodes = start_cluster(&mut sim, 2, &config());
     sim.set(nodes[0], "key", &"v".repeat(900));
     sim.run(SECOND);
-    let seal = MessageCodec::new("test");
-    let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(77), head, max: Version(0) };
+    let codec = MessageCodec::new("test");
+    let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: NodeId(77), head: heartbeat_state, max: Version(0) };
     let ask = Body::Ask(vec![DigestEntry::unknown(sim.name(nodes[0]).id())]);
-    let bytes = seal.encode(&Message { sender, exchange: 1_234, body: ask });
-    let before = sim.counts();
+    let bytes = codec.encode(&Message { sender, exchange: 1_234, body: ask });
+    let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
-    let spent = sim.counts() - before;
-    assert!(spent.bytes <= 3 * bytes.len() as u64, "{spent:?}");
+    let traffic = sim.counts() - counts_before;
+    assert!(traffic.bytes <= 3 * bytes.len() as u64, "{traffic:?}");
 }
 
-/// An offer of what nobody has, from where nobody has shown to be, is asked for once, and then forgotten.
+/// An offer of a version that does not exist, from an unvalidated address, is requested once and then
+/// dropped.
 #[test]
 fn a_forged_offer_costs_one_request() {
     let mut sim = Simulation::new(8);
-    let nodes = cluster(&mut sim, 2, &config());
-    let seal = MessageCodec::new("test");
-    let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(77), head, max: Version(0) };
-    let line = DigestEntry {
+    let nodes = start_cluster(&mut sim, 2, &config());
+    let codec = MessageCodec::new("test");
+    let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: NodeId(77), head: heartbeat_state, max: Version(0) };
+    let digest_entry = DigestEntry {
         max: Version(99),
         ..DigestEntry {
             id: sim.name(nodes[1]).id(),
@@ -234,65 +259,72 @@ fn a_forged_offer_costs_one_request() {
             max: Version(0),
         }
     };
-    let rumor = Rumor { lines: vec![line], deltas: Vec::<Delta>::new(), ..Rumor::default() };
-    let bytes = seal.encode(&Message { sender, exchange: 5, body: Body::Rumor(rumor) });
-    let before = sim.counts();
+    let rumor = Rumor { lines: vec![digest_entry], deltas: Vec::<Delta>::new(), ..Rumor::default() };
+    let bytes = codec.encode(&Message { sender, exchange: 5, body: Body::Rumor(rumor) });
+    let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
     sim.run(10 * SECOND);
-    let spent = sim.counts() - before;
-    assert_eq!(spent.asks, 1, "{spent:?}");
+    let traffic = sim.counts() - counts_before;
+    assert_eq!(traffic.asks, 1, "{traffic:?}");
     assert_eq!(sim.core(nodes[0]).bookkeeping_stats(sim.moment()).wanted, 0);
 }
 
-/// Rumors can be turned off, and nothing of them is sent then.
+/// With rumors turned off, no RUMOR or ASK message is sent.
 #[test]
-fn without_rumors_there_are_rounds() {
-    let (mut sim, nodes) = warm(9, 30, &with("off"));
-    let (last, spent) = write(&mut sim, &nodes, nodes[0]);
-    assert!(last > SECOND && spent.rumors + spent.asks == 0, "{last:?} {spent:?}");
+fn writes_spread_by_rounds_when_rumors_are_off() {
+    let (mut sim, nodes) = lan_cluster(9, 30, &config_with_rumors("off"));
+    let (last_arrival, traffic) = measure_write(&mut sim, &nodes, nodes[0]);
+    assert!(last_arrival > SECOND && traffic.rumors + traffic.asks == 0, "{last_arrival:?} {traffic:?}");
     assert_eq!("off".parse(), Ok(RumorSpread::Off));
 }
 
-/// Gossip Glomers, challenges 3d and 3e (fly.io/dist-sys): 25 nodes, 100 ms one way, 100 operations a second, half of them
-/// writes. One setting passes both: fewer than 20 messages for each operation, and below 400 ms on the median and 600 at most.
+/// Gossip Glomers, challenges 3d and 3e (fly.io/dist-sys): 25 nodes, 100 ms latency, and 100 operations per
+/// second, half of them writes.
+///
+/// One configuration meets the targets of both: fewer than 20 messages per operation, a median latency below
+/// 400 ms, and a maximum below 600 ms.
 #[test]
-fn h5_h6_gossip_glomers_are_passed_with_one_setting() {
+fn one_configuration_passes_both_gossip_glomers_broadcast_challenges() {
     let hold = 80 * MILLISECOND;
     let (mut sim, nodes) = {
         let mut sim = Simulation::new(10);
         sim.network.latency = (100 * MILLISECOND, 100 * MILLISECOND);
-        let config = Config { hold, rumor_datagrams: 100, ..with("blind-counter-10x5") };
+        let config = Config { hold, rumor_datagrams: 100, ..config_with_rumors("blind-counter-10x5") };
         let nodes = sim.start_with_known_members(25, &config);
         (sim, nodes)
     };
     sim.run(5 * SECOND);
-    let before = sim.counts();
-    let writes = 1_000;
-    for write in 0..writes {
-        sim.set(nodes[write * 7 % 25], &format!("key-{write}"), "value");
+    let counts_before = sim.counts();
+    let write_count = 1_000;
+    for write_index in 0..write_count {
+        sim.set(nodes[write_index * 7 % 25], &format!("key-{write_index}"), "value");
         sim.run(SECOND / 50);
     }
-    let messages = (sim.counts() - before).messages() as f64 / (2 * writes) as f64;
+    let messages_per_operation = (sim.counts() - counts_before).messages() as f64 / (2 * write_count) as f64;
     sim.run(10 * SECOND);
-    let mut heard = BTreeMap::<Key, Vec<Moment>>::new();
+    let mut arrivals_by_key = BTreeMap::<Key, Vec<Moment>>::new();
     for &node in &nodes {
-        for (at, event) in sim.events(node) {
+        for (event_at, event) in sim.events(node) {
             if let EventKind::Set { key, .. } = &event.kind {
-                heard.entry(key.clone()).or_default().push(*at);
+                arrivals_by_key.entry(key.clone()).or_default().push(*event_at);
             }
         }
     }
-    let took = |times: &Vec<Moment>| {
-        assert_eq!(times.len(), 25, "everybody hears of everything");
-        times.iter().max().unwrap().since(*times.iter().min().unwrap())
+    let spread_time = |arrival_times: &Vec<Moment>| {
+        assert_eq!(arrival_times.len(), 25, "every node receives every write");
+        arrival_times.iter().max().unwrap().since(*arrival_times.iter().min().unwrap())
     };
-    let mut times: Vec<_> = heard.values().map(took).collect();
-    times.sort_unstable();
+    let mut spread_times: Vec<_> = arrivals_by_key.values().map(spread_time).collect();
+    spread_times.sort_unstable();
     println!(
-        "{messages:.1} messages for each operation, {:?}, {:?} at most",
-        times[writes / 2],
-        times[writes - 1]
+        "{messages_per_operation:.1} messages for each operation, {:?}, {:?} at most",
+        spread_times[write_count / 2],
+        spread_times[write_count - 1]
     );
-    assert!(messages < 20.0, "{messages:.1} messages for each operation");
-    assert!(times[writes / 2] < 400 * MILLISECOND && times[writes - 1] < 600 * MILLISECOND, "{times:?}");
+    assert!(messages_per_operation < 20.0, "{messages_per_operation:.1} messages for each operation");
+    assert!(
+        spread_times[write_count / 2] < 400 * MILLISECOND
+            && spread_times[write_count - 1] < 600 * MILLISECOND,
+        "{spread_times:?}"
+    );
 }

@@ -1,127 +1,136 @@
-//! Topics: each reader gets each message once, in order, or is told of a gap, whatever happens to the nodes.
+//! Topics (publish and subscribe): a subscriber receives each message once and in order, or is notified of a
+//! gap, whatever happens to the nodes.
 
 use std::time::Duration;
 
 use tidings_core::{Config, Delivery, EventKind, Gap, Moment};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation, SubscriberId, TrafficCounts};
 
-use crate::{MINUTE, SECOND, cluster, config, durable, live, text};
+use crate::{MINUTE, SECOND, config, durable_config, live_count, start_cluster, value_text};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-fn keeps(retention: Duration) -> Config {
+fn config_with_retention(retention: Duration) -> Config {
     Config { retention, ..config() }
 }
 
-/// A watched cluster.
-fn watched(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+/// Returns a cluster of `count` nodes with the invariant checker enabled.
+fn checked_cluster(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
-    let nodes = cluster(&mut sim, count, config);
+    let nodes = start_cluster(&mut sim, count, config);
     (sim, nodes)
 }
 
-/// What a subscriber got, as text: messages, and how many are missing.
-fn read(sim: &Simulation, subscriber: SubscriberId) -> Vec<String> {
-    let text = |(_, delivery): &(Moment, Delivery)| match delivery {
+/// Returns the deliveries of `subscriber` as text: each message's value, `-N` for a gap of N messages, and
+/// `-?` for a gap of unknown size.
+fn received_texts(sim: &Simulation, subscriber: SubscriberId) -> Vec<String> {
+    let format_delivery = |(_, delivery): &(Moment, Delivery)| match delivery {
         Delivery::Message(message) => message.value.to_string(),
         Delivery::Gap(Gap { missed: Some(missed), .. }) => format!("-{missed}"),
         Delivery::Gap(_) => "-?".to_owned(),
         _ => unreachable!("there are two kinds"),
     };
-    sim.deliveries(subscriber).iter().map(text).collect()
+    sim.deliveries(subscriber).iter().map(format_delivery).collect()
 }
 
-fn numbers(from: usize, until: usize) -> Vec<String> {
-    (from..until).map(|number| number.to_string()).collect()
+fn number_texts(start: usize, end: usize) -> Vec<String> {
+    (start..end).map(|number| number.to_string()).collect()
 }
 
-/// Lets a node publish the numbers of a range, one after each `pause`.
-fn publish(sim: &mut Simulation, place: NodeIndex, from: usize, until: usize, pause: Duration) {
-    for number in from..until {
-        sim.publish(place, "news", &number.to_string());
-        sim.run(pause);
+/// Publishes the numbers in `start..end` on the topic `news`, and runs for `spacing` after each.
+fn publish_numbers(sim: &mut Simulation, publisher: NodeIndex, start: usize, end: usize, spacing: Duration) {
+    for number in start..end {
+        sim.publish(publisher, "news", &number.to_string());
+        sim.run(spacing);
     }
 }
 
-fn ends_well(sim: &mut Simulation) {
+fn assert_settles(sim: &mut Simulation) {
     sim.run(10 * SECOND);
     assert_eq!(sim.first_violation(), None);
 }
 
 #[test]
-fn slots_are_used_again_and_nobody_misses_anything() {
-    let few = Config { topic_keys: 20, ..keeps(5 * SECOND) };
-    let (mut sim, nodes) = watched(1, 4, &few);
-    let readers = [sim.subscribe(nodes[1], "news", Duration::ZERO), sim.subscribe(nodes[0], "news", SECOND)];
-    publish(&mut sim, nodes[0], 0, 200, SECOND * 2 / 5);
-    let own = sim.core(nodes[0]).replica(sim.name(nodes[0]).id()).unwrap();
-    assert!(own.entries().len() <= 20, "{} entries", own.entries().len());
-    for reader in readers {
-        assert_eq!(read(&sim, reader), numbers(0, 200));
+fn reusing_slots_loses_no_message() {
+    let few_slots_config = Config { topic_keys: 20, ..config_with_retention(5 * SECOND) };
+    let (mut sim, nodes) = checked_cluster(1, 4, &few_slots_config);
+    let subscribers =
+        [sim.subscribe(nodes[1], "news", Duration::ZERO), sim.subscribe(nodes[0], "news", SECOND)];
+    publish_numbers(&mut sim, nodes[0], 0, 200, SECOND * 2 / 5);
+    let own_replica = sim.core(nodes[0]).replica(sim.name(nodes[0]).id()).unwrap();
+    assert!(own_replica.entries().len() <= 20, "{} entries", own_replica.entries().len());
+    for subscriber in subscribers {
+        assert_eq!(received_texts(&sim, subscriber), number_texts(0, 200));
     }
-    ends_well(&mut sim);
+    assert_settles(&mut sim);
 }
 
-/// A first state comes by stream, and its entries in the order of their keys. That is another one than they were published in.
+/// A new node's initial state arrives over a stream, ordered by key. That differs from the order of
+/// publication.
 #[test]
-fn a_newcomer_reads_a_long_first_state_in_order() {
-    let (mut sim, nodes) = watched(2, 3, &config());
+fn new_node_receives_a_long_backlog_in_publication_order() {
+    let (mut sim, nodes) = checked_cluster(2, 3, &config());
     for number in 0..300 {
         sim.publish(nodes[0], "news", &format!("{number} {}", "-".repeat(100)));
         sim.publish(nodes[0], "other", "nobody reads this");
     }
     sim.run(5 * SECOND);
-    let before = sim.counts();
-    let new = sim.start("newcomer", config(), &[nodes[1]]);
-    let reader = sim.subscribe(new, "news", MINUTE);
+    let counts_before = sim.counts();
+    let new_node = sim.start("newcomer", config(), &[nodes[1]]);
+    let subscriber = sim.subscribe(new_node, "news", MINUTE);
     sim.run(20 * SECOND);
-    assert!((sim.counts() - before).streams > 0, "the state comes by stream");
-    let order: Vec<_> =
-        read(&sim, reader).iter().map(|text| text.split(' ').next().unwrap().to_owned()).collect();
-    assert_eq!(order, numbers(0, 300));
-    ends_well(&mut sim);
+    assert!((sim.counts() - counts_before).streams > 0, "the state comes by stream");
+    let received_numbers: Vec<_> = received_texts(&sim, subscriber)
+        .iter()
+        .map(|text| text.split(' ').next().unwrap().to_owned())
+        .collect();
+    assert_eq!(received_numbers, number_texts(0, 300));
+    assert_settles(&mut sim);
 }
 
-/// A restart after a departure leaves no gap, and one after a crash leaves one, also if nothing is published after it.
+/// A restart after a graceful leave, with the disk intact, leaves no gap. A crash or a lost disk does, even
+/// if nothing is published afterwards.
 #[test]
-fn a_gap_is_told_after_a_crash_and_not_after_a_departure() {
-    for (seed, disk, leaves, expected) in [
+fn gap_is_reported_after_a_crash_but_not_after_a_clean_restart() {
+    for (seed, disk, leaves_gracefully, expected_gap) in [
         (3, DiskAfterCrash::Kept, true, None),
         (4, DiskAfterCrash::Kept, false, Some("-?")),
         (5, DiskAfterCrash::Lost, false, Some("-?")),
         (6, DiskAfterCrash::Lost, true, Some("-?")),
     ] {
-        let (mut sim, nodes) = watched(seed, 4, &durable());
-        let reader = sim.subscribe(nodes[1], "news", Duration::ZERO);
-        publish(&mut sim, nodes[3], 0, 3, SECOND);
+        let (mut sim, nodes) = checked_cluster(seed, 4, &durable_config());
+        let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
+        publish_numbers(&mut sim, nodes[3], 0, 3, SECOND);
         sim.publish(nodes[3], "news", "3");
-        if leaves {
+        if leaves_gracefully {
             sim.leave(nodes[3]);
             sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
         }
         sim.crash(nodes[3]);
         sim.run(5 * SECOND);
         sim.restart(nodes[3], disk);
-        // A life without any state is told from one of which none has come so far after twelve rounds.
+        // It takes twelve rounds to tell an incarnation without state from one whose state has not arrived
+        // yet.
         sim.run(20 * SECOND);
-        let mut all = numbers(0, if leaves { 4 } else { 3 });
-        all.extend(expected.map(str::to_owned));
-        assert_eq!(read(&sim, reader), all, "{disk:?}, {leaves}");
-        publish(&mut sim, nodes[3], 4, 6, SECOND);
-        all.extend(numbers(4, 6));
-        assert_eq!(read(&sim, reader), all, "{disk:?}, {leaves}");
-        ends_well(&mut sim);
+        let mut expected = number_texts(0, if leaves_gracefully { 4 } else { 3 });
+        expected.extend(expected_gap.map(str::to_owned));
+        assert_eq!(received_texts(&sim, subscriber), expected, "{disk:?}, {leaves_gracefully}");
+        publish_numbers(&mut sim, nodes[3], 4, 6, SECOND);
+        expected.extend(number_texts(4, 6));
+        assert_eq!(received_texts(&sim, subscriber), expected, "{disk:?}, {leaves_gracefully}");
+        assert_settles(&mut sim);
     }
 }
 
-/// An old copy of a disk is put back. What is published afterwards comes all the same, and nothing comes again.
+/// A publisher restarts from a stale copy of its disk. Its later messages are delivered, and no earlier
+/// message is delivered twice.
 #[test]
-fn an_old_disk_that_is_put_back_repeats_nothing() {
-    let (mut sim, nodes) = watched(7, 4, &durable());
-    let reader = sim.subscribe(nodes[1], "news", Duration::ZERO);
+fn restoring_a_stale_disk_redelivers_no_message() {
+    let (mut sim, nodes) = checked_cluster(7, 4, &durable_config());
+    let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
     for number in 0..20 {
-        publish(&mut sim, nodes[2], number, number + 1, SECOND / 4);
+        publish_numbers(&mut sim, nodes[2], number, number + 1, SECOND / 4);
         sim.set(nodes[2], "key", &number.to_string());
         sim.run(SECOND / 4);
     }
@@ -129,103 +138,116 @@ fn an_old_disk_that_is_put_back_repeats_nothing() {
     sim.run(SECOND);
     sim.restart(nodes[2], DiskAfterCrash::Stale);
     sim.run(10 * SECOND);
-    publish(&mut sim, nodes[2], 20, 30, SECOND / 4);
+    publish_numbers(&mut sim, nodes[2], 20, 30, SECOND / 4);
     sim.run(SECOND);
-    let all = read(&sim, reader);
-    assert_eq!(all.iter().filter(|text| *text == "-?").count(), 1, "{all:?}");
-    let messages: Vec<_> = all.into_iter().filter(|text| text != "-?").collect();
-    assert_eq!(messages, numbers(0, 30));
-    ends_well(&mut sim);
+    let received = received_texts(&sim, subscriber);
+    assert_eq!(received.iter().filter(|text| *text == "-?").count(), 1, "{received:?}");
+    let messages: Vec<_> = received.into_iter().filter(|text| text != "-?").collect();
+    assert_eq!(messages, number_texts(0, 30));
+    assert_settles(&mut sim);
 }
 
 #[test]
-fn all_get_the_last_message_of_a_node_that_leaves() {
+fn all_subscribers_get_the_last_message_of_a_leaving_node() {
     for seed in 10..20 {
-        let (mut sim, nodes) = watched(seed, 20, &config());
-        let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
-        publish(&mut sim, nodes[7], 0, 20, Duration::ZERO);
+        let (mut sim, nodes) = checked_cluster(seed, 20, &config());
+        let subscribers: Vec<_> =
+            nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
+        publish_numbers(&mut sim, nodes[7], 0, 20, Duration::ZERO);
         sim.leave(nodes[7]);
         sim.run_until(MINUTE, |sim| sim.core(nodes[7]).has_left()).unwrap();
         sim.crash(nodes[7]);
         sim.run(10 * SECOND);
-        for (node, reader) in nodes.iter().zip(readers) {
-            assert_eq!(read(&sim, reader), numbers(0, 20), "{node:?}");
+        for (node, subscriber) in nodes.iter().zip(subscribers) {
+            assert_eq!(received_texts(&sim, subscriber), number_texts(0, 20), "{node:?}");
         }
-        ends_well(&mut sim);
+        assert_settles(&mut sim);
     }
 }
 
-/// A publisher leaves while it is cut off. Nobody hears of that, nor of its last message, until all forget it.
+/// A publisher leaves while it is partitioned, so neither its leave nor its last message arrives. The gap is
+/// reported when the publisher is forgotten.
 #[test]
-fn a_gap_is_told_of_a_publisher_that_left_unheard() {
-    let (mut sim, nodes) = watched(23, 4, &Config { forget_after: MINUTE, ..config() });
-    let reader = sim.subscribe(nodes[1], "news", Duration::ZERO);
-    publish(&mut sim, nodes[3], 0, 3, SECOND);
+fn gap_is_reported_for_a_publisher_that_left_while_partitioned() {
+    let (mut sim, nodes) = checked_cluster(23, 4, &Config { forget_after: MINUTE, ..config() });
+    let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
+    publish_numbers(&mut sim, nodes[3], 0, 3, SECOND);
     sim.network.partition(&nodes[..3], &nodes[3..]);
-    publish(&mut sim, nodes[3], 3, 4, 10 * SECOND);
+    publish_numbers(&mut sim, nodes[3], 3, 4, 10 * SECOND);
     sim.leave(nodes[3]);
     sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
     sim.crash(nodes[3]);
     sim.run(30 * SECOND);
-    assert_eq!(read(&sim, reader), numbers(0, 3));
+    assert_eq!(received_texts(&sim, subscriber), number_texts(0, 3));
     sim.run(MINUTE);
-    assert_eq!(read(&sim, reader), ["0", "1", "2", "-?"]);
-    ends_well(&mut sim);
+    assert_eq!(received_texts(&sim, subscriber), ["0", "1", "2", "-?"]);
+    assert_settles(&mut sim);
 }
 
-/// A reader whose node is cut off for less than the retention misses nothing. After more than that, it is told how much.
+/// A subscriber whose node is partitioned for less than the retention misses nothing. After a longer
+/// partition, it learns how many messages it missed.
 #[test]
-fn a_partition_is_a_gap_only_if_it_is_longer_than_the_retention() {
-    for (seed, cut, is_long) in [(20, 10, false), (21, 17, false), (22, 60, true)] {
-        let (mut sim, nodes) = watched(seed, 6, &keeps(20 * SECOND));
-        let reader = sim.subscribe(nodes[5], "news", Duration::ZERO);
-        publish(&mut sim, nodes[0], 0, 10, SECOND / 2);
+fn partition_causes_a_gap_only_if_it_outlasts_the_retention() {
+    for (seed, partition_secs, exceeds_retention) in [(20, 10, false), (21, 17, false), (22, 60, true)] {
+        let (mut sim, nodes) = checked_cluster(seed, 6, &config_with_retention(20 * SECOND));
+        let subscriber = sim.subscribe(nodes[5], "news", Duration::ZERO);
+        publish_numbers(&mut sim, nodes[0], 0, 10, SECOND / 2);
         sim.network.partition(&nodes[..5], &nodes[5..]);
-        publish(&mut sim, nodes[0], 10, 10 + 2 * cut, SECOND / 2);
+        publish_numbers(&mut sim, nodes[0], 10, 10 + 2 * partition_secs, SECOND / 2);
         sim.network.heal();
-        publish(&mut sim, nodes[0], 10 + 2 * cut, 50 + 2 * cut, SECOND / 2);
-        let all = read(&sim, reader);
-        let gaps: Vec<usize> = all.iter().filter_map(|text| text.strip_prefix('-')?.parse().ok()).collect();
-        assert_eq!(all.len() - gaps.len() + gaps.iter().sum::<usize>(), 50 + 2 * cut, "{all:?}");
-        assert_eq!(!gaps.is_empty(), is_long, "{cut} s: {all:?}");
-        ends_well(&mut sim);
+        publish_numbers(&mut sim, nodes[0], 10 + 2 * partition_secs, 50 + 2 * partition_secs, SECOND / 2);
+        let received = received_texts(&sim, subscriber);
+        let gaps: Vec<usize> =
+            received.iter().filter_map(|text| text.strip_prefix('-')?.parse().ok()).collect();
+        assert_eq!(
+            received.len() - gaps.len() + gaps.iter().sum::<usize>(),
+            50 + 2 * partition_secs,
+            "{received:?}"
+        );
+        assert_eq!(!gaps.is_empty(), exceeds_retention, "{partition_secs} s: {received:?}");
+        assert_settles(&mut sim);
     }
 }
 
 #[test]
 fn a_lossy_network_loses_no_message() {
-    let (mut sim, nodes) = watched(30, 30, &config());
+    let (mut sim, nodes) = checked_cluster(30, 30, &config());
     sim.network.loss = PerMille(250);
-    let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
-    publish(&mut sim, nodes[3], 0, 100, SECOND / 20);
+    let subscribers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
+    publish_numbers(&mut sim, nodes[3], 0, 100, SECOND / 20);
     sim.run(20 * SECOND);
-    for reader in readers {
-        assert_eq!(read(&sim, reader), numbers(0, 100));
+    for subscriber in subscribers {
+        assert_eq!(received_texts(&sim, subscriber), number_texts(0, 100));
     }
-    ends_well(&mut sim);
+    assert_settles(&mut sim);
 }
 
-/// A reader moves from node to node, also away from one that has crashed. It gets everything once.
+/// A subscriber moves from node to node, including away from a crashed one, and receives every message once.
 #[test]
-fn a_reader_moves_and_misses_nothing() {
-    let (mut sim, nodes) = watched(31, 5, &config());
-    let reader = sim.subscribe(nodes[1], "news", Duration::ZERO);
+fn subscriber_misses_nothing_when_it_moves_between_nodes() {
+    let (mut sim, nodes) = checked_cluster(31, 5, &config());
+    let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
     for number in 0..50 {
-        publish(&mut sim, nodes[number % 2 * 4], number, number + 1, SECOND / 10);
+        publish_numbers(&mut sim, nodes[number % 2 * 4], number, number + 1, SECOND / 10);
         if number % 10 == 9 {
-            sim.resubscribe(reader, nodes[number / 10 % 3 + 1]);
+            sim.resubscribe(subscriber, nodes[number / 10 % 3 + 1]);
         }
     }
     sim.crash(nodes[2]);
-    publish(&mut sim, nodes[0], 50, 55, SECOND / 10);
-    sim.resubscribe(reader, nodes[3]);
+    publish_numbers(&mut sim, nodes[0], 50, 55, SECOND / 10);
+    sim.resubscribe(subscriber, nodes[3]);
     sim.run(SECOND);
-    assert_eq!(read(&sim, reader), numbers(0, 55));
-    ends_well(&mut sim);
+    assert_eq!(received_texts(&sim, subscriber), number_texts(0, 55));
+    assert_settles(&mut sim);
 }
 
-/// Nodes on a local network that have known each other for a while.
-fn warm(seed: u64, count: usize, config: &Config, latency: Duration) -> (Simulation, Vec<NodeIndex>) {
+/// Returns a converged cluster with the given one-way `latency` that has run for five seconds.
+fn converged_cluster(
+    seed: u64,
+    count: usize,
+    config: &Config,
+    latency: Duration,
+) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (latency, latency * 11 / 10);
     let nodes = sim.start_with_known_members(count, config);
@@ -233,149 +255,165 @@ fn warm(seed: u64, count: usize, config: &Config, latency: Duration) -> (Simulat
     (sim, nodes)
 }
 
-/// Without loss, each node is sent one copy of a lone message, in a few datagrams, at once.
+/// Without loss, each node quickly receives one copy of a single message, at the cost of a few datagrams.
 #[test]
-fn a_lone_message_is_sent_to_each_node_once() {
+fn single_message_is_sent_to_each_node_once() {
     let mut copies = 0;
-    let mut told = 0;
-    let mut last = Duration::ZERO;
+    let mut datagram_count = 0;
+    let mut max_latency = Duration::ZERO;
     for seed in 0..20 {
-        let (mut sim, nodes) = warm(seed, 30, &config(), MILLISECOND);
-        let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
-        let before = sim.counts();
-        let begun = sim.now();
+        let (mut sim, nodes) = converged_cluster(seed, 30, &config(), MILLISECOND);
+        let subscribers: Vec<_> =
+            nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
+        let counts_before = sim.counts();
+        let started_at = sim.now();
         sim.publish(nodes[usize::try_from(seed).unwrap()], "news", &"v".repeat(100));
         sim.run(SECOND / 4);
-        let spent = sim.counts() - before;
-        copies += spent.published;
-        told = told + spent.rumors + spent.asks + spent.ack2s;
-        for reader in readers {
-            let (at, _) = sim.deliveries(reader)[0];
-            last = last.max(at.since(Moment::default()) - begun);
+        let traffic = sim.counts() - counts_before;
+        copies += traffic.published;
+        datagram_count = datagram_count + traffic.rumors + traffic.asks + traffic.ack2s;
+        for subscriber in subscribers {
+            let (delivered_at, _) = sim.deliveries(subscriber)[0];
+            max_latency = max_latency.max(delivered_at.since(Moment::default()) - started_at);
         }
     }
-    println!("{copies} copies and {told} datagrams for 20 messages to 30 nodes, {last:?} at most");
+    println!(
+        "{copies} copies and {datagram_count} datagrams for 20 messages to 30 nodes, {max_latency:?} at most"
+    );
     assert!(copies <= 20 * 30, "{copies} copies");
-    assert!(told <= 20 * 30 * 7, "{told} datagrams");
-    assert!(last <= 60 * MILLISECOND, "{last:?}");
+    assert!(datagram_count <= 20 * 30 * 7, "{datagram_count} datagrams");
+    assert!(max_latency <= 60 * MILLISECOND, "{max_latency:?}");
 }
 
-/// What a node that does not publish tells and is told, while others publish `rate` messages a second: how long its write
-/// takes to all, how long until all know that a node crashed, and until all know that it is back.
-fn beside(seed: u64, rate: u32) -> [Duration; 3] {
-    let (mut sim, nodes) = warm(seed, 30, &keeps(10 * SECOND), MILLISECOND);
+/// Measures three latencies while other nodes publish `rate` messages per second: the time until all nodes
+/// have a write, until all detect a crash, and until all see the crashed node return.
+fn measure_latencies_under_topic_load(seed: u64, rate: u32) -> [Duration; 3] {
+    let (mut sim, nodes) = converged_cluster(seed, 30, &config_with_retention(10 * SECOND), MILLISECOND);
     let (publishers, others) = nodes.split_at(25);
     let mut turn = 0;
-    let mut until = |sim: &mut Simulation, done: &dyn Fn(&Simulation) -> bool| {
-        let begun = sim.now();
-        while !done(sim) {
-            assert!(sim.now() - begun < MINUTE, "it takes too long");
+    let mut publish_until = |sim: &mut Simulation, is_done: &dyn Fn(&Simulation) -> bool| {
+        let started_at = sim.now();
+        while !is_done(sim) {
+            assert!(sim.now() - started_at < MINUTE, "it takes too long");
             if rate > 0 {
                 sim.publish(publishers[turn * 7 % 25], "busy", &"v".repeat(100));
                 turn += 1;
             }
             sim.run(SECOND / 500);
         }
-        sim.now() - begun
+        sim.now() - started_at
     };
-    // The topic is busy for a while.
-    let begun = sim.now();
-    until(&mut sim, &|sim| sim.now() - begun > 3 * SECOND);
+    // Let the topic load build up before measuring.
+    let started_at = sim.now();
+    publish_until(&mut sim, &|sim| sim.now() - started_at > 3 * SECOND);
     sim.set(others[0], "key", "value");
-    let has_it = |sim: &Simulation, node: &NodeIndex| text(sim, *node, others[0], "key").is_some();
-    let write = until(&mut sim, &|sim| nodes.iter().all(|node| has_it(sim, node)));
+    let has_write = |sim: &Simulation, node: &NodeIndex| value_text(sim, *node, others[0], "key").is_some();
+    let write_time = publish_until(&mut sim, &|sim| nodes.iter().all(|node| has_write(sim, node)));
     sim.crash(others[1]);
-    let all_know = |sim: &Simulation, count| {
-        nodes.iter().filter(|node| sim.is_up(**node)).all(|&node| live(sim, node) == count)
+    let all_count_live = |sim: &Simulation, count| {
+        nodes.iter().filter(|node| sim.is_up(**node)).all(|&node| live_count(sim, node) == count)
     };
-    let crash = until(&mut sim, &|sim| all_know(sim, 29));
+    let detection_time = publish_until(&mut sim, &|sim| all_count_live(sim, 29));
     sim.restart(others[1], DiskAfterCrash::Lost);
-    let back = until(&mut sim, &|sim| all_know(sim, 30));
+    let return_time = publish_until(&mut sim, &|sim| all_count_live(sim, 30));
     let is_conviction = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
-    let convicted = sim.events(nodes[0]).iter().filter(|(_, event)| is_conviction(&event.kind)).count();
-    assert_eq!(convicted, 1, "only the node that crashed");
-    [write, crash, back]
+    let conviction_count =
+        sim.events(nodes[0]).iter().filter(|(_, event)| is_conviction(&event.kind)).count();
+    assert_eq!(conviction_count, 1, "only the node that crashed");
+    [write_time, detection_time, return_time]
 }
 
-/// C4: a busy topic delays no write, no alarm and no return of other nodes.
+/// A busy topic does not delay the writes, crash detection or return of other nodes.
 #[test]
-fn a_busy_topic_delays_no_other_news() {
-    const SEEDS: u32 = 4;
-    let mean = |rate| {
-        let all: Vec<_> = (0..SEEDS).map(|seed| beside(seed.into(), rate)).collect();
-        [0, 1, 2].map(|what| all.iter().map(|times| times[what]).sum::<Duration>() / SEEDS)
+fn busy_topic_does_not_delay_writes_or_membership_changes() {
+    const SEED_COUNT: u32 = 4;
+    let mean_latencies = |rate| {
+        let samples: Vec<_> =
+            (0..SEED_COUNT).map(|seed| measure_latencies_under_topic_load(seed.into(), rate)).collect();
+        [0, 1, 2].map(|metric| samples.iter().map(|times| times[metric]).sum::<Duration>() / SEED_COUNT)
     };
-    let calm = mean(0);
-    let busy = mean(500);
-    println!("a write, a crash and a return take {calm:?}, and {busy:?} beside a busy topic");
-    assert!(busy[0] <= calm[0] + 10 * MILLISECOND, "{calm:?} {busy:?}");
-    assert!(busy[1] <= calm[1] + SECOND, "{calm:?} {busy:?}");
-    assert!(busy[2] <= calm[2] + 10 * MILLISECOND, "{calm:?} {busy:?}");
+    let idle = mean_latencies(0);
+    let busy = mean_latencies(500);
+    println!("a write, a crash and a return take {idle:?}, and {busy:?} beside a busy topic");
+    assert!(busy[0] <= idle[0] + 10 * MILLISECOND, "{idle:?} {busy:?}");
+    assert!(busy[1] <= idle[1] + SECOND, "{idle:?} {busy:?}");
+    assert!(busy[2] <= idle[2] + 10 * MILLISECOND, "{idle:?} {busy:?}");
 }
 
-/// What a busy topic costs.
-struct Cost {
-    median: Duration,
-    last: Duration,
-    spent: TrafficCounts,
-    messages: u32,
+/// The latency and traffic of a busy topic.
+struct TopicCost {
+    median_latency: Duration,
+    max_latency: Duration,
+    traffic: TrafficCounts,
+    message_count: u32,
 }
 
-/// All of `count` nodes publish `rate` messages a second together for five seconds, and all read them.
-fn cost(count: usize, rate: u32, latency: Duration) -> Cost {
-    let (mut sim, nodes) = warm(50, count, &keeps(5 * SECOND), latency);
-    let readers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "busy", Duration::ZERO)).collect();
-    let messages = 5 * rate;
-    let before = sim.counts();
-    let begun = sim.now();
-    for turn in 0..messages {
+/// Measures a topic on which `count` nodes together publish `rate` messages per second for five seconds, with
+/// a subscriber on every node.
+fn measure_topic_cost(count: usize, rate: u32, latency: Duration) -> TopicCost {
+    let (mut sim, nodes) = converged_cluster(50, count, &config_with_retention(5 * SECOND), latency);
+    let subscribers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "busy", Duration::ZERO)).collect();
+    let message_count = 5 * rate;
+    let counts_before = sim.counts();
+    let started_at = sim.now();
+    for turn in 0..message_count {
         let text = format!("{turn:0100}");
         sim.publish(nodes[turn as usize * 7 % count], "busy", &text);
         sim.run(SECOND / rate);
     }
     sim.run(SECOND);
-    let spent = sim.counts() - before;
-    let mut last = vec![Duration::ZERO; messages as usize];
-    for reader in readers {
-        assert_eq!(sim.deliveries(reader).len(), messages as usize);
-        for (at, delivery) in sim.deliveries(reader) {
+    let traffic = sim.counts() - counts_before;
+    let mut latencies = vec![Duration::ZERO; message_count as usize];
+    for subscriber in subscribers {
+        assert_eq!(sim.deliveries(subscriber).len(), message_count as usize);
+        for (delivered_at, delivery) in sim.deliveries(subscriber) {
             let Delivery::Message(message) = delivery else { panic!("{delivery:?}") };
             let turn: u32 = message.value.as_str().unwrap().parse().unwrap();
-            let took = at.since(Moment::default()) - begun - SECOND / rate * turn;
-            last[turn as usize] = last[turn as usize].max(took);
+            let delivery_latency = delivered_at.since(Moment::default()) - started_at - SECOND / rate * turn;
+            latencies[turn as usize] = latencies[turn as usize].max(delivery_latency);
         }
     }
-    last.sort_unstable();
-    Cost { median: last[last.len() / 2], last: last[last.len() - 1], spent, messages }
+    latencies.sort_unstable();
+    TopicCost {
+        median_latency: latencies[latencies.len() / 2],
+        max_latency: latencies[latencies.len() - 1],
+        traffic,
+        message_count,
+    }
 }
 
-/// Even if all nodes publish at once, all have a message soon, in one copy each.
+/// Even when all nodes publish at once, every node receives each message quickly, and about once.
 #[test]
 fn a_busy_topic_is_fast_and_sends_one_copy_to_each_node() {
-    let Cost { median, last, spent, messages } = cost(25, 500, MILLISECOND);
-    println!("{median:?}, {last:?} at most, {spent:?}");
-    assert!(median <= 120 * MILLISECOND && last <= 300 * MILLISECOND, "{median:?} {last:?}");
-    assert!(spent.published <= u64::from(messages) * 25 * 105 / 100, "{} copies", spent.published);
+    let TopicCost { median_latency, max_latency, traffic, message_count } =
+        measure_topic_cost(25, 500, MILLISECOND);
+    println!("{median_latency:?}, {max_latency:?} at most, {traffic:?}");
+    assert!(
+        median_latency <= 120 * MILLISECOND && max_latency <= 300 * MILLISECOND,
+        "{median_latency:?} {max_latency:?}"
+    );
+    assert!(traffic.published <= u64::from(message_count) * 25 * 105 / 100, "{} copies", traffic.published);
 }
 
-/// The figures by which the budgets and the pauses of relays were chosen.
+/// Prints the measurements from which the topic budgets and the relay delays were chosen.
 #[test]
-#[ignore = "it measures"]
-fn what_a_busy_topic_costs() {
+#[ignore = "prints measurements and asserts nothing"]
+fn print_cost_of_a_busy_topic() {
     println!(
         "| nodes | messages/s | link | median | longest | datagrams/s | KB/s | copies |\n|---|---|---|---|---|---|---|---|"
     );
     for latency in [1, 50] {
         for (count, rate) in [(25, 100), (30, 100), (25, 500), (30, 500)] {
-            let Cost { median, last, spent, messages } = cost(count, rate, latency * MILLISECOND);
-            let each = |sum: u64| sum as f64 / count as f64 / 6.0;
+            let TopicCost { median_latency, max_latency, traffic, message_count } =
+                measure_topic_cost(count, rate, latency * MILLISECOND);
+            let per_node_second = |total: u64| total as f64 / count as f64 / 6.0;
             println!(
                 "| {count} | {rate} | {latency} ms | {} ms | {} ms | {:.0} | {:.0} | {:.2} |",
-                median.as_millis(),
-                last.as_millis(),
-                each(spent.messages()),
-                each(spent.bytes) / 1_000.0,
-                spent.published as f64 / f64::from(messages) / (count - 1) as f64
+                median_latency.as_millis(),
+                max_latency.as_millis(),
+                per_node_second(traffic.messages()),
+                per_node_second(traffic.bytes) / 1_000.0,
+                traffic.published as f64 / f64::from(message_count) / (count - 1) as f64
             );
         }
     }

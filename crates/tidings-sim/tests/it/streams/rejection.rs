@@ -1,123 +1,135 @@
-//! Owners whose state exceeds the limits of other nodes.
+//! Owners whose state exceeds the limits of other nodes. Those nodes reject the owner's updates and report
+//! why.
 
 use tidings_core::{Config, Mode, RejectionCause};
 use tidings_sim::{NodeIndex, Simulation, StreamFault};
 
-use crate::{MINUTE, SECOND, cluster, config, text};
+use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
-fn small() -> Config {
+fn low_limits_config() -> Config {
     Config { max_bytes: 100_000, max_keys: 200, ..config() }
 }
 
-/// Why `viewer` rejects the updates of `owner`, if it does.
-fn cause(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex) -> Option<RejectionCause> {
+/// Returns why `viewer` rejects the updates of `owner`, or `None` if it accepts them.
+fn rejection_cause(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex) -> Option<RejectionCause> {
     let rejected = sim.core(viewer).rejected_owners();
     rejected.into_iter().find(|rejected| rejected.name == *sim.name(owner)).map(|rejected| rejected.cause)
 }
 
-fn fill(sim: &mut Simulation, owner: NodeIndex, keys: usize, bytes: usize) {
-    for number in 0..keys {
-        sim.set(owner, &format!("key-{number}"), &"x".repeat(bytes));
+fn write_keys(sim: &mut Simulation, owner: NodeIndex, key_count: usize, value_bytes: usize) {
+    for index in 0..key_count {
+        sim.set(owner, &format!("key-{index}"), &"x".repeat(value_bytes));
     }
 }
 
-/// The owner deletes its oldest keys. Their tombstones come after the values for which they make room.
+/// The owner shrinks by deleting its oldest keys. The tombstones have higher versions than the values that
+/// they make room for.
 #[test]
 fn a_rejection_is_reported_until_the_owner_has_shrunk() {
-    for (keys, bytes) in [(6, 50_000), (380, 700)] {
+    for (key_count, value_bytes) in [(6, 50_000), (380, 700)] {
         let mut sim = Simulation::new(1);
         sim.enable_checker();
-        let big = sim.start("big", config(), &[]);
-        let peer = sim.start("peer", small(), &[big]);
+        let large_owner = sim.start("big", config(), &[]);
+        let peer = sim.start("peer", low_limits_config(), &[large_owner]);
         sim.run(5 * SECOND);
-        fill(&mut sim, big, keys, bytes);
-        sim.run_until(10 * SECOND, |sim| cause(sim, peer, big) == Some(RejectionCause::Bytes))
-            .expect("it is noticed");
-        assert_eq!(sim.run_until(20 * MINUTE, |sim| cause(sim, peer, big).is_none()), None);
-        assert_eq!(sim.core(peer).unresponsive_nodes(sim.moment()).rejected, [sim.name(big).clone()]);
-        for number in 0..keys / 2 {
-            sim.delete(big, &format!("key-{number}"));
+        write_keys(&mut sim, large_owner, key_count, value_bytes);
+        sim.run_until(10 * SECOND, |sim| {
+            rejection_cause(sim, peer, large_owner) == Some(RejectionCause::Bytes)
+        })
+        .expect("the rejection is reported");
+        assert_eq!(sim.run_until(20 * MINUTE, |sim| rejection_cause(sim, peer, large_owner).is_none()), None);
+        assert_eq!(sim.core(peer).unresponsive_nodes(sim.moment()).rejected, [sim.name(large_owner).clone()]);
+        for index in 0..key_count / 2 {
+            sim.delete(large_owner, &format!("key-{index}"));
         }
-        sim.run_until(35 * SECOND, |sim| cause(sim, peer, big).is_none()).expect("it is accepted again");
+        sim.run_until(35 * SECOND, |sim| rejection_cause(sim, peer, large_owner).is_none())
+            .expect("the owner is accepted again");
         sim.run_until(5 * SECOND, Simulation::has_converged).expect("the peer has caught up");
         assert_eq!(sim.first_violation(), None);
     }
 }
 
 #[test]
-fn the_cause_names_the_limit() {
+fn rejection_cause_names_the_exceeded_limit() {
     let mut sim = Simulation::new(2);
-    let nodes = cluster(&mut sim, 2, &config());
-    let peer = sim.start("peer", Config { max_nodes: 3, ..small() }, &[nodes[0]]);
+    let nodes = start_cluster(&mut sim, 2, &config());
+    let peer = sim.start("peer", Config { max_nodes: 3, ..low_limits_config() }, &[nodes[0]]);
     sim.run(5 * SECOND);
-    fill(&mut sim, nodes[1], 500, 1);
-    let late = sim.start("late", config(), &[nodes[0]]);
+    write_keys(&mut sim, nodes[1], 500, 1);
+    let late_joiner = sim.start("late", config(), &[nodes[0]]);
     sim.run(20 * SECOND);
-    let causes = [nodes[0], nodes[1], late].map(|owner| cause(&sim, peer, owner));
+    let causes = [nodes[0], nodes[1], late_joiner].map(|owner| rejection_cause(&sim, peer, owner));
     assert_eq!(causes, [None, Some(RejectionCause::Keys), Some(RejectionCause::Nodes)]);
 }
 
-/// No node relays the rejected updates, and each gossips with the owner only once in some hundred rounds.
+/// No node relays rejected updates, and each gossips directly with the owner only once in some hundred
+/// rounds. All must still report the rejection soon.
 #[test]
 fn all_nodes_of_a_large_cluster_notice_a_rejection_soon() {
     for mode in [Mode::PushPull, Mode::Pull, Mode::Push] {
         let mut sim = Simulation::new(3);
         let nodes = sim.start_warm(200, &Config { mode, max_bytes: 5_000, ..config() });
-        let big = sim.start("big", Config { mode, ..config() }, &[nodes[0]]);
+        let large_owner = sim.start("big", Config { mode, ..config() }, &[nodes[0]]);
         sim.run(30 * SECOND);
-        fill(&mut sim, big, 1, 20_000);
-        let noticed = sim.run_until_each(&nodes, 15 * SECOND, |core| !core.rejected_owners().is_empty());
-        assert_eq!(noticed.len(), nodes.len(), "{mode}");
+        write_keys(&mut sim, large_owner, 1, 20_000);
+        let detection_times =
+            sim.run_until_each(&nodes, 15 * SECOND, |core| !core.rejected_owners().is_empty());
+        assert_eq!(detection_times.len(), nodes.len(), "{mode}");
     }
 }
 
 #[test]
-fn a_node_behind_a_rejecting_neighbour_notices_too() {
+fn node_behind_a_rejecting_neighbour_reports_the_rejection() {
     let mut sim = Simulation::new(4);
-    let [big, middle, far] = [("big", config()), ("middle", small()), ("far", config())]
-        .map(|(name, config)| sim.start(name, config, &[]));
-    sim.set_neighbours(big, &[middle]);
-    sim.set_neighbours(middle, &[big, far]);
-    sim.set_neighbours(far, &[middle]);
+    let [large_owner, middle_node, far_node] =
+        [("big", config()), ("middle", low_limits_config()), ("far", config())]
+            .map(|(name, config)| sim.start(name, config, &[]));
+    sim.set_neighbours(large_owner, &[middle_node]);
+    sim.set_neighbours(middle_node, &[large_owner, far_node]);
+    sim.set_neighbours(far_node, &[middle_node]);
     sim.run(20 * SECOND);
-    fill(&mut sim, big, 5, 50_000);
-    sim.run_until(20 * SECOND, |sim| cause(sim, far, big) == Some(RejectionCause::Peers))
-        .expect("it is told");
+    write_keys(&mut sim, large_owner, 5, 50_000);
+    sim.run_until(20 * SECOND, |sim| {
+        rejection_cause(sim, far_node, large_owner) == Some(RejectionCause::Peers)
+    })
+    .expect("the update arrives");
 }
 
 #[test]
 fn nodes_that_accept_an_owner_do_not_doubt_it_because_another_node_rejects_it() {
     let mut sim = Simulation::new(5);
-    let nodes = cluster(&mut sim, 8, &config());
-    let peer = sim.start("peer", small(), &[nodes[0]]);
-    fill(&mut sim, nodes[1], 5, 50_000);
+    let nodes = start_cluster(&mut sim, 8, &config());
+    let peer = sim.start("peer", low_limits_config(), &[nodes[0]]);
+    write_keys(&mut sim, nodes[1], 5, 50_000);
     for turn in 0..60 {
         sim.set(nodes[1], "turn", &turn.to_string());
-        let doubts = |sim: &Simulation| nodes.iter().any(|&node| cause(sim, node, nodes[1]).is_some());
-        assert_eq!(sim.run_until(SECOND, doubts), None);
+        let any_rejects_owner =
+            |sim: &Simulation| nodes.iter().any(|&node| rejection_cause(sim, node, nodes[1]).is_some());
+        assert_eq!(sim.run_until(SECOND, any_rejects_owner), None);
     }
-    assert!(cause(&sim, peer, nodes[1]).is_some());
+    assert!(rejection_cause(&sim, peer, nodes[1]).is_some());
 }
 
-/// With a collected tombstone, the owner comes as one message that is longer than the newcomer reads at all.
+/// Once the owner has collected a tombstone, its state comes as one reset message, which can be longer than
+/// the new node is willing to read.
 #[test]
-fn a_rejected_owner_does_not_keep_a_newcomer_from_joining() {
+fn rejected_owner_does_not_prevent_a_new_node_from_joining() {
     for fault in [StreamFault::None, StreamFault::Refused] {
-        for (keys, has_collected) in [(5, false), (5, true), (30, true)] {
+        for (key_count, has_collected) in [(5, false), (5, true), (30, true)] {
             let mut sim = Simulation::new(6);
-            let nodes = cluster(&mut sim, 3, &Config { grace: SECOND, ..config() });
-            fill(&mut sim, nodes[1], keys + 1, 60_000);
+            let nodes = start_cluster(&mut sim, 3, &Config { grace: SECOND, ..config() });
+            write_keys(&mut sim, nodes[1], key_count + 1, 60_000);
             if has_collected {
                 sim.delete(nodes[1], "key-0");
             }
             sim.set(nodes[2], "db", "5432");
             sim.run(20 * SECOND);
             sim.network.streams = fault;
-            let new = sim.start("new", small(), &[nodes[0]]);
-            let case = format!("{fault:?}, {keys} keys, collected: {has_collected}");
-            assert!(sim.run_until(20 * SECOND, |sim| sim.core(new).has_joined()).is_some(), "{case}");
-            assert!(text(&sim, new, nodes[2], "db").is_some(), "{case}");
-            assert_eq!(cause(&sim, new, nodes[1]), Some(RejectionCause::Bytes), "{case}");
+            let new_node = sim.start("new", low_limits_config(), &[nodes[0]]);
+            let case = format!("{fault:?}, {key_count} keys, collected: {has_collected}");
+            assert!(sim.run_until(20 * SECOND, |sim| sim.core(new_node).has_joined()).is_some(), "{case}");
+            assert!(value_text(&sim, new_node, nodes[2], "db").is_some(), "{case}");
+            assert_eq!(rejection_cause(&sim, new_node, nodes[1]), Some(RejectionCause::Bytes), "{case}");
         }
     }
 }

@@ -1,0 +1,230 @@
+//! Address validation, as in QUIC: until an address has echoed a cookie, it is sent at most three times as
+//! many bytes as were received from it.
+//!
+//! This keeps a node from amplifying traffic towards a spoofed source address. The module also covers rate
+//! limits for each source, and corrupt datagrams.
+
+use tidings_core::wire::Writer;
+use tidings_core::{
+    Body, Config, DeltaBatch, DigestEntry, DigestWindow, EventKind, Generation, Heartbeat, HeartbeatState,
+    Message, MessageCodec, NodeId, Push, Sender, Summary, Syn, Version,
+};
+use tidings_sim::{Simulation, StreamFault};
+
+use crate::forgery::empty_syn;
+use crate::{MINUTE, SECOND, config, start_cluster};
+
+/// Returns an encoded SYN from an unknown node, whose empty digest window shows that it lacks all state.
+fn syn_requesting_everything() -> Vec<u8> {
+    let heartbeat_state =
+        HeartbeatState { generation: Generation(1_799_999_999_000), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
+    let window = Some(DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), lines: Vec::new() });
+    let syn = Syn { window, ..empty_syn() };
+    MessageCodec::new("test").encode(&Message { sender, exchange: 7, body: Body::Syn(syn) })
+}
+
+/// A spoofed source address that never responds receives at most three times the bytes sent in its name,
+/// regardless of how much state there is and how many requests arrive.
+#[test]
+fn unvalidated_address_receives_at_most_three_times_what_it_sent() {
+    let mut sim = Simulation::new(1);
+    let nodes = start_cluster(&mut sim, 30, &config());
+    for &node in &nodes {
+        sim.set(node, "large", &"x".repeat(900));
+    }
+    sim.run_until(MINUTE, Simulation::has_converged).expect("all nodes have the write");
+    let victim = sim.start("victim", Config::new("another"), &[]);
+    let request = syn_requesting_everything();
+    let mut bytes_sent = 0;
+    for _ in 0..200 {
+        for &node in &nodes[..3] {
+            sim.inject(node, victim.address(), &request);
+            bytes_sent += request.len() as u64;
+        }
+    }
+    sim.run(SECOND / 100);
+    let bytes_received = sim.received_bytes(victim);
+    assert!(
+        bytes_received > bytes_sent / 4,
+        "it is answered, within the budget of a source: {bytes_received} for {bytes_sent}"
+    );
+    assert!(bytes_received <= 3 * bytes_sent, "{bytes_received} for {bytes_sent}");
+    sim.run(5 * MINUTE);
+    assert!(sim.received_bytes(victim) <= 3 * bytes_sent, "{} for {bytes_sent}", sim.received_bytes(victim));
+}
+
+/// A source that floods a node gets a bounded number of replies, while gossip with other nodes continues.
+#[test]
+fn replies_to_a_flooding_source_are_rate_limited() {
+    let mut sim = Simulation::new(2);
+    let nodes = start_cluster(&mut sim, 3, &config());
+    let flooder = sim.start("flooder", Config::new("another"), &[]);
+    let counts_before = sim.counts();
+    for _ in 0..1_000 {
+        sim.inject(nodes[0], flooder.address(), &syn_requesting_everything());
+    }
+    sim.run(SECOND / 100);
+    assert!((sim.counts() - counts_before).acks <= 64);
+    assert!(sim.core(nodes[0]).drop_counts()["flood"] >= 900);
+    sim.set(nodes[1], "color", "green");
+    let has_arrived = |sim: &Simulation| sim.value(nodes[0], nodes[1], "color").is_some();
+    sim.run_until(10 * SECOND, has_arrived).expect("gossip with other nodes continues");
+}
+
+/// A new node at an unknown address validates that address by echoing a cookie, and then receives the
+/// remaining state immediately.
+#[test]
+fn new_node_receives_the_full_state_after_echoing_the_cookie() {
+    let mut sim = Simulation::new(3);
+    let ann = sim.start("ann", config(), &[]);
+    sim.set(ann, "one", &"x".repeat(900));
+    let bob = sim.start("bob", config(), &[ann]);
+    let elapsed = sim.run_until(10 * SECOND, |sim| sim.is_up(bob) && sim.value(bob, ann, "one").is_some());
+    assert!(elapsed.expect("the new node has the key") < 2 * SECOND);
+    assert_eq!(sim.counts().syns, 3, "two SYNs from bob, one with the cookie, and one from ann");
+}
+
+/// A push from a superseded incarnation is answered with a push that has at most three times as many bytes.
+#[test]
+fn reply_to_a_push_from_an_old_incarnation_respects_the_amplification_limit() {
+    let mut sim = Simulation::new(4);
+    let nodes = start_cluster(&mut sim, 30, &config());
+    for &node in &nodes {
+        sim.set(node, "large", &"x".repeat(900));
+    }
+    let outsider = sim.start("stranger", Config::new("another"), &[]);
+    let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: sim.name(nodes[7]).id(), head: heartbeat_state, max: Version(0) };
+    let heartbeats = Vec::new();
+    let evidence = Vec::new();
+    let digest_entries = Vec::new();
+    let deltas = Vec::new();
+    let large_entries = Vec::new();
+    let summary = Summary(1);
+    let push = Push {
+        summary,
+        heads: heartbeats,
+        evidence,
+        lines: digest_entries,
+        window: None,
+        deltas,
+        large: large_entries,
+    };
+    let bytes = MessageCodec::new("test").encode(&Message { sender, exchange: 0, body: Body::Push(push) });
+    let counts_before = sim.counts();
+    sim.inject(nodes[0], outsider.address(), &bytes);
+    assert_eq!((sim.counts() - counts_before).pushes, 1, "the sender is notified of the later incarnation");
+    sim.run(SECOND / 100);
+    assert!((1..=3 * bytes.len() as u64).contains(&sim.received_bytes(outsider)));
+}
+
+/// SYNs that carry the receiver's own id and an implausible generation are subject to the usual rate limit
+/// and amplification limit.
+#[test]
+fn syns_forged_in_the_receivers_own_name_are_rate_limited() {
+    let mut sim = Simulation::new(5);
+    let nodes = start_cluster(&mut sim, 5, &config());
+    let outsider = sim.start("stranger", Config::new("another"), &[]);
+    let heartbeat_state =
+        HeartbeatState { generation: Generation(3_000_000_000_000), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: sim.name(nodes[0]).id(), head: heartbeat_state, max: Version(0) };
+    let heartbeats = Vec::new();
+    let evidence = Vec::new();
+    let digest_entries = Vec::new();
+    let window = None;
+    let cookie = None;
+    let summary = Summary(1);
+    let syn = Syn {
+        is_pull: false,
+        summary,
+        heads: heartbeats,
+        evidence,
+        lines: digest_entries,
+        marks: None,
+        sketch: Vec::new(),
+        window,
+        cookie,
+        share: None,
+        unreachable: Vec::new(),
+        rejected: Vec::new(),
+    };
+    let bytes = MessageCodec::new("test").encode(&Message { sender, exchange: 7, body: Body::Syn(syn) });
+    let refusals_before = sim.counts().refusals;
+    for _ in 0..200 {
+        sim.inject(nodes[0], outsider.address(), &bytes);
+    }
+    assert!((1..=64).contains(&(sim.counts().refusals - refusals_before)));
+    sim.run(SECOND / 100);
+    assert!(sim.received_bytes(outsider) <= 3 * 200 * bytes.len() as u64);
+}
+
+/// Random bytes, and valid messages with one bit flipped, are all rejected and leave the state unchanged.
+#[test]
+fn corrupt_datagrams_are_rejected() {
+    let mut sim = Simulation::new(4);
+    let nodes = start_cluster(&mut sim, 3, &config());
+    let valid_datagram = syn_requesting_everything();
+    let state_hash = sim.core(nodes[0]).state_hash();
+    let counts_before = sim.counts();
+    for bit in 0..8 * valid_datagram.len() {
+        let mut bytes = valid_datagram.clone();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        sim.inject(nodes[0], nodes[1].address(), &bytes);
+        let mut noise = Writer::default();
+        noise.write_u64((bit as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        sim.inject(nodes[0], nodes[1].address(), &noise.into_bytes());
+    }
+    assert_eq!((sim.counts() - counts_before).refused, 16 * valid_datagram.len() as u64);
+    assert_eq!(sim.core(nodes[0]).state_hash(), state_hash);
+}
+
+/// Large state is fetched only from validated addresses, so a forged offer cannot direct streams or extra
+/// traffic at a victim.
+#[test]
+fn forged_offer_of_large_state_triggers_no_fetch() {
+    let mut sim = Simulation::new(5);
+    let nodes = start_cluster(&mut sim, 3, &config());
+    let victim = sim.start("victim", Config::new("another"), &[]);
+    sim.network.streams = StreamFault::Refused;
+    let heartbeat_state =
+        HeartbeatState { generation: Generation(1_799_999_999_000), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
+    let mut bytes_sent = 0;
+    for turn in 0..60 {
+        let digest_entry = |offset: u64| DigestEntry {
+            id: NodeId(1_000 + 10 * turn + offset),
+            generation: Generation(5),
+            max: Version(5),
+        };
+        let batch = DeltaBatch { large: (0..4).map(digest_entry).collect(), ..DeltaBatch::default() };
+        let bytes =
+            MessageCodec::new("test").encode(&Message { sender, exchange: 7, body: Body::Ack2(batch) });
+        sim.inject(nodes[0], victim.address(), &bytes);
+        bytes_sent += bytes.len() as u64;
+        sim.run(SECOND);
+    }
+    assert!(sim.received_bytes(victim) <= 3 * bytes_sent, "{} for {bytes_sent}", sim.received_bytes(victim));
+    assert_eq!(sim.counts().streams, 0);
+}
+
+/// Thousands of datagrams spoofed from a healthy node's address do not use up the budget that the node's own
+/// messages need, so it is never marked as unreachable.
+#[test]
+fn flood_spoofed_from_a_members_address_does_not_make_it_unreachable() {
+    let mut sim = Simulation::new(6);
+    let nodes = start_cluster(&mut sim, 5, &config());
+    for _ in 0..1_000 {
+        for &node in nodes.iter().filter(|node| **node != nodes[1]) {
+            for _ in 0..10 {
+                sim.inject(node, nodes[1].address(), &syn_requesting_everything());
+            }
+        }
+        sim.run(SECOND / 50);
+    }
+    for &node in &nodes {
+        assert_eq!(crate::member_state(&sim, node, nodes[1]), Some(tidings_core::MemberState::Live));
+        let is_conviction = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
+        assert!(!sim.events(node).iter().any(|(_, event)| is_conviction(&event.kind)));
+    }
+}

@@ -1,0 +1,159 @@
+//! Proves that the invariant checker works, by mutation testing.
+//!
+//! For each promise in PROTOCOL.md, a fault that violates it is planted in the core, and a randomly generated
+//! scenario must expose that fault within 1,500 seeds. Test names start with the promise's number.
+
+use tidings_core::{PlantedFault, plant};
+use tidings_sim::checker::Promise;
+use tidings_sim::scenario::{Scenario, run};
+use tidings_sim::swarm::generate_scenario;
+
+/// The number of random seeds to try before a fault counts as undetected.
+const MAX_SEEDS: u64 = 1_500;
+
+/// A guard that keeps a fault planted in all code that this thread runs, until the guard is dropped.
+struct PlantedFaultGuard;
+
+impl PlantedFaultGuard {
+    fn new(fault: PlantedFault) -> Self {
+        plant(Some(fault));
+        Self
+    }
+}
+
+impl Drop for PlantedFaultGuard {
+    fn drop(&mut self) {
+        plant(None);
+    }
+}
+
+/// Asserts that with `fault` planted, some seed's first violation is of `promise`.
+///
+/// `known_seed` has exposed the fault before, so it is tried first. The other seeds are a fallback for when a
+/// protocol change has altered that run.
+fn assert_fault_is_detected(fault: PlantedFault, promise: Promise, known_seed: u64) {
+    let guard = PlantedFaultGuard::new(fault);
+    let mut other_violations = Vec::new();
+    for seed in std::iter::once(known_seed).chain(0..MAX_SEEDS) {
+        match run(&generate_scenario(seed)).broken {
+            Some(violation) if violation.promise == promise => {
+                eprintln!("{fault:?}: {promise} by seed {seed}: {}", violation.what);
+                return;
+            }
+            Some(violation) => {
+                other_violations.push(format!("{} by seed {seed}: {}", violation.promise, violation.what));
+            }
+            None => {}
+        }
+    }
+    drop(guard);
+    panic!("{fault:?} is not found as {promise}; instead: {other_violations:#?}");
+}
+
+macro_rules! fault_detection_tests {
+    ($($name:ident: $fault:ident violates $promise:ident with seed $known_seed:literal;)*) => {$(
+        #[test]
+        fn $name() {
+            assert_fault_is_detected(PlantedFault::$fault, Promise::$promise, $known_seed);
+        }
+    )*};
+}
+
+fault_detection_tests! {
+    s1_detects_relay_that_rewrites_versions: RelayRewritesVersions violates S1 with seed 0;
+    s2_detects_node_that_applies_stale_delta: AppliesStaleDelta violates S2 with seed 0;
+    s3_detects_node_that_reuses_version: ReusesVersion violates S3 with seed 1;
+    s4_detects_node_that_omits_tombstones: OmitsTombstones violates S4 with seed 2;
+    s4_detects_node_that_omits_ttl: OmitsTtl violates S4 with seed 3;
+    s4_detects_node_that_keeps_ephemeral_keys_after_leave: KeepsEphemeralKeysAfterLeave violates S4 with seed 8;
+    s5_detects_node_that_revives_departed_node: RevivesDepartedNode violates S5 with seed 3;
+    s5_detects_node_that_revives_forgotten_node: RevivesForgottenNode violates S5 with seed 125;
+    s5_detects_node_that_backdates_death_certificate: BackdatesDeathCertificate violates S5 with seed 3;
+    s6_detects_node_that_applies_delta_to_own_state: AppliesDeltaToOwnState violates S6 with seed 1;
+    s6_detects_node_that_bumps_heartbeat_twice: BumpsHeartbeatTwice violates S6 with seed 0;
+    s6_detects_node_that_decreases_heartbeat: DecreasesHeartbeat violates S6 with seed 0;
+    s6_detects_node_that_bumps_generation_without_claim: BumpsGenerationWithoutClaim violates S6 with seed 0;
+    s6_detects_node_that_ignores_request_watermark: IgnoresRequestWatermark violates S6 with seed 173;
+    s6_detects_node_that_writes_outcome_before_change: WritesOutcomeBeforeChange violates S6 with seed 5;
+    s7_detects_node_that_applies_delta_across_gap: AppliesDeltaAcrossGap violates S7 with seed 0;
+    s7_detects_node_that_halves_ttl: HalvesTtl violates S7 with seed 0;
+    s8_detects_node_that_accepts_foreign_cluster: AcceptsForeignCluster violates S8 with seed 14;
+    s9_detects_node_that_reuses_generation: ReusesGeneration violates S9 with seed 2;
+    s9_detects_node_that_persists_ephemeral_keys: PersistsEphemeralKeys violates S9 with seed 68;
+    s10_detects_node_that_panics_on_unsolicited_ack: PanicsOnUnsolicitedAck violates S10 with seed 0;
+    s11_detects_node_that_omits_reset_events: OmitsResetEvents violates S11 with seed 3;
+    s11_detects_node_that_omits_unreachable_event: OmitsUnreachableEvent violates S11 with seed 1;
+    s11_detects_node_that_omits_restart_event: OmitsRestartEvent violates S11 with seed 2;
+    s11_detects_node_that_duplicates_reset_events: DuplicatesResetEvents violates S11 with seed 1;
+    s11_detects_node_that_reports_wrong_outcome_version: ReportsWrongOutcomeVersion violates S11 with seed 5;
+    s12_detects_node_that_reuses_topic_slot_early: ReusesTopicSlotEarly violates S12 with seed 1;
+    s12_detects_node_that_omits_topic_gap: OmitsTopicGap violates S12 with seed 7;
+    s12_detects_node_that_reuses_sequence_numbers: ReusesSequenceNumbers violates S12 with seed 16;
+    s13_detects_announcement_waiting_for_disk: AnnouncementWaitsForDisk violates S13 with seed 76;
+    s14_detects_node_that_yields_name_to_replaced_process: YieldsNameToReplacedProcess violates S14 with seed 28;
+    l1_detects_node_that_never_relays_some_owners: NeverRelaysSomeOwners violates L1 with seed 88;
+    l1_detects_node_that_relies_on_stale_sketch: ReliesOnStaleSketch violates L1 with seed 93;
+    l2_detects_node_that_stops_contacting_seeds: StopsContactingSeeds violates L2 with seed 4;
+    l3_detects_node_that_never_revives_unreachable_node: NeverRevivesUnreachableNode violates L3 with seed 1;
+    l4_detects_node_that_starves_small_deltas: StarvesSmallDeltas violates L4 with seed 1;
+    l5_detects_node_that_keeps_refuted_evidence: KeepsRefutedEvidence violates L5 with seed 1;
+    l5_detects_probe_timeout_that_ignores_rtt: ProbeTimeoutIgnoresRtt violates L5 with seed 145;
+    f1_detects_node_that_never_convicts_some_nodes: NeverConvictsSomeNodes violates F1 with seed 5;
+    f1_detects_node_that_waits_for_crashed_witnesses: WaitsForCrashedWitnesses violates F1 with seed 44;
+    f2_detects_node_that_convicts_after_one_failed_probe: ConvictsAfterOneFailedProbe violates F2 with seed 7;
+    f2_detects_node_that_forgets_live_node: ForgetsLiveNode violates F2 with seed 61;
+    f2_detects_node_that_convicts_on_single_report: ConvictsOnSingleReport violates F2 with seed 27;
+    f3_detects_node_that_ignores_local_pause: IgnoresLocalPause violates F3 with seed 19;
+    f4_detects_node_that_skips_flap_damping: SkipsFlapDamping violates F4 with seed 20;
+    f5_detects_node_that_counts_known_heartbeat_as_contact: CountsKnownHeartbeatAsContact violates F5 with seed 26;
+    f5_detects_node_that_revives_on_old_heartbeat: RevivesOnOldHeartbeat violates F5 with seed 92;
+    f5_detects_node_that_ignores_introduced_verdicts: IgnoresIntroducedVerdicts violates F5 with seed 238;
+    f6_detects_node_that_skips_leave_confirmation: SkipsLeaveConfirmation violates F6 with seed 3;
+    b1_detects_node_that_duplicates_recent_changes: DuplicatesRecentChanges violates B1 with seed 0;
+    b1_detects_node_that_ignores_byte_limit: IgnoresByteLimit violates B1 with seed 22;
+    b2_detects_node_that_overfills_datagrams: OverfillsDatagrams violates B2 with seed 0;
+    b3_detects_node_that_skips_probe_backoff: SkipsProbeBackoff violates B3 with seed 14;
+    b3_detects_node_that_ignores_rumor_budget: IgnoresRumorBudget violates B3 with seed 25;
+    b3_detects_topics_sharing_rumor_budget: TopicsShareRumorBudget violates B3 with seed 2;
+    b5_detects_node_that_leaks_exchanges: LeaksExchanges violates B5 with seed 0;
+}
+
+/// Five of a hundred nodes receive nothing for twenty seconds out of every forty. Their reports about other
+/// nodes must not count as evidence.
+#[test]
+fn f2_detects_trusting_reports_from_nodes_that_receive_nothing() {
+    let (cut_off, healthy): (Vec<_>, Vec<_>) = (0..100).partition(|node| *node < 5);
+    let links = format!("do = \"one-way\"\nfrom = {healthy:?}\nto = {cut_off:?}\n");
+    let scenario_toml = format!(
+        "name = \"deaf\"\nnodes = 100\nchaos = \"60s\"\n[[step]]\nat = \"10s\"\nfor = \"20s\"\nevery = \"40s\"\n{links}"
+    );
+    let scenario = Scenario::parse(&scenario_toml).expect("a scenario");
+    let violated_promise = || run(&scenario).broken.map(|violation| violation.promise);
+    assert_eq!(violated_promise(), None);
+    let _guard = PlantedFaultGuard::new(PlantedFault::TrustsIsolatedReporters);
+    assert_eq!(violated_promise(), Some(Promise::F2));
+}
+
+/// Three hundred nodes share one host, and get only 1.5 % of its CPU time for twenty seconds.
+#[test]
+fn l6_detects_overload_that_outlasts_its_cause() {
+    let scenario_toml = "name = \"overload\"\nnodes = 300\nchaos = \"40s\"\n\
+                    [[step]]\nat = \"10s\"\nfor = \"20s\"\ndo = \"overload\"\nleft = 0.015\n";
+    let scenario = Scenario::parse(scenario_toml).expect("a scenario");
+    let violated_promise = || run(&scenario).broken.map(|violation| violation.promise);
+    assert_eq!(violated_promise(), None);
+    let _guard = PlantedFaultGuard::new(PlantedFault::IgnoresLocalHealth);
+    assert_eq!(violated_promise(), Some(Promise::L6));
+}
+
+/// With more nodes than `max_nodes`, the cluster cannot merge (which violates L2), but no node may exceed the
+/// limit (B1).
+#[test]
+fn b1_detects_exceeding_the_node_limit() {
+    let scenario =
+        Scenario::parse("name = \"few\"\nnodes = 6\nchaos = \"5s\"\nmax-nodes = 4\n").expect("a scenario");
+    let violated_promise = |scenario: &Scenario| run(scenario).broken.map(|violation| violation.promise);
+    assert_eq!(violated_promise(&scenario), Some(Promise::L2));
+    let _guard = PlantedFaultGuard::new(PlantedFault::IgnoresNodeLimit);
+    assert_eq!(violated_promise(&scenario), Some(Promise::B1));
+}

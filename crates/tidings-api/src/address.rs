@@ -88,7 +88,7 @@ fn parse_http_address(text: &str, has_certificate: bool) -> Option<SocketAddr> {
         text.strip_prefix("http://").or_else(|| text.strip_prefix("https://").filter(|_| has_certificate));
     let authority =
         without_scheme.map(|without_scheme| without_scheme.strip_suffix('/').unwrap_or(without_scheme));
-    tidings::parse_address(authority.unwrap_or(text), 8435)
+    tidings::config::parse_address(authority.unwrap_or(text), 8435)
 }
 
 /// Rewrites an IPv6 address with a port but without brackets, so that `::1:80` becomes `[::1]:80`. Returns

@@ -1,7 +1,17 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
 
-use crate::*;
 use std::time::Duration;
+
+use crate::{Accept, DecodeError, Initiate, JavaString, Member, ReplicaLag};
+
+pub use crate::{
+    DecodeError as Invalid, FrameDecoder as Frames, JavaString as Text, MAX_MEMBERS as MEMBERS,
+    MAX_MESSAGING_VERSION as HIGHEST, MIN_MESSAGING_VERSION as LOWEST, ReplicaLag as Behind,
+    SILENCE_TIMEOUT as SILENCE, encode_frame as frame,
+};
 
 #[doc(hidden)]
 impl JavaString {

@@ -23,6 +23,9 @@ pub use member::{Member, ReplicaLag, Status, value};
 pub use message::{Body, Digest, Message, State};
 pub use observer::{Change, DISCONNECT_AFTER, Event, Identity, MAX_MEMBERS, Observer, SILENCE_TIMEOUT};
 
+#[doc(hidden)]
+pub use compat::*;
+
 /// An error in decoding a handshake, a frame or a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -47,11 +50,3 @@ pub enum DecodeError {
         highest: u8,
     },
 }
-
-// Aliases that keep programs written for earlier releases compiling.
-#[doc(hidden)]
-pub use {
-    DecodeError as Invalid, FrameDecoder as Frames, JavaString as Text, MAX_MEMBERS as MEMBERS,
-    MAX_MESSAGING_VERSION as HIGHEST, MIN_MESSAGING_VERSION as LOWEST, ReplicaLag as Behind,
-    SILENCE_TIMEOUT as SILENCE, encode_frame as frame,
-};

@@ -74,7 +74,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             let key_file_text = read_key_file(file)?;
             let client = new_client(client_args)?;
             client.put("/v1/keyring", key_file_text.as_bytes(), None)?;
-            let fingerprints = tidings::fingerprints(&key_file_text)
+            let fingerprints = tidings::config::fingerprints(&key_file_text)
                 .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
             wait_for_propagation(&client, client_args.print.output, |keys| {
                 fingerprints.iter().all(|fingerprint| keys.contains(fingerprint))
@@ -108,7 +108,7 @@ impl KeySelector {
             return Ok(text.to_ascii_lowercase());
         }
         let file = Path::new(text);
-        let fingerprints = tidings::fingerprints(&read_key_file(file)?)
+        let fingerprints = tidings::config::fingerprints(&read_key_file(file)?)
             .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
         match fingerprints.as_slice() {
             [fingerprint] => Ok(fingerprint.clone()),

@@ -1,13 +1,41 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
 
-use crate::wire::Reader;
-use crate::wire::WireError;
-use crate::wire::Writer;
-use crate::*;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
+
+use crate::wire::Reader;
+use crate::wire::WireError;
+use crate::wire::Writer;
+use crate::{
+    BookkeepingStats, CompactDuration, Config, DeathCertificate, Delivery, Delta, DigestEntry, ForgottenNode,
+    Generation, Gossiper, Heartbeat, HeartbeatState, IncomingRequest, Interner, Introduction, Key, Lifetime,
+    MemberState, MessageCodec, Moment, NameConflict, NodeId, NodeName, NodeState, PersistMark,
+    PreloadedMembers, PublishError, PublisherSummary, QueryId, Replica, Request, RequestId, RequestOutcome,
+    Rng, SavedChanges, SavedState, Snapshot, Summary, Time, Topic, TopicReader, UnansweredReason,
+    UnresponsiveNodes, Value, Version, WriteError, WriteQuota,
+};
+
+pub use crate::{
+    ABSENT_REVISION as NOTHING, AddressFamily as Reach, ApplyOutcome as Applied, ArrivalPath as Way,
+    BookkeepingStats as Load, CheckResponse as Seen, CompactDuration as Age, DeathCertificate as Certificate,
+    DeltaBatch as News, DeltaSpan as Span, DigestEntry as Line, DigestFingerprints as Marks,
+    DigestWindow as Window, ForgottenNode as Forgotten, GenerationRefusal as Refusal,
+    HeartbeatEntry as HeadLine, HeartbeatState as Head, IncomingRequest as Question, MemberState as Standing,
+    MessageCodec as Seal, MessageSource as Peer, NameConflict as Conflict, NameHolder as Namesake,
+    NodeView as View, ParseModeError as UnknownMode, PersistRequest as Persist, PhiBreakdown as Suspected,
+    PreloadedMembers as Acquaintances, ProcessId as Instance, PublisherSummary as Published,
+    QueryReply as Reply, RejectedMessageError as Rejected, RemovedNode as Removed, ReplyReceipt as Receipt,
+    RequestOutcome as Outcome, RequestPolicy as Policy, Revision as Stamp, RumorSpread as Mongering,
+    RumorSpreadError as MongeringError, RumorStopRule as Stop, SavePayload as SaveWhat, SaveRequest as Save,
+    SavedState as Saved, ShortHeartbeat as Beat, ShortHeartbeats as Beats, SketchCell as Cell,
+    StateSize as Limits, TraceArrival as Arrival, UnansweredReason as Unanswered, UnreachableCause as Cause,
+    UnresponsiveNodes as Silence, VersionedValue as Shown, WriteQuota as Share,
+};
 
 #[doc(hidden)]
 impl Gossiper {

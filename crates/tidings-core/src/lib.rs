@@ -139,25 +139,5 @@ pub use wire::message::{
 };
 pub use wire::transport::{MessageSource, RejectedMessageError, StreamEnd, StreamId, Transmit};
 
-// Aliases of these types, which programs use.
-pub use {
-    DeathCertificate as Certificate, DigestEntry as Line, HeartbeatEntry as HeadLine, HeartbeatState as Head,
-    MemberState as Standing, ProcessId as Instance, Revision as Stamp, RumorSpread as Mongering,
-    RumorSpreadError as MongeringError, ShortHeartbeat as Beat, ShortHeartbeats as Beats,
-};
-
-// Earlier names, which programs may still use.
 #[doc(hidden)]
-pub use {
-    ABSENT_REVISION as NOTHING, AddressFamily as Reach, ApplyOutcome as Applied, ArrivalPath as Way,
-    BookkeepingStats as Load, CheckResponse as Seen, CompactDuration as Age, DeltaBatch as News,
-    DeltaSpan as Span, DigestFingerprints as Marks, DigestWindow as Window, ForgottenNode as Forgotten,
-    GenerationRefusal as Refusal, IncomingRequest as Question, MessageCodec as Seal, MessageSource as Peer,
-    NameConflict as Conflict, NameHolder as Namesake, NodeView as View, ParseModeError as UnknownMode,
-    PersistRequest as Persist, PhiBreakdown as Suspected, PreloadedMembers as Acquaintances,
-    PublisherSummary as Published, QueryReply as Reply, RejectedMessageError as Rejected,
-    RemovedNode as Removed, ReplyReceipt as Receipt, RequestOutcome as Outcome, RequestPolicy as Policy,
-    RumorStopRule as Stop, SavePayload as SaveWhat, SaveRequest as Save, SavedState as Saved,
-    SketchCell as Cell, StateSize as Limits, TraceArrival as Arrival, UnansweredReason as Unanswered,
-    UnreachableCause as Cause, UnresponsiveNodes as Silence, VersionedValue as Shown, WriteQuota as Share,
-};
+pub use compat::*;

@@ -1,8 +1,19 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
 
-use crate::*;
 use std::net::SocketAddr;
+
 use tidings_core::Moment;
+
+use crate::{
+    DatagramCipher, DecryptError, Fingerprint, Key, KeyError, KeyHint, Keyring, KeyringError, StreamCipher,
+};
+
+pub use crate::{
+    DATAGRAM_OVERHEAD_BYTES as MORE, DatagramCipher as Datagrams, DecryptError as Refused, KeyHint as Note,
+};
 
 #[doc(hidden)]
 impl KeyHint {

@@ -32,6 +32,9 @@ mod streams;
 pub use datagrams::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher, KeyHint};
 pub use keys::{Fingerprint, Key, KeyError, Keyring, KeyringError};
 pub use streams::StreamCipher;
+
+#[doc(hidden)]
+pub use compat::*;
 use tidings_core::wire::WireError;
 
 /// The reason why a received datagram or stream was rejected.
@@ -79,9 +82,3 @@ impl DecryptError {
 /// The first byte of every encrypted datagram and stream. A plaintext datagram starts with `T`, and a
 /// plaintext stream with zero.
 pub const MAGIC: u8 = b'E';
-
-// Names from earlier releases, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use {
-    DATAGRAM_OVERHEAD_BYTES as MORE, DatagramCipher as Datagrams, DecryptError as Refused, KeyHint as Note,
-};

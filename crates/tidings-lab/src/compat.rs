@@ -1,6 +1,15 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
 
-use crate::*;
+use crate::{Experiment, ExperimentDescription, Figure, Findings, Lab, Row, SpreadSettings};
+
+pub use crate::{
+    ExperimentDescription as Text, SeriesStyle as Marks, SpreadSettings as Spread,
+    UnknownExperimentError as Unknown, render_html_report as report, render_markdown_page as book,
+    render_page_figures as pictures,
+};
 
 #[doc(hidden)]
 impl Findings {

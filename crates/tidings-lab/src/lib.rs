@@ -74,10 +74,5 @@ pub use markdown::{render_markdown_page, render_page_figures};
 pub use runner::{Lab, Progress};
 pub use spread::SpreadSettings;
 
-// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
-pub use {
-    ExperimentDescription as Text, SeriesStyle as Marks, SpreadSettings as Spread,
-    UnknownExperimentError as Unknown, render_html_report as report, render_markdown_page as book,
-    render_page_figures as pictures,
-};
+pub use compat::*;

@@ -1,14 +1,29 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tidings_core::{Member, Moment, NodeName, UnresponsiveNodes, Value};
 
 use crate::limit::Ledger;
 use crate::limit::Quota;
 use crate::wave::SpreadEstimate;
 use crate::wave::SpreadModel;
-use crate::*;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::time::Duration;
-use tidings_core::{Member, Moment, NodeName, UnresponsiveNodes, Value};
+use crate::{
+    Assignment, BoundedLoadRing, ClientKind, Directory, Instance, Label, Load, LookupError, NodeDescription,
+    Picker, Registration, Ring, RingMemberSpec, TrafficShare, ZoneAwarePicker, ZonePreference,
+};
+
+pub use crate::{
+    Assignment as Taken, BalancingStrategy as By, BoundedLoadRing as Bounded, ClientKind as Asker,
+    LookupError as Unnamed, NodeDescription as About, ParseStrategyError as UnknownBy,
+    RingMemberSpec as Share, TrafficShare as Portion, ZoneAwarePicker as Chooser, ZonePreference as Within,
+    clear_drained as returned, collect_instances as instances, mark_drained as drained,
+};
 
 #[doc(hidden)]
 impl NodeDescription {

@@ -43,11 +43,5 @@ pub use ring::{Ring, RingMemberSpec};
 pub use zone_picker::ZoneAwarePicker;
 pub use zone_routing::{TrafficShare, ZonePreference};
 
-// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
-pub use {
-    Assignment as Taken, BalancingStrategy as By, BoundedLoadRing as Bounded, ClientKind as Asker,
-    LookupError as Unnamed, NodeDescription as About, ParseStrategyError as UnknownBy,
-    RingMemberSpec as Share, TrafficShare as Portion, ZoneAwarePicker as Chooser, ZonePreference as Within,
-    clear_drained as returned, collect_instances as instances, mark_drained as drained,
-};
+pub use compat::*;

@@ -22,6 +22,7 @@
 //! assert!(elapsed.is_some());
 //! ```
 
+mod compat;
 pub mod swarm;
 
 pub use tidings_lab as lab;
@@ -32,10 +33,5 @@ pub use tidings_world::{
     model, scenario,
 };
 
-// Former names, kept so that existing programs still compile.
 #[doc(hidden)]
-pub use {
-    CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,
-    PausedDelivery as Arrivals, PerMille as Share, RequestAnswer as Answer, SubscriberId as Subscriber,
-    TrafficCounts as Counts,
-};
+pub use compat::*;

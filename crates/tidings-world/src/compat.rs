@@ -1,13 +1,24 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tidings_core::{Config, Gossiper};
+use tidings_encryption::Keyring;
 
 use crate::checker::Violation;
 use crate::scenario::Action;
 use crate::scenario::Scenario;
-use crate::*;
-use std::net::SocketAddr;
-use std::time::Duration;
-use tidings_core::{Config, Gossiper};
-use tidings_encryption::Keyring;
+use crate::{Host, HostId, Network, NodeIndex, Rule, RuleId, Simulation};
+
+pub use crate::{
+    CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,
+    PausedDelivery as Arrivals, PerMille as Share, RequestAnswer as Answer, SubscriberId as Subscriber,
+    TrafficCounts as Counts,
+};
 
 #[doc(hidden)]
 impl Host {

@@ -32,10 +32,5 @@ pub use node::{DiskAfterCrash, NodeIndex, PausedDelivery, RequestAnswer};
 pub use simulation::{CapturedDatagram, Simulation};
 pub use topics::SubscriberId;
 
-// Aliases that keep code written against the earlier names compiling.
 #[doc(hidden)]
-pub use {
-    CapturedDatagram as Captured, DiskAfterCrash as Disk, LinkFault as Trouble, NodeIndex as Place,
-    PausedDelivery as Arrivals, PerMille as Share, RequestAnswer as Answer, SubscriberId as Subscriber,
-    TrafficCounts as Counts,
-};
+pub use compat::*;

@@ -53,7 +53,7 @@ pub(crate) const DEFAULT_INTERNODE_PORT: u16 = 7000;
 /// Parses an IP address with an optional port. An IPv6 address without a port needs no brackets.
 fn parse_ip_address(text: &str, default_port: u16) -> Option<SocketAddr> {
     let parse_without_port = || text.parse::<IpAddr>().ok().map(|ip| (ip, default_port).into());
-    tidings::parse_address(text, default_port).or_else(parse_without_port)
+    tidings::config::parse_address(text, default_port).or_else(parse_without_port)
 }
 
 pub(crate) fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {

@@ -37,7 +37,7 @@ impl ServiceRegistry {
         service: &Label,
         id: &Label,
         timeout: Duration,
-    ) -> Result<Option<tidings::DrainReport>, Error> {
+    ) -> Result<Option<tidings::services::DrainReport>, Error> {
         let instance_key = (service.clone(), id.clone());
         let mut entries = self.entries.lock().await;
         let Some(old_entry) = entries.get(&instance_key) else { return Ok(None) };

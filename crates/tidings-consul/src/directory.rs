@@ -1,7 +1,9 @@
-//! What an agent knows of the instances of all nodes, and when it noticed their last changes.
+//! The agent's view of all nodes' service instances, with the indexes that Consul's blocking queries wait on.
 //!
-//! An index is a time: the milliseconds of this agent's clock when it noticed the last change, and always more than before. So
-//! it needs no disk, and after a restart it is above all of the life before. Agents don't agree on it.
+//! Consul's indexes come from its Raft log. Here an index is the time in milliseconds at which this agent
+//! noticed a change, raised if necessary so that it always increases. It therefore needs no storage, and
+//! after a restart it is above those of the previous incarnation. Indexes from different agents cannot be
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,25 +16,25 @@ use crate::check::Status;
 use crate::instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
 use crate::names;
 
-/// A node that has not left.
+/// A cluster member that has not left, which Consul clients see as a node in the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
-    /// Where it is.
+    /// The node's IP address.
     pub address: IpAddr,
-    /// Whether it runs and answers.
+    /// Whether the node is running and reachable, which determines its `serfHealth` check.
     pub is_up: bool,
 }
 
-/// An instance of any node, as Consul's clients see it.
+/// A service instance on any node, as Consul clients see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CatalogInstance {
     pub(crate) service: ConsulService,
-    /// Whether its address is that of its node.
+    /// Whether the instance has no address of its own, so that responses show its node's address instead.
     pub(crate) uses_node_address: bool,
     pub(crate) checks: Vec<CheckResult>,
 }
 
-/// The result of a check.
+/// The gossiped result of one health check of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct CheckResult {
     pub(crate) id: String,
@@ -43,204 +45,237 @@ pub(crate) struct CheckResult {
     pub(crate) notes: String,
 }
 
-/// A node, and the key of an instance there.
+/// The identity of an instance in the directory: its node's name, and the key under which that node
+/// registered it.
 type NodeAndKey = (String, String);
 
-/// The form of a service's name under which it is looked up. Consul ignores case there, but shows each instance with the
-/// spelling that it was registered with.
+/// Returns the lower-case form under which a service's name is looked up. Consul ignores case in lookups, but
+/// shows each instance with the spelling that it was registered with.
 pub(crate) fn fold_case(name: &str) -> String {
     name.to_lowercase()
 }
 
-/// A service, in all spellings of its name.
+/// The instances and the blocking-query index of one service, across all spellings of its name.
 #[derive(Debug, Default)]
 struct ServiceIndex {
     modify_index: u64,
-    /// Its instances. Without any, only the index is kept.
+    /// The service's instances. An entry without instances is kept for the sake of its index.
     instance_keys: BTreeSet<NodeAndKey>,
 }
 
-/// What an agent knows of the instances of all nodes.
+/// An agent's view of all nodes and their service instances, from which it answers Consul's read requests.
 #[derive(Debug)]
 pub struct Directory {
     pub(crate) local_node: String,
     pub(crate) datacenter: String,
     pub(crate) hosts: BTreeMap<String, Host>,
+    /// Each instance, with the version of the write that it was parsed from.
     instances: BTreeMap<NodeAndKey, (u64, CatalogInstance)>,
-    /// By their names in lower case.
+    /// The services, keyed by their names in lower case.
     services: BTreeMap<String, ServiceIndex>,
-    /// The index of all that has never changed, and the newest one.
+    /// The index reported for services that have no entry in `services`.
     base_index: u64,
+    /// The index of the most recent change to any service or node.
     latest_index: u64,
-    /// The services that changed since they were [taken](Self::take_changes).
+    /// The services that have changed since the last call to [`Self::take_changes`].
     changed_services: BTreeSet<String>,
 }
 
-/// Of how many services without instances an index is kept.
+/// The number of entries in `services`, beyond the number of instances, at which the services without
+/// instances are dropped. This bounds the memory used to remember their indexes.
 const MAX_EMPTY_SERVICES: usize = 10_000;
 
-/// What a question is about, which says when it is answered.
+/// The data that a blocking query watches, which determines the changes that wake it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchScope {
-    /// A service. A [`Question`](crate::Question) has its name in lower case.
+    /// One service. A parsed [`ReadRequest`](crate::ReadRequest) gives the name in lower case.
     Service(String),
     /// All services and nodes.
     All,
-    /// What no agent of Tidings has, and so never changes.
+    /// Data that Tidings does not have, such as Consul's key-value store, and that therefore never changes.
     Nothing,
 }
 
 impl Directory {
-    /// The directory of the agent at the node `me`, which began at `now`, in milliseconds. It knows nothing yet.
+    /// Creates an empty directory for the agent of `local_node`. `now_ms`, the time in milliseconds since the
+    /// Unix epoch, becomes the initial index.
     #[must_use]
-    pub fn new(me: &str, datacenter: &str, now: u64) -> Self {
-        let me = me.to_owned();
-        let datacenter = datacenter.to_owned();
-        let (hosts, entries, services, changes) = Default::default();
+    pub fn new(local_node: &str, datacenter: &str, now_ms: u64) -> Self {
         Self {
-            local_node: me,
-            datacenter,
-            hosts,
-            instances: entries,
-            services,
-            base_index: now.max(1),
-            latest_index: now.max(1),
-            changed_services: changes,
+            local_node: local_node.to_owned(),
+            datacenter: datacenter.to_owned(),
+            hosts: BTreeMap::new(),
+            instances: BTreeMap::new(),
+            services: BTreeMap::new(),
+            base_index: now_ms.max(1),
+            latest_index: now_ms.max(1),
+            changed_services: BTreeSet::new(),
         }
     }
 
-    /// Sets which nodes there are. Those that have left are not among them.
-    pub fn set_hosts(&mut self, hosts: BTreeMap<String, Host>, now: u64) {
+    /// Replaces the set of nodes, and marks the services on any changed node as changed. `hosts` must not
+    /// include nodes that have left.
+    pub fn set_hosts(&mut self, hosts: BTreeMap<String, Host>, now_ms: u64) {
         if hosts == self.hosts {
             return;
         }
-        let before = std::mem::replace(&mut self.hosts, hosts);
-        let is_other = |node: &String| before.get(node) != self.hosts.get(node);
-        let touched = self.instances.iter().filter(|((node, _), _)| is_other(node));
-        let touched: BTreeSet<_> = touched.map(|(_, (_, entry))| entry.service.name.clone()).collect();
-        self.advance_index(now);
-        for name in touched {
+        let previous_hosts = std::mem::replace(&mut self.hosts, hosts);
+        let has_host_changed = |node: &String| previous_hosts.get(node) != self.hosts.get(node);
+        let affected_instances = self.instances.iter().filter(|((node, _), _)| has_host_changed(node));
+        let affected_services: BTreeSet<_> =
+            affected_instances.map(|(_, (_, instance))| instance.service.name.clone()).collect();
+        self.advance_index(now_ms);
+        for name in affected_services {
             self.mark_service_changed(&name);
         }
     }
 
-    /// Takes what a node has under a key: the version of a write, and its value, or `AlwaysEmptyList` if it was deleted.
-    pub fn apply_key_update(&mut self, node: &str, key: &str, version: u64, value: Option<&[u8]>, now: u64) {
+    /// Applies a write to one of `node`'s keys. `value` is `None` if the key was deleted. Keys that are not
+    /// service registrations are ignored.
+    pub fn apply_key_update(
+        &mut self,
+        node: &str,
+        key: &str,
+        version: u64,
+        value: Option<&[u8]>,
+        now_ms: u64,
+    ) {
         if Registration::parse_key(key).is_none() {
             return;
         }
-        let place = (node.to_owned(), key.to_owned());
-        let entry = value.and_then(|value| CatalogInstance::from_key_value(key, value));
-        let before = match &entry {
-            Some(entry) => self.instances.insert(place.clone(), (version, entry.clone())),
-            None => self.instances.remove(&place),
+        let instance_key = (node.to_owned(), key.to_owned());
+        let instance = value.and_then(|value| CatalogInstance::from_key_value(key, value));
+        let previous = match &instance {
+            Some(instance) => self.instances.insert(instance_key.clone(), (version, instance.clone())),
+            None => self.instances.remove(&instance_key),
         };
-        let before = before.map(|(_, entry)| entry);
-        if before == entry {
+        let previous = previous.map(|(_, instance)| instance);
+        if previous == instance {
             return;
         }
-        self.advance_index(now);
-        if let Some(before) = before {
-            self.mark_service_changed(&before.service.name).instance_keys.remove(&place);
+        self.advance_index(now_ms);
+        if let Some(previous) = previous {
+            self.mark_service_changed(&previous.service.name).instance_keys.remove(&instance_key);
         }
-        if let Some(entry) = entry {
-            self.mark_service_changed(&entry.service.name).instance_keys.insert(place);
+        if let Some(instance) = instance {
+            self.mark_service_changed(&instance.service.name).instance_keys.insert(instance_key);
         }
         if self.services.len() > MAX_EMPTY_SERVICES + self.instances.len() {
-            // An unknown service has the newest index from now on, so that none goes back.
-            self.services.retain(|_, named| !named.instance_keys.is_empty());
+            // Unknown services get the latest index from now on, so that no dropped service's index
+            // decreases.
+            self.services.retain(|_, service_index| !service_index.instance_keys.is_empty());
             self.base_index = self.latest_index;
         }
     }
 
-    /// Drops all keys but these, after some events were missed.
-    pub fn retain_keys(&mut self, there: &BTreeSet<(String, String)>, now: u64) {
-        let gone: Vec<_> = self.instances.keys().filter(|place| !there.contains(place)).cloned().collect();
-        for (node, key) in gone {
-            self.apply_key_update(&node, &key, 0, None, now);
+    /// Removes every instance whose node and key are not in `keys_to_keep`. Use this to resynchronise after
+    /// missing events.
+    pub fn retain_keys(&mut self, keys_to_keep: &BTreeSet<(String, String)>, now_ms: u64) {
+        let stale_keys: Vec<_> = self
+            .instances
+            .keys()
+            .filter(|instance_key| !keys_to_keep.contains(instance_key))
+            .cloned()
+            .collect();
+        for (node, key) in stale_keys {
+            self.apply_key_update(&node, &key, 0, None, now_ms);
         }
     }
 
-    /// Drops all keys of a node that was forgotten.
-    pub fn forget_node(&mut self, node: &str, now: u64) {
-        let there = self.instances.keys().filter(|(other, _)| other != node).cloned().collect();
-        self.retain_keys(&there, now);
+    /// Removes all instances of a node that the cluster has forgotten.
+    pub fn forget_node(&mut self, node: &str, now_ms: u64) {
+        let keys_to_keep = self.instances.keys().filter(|(owner, _)| owner != node).cloned().collect();
+        self.retain_keys(&keys_to_keep, now_ms);
     }
 
-    fn advance_index(&mut self, now: u64) {
-        self.latest_index = now.max(self.latest_index + 1);
+    fn advance_index(&mut self, now_ms: u64) {
+        self.latest_index = now_ms.max(self.latest_index + 1);
     }
 
     fn mark_service_changed(&mut self, name: &str) -> &mut ServiceIndex {
         let name = fold_case(name);
         self.changed_services.insert(name.clone());
-        let named = self.services.entry(name).or_default();
-        named.modify_index = self.latest_index;
-        named
+        let service_index = self.services.entry(name).or_default();
+        service_index.modify_index = self.latest_index;
+        service_index
     }
 
-    /// The lower-case names of the services that have changed since this was called last. All services and nodes count as
-    /// changed whenever the [index](Self::index) of [`WatchScope::All`] is another one.
+    /// Returns and clears the lower-case names of the services that have changed since the last call.
+    ///
+    /// Watchers of [`WatchScope::All`] should compare its [index](Self::index) instead, because a node can
+    /// change without affecting any service.
     pub fn take_changes(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.changed_services)
     }
 
-    /// The index of the last change.
+    /// Returns the index of the latest change within `scope`, which is the value of `X-Consul-Index`.
     #[must_use]
-    pub fn index(&self, of: &WatchScope) -> u64 {
-        match of {
-            WatchScope::Service(name) => {
-                self.services.get(&fold_case(name)).map_or(self.base_index, |named| named.modify_index)
-            }
+    pub fn index(&self, scope: &WatchScope) -> u64 {
+        match scope {
+            WatchScope::Service(name) => self
+                .services
+                .get(&fold_case(name))
+                .map_or(self.base_index, |service_index| service_index.modify_index),
             WatchScope::All => self.latest_index,
             WatchScope::Nothing => 1,
         }
     }
 
-    /// The version of a key that was heard last. `AlwaysEmptyList` if there is no instance.
+    /// Returns the version of the latest write applied to `node`'s `key`, or `None` if that key holds no
+    /// instance.
     #[must_use]
     pub fn key_version(&self, node: &str, key: &str) -> Option<u64> {
         self.instances.get(&(node.to_owned(), key.to_owned())).map(|(version, _)| *version)
     }
 
-    /// The key of the instance with this ID at this agent's node.
+    /// Returns the key of the local node's instance with the Consul service ID `id`, or `None` if there is no
+    /// such instance.
     #[must_use]
     pub fn local_instance_key(&self, id: &str) -> Option<&str> {
-        let own = self.instances.iter().filter(|((node, _), _)| *node == self.local_node);
-        own.filter(|(_, (_, entry))| entry.service.id == id).map(|((_, key), _)| key.as_str()).next()
+        let local_instances = self.instances.iter().filter(|((node, _), _)| *node == self.local_node);
+        local_instances
+            .filter(|(_, (_, instance))| instance.service.id == id)
+            .map(|((_, key), _)| key.as_str())
+            .next()
     }
 
-    /// Finds a node by its name in any case. Node names of Tidings may differ in case alone, so an exact match wins.
+    /// Finds a node by name, ignoring case. An exact match wins, because Tidings node names may differ only
+    /// in case.
     pub(crate) fn find_host(&self, name: &str) -> Option<(&String, &Host)> {
-        let in_any_case = || self.hosts.iter().find(|(node, _)| node.eq_ignore_ascii_case(name));
-        self.hosts.get_key_value(name).or_else(in_any_case)
+        let find_ignoring_case = || self.hosts.iter().find(|(node, _)| node.eq_ignore_ascii_case(name));
+        self.hosts.get_key_value(name).or_else(find_ignoring_case)
     }
 
-    /// The instances of a service, or of all, whose nodes have not left.
+    /// Returns the instances of the service `service_name`, or of all services if it is `None`, each with its
+    /// node's name and host. Instances on nodes that have left are omitted.
     pub(crate) fn instances_on_known_hosts<'a>(
         &'a self,
-        name: Option<&str>,
+        service_name: Option<&str>,
     ) -> Vec<(&'a str, &'a Host, &'a CatalogInstance)> {
-        let shown = |((node, _), (_, entry)): (&'a NodeAndKey, &'a (u64, CatalogInstance))| {
-            Some((node.as_str(), self.hosts.get(node)?, entry))
+        let with_host = |((node, _), (_, instance)): (&'a NodeAndKey, &'a (u64, CatalogInstance))| {
+            Some((node.as_str(), self.hosts.get(node)?, instance))
         };
-        match name {
-            None => self.instances.iter().filter_map(shown).collect(),
-            Some(name) => {
-                let places = self
-                    .services
-                    .get(&fold_case(name))
-                    .map(|named| &named.instance_keys)
-                    .into_iter()
-                    .flatten();
-                places.filter_map(|place| shown(self.instances.get_key_value(place)?)).collect()
+        match service_name {
+            None => self.instances.iter().filter_map(with_host).collect(),
+            Some(service_name) => {
+                let Some(service_index) = self.services.get(&fold_case(service_name)) else {
+                    return Vec::new();
+                };
+                let instance_keys = service_index.instance_keys.iter();
+                instance_keys
+                    .filter_map(|instance_key| with_host(self.instances.get_key_value(instance_key)?))
+                    .collect()
             }
         }
     }
 }
 
 impl CatalogInstance {
-    /// Reads the registration of an instance. What Consul's clients wrote is there exactly, and all else as Tidings has it.
+    /// Parses an instance from a gossiped key and value, or returns `None` if they are not a valid
+    /// registration.
+    ///
+    /// An instance registered by a Consul client is reproduced exactly from its `consul` field. Any other is
+    /// translated from the Tidings registration.
     fn from_key_value(key: &str, value: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
         struct ConsulExtension {
@@ -248,25 +283,27 @@ impl CatalogInstance {
             consul: Value,
         }
         let registration = Registration::from_value(&value.into())?;
-        let consul = serde_json::from_slice::<ConsulExtension>(value).ok()?.consul;
-        let mut entry = Self::from_consul_field(&consul)
+        let consul_field = serde_json::from_slice::<ConsulExtension>(value).ok()?.consul;
+        let mut instance = Self::from_consul_field(&consul_field)
             .or_else(|| Self::from_native_registration(key, &registration))?;
         if registration.health == Health::Maintenance {
-            entry.checks.push(CheckResult {
-                id: format!("_service_maintenance:{}", entry.service.id),
+            instance.checks.push(CheckResult {
+                id: format!("_service_maintenance:{}", instance.service.id),
                 name: "Service Maintenance Mode".to_owned(),
                 status: Status::Critical,
                 output: String::new(),
-                notes: maintenance_reason(&entry.service).to_owned(),
+                notes: maintenance_reason(&instance.service).to_owned(),
             });
         }
-        Some(entry)
+        Some(instance)
     }
 
-    /// What one of Consul's clients registered. `AlwaysEmptyList` if it was none, or if another node wrote nonsense.
-    fn from_consul_field(consul: &Value) -> Option<Self> {
-        let service = ConsulService::deserialize(consul).ok()?;
-        let checks = consul.get("Checks").map_or(Ok(Vec::new()), Vec::<CheckResult>::deserialize).ok()?;
+    /// Parses the `consul` field of a registration. Returns `None` if the field is malformed, or is absent
+    /// because no Consul client registered the instance.
+    fn from_consul_field(consul_field: &Value) -> Option<Self> {
+        let service = ConsulService::deserialize(consul_field).ok()?;
+        let checks =
+            consul_field.get("Checks").map_or(Ok(Vec::new()), Vec::<CheckResult>::deserialize).ok()?;
         Some(Self { service, uses_node_address: false, checks })
     }
 
@@ -299,7 +336,7 @@ impl CatalogInstance {
             output: reason.clone().unwrap_or_default(),
             notes: String::new(),
         };
-        // Not all clients look at the address of the node where a service has none.
+        // Not all clients fall back to the node's address when a service has none, so responses fill it in.
         Some(Self { service, uses_node_address: address.is_none(), checks: vec![check] })
     }
 }
@@ -311,53 +348,58 @@ mod tests {
     use super::*;
     use crate::request::ApiRequest;
 
-    fn directory() -> Directory {
+    fn directory_with_two_hosts() -> Directory {
         let mut directory = Directory::new("a", "dc1", 1_000);
-        let host = |last| Host { address: [10, 0, 0, last].into(), is_up: true };
+        let host = |last_octet| Host { address: [10, 0, 0, last_octet].into(), is_up: true };
         directory.set_hosts([("a".to_owned(), host(1)), ("b".to_owned(), host(2))].into(), 1_000);
         directory
     }
 
-    fn ask(directory: &Directory, path: &str) -> Value {
+    fn get_json(directory: &Directory, path: &str) -> Value {
         let path: Vec<_> = path.split('/').map(str::to_owned).collect();
         match ApiRequest::parse("GET", &path, &[], b"", "dc1") {
-            Ok(ApiRequest::Question(question)) => directory.answer(&question).expect("an answer"),
+            Ok(ApiRequest::Question(request)) => directory.answer(&request).expect("an answer"),
             other => panic!("{other:?}"),
         }
     }
 
-    const WEB: &[u8] = br#"{"port": 80, "tags": {"primary": "", "version": "2"}, "zone": "a", "weight": 3}"#;
-    const USER: &[u8] = br#"{"port": 90, "consul": {"ID": "u:1", "Service": "user.rpc", "Checks": [["ttl", "heartbeat", "warning", "slow"]]}}"#;
+    const NATIVE_WEB_REGISTRATION: &[u8] =
+        br#"{"port": 80, "tags": {"primary": "", "version": "2"}, "zone": "a", "weight": 3}"#;
+    const CONSUL_USER_REGISTRATION: &[u8] = br#"{"port": 90, "consul": {"ID": "u:1", "Service": "user.rpc", "Checks": [["ttl", "heartbeat", "warning", "slow"]]}}"#;
 
     #[test]
-    fn instances_of_both_are_there_for_consul() {
-        let mut directory = directory();
-        directory.apply_key_update("b", "service/web/80", 1, Some(WEB), 1_100);
-        directory.apply_key_update("b", "service/user-rpc/u-1", 2, Some(USER), 1_100);
+    fn lists_both_native_and_consul_registrations() {
+        let mut directory = directory_with_two_hosts();
+        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        directory.apply_key_update("b", "service/user-rpc/u-1", 2, Some(CONSUL_USER_REGISTRATION), 1_100);
         directory.apply_key_update("b", "service/web/80/load", 3, Some(b"7"), 1_100);
         assert_eq!(
-            ask(&directory, "catalog/services"),
+            get_json(&directory, "catalog/services"),
             json!({"user.rpc": [], "web": ["primary", "version=2"]})
         );
-        let web = &ask(&directory, "health/service/web")[0];
-        assert_eq!(web["Service"]["Address"], "10.0.0.2", "it has that of its node");
+        let web = &get_json(&directory, "health/service/web")[0];
+        assert_eq!(web["Service"]["Address"], "10.0.0.2", "the instance has its node's address");
         assert_eq!((&web["Service"]["ID"], &web["Service"]["Meta"]["zone"]), (&json!("web:80"), &json!("a")));
         assert_eq!(
             (&web["Checks"][0]["CheckID"], &web["Checks"][1]["Status"]),
             (&json!("serfHealth"), &json!("passing"))
         );
-        let user = &ask(&directory, "catalog/service/user.rpc")[0];
+        let user = &get_json(&directory, "catalog/service/user.rpc")[0];
         assert_eq!(
             (&user["ServiceID"], &user["ServiceAddress"], &user["ServicePort"]),
             (&json!("u:1"), &json!(""), &json!(0))
         );
-        assert_eq!(ask(&directory, "health/checks/user.rpc")[0]["Output"], "slow");
-        assert_eq!(ask(&directory, "health/state/any").as_array().map(Vec::len), Some(4), "two of nodes");
+        assert_eq!(get_json(&directory, "health/checks/user.rpc")[0]["Output"], "slow");
+        assert_eq!(
+            get_json(&directory, "health/state/any").as_array().map(Vec::len),
+            Some(4),
+            "two node checks and two service checks"
+        );
     }
 
     #[test]
-    fn what_another_node_writes_wrong_is_shown_as_tidings_has_it() {
-        let mut directory = directory();
+    fn falls_back_to_the_native_registration_if_the_consul_field_is_invalid() {
+        let mut directory = directory_with_two_hosts();
         directory.apply_key_update(
             "b",
             "service/web/80",
@@ -366,67 +408,68 @@ mod tests {
             1_100,
         );
         directory.apply_key_update("b", "service/web/81", 1, Some(br#"{"port": "a"}"#), 1_100);
-        assert_eq!(ask(&directory, "health/service/web").as_array().map(Vec::len), Some(1));
+        assert_eq!(get_json(&directory, "health/service/web").as_array().map(Vec::len), Some(1));
     }
 
     #[test]
-    fn an_index_never_goes_back() {
-        let mut directory = directory();
+    fn service_index_never_decreases() {
+        let mut directory = directory_with_two_hosts();
         let web = WatchScope::Service("web".to_owned());
-        let mut last = directory.index(&web);
-        let mut is_later = |directory: &Directory| {
-            directory.index(&web) > std::mem::replace(&mut last, directory.index(&web))
+        let mut last_index = directory.index(&web);
+        let mut has_index_advanced = |directory: &Directory| {
+            let previous_index = std::mem::replace(&mut last_index, directory.index(&web));
+            last_index > previous_index
         };
-        directory.apply_key_update("b", "service/web/80", 1, Some(WEB), 500);
-        assert!(is_later(&directory), "although the clock was put back");
-        directory.apply_key_update("b", "service/web/80", 2, Some(WEB), 2_000);
-        directory.apply_key_update("b", "service/user-rpc/u-1", 3, Some(USER), 2_000);
-        assert!(!is_later(&directory), "nothing has changed");
+        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 500);
+        assert!(has_index_advanced(&directory), "although the clock was put back");
+        directory.apply_key_update("b", "service/web/80", 2, Some(NATIVE_WEB_REGISTRATION), 2_000);
+        directory.apply_key_update("b", "service/user-rpc/u-1", 3, Some(CONSUL_USER_REGISTRATION), 2_000);
+        assert!(!has_index_advanced(&directory), "nothing has changed");
         directory.apply_key_update("b", "service/web/80", 4, None, 3_000);
-        assert!(is_later(&directory) && ask(&directory, "health/service/web") == json!([]));
-        for name in 0..=u64::try_from(MAX_EMPTY_SERVICES).expect("a small number") {
-            let key = format!("service/gone-{name}/1");
+        assert!(has_index_advanced(&directory) && get_json(&directory, "health/service/web") == json!([]));
+        for number in 0..=u64::try_from(MAX_EMPTY_SERVICES).expect("a small number") {
+            let key = format!("service/gone-{number}/1");
             directory.apply_key_update("b", &key, 5, Some(br#"{"port": 80}"#), 4_000);
             directory.apply_key_update("b", &key, 6, None, 4_000);
         }
         assert!(
-            is_later(&directory) && directory.services.len() < MAX_EMPTY_SERVICES,
-            "so many are not remembered"
+            has_index_advanced(&directory) && directory.services.len() < MAX_EMPTY_SERVICES,
+            "services without instances are dropped beyond the limit"
         );
     }
 
     #[test]
-    fn a_node_that_crashed_is_critical_and_one_that_left_is_gone() {
-        let mut directory = directory();
-        directory.apply_key_update("b", "service/web/80", 1, Some(WEB), 1_100);
+    fn crashed_node_is_critical_and_departed_node_is_omitted() {
+        let mut directory = directory_with_two_hosts();
+        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
         directory.take_changes();
         let mut hosts = directory.hosts.clone();
         hosts.entry("b".to_owned()).and_modify(|host| host.is_up = false);
         directory.set_hosts(hosts.clone(), 1_200);
         assert_eq!(directory.take_changes(), ["web".to_owned()].into());
-        assert_eq!(ask(&directory, "health/service/web")[0]["Checks"][0]["Status"], "critical");
+        assert_eq!(get_json(&directory, "health/service/web")[0]["Checks"][0]["Status"], "critical");
         hosts.remove("b");
         directory.set_hosts(hosts, 1_300);
-        assert_eq!(ask(&directory, "catalog/services"), json!({}));
+        assert_eq!(get_json(&directory, "catalog/services"), json!({}));
         directory.forget_node("b", 1_400);
         assert!(directory.instances.is_empty());
     }
 
     #[test]
-    fn a_doubtful_registration_is_a_warning() {
-        let mut directory = directory();
+    fn doubtful_registration_has_warning_status() {
+        let mut directory = directory_with_two_hosts();
         let value = Registration::new(9042).doubtful("no answer").to_value();
         directory.apply_key_update("b", "service/db/1", 1, Some(value.as_bytes()), 1_100);
-        let check = &ask(&directory, "health/checks/db")[0];
+        let check = &get_json(&directory, "health/checks/db")[0];
         assert_eq!((&check["Status"], &check["Output"]), (&json!("warning"), &json!("no answer")));
     }
 
     #[test]
-    fn maintenance_is_one_more_check() {
-        let mut directory = directory();
+    fn maintenance_appears_as_an_additional_check() {
+        let mut directory = directory_with_two_hosts();
         let value = br#"{"port": 80, "health": "maintenance", "consul": {"ID": "w", "Service": "web", "Reason": "upgrade"}}"#;
         directory.apply_key_update("a", "service/web/w", 1, Some(value), 1_100);
-        let check = &ask(&directory, "agent/checks")["_service_maintenance:w"];
+        let check = &get_json(&directory, "agent/checks")["_service_maintenance:w"];
         assert_eq!(
             (&check["Name"], &check["Notes"]),
             (&json!("Service Maintenance Mode"), &json!("upgrade"))

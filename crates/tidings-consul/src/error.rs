@@ -1,51 +1,56 @@
-//! What clients are told if a request is not done. They look for these very texts.
+//! The error responses of the Consul API.
+//!
+//! Client libraries match on the status codes and on the exact wording, so the texts must not be rephrased.
 
 use std::fmt;
 
-/// Why a request is refused: the status of the answer, and its text.
+/// The reason for rejecting a request, as the HTTP status and body of the response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestError {
-    /// The status of HTTP.
+    /// The HTTP status code.
     pub status: u16,
-    /// The text, in the words that clients look for.
+    /// The response body, in the wording that Consul clients match on.
     pub text: String,
 }
 
 impl RequestError {
-    /// A refusal with this status and text.
+    /// Creates an error with the given HTTP status code and response body.
     #[must_use]
     pub fn new(status: u16, text: impl Into<String>) -> Self {
         Self { status, text: text.into() }
     }
 
-    /// The request can't be understood.
+    /// Creates a 400 error for a malformed or invalid request.
     #[must_use]
     pub fn bad_request(text: impl Into<String>) -> Self {
         Self::new(400, text)
     }
 
-    /// An agent of Tidings never does this. Clients know the text from access rights, and report it.
+    /// Creates a 403 error for a Consul feature that Tidings does not support. The text imitates Consul's ACL
+    /// errors, which clients recognise and report.
     #[must_use]
-    pub fn permission_denied(why: impl fmt::Display) -> Self {
-        Self::new(403, format!("Permission denied: {why}"))
+    pub fn permission_denied(reason: impl fmt::Display) -> Self {
+        Self::new(403, format!("Permission denied: {reason}"))
     }
 
-    /// No instance of this agent has the ID.
+    /// Creates a 404 error for a service ID that is not registered with this agent.
     #[must_use]
     pub fn unknown_service(id: &str) -> Self {
-        let text = "Ensure that the service ID is passed, not the service name.";
-        Self::new(404, format!("Unknown service ID {id:?}. {text}"))
+        let hint = "Ensure that the service ID is passed, not the service name.";
+        Self::new(404, format!("Unknown service ID {id:?}. {hint}"))
     }
 
-    /// No check of this agent has the ID. Some clients register again after the status, and others only after the last
-    /// sentence.
+    /// Creates a 404 error for a check ID that is not registered with this agent.
+    ///
+    /// Some clients re-register when they see status 404, and others only when they see "does not have
+    /// associated TTL", so the response has both.
     #[must_use]
     pub fn unknown_check(id: &str) -> Self {
-        let text = "Ensure that the check ID is passed, not the check name.";
-        Self::new(404, format!("Unknown check ID {id:?}. {text} {}", no_ttl_message(id)))
+        let hint = "Ensure that the check ID is passed, not the check name.";
+        Self::new(404, format!("Unknown check ID {id:?}. {hint} {}", no_ttl_message(id)))
     }
 
-    /// The check takes no heartbeats.
+    /// Creates a 500 error for a TTL update to a check that is not a TTL check.
     #[must_use]
     pub fn not_a_ttl_check(id: &str) -> Self {
         Self::new(500, no_ttl_message(id))

@@ -1,5 +1,7 @@
-//! The fields of a request, as clients write them: `Name`, `name`, `TaggedAddresses` or `tagged_addresses`; durations as Go
-//! writes them.
+//! Lenient parsing of the JSON bodies that Consul clients send.
+//!
+//! Clients spell field names in different ways, such as `TaggedAddresses` and `tagged_addresses`, so names
+//! are matched without regard to case or underscores. Booleans and durations follow Go's syntax.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,12 +10,13 @@ use serde_json::Value;
 
 use crate::error::RequestError;
 
-/// The fields of an object, by their names in small letters and without `_`.
+/// The fields of a JSON object, keyed by their names in lower case and without underscores. Each `take_`
+/// method removes the field that it parses.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct JsonFields(BTreeMap<String, Value>);
 
 impl JsonFields {
-    /// Reads the body of a request.
+    /// Parses a request body as a JSON object, ignoring a leading byte order mark.
     pub(crate) fn from_body(body: &[u8]) -> Result<Self, RequestError> {
         let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
         if body.trim_ascii().is_empty() {
@@ -25,15 +28,16 @@ impl JsonFields {
         )
     }
 
-    fn from_value(value: Value, what: &str) -> Result<Self, RequestError> {
+    fn from_value(value: Value, description: &str) -> Result<Self, RequestError> {
         match value {
             Value::Null => Ok(Self::default()),
-            Value::Object(all) => {
-                let folded = |(name, value): (String, Value)| (name.replace('_', "").to_lowercase(), value);
-                Ok(Self(all.into_iter().map(folded).collect()))
+            Value::Object(object) => {
+                let normalize_name =
+                    |(name, value): (String, Value)| (name.replace('_', "").to_lowercase(), value);
+                Ok(Self(object.into_iter().map(normalize_name).collect()))
             }
             Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-                Err(decode_error(&format!("{what} is no object, but {value}")))
+                Err(decode_error(&format!("{description} is no object, but {value}")))
             }
         }
     }
@@ -42,7 +46,8 @@ impl JsonFields {
         self.0.remove(name).filter(|value| !value.is_null())
     }
 
-    /// A text. Empty if it is missing.
+    /// Removes the field `name` and returns it as a string, which is empty if the field is missing. Numbers
+    /// and booleans are converted.
     pub(crate) fn take_string(&mut self, name: &str) -> Result<String, RequestError> {
         match self.take_non_null(name) {
             None => Ok(String::new()),
@@ -52,30 +57,31 @@ impl JsonFields {
         }
     }
 
-    /// The first of these that is there.
+    /// Removes all fields in `names`, and returns the first value that is not empty, or else an empty string.
     pub(crate) fn take_first_non_empty_string(&mut self, names: &[&str]) -> Result<String, RequestError> {
-        let mut found = String::new();
+        let mut first_non_empty = String::new();
         for name in names {
             let text = self.take_string(name)?;
-            if found.is_empty() {
-                found = text;
+            if first_non_empty.is_empty() {
+                first_non_empty = text;
             }
         }
-        Ok(found)
+        Ok(first_non_empty)
     }
 
-    /// A number up to 65,535, as ports and weights are.
-    pub(crate) fn take_u16(&mut self, name: &str, usual: u16) -> Result<u16, RequestError> {
+    /// Removes the field `name` and parses it as a `u16`, such as a port or weight. Returns `default` if the
+    /// field is missing or blank.
+    pub(crate) fn take_u16(&mut self, name: &str, default: u16) -> Result<u16, RequestError> {
         let text = self.take_string(name)?;
         if text.trim().is_empty() {
-            return Ok(usual);
+            return Ok(default);
         }
         text.trim()
             .parse()
             .map_err(|_| decode_error(&format!("{name} is no number from 0 to 65535, but {text}")))
     }
 
-    /// Yes or no. No if it is missing.
+    /// Removes the field `name` and parses it as a boolean. Returns `false` if the field is missing.
     pub(crate) fn take_bool(&mut self, name: &str) -> Result<bool, RequestError> {
         let text = self.take_string(name)?;
         if text.is_empty() {
@@ -85,18 +91,20 @@ impl JsonFields {
             .ok_or_else(|| decode_error(&format!("{name} is neither true nor false, but {text}")))
     }
 
-    /// A duration. `AlwaysEmptyList` if it is missing or zero.
+    /// Removes the field `name` and parses it as a Go duration. Returns `None` if the field is missing, empty
+    /// or zero.
     pub(crate) fn take_duration(&mut self, name: &str) -> Result<Option<Duration>, RequestError> {
-        let span = match self.take_non_null(name) {
+        let duration = match self.take_non_null(name) {
             None => return Ok(None),
-            // Go writes a number of nanoseconds.
+            // Go serialises a `time.Duration` as a number of nanoseconds.
             Some(Value::Number(number)) => number.as_u64().map(Duration::from_nanos),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),
             Some(Value::String(text)) => parse_go_duration(&text),
             Some(_) => None,
         };
-        let span = span.ok_or_else(|| decode_error(&format!("{name} is no duration as 10s or 1m30s")))?;
-        Ok(Some(span).filter(|span| !span.is_zero()))
+        let duration =
+            duration.ok_or_else(|| decode_error(&format!("{name} is no duration as 10s or 1m30s")))?;
+        Ok(Some(duration).filter(|duration| !duration.is_zero()))
     }
 
     pub(crate) fn take_string_list(&mut self, name: &str) -> Result<Vec<String>, RequestError> {
@@ -107,78 +115,85 @@ impl JsonFields {
         }
     }
 
-    /// An object of texts. Values that are no texts are written as JSON.
+    /// Removes the field `name` and returns it as a map of strings. Values that are not strings are converted
+    /// to their JSON text.
     pub(crate) fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, RequestError> {
-        let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let to_text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         match self.take_non_null(name) {
             None => Ok(BTreeMap::new()),
-            Some(Value::Object(all)) => {
-                Ok(all.into_iter().map(|(name, value)| (name, text(value))).collect())
+            Some(Value::Object(object)) => {
+                Ok(object.into_iter().map(|(name, value)| (name, to_text(value))).collect())
             }
             Some(other) => Err(decode_error(&format!("{name} is no object, but {other}"))),
         }
     }
 
-    /// An object of lists of texts, as headers are. A text alone is a list of one.
+    /// Removes the field `name` and returns it as a map of string lists, such as HTTP headers. A single
+    /// string counts as a list of one.
     pub(crate) fn take_string_multimap(
         &mut self,
         name: &str,
     ) -> Result<BTreeMap<String, Vec<String>>, RequestError> {
         let Some(value) = self.take_non_null(name) else { return Ok(BTreeMap::new()) };
-        let Value::Object(all) = value else { return Err(decode_error(&format!("{name} is no object"))) };
-        let texts = |value: Value| {
+        let Value::Object(object) = value else { return Err(decode_error(&format!("{name} is no object"))) };
+        let to_string_list = |value: Value| {
             if let Value::String(text) = value {
                 return Ok(vec![text]);
             }
             serde_json::from_value(value)
                 .map_err(|error| decode_error(&format!("{name} has no list of texts: {error}")))
         };
-        all.into_iter().map(|(key, value)| Ok((key, texts(value)?))).collect()
+        object.into_iter().map(|(key, value)| Ok((key, to_string_list(value)?))).collect()
     }
 
-    /// The fields of an object in a field.
+    /// Removes the field `name` and returns the fields of the object in it, or `None` if the field is
+    /// missing.
     pub(crate) fn take_object(&mut self, name: &str) -> Result<Option<Self>, RequestError> {
         self.take_non_null(name).map(|value| Self::from_value(value, name)).transpose()
     }
 
-    /// The fields of each object in an object, by the names there.
+    /// Removes the field `name`, which must be a map of objects, and returns each key with its object's
+    /// fields.
     pub(crate) fn take_object_map(&mut self, name: &str) -> Result<Vec<(String, Self)>, RequestError> {
         let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
-        let Value::Object(all) = value else { return Err(decode_error(&format!("{name} is no object"))) };
-        all.into_iter().map(|(key, value)| Ok((key, Self::from_value(value, name)?))).collect()
+        let Value::Object(object) = value else { return Err(decode_error(&format!("{name} is no object"))) };
+        object.into_iter().map(|(key, value)| Ok((key, Self::from_value(value, name)?))).collect()
     }
 
-    /// The fields of each object in a list.
+    /// Removes the field `name`, which must be a list of objects, and returns each object's fields.
     pub(crate) fn take_object_list(&mut self, name: &str) -> Result<Vec<Self>, RequestError> {
         let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
-        let Value::Array(all) = value else { return Err(decode_error(&format!("{name} is no list"))) };
-        all.into_iter().map(|value| Self::from_value(value, name)).collect()
+        let Value::Array(items) = value else { return Err(decode_error(&format!("{name} is no list"))) };
+        items.into_iter().map(|value| Self::from_value(value, name)).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a field is there, and says something.
+    /// Returns whether the field `name` has a value other than null, `false`, an empty string or an empty
+    /// list. An object counts only if one of its own fields has such a value.
     pub(crate) fn has_non_empty(&self, name: &str) -> bool {
-        let is_nothing = |value: &Value| match value {
+        let is_unset = |value: &Value| match value {
             Value::Null | Value::Bool(false) => true,
             Value::String(text) => text.is_empty(),
-            Value::Array(all) => all.is_empty(),
+            Value::Array(items) => items.is_empty(),
             Value::Bool(true) | Value::Number(_) | Value::Object(_) => false,
         };
-        // Some clients write all fields of an object that says nothing.
-        let value = self.0.get(name);
-        let all = value.and_then(Value::as_object);
-        value.is_some_and(|value| !all.map_or(is_nothing(value), |all| all.values().all(is_nothing)))
+        match self.0.get(name) {
+            None => false,
+            // Some clients serialise an unused object with all of its fields set to their zero values.
+            Some(Value::Object(object)) => !object.values().all(is_unset),
+            Some(value) => !is_unset(value),
+        }
     }
 }
 
-fn decode_error(why: &str) -> RequestError {
-    RequestError::bad_request(format!("Request decode failed: {why}"))
+fn decode_error(reason: &str) -> RequestError {
+    RequestError::bad_request(format!("Request decode failed: {reason}"))
 }
 
-/// Yes or no in all the ways in which clients say it.
+/// Parses a boolean in any spelling that Go's `strconv.ParseBool` accepts. Returns `None` for other text.
 pub(crate) fn parse_go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -187,19 +202,21 @@ pub(crate) fn parse_go_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A duration as Go writes it: `1m30s`, `1.5h`, `0`.
+/// Parses a non-negative duration in Go's syntax, such as `1m30s`, `1.5h` or `0`. Returns `None` if `text` is
+/// invalid.
 pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
-    let mut rest = text.trim();
-    if rest == "0" {
+    let mut remaining = text.trim();
+    if remaining == "0" {
         return Some(Duration::ZERO);
     }
-    let mut all = Duration::ZERO;
+    let mut total = Duration::ZERO;
     loop {
-        let number = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (digits, after) = rest.split_at(number);
-        let unit = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
-        let seconds = match unit {
+        let number_len = remaining.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (digits, after_number) = remaining.split_at(number_len);
+        let unit_len =
+            after_number.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_len);
+        let seconds_per_unit = match unit {
             "ns" => 1e-9,
             "us" | "µs" | "μs" => 1e-6,
             "ms" => 1e-3,
@@ -208,12 +225,12 @@ pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
             "h" => 3_600.0,
             _ => return None,
         };
-        let part = Duration::try_from_secs_f64(digits.parse::<f64>().ok()? * seconds).ok()?;
-        all = all.checked_add(part)?;
-        if after.is_empty() {
-            return Some(all);
+        let part = Duration::try_from_secs_f64(digits.parse::<f64>().ok()? * seconds_per_unit).ok()?;
+        total = total.checked_add(part)?;
+        if after_unit.is_empty() {
+            return Some(total);
         }
-        rest = after;
+        remaining = after_unit;
     }
 }
 
@@ -222,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn parses_go_duration_syntax() {
         for (text, millis) in [
             ("10s", 10_000),
             ("1m30s", 90_000),
@@ -240,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_found_however_they_are_written() {
+    fn accepts_any_field_spelling_and_rejects_non_object_bodies() {
         let body =
             b"\xef\xbb\xbf{\"tagged_addresses\": null, \"Port\": \"80\", \"TTL\": 5000000000, \"a\": {\"b\": 1}}";
         let mut fields = JsonFields::from_body(body).expect("an object");
@@ -249,8 +266,8 @@ mod tests {
         assert_eq!(fields.take_object_map("taggedaddresses"), Ok(Vec::new()));
         assert_eq!(fields.take_string_map("a"), Ok([("b".to_owned(), "1".to_owned())].into()));
         for body in [&b""[..], b"[]", b"{", b"7"] {
-            let refusal = JsonFields::from_body(body).expect_err("no object");
-            assert!(refusal.status == 400 && refusal.text.starts_with("Request decode failed"), "{refusal}");
+            let error = JsonFields::from_body(body).expect_err("no object");
+            assert!(error.status == 400 && error.text.starts_with("Request decode failed"), "{error}");
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::error::RequestError;
 use crate::fields;
 use schema::FieldType;
 
-/// An expression whose selectors and operators are valid for the items of one route.
+/// A parsed `?filter` expression, whose selectors and operators have been validated for one route's items.
 #[derive(Debug)]
 pub(crate) struct Filter {
     expression: Expression,
@@ -39,7 +39,8 @@ struct Comparison {
 #[derive(Debug)]
 enum Operator {
     Equals(String),
-    /// The selected value has this list item, map key or substring.
+    /// Matches if the selected list has this item, the selected map has this key, or the selected string has
+    /// this substring.
     Contains(String),
     IsEmpty,
 }
@@ -47,17 +48,17 @@ enum Operator {
 impl Filter {
     /// Parses `text` as a filter for items of `item_type`.
     pub(crate) fn parse(text: &str, item_type: FieldType) -> Result<Self, RequestError> {
-        let refuse = |why: String| {
+        let invalid_filter = |reason: String| {
             RequestError::bad_request(format!(
-                "Failed to create boolean expression evaluator: {why} in {text:?}"
+                "Failed to create boolean expression evaluator: {reason} in {text:?}"
             ))
         };
-        let expression = parser::parse(text).map_err(|why| refuse(why.to_owned()))?;
-        expression.validate(item_type).map_err(refuse)?;
+        let expression = parser::parse(text).map_err(|reason| invalid_filter(reason.to_owned()))?;
+        expression.validate(item_type).map_err(invalid_filter)?;
         Ok(Self { expression, item_type })
     }
 
-    /// Whether `item` stays in the answer.
+    /// Returns whether `item` satisfies the filter and should be included in the response.
     pub(crate) fn matches(&self, item: &Value) -> bool {
         self.expression.matches(item, self.item_type)
     }
@@ -85,9 +86,9 @@ impl Expression {
 impl Comparison {
     fn validate(&self, item_type: FieldType) -> Result<(), String> {
         let selector = self.selector.join(".");
-        let selected = self.selector.iter().try_fold(item_type, |parent, name| parent.child_type(name));
-        let selected = selected.ok_or_else(|| format!("Selector {selector:?} is not valid"))?;
-        match (&self.operator, selected) {
+        let selected_type = self.selector.iter().try_fold(item_type, |parent, name| parent.child_type(name));
+        let selected_type = selected_type.ok_or_else(|| format!("Selector {selector:?} is not valid"))?;
+        match (&self.operator, selected_type) {
             (Operator::Equals(text), FieldType::Integer) if text.parse::<i64>().is_err() => {
                 Err(format!("selector {selector:?} needs an integer, not {text:?}"))
             }
@@ -104,9 +105,10 @@ impl Comparison {
         }
     }
 
-    /// Follows `path`, the rest of the selector, from `value` and applies the operator.
+    /// Returns whether the comparison holds for the field that `path`, the remainder of the selector, leads
+    /// to from `value`.
     fn matches(&self, value: &Value, value_type: FieldType, path: &[String]) -> bool {
-        let Some((name, rest)) = path.split_first() else {
+        let Some((name, remaining_path)) = path.split_first() else {
             return self.operator.matches(value, value_type) != self.is_negated;
         };
         match value_type {
@@ -123,13 +125,14 @@ impl Comparison {
             | FieldType::Integer
             | FieldType::Bool => value_type
                 .child_type(name)
-                .is_some_and(|child_type| self.matches(&value[name], child_type, rest)),
+                .is_some_and(|child_type| self.matches(&value[name], child_type, remaining_path)),
         }
     }
 }
 
 impl Operator {
-    /// A field that the answer omits is `null` here, and counts as the zero value of its type, as it does in Go.
+    /// Returns whether `value` satisfies the operator. A field that the response omits arrives here as
+    /// `null`, and counts as the zero value of its type, as it does in Go.
     fn matches(&self, value: &Value, value_type: FieldType) -> bool {
         let string = value.as_str().unwrap_or_default();
         match (self, value_type, value) {
@@ -154,12 +157,12 @@ mod tests {
 
     use super::*;
 
-    fn parse(text: &str) -> Result<Filter, RequestError> {
+    fn parse_health_filter(text: &str) -> Result<Filter, RequestError> {
         Filter::parse(text, schema::HEALTH_ENTRY)
     }
 
     #[test]
-    fn an_expression_is_understood() {
+    fn evaluates_each_operator_and_selector_form() {
         let item = json!({
             "Service": {"Tags": ["a", "b c", "\""], "Meta": {"owner": "web", "a.b": "matches"}, "Port": 80, "Address": ""},
         });
@@ -185,14 +188,14 @@ mod tests {
             ("Service.Proxy.LocalServicePort == 0", true),
             ("Service.Proxy.Upstreams.DestinationName != a", false),
         ] {
-            assert_eq!(parse(text).map(|filter| filter.matches(&item)), Ok(expected), "{text}");
+            assert_eq!(parse_health_filter(text).map(|filter| filter.matches(&item)), Ok(expected), "{text}");
         }
     }
 
     #[test]
-    fn an_invalid_expression_is_refused_with_the_reason() {
-        let deep = format!("{}Service.ID == b", "(".repeat(1_000));
-        for (text, why) in [
+    fn rejects_an_invalid_expression_with_the_reason() {
+        let deeply_nested = format!("{}Service.ID == b", "(".repeat(1_000));
+        for (text, reason) in [
             ("Service.ID ==", "not complete"),
             ("== b", "not complete"),
             ("Service.ID", "not complete"),
@@ -206,7 +209,7 @@ mod tests {
             ("Service.ID matches b", "regular expressions"),
             ("Service.ID not matches b", "regular expressions"),
             ("\"Service\" == b", "not complete"),
-            (&deep, "too deeply"),
+            (&deeply_nested, "too deeply"),
             ("Service.Nope != 1", "Selector \"Service.Nope\" is not valid"),
             ("Service.ID == a or not Service.Meta.env.x == 1", "is not valid"),
             ("Service.Tags != a", "Invalid match operator"),
@@ -214,14 +217,16 @@ mod tests {
             ("Service.Port != abc", "needs an integer"),
             ("Service.Connect.Native != perhaps", "needs true or false"),
         ] {
-            let refusal = parse(text).expect_err(text);
-            assert!(refusal.status == 400 && refusal.text.contains(why), "{text}: {refusal}");
+            let error = parse_health_filter(text).expect_err(text);
+            assert!(error.status == 400 && error.text.contains(reason), "{text}: {error}");
         }
     }
 
     #[test]
     fn a_long_chain_does_not_overflow_the_stack() {
         let text = format!("{}Service.Port == 80", "Service.Port == 1 or ".repeat(50_000));
-        assert!(parse(&text).expect("a valid filter").matches(&json!({"Service": {"Port": 80}})));
+        assert!(
+            parse_health_filter(&text).expect("a valid filter").matches(&json!({"Service": {"Port": 80}}))
+        );
     }
 }

@@ -1,4 +1,8 @@
-//! An instance of this agent, as one of Consul's clients registered it, with its checks.
+//! A service instance that a Consul client registered with this agent, together with its health checks.
+//!
+//! This module parses Consul's registration requests, and converts an instance to a Tidings `Registration`.
+//! The data that only Consul clients need is gossiped in that registration's `consul` field, from which
+//! `directory.rs` reads it back on every node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,8 +16,8 @@ use crate::error::RequestError;
 use crate::fields::JsonFields;
 use crate::names;
 
-/// What Consul's clients know of an instance, exactly as they wrote it. All nodes are told, in the field `consul` of its
-/// registration.
+/// A service instance's definition, exactly as a Consul client registered it. It is gossiped to all nodes in
+/// the `consul` field of the instance's registration.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ConsulService {
@@ -25,22 +29,22 @@ pub(crate) struct ConsulService {
     pub(crate) tags: Vec<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) meta: BTreeMap<String, String>,
-    /// An IP address or a host name. Empty if it is that of its node.
+    /// The instance's IP address or host name. Empty if the instance uses its node's address.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) address: String,
-    /// 0 if it has none.
+    /// The instance's port, or 0 if it has none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) port: u16,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tagged_addresses: BTreeMap<String, TaggedAddress>,
     #[serde(default, skip_serializing_if = "Weights::is_default")]
     pub(crate) weights: Weights,
-    /// Why it was taken out of service. It only counts while it is in maintenance.
+    /// The reason given for maintenance mode. It is ignored while the instance is not in maintenance.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) reason: String,
 }
 
-/// An address for one kind of clients.
+/// An additional address of an instance, for one network or protocol, for example `wan` or `grpc`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct TaggedAddress {
@@ -56,19 +60,21 @@ pub(crate) struct Weights {
     pub(crate) warning: u16,
 }
 
-/// An instance of this agent, as one of Consul's clients registered it, with its checks and their results.
+/// A service instance that a Consul client registered with this agent, with its checks and their latest
+/// results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
     #[serde(flatten)]
     pub(crate) service: ConsulService,
     #[serde(default)]
     checks: Vec<Check>,
-    /// Why clients of Tidings can't use it, although it may pass its checks.
+    /// The reason why Tidings clients cannot use the instance even if its checks pass, for example that it
+    /// has no port. `None` if they can use it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unfit: Option<String>,
 }
 
-/// What an instance in maintenance says if nobody gave a reason.
+/// The note on the maintenance check of an instance that was put into maintenance without a reason.
 const DEFAULT_MAINTENANCE_REASON: &str =
     "Maintenance mode is enabled for this service, but no reason was provided.";
 
@@ -91,10 +97,11 @@ impl Default for Weights {
 }
 
 impl Instance {
-    /// Reads the body of `PUT /v1/agent/service/register`.
+    /// Parses the body of `PUT /v1/agent/service/register`.
     ///
     /// # Errors
-    /// It can't be registered so.
+    /// Returns a 400 error if the body is malformed, lacks a name, or has an invalid address or check.
+    /// Returns a 403 error if it asks for service mesh features.
     pub fn from_register_body(body: &[u8]) -> Result<Self, RequestError> {
         let mut fields = JsonFields::from_body(body)?;
         let name = fields.take_string("name")?;
@@ -105,27 +112,28 @@ impl Instance {
         if !["", "typical"].contains(&kind.as_str())
             || ["connect", "proxy"].iter().any(|name| fields.has_non_empty(name))
         {
-            let why = "Tidings has no service mesh: register the service without Kind, Connect and Proxy";
-            return Err(RequestError::permission_denied(why));
+            let reason = "Tidings has no service mesh: register the service without Kind, Connect and Proxy";
+            return Err(RequestError::permission_denied(reason));
         }
         let id = Some(fields.take_string("id")?).filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone());
         let address = fields.take_string("address")?;
         if address.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()) {
             return Err(RequestError::bad_request("Invalid service address"));
         }
-        let place = |(kind, mut fields): (String, JsonFields)| {
+        let parse_tagged_address = |(address_tag, mut fields): (String, JsonFields)| {
             Ok((
-                kind,
+                address_tag,
                 TaggedAddress { address: fields.take_string("address")?, port: fields.take_u16("port", 0)? },
             ))
         };
-        let places = fields.take_object_map("taggedaddresses")?.into_iter().map(place);
+        let tagged_addresses =
+            fields.take_object_map("taggedaddresses")?.into_iter().map(parse_tagged_address);
         let mut weights = fields.take_object("weights")?.unwrap_or_default();
         let service = ConsulService {
             tags: fields.take_string_list("tags")?,
             meta: fields.take_string_map("meta")?,
             port: fields.take_u16("port", 0)?,
-            tagged_addresses: places.collect::<Result<_, RequestError>>()?,
+            tagged_addresses: tagged_addresses.collect::<Result<_, RequestError>>()?,
             weights: Weights {
                 passing: weights.take_u16("passing", 1)?,
                 warning: weights.take_u16("warning", 1)?,
@@ -135,129 +143,144 @@ impl Instance {
             name,
             address,
         };
-        let mut given = fields.take_object_list("checks")?;
-        given.extend(fields.take_object("check")?.filter(|check| !check.is_empty()));
-        let is_one = given.len() == 1;
-        let check = |(place, check): (usize, JsonFields)| {
-            let number = if is_one { String::new() } else { format!(":{}", place + 1) };
-            Check::from_fields(check, &format!("service:{}{number}", service.id), &service.name)
-        };
-        let checks = given.into_iter().enumerate().map(check).collect::<Result<Vec<_>, _>>()?;
+        let mut check_definitions = fields.take_object_list("checks")?;
+        check_definitions.extend(fields.take_object("check")?.filter(|check| !check.is_empty()));
+        let has_single_check = check_definitions.len() == 1;
         let mut instance = Self { service, checks: Vec::new(), unfit: None };
-        checks.into_iter().for_each(|check| instance.upsert_check(check));
+        for (index, definition) in check_definitions.into_iter().enumerate() {
+            let suffix = if has_single_check { String::new() } else { format!(":{}", index + 1) };
+            let default_id = format!("service:{}{suffix}", instance.service.id);
+            let check = Check::from_fields(definition, &default_id, &instance.service.name)?;
+            instance.upsert_check(check);
+        }
         Ok(instance)
     }
 
-    /// Takes the place of the `former` instance with the same ID: keeps the reason of its maintenance, the results of checks
-    /// with the same IDs, and all other checks unless they are `replaced`.
-    pub fn inherit_state_from(&mut self, former: &Self, replaced: bool) {
-        self.service.reason.clone_from(&former.service.reason);
+    /// Carries state over from `previous`, the instance with the same ID that this registration replaces.
+    ///
+    /// The maintenance reason is kept, as are the results of checks with the same IDs. The previous
+    /// instance's other checks are kept too, unless `replace_checks` is true.
+    pub fn inherit_state_from(&mut self, previous: &Self, replace_checks: bool) {
+        self.service.reason.clone_from(&previous.service.reason);
         for check in &mut self.checks {
-            check.inherit_result_from(former.checks.iter().find(|old| old.id == check.id));
+            check.inherit_result_from(previous.checks.iter().find(|existing| existing.id == check.id));
         }
-        let is_there = |old: &&Check| self.checks.iter().any(|new| new.id == old.id);
-        let others: Vec<_> =
-            former.checks.iter().filter(|old| !replaced && !is_there(old)).cloned().collect();
-        self.checks.extend(others);
+        let is_redefined = |existing: &&Check| self.checks.iter().any(|check| check.id == existing.id);
+        let carried_over: Vec<_> = previous
+            .checks
+            .iter()
+            .filter(|existing| !replace_checks && !is_redefined(existing))
+            .cloned()
+            .collect();
+        self.checks.extend(carried_over);
     }
 
-    /// Adds a check, in the place of one with the same ID.
+    /// Adds a check, replacing any existing check with the same ID.
     fn upsert_check(&mut self, check: Check) {
-        self.checks.retain(|old| old.id != check.id);
+        self.checks.retain(|existing| existing.id != check.id);
         self.checks.push(check);
     }
 
-    /// Adds the check in the body of `PUT /v1/agent/check/register`. [`parse_check_service_id`] says for which instance it is.
+    /// Adds the check defined in the body of `PUT /v1/agent/check/register`. Use [`parse_check_service_id`]
+    /// to find the instance that the body refers to.
     ///
     /// # Errors
-    /// It can't be registered so.
+    /// Returns a 400 error if the body is malformed, or defines an invalid or unsupported check.
     pub fn add_check(&mut self, body: &[u8]) -> Result<(), RequestError> {
         let mut check = Check::from_fields(JsonFields::from_body(body)?, "", &self.service.name)?;
         if check.id.is_empty() {
             check.id.clone_from(&check.name);
         }
-        check.inherit_result_from(self.checks.iter().find(|old| old.id == check.id));
+        check.inherit_result_from(self.checks.iter().find(|existing| existing.id == check.id));
         self.upsert_check(check);
         Ok(())
     }
 
-    /// Removes a check.
+    /// Removes the check with the given ID, if the instance has one.
     pub fn remove_check(&mut self, id: &str) {
         self.checks.retain(|check| check.id != id);
     }
 
-    /// Its ID, which no other instance of the node has.
+    /// Returns the instance's Consul service ID, which is unique on its node.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.service.id
     }
 
-    /// The host that clients ask. Empty if it is that of its node.
+    /// Returns the instance's IP address or host name. The result is empty if the instance uses its node's
+    /// address.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.service.address
     }
 
-    /// Its checks.
+    /// Returns the instance's health checks.
     #[must_use]
     pub fn checks(&self) -> &[Check] {
         &self.checks
     }
 
-    /// Takes the result of a check, which came at `now`: in milliseconds of the clock on the wall. Returns whether its status is
-    /// another one, or `AlwaysEmptyList` if there is no such check.
+    /// Records a result for the check `check_id`, received at `now_ms` (milliseconds since the Unix epoch).
+    /// Returns whether the check's status changed, or `None` if there is no such check.
     pub fn record_check_result(
         &mut self,
-        check: &str,
+        check_id: &str,
         status: Status,
         output: &str,
-        now: u64,
+        now_ms: u64,
     ) -> Option<bool> {
-        let check = self.checks.iter_mut().find(|one| one.id == check)?;
-        Some(check.record_result(status, output, now))
+        let check = self.checks.iter_mut().find(|check| check.id == check_id)?;
+        Some(check.record_result(status, output, now_ms))
     }
 
-    /// Starts the TTL of each check that was just registered, at `now`.
-    pub fn start_ttls(&mut self, now: u64) {
+    /// Starts the countdown at `now_ms` for each newly registered TTL check that is not critical.
+    pub fn start_ttls(&mut self, now_ms: u64) {
         for check in self.checks.iter_mut().filter(|check| check.has_running_ttl()) {
-            check.heard.get_or_insert(now);
+            check.heard.get_or_insert(now_ms);
         }
     }
 
-    /// Gives each check that has not expired a whole TTL from `now`.
-    pub fn renew_ttls(&mut self, now: u64) {
+    /// Restarts the countdown at `now_ms` for each TTL check that is not critical.
+    pub fn renew_ttls(&mut self, now_ms: u64) {
         for check in self.checks.iter_mut().filter(|check| check.has_running_ttl()) {
-            check.heard = Some(now);
+            check.heard = Some(now_ms);
         }
     }
 
-    /// Brings saved checks up to date after a restart of the agent at `now`. A TTL keeps what remains of it. Other checks are
-    /// critical until they have run again.
-    pub fn resume_after_restart(&mut self, now: u64) {
+    /// Updates the checks loaded from disk after the agent restarts at `now_ms`. A TTL check keeps its
+    /// remaining time. Other checks are critical until they have run again.
+    pub fn resume_after_restart(&mut self, now_ms: u64) {
         for check in &mut self.checks {
-            check.resume_after_restart(now);
+            check.resume_after_restart(now_ms);
         }
     }
 
-    /// Sets why it is taken out of service. Tidings' own field says whether it is.
+    /// Sets the reason shown while the instance is in maintenance. This does not turn maintenance on, which
+    /// the `health` field of the Tidings registration does.
     pub fn set_maintenance_reason(&mut self, reason: &str) {
         reason.clone_into(&mut self.service.reason);
     }
 
-    /// The names under which Tidings has it: of its service, and its ID.
+    /// Returns the service name and the instance ID, converted to the labels under which Tidings registers
+    /// the instance.
     #[must_use]
     pub fn labels(&self) -> (Label, Label) {
         (names::service_label(&self.service.name), names::instance_label(&self.service.id))
     }
 
-    /// Its registration at Tidings. The caller has looked up the [host](Self::host), and says why if it has no address.
+    /// Builds the Tidings registration for this instance.
+    ///
+    /// `address` is the caller's result of resolving the [host](Self::host): `Ok(None)` to use the node's
+    /// address, or `Err` with the reason for a failed lookup. If the lookup failed or the instance has no
+    /// port, [`Self::health`] reports it as failing from then on.
     pub fn build_registration(&mut self, address: Result<Option<IpAddr>, String>) -> Registration {
-        // Tidings has no instance without a port. Nobody is sent to this one.
+        // Tidings requires a port, so port 1 is a placeholder. The instance is marked as failing, so no
+        // client is sent there.
         let mut registration = Registration::new(if self.service.port == 0 { 1 } else { self.service.port });
         self.unfit = (self.service.port == 0).then(|| "it has no port".to_owned());
         match address {
             Ok(address) => registration.address = address,
-            Err(why) => self.unfit = Some(why),
+            Err(reason) => self.unfit = Some(reason),
         }
         registration.tags = names::to_tidings_tags(&self.service.tags);
         registration.weight = self.service.weights.passing.max(1);
@@ -267,34 +290,42 @@ impl Instance {
         registration
     }
 
-    /// How Tidings sees it: passing unless a check is critical, and why it fails. A warning is no failure for Tidings.
+    /// Returns the instance's health for Tidings clients, and the reason if it is failing.
+    ///
+    /// The instance fails if any check is critical, or if it has no usable address or port. A warning counts
+    /// as passing.
     #[must_use]
     pub fn health(&self) -> (Health, Option<String>) {
-        let failing = self.checks.iter().find(|check| check.status == Status::Critical);
-        let reason = failing.map(|check| {
-            let line = check.output.lines().map(str::trim).find(|line| !line.is_empty());
-            line.map_or_else(|| format!("{} is critical", check.name), str::to_owned)
+        let critical_check = self.checks.iter().find(|check| check.status == Status::Critical);
+        let reason = critical_check.map(|check| {
+            let first_line = check.output.lines().map(str::trim).find(|line| !line.is_empty());
+            first_line.map_or_else(|| format!("{} is critical", check.name), str::to_owned)
         });
         let reason = reason.or_else(|| self.unfit.clone());
         (if reason.is_some() { Health::Failing } else { Health::Passing }, reason)
     }
 
-    /// The field `consul` of its registration.
+    /// Returns the `consul` field of the instance's registration: the service definition and the latest check
+    /// results.
     #[must_use]
     pub fn consul_field_json(&self) -> Value {
-        let mut told = serde_json::to_value(&self.service).unwrap_or_default();
+        let mut field = serde_json::to_value(&self.service).unwrap_or_default();
         if !self.checks.is_empty() {
-            told["Checks"] =
-                self.checks.iter().map(|one| json!([one.id, one.name, one.status, one.output])).collect();
+            field["Checks"] = self
+                .checks
+                .iter()
+                .map(|check| json!([check.id, check.name, check.status, check.output]))
+                .collect();
         }
-        told
+        field
     }
 }
 
-/// The instance that the check in this body is for.
+/// Returns the `ServiceID` in the body of `PUT /v1/agent/check/register`, which names the instance to check.
 ///
 /// # Errors
-/// It names none, or is not understood.
+/// Returns a 400 error if the body is malformed or has no `ServiceID`, because node-level checks are not
+/// supported.
 pub fn parse_check_service_id(body: &[u8]) -> Result<String, RequestError> {
     let id = JsonFields::from_body(body)?.take_string("serviceid")?;
     if id.is_empty() {
@@ -305,7 +336,7 @@ pub fn parse_check_service_id(body: &[u8]) -> Result<String, RequestError> {
     Ok(id)
 }
 
-/// The notes of an instance in maintenance.
+/// Returns the instance's maintenance reason, or a default text if none was given.
 pub(crate) fn maintenance_reason(service: &ConsulService) -> &str {
     if service.reason.is_empty() { DEFAULT_MAINTENANCE_REASON } else { &service.reason }
 }
@@ -314,7 +345,7 @@ pub(crate) fn maintenance_reason(service: &ConsulService) -> &str {
 mod tests {
     use super::*;
 
-    const KRATOS: &str = r#"{
+    const KRATOS_REGISTER_BODY: &str = r#"{
         "ID": "user.rpc-1", "Name": "user.rpc", "Address": "10.0.0.7", "Port": 9000, "Tags": ["primary", "version=2"],
         "Meta": {"kind": "tour", "zone": "a"}, "TaggedAddresses": {"grpc": {"Address": "grpc://10.0.0.7:9000", "Port": 9000}},
         "Weights": {"Passing": 3, "Warning": 1},
@@ -324,114 +355,135 @@ mod tests {
         ]
     }"#;
 
-    fn from_register_body(body: &str) -> Instance {
+    fn parse_instance(body: &str) -> Instance {
         Instance::from_register_body(body.as_bytes()).expect("an instance")
     }
 
-    fn status(instance: &mut Instance, check: &str, status: Status) -> (Health, Option<String>) {
-        instance.record_check_result(check, status, "\n it is late \n", 7).expect("a check");
+    fn record_and_get_health(
+        instance: &mut Instance,
+        check_id: &str,
+        status: Status,
+    ) -> (Health, Option<String>) {
+        instance.record_check_result(check_id, status, "\n it is late \n", 7).expect("a check");
         instance.health()
     }
 
     #[test]
-    fn a_registration_becomes_one_of_tidings() {
-        let mut one = from_register_body(KRATOS);
-        let (service, id) = one.labels();
+    fn converts_a_consul_registration_to_a_tidings_registration() {
+        let mut instance = parse_instance(KRATOS_REGISTER_BODY);
+        let (service, id) = instance.labels();
         assert!("user-rpc" == service && id.starts_with("user-rpc-1-"), "{id}");
-        let registration = one.build_registration(Ok(Some([10, 0, 0, 7].into())));
+        let registration = instance.build_registration(Ok(Some([10, 0, 0, 7].into())));
         assert_eq!(
             (registration.port, registration.weight, registration.zone.as_deref()),
             (9000, 3, Some("a"))
         );
         assert_eq!(registration.tags.len(), 2);
         assert_eq!(
-            one.checks().iter().map(|check| check.id.as_str()).collect::<Vec<_>>(),
+            instance.checks().iter().map(|check| check.id.as_str()).collect::<Vec<_>>(),
             ["service:user.rpc-1:1", "service:user.rpc-1"]
         );
         assert_eq!(
-            one.checks()[0].remove_after,
+            instance.checks()[0].remove_after,
             Some(std::time::Duration::from_secs(60)),
             "a minute at least"
         );
     }
 
     #[test]
-    fn one_critical_check_is_enough_to_fail_and_a_warning_is_not() {
-        let mut one = from_register_body(KRATOS);
-        assert_eq!(one.health(), (Health::Failing, Some("Service 'user.rpc' check is critical".to_owned())));
-        assert_eq!(status(&mut one, "service:user.rpc-1:1", Status::Warning), (Health::Passing, None));
-        assert_eq!(status(&mut one, "service:user.rpc-1", Status::Critical).1.as_deref(), Some("it is late"));
-        assert_eq!(one.record_check_result("other", Status::Passing, "", 7), None);
+    fn instance_fails_on_a_critical_check_but_not_on_a_warning() {
+        let mut instance = parse_instance(KRATOS_REGISTER_BODY);
+        assert_eq!(
+            instance.health(),
+            (Health::Failing, Some("Service 'user.rpc' check is critical".to_owned()))
+        );
+        assert_eq!(
+            record_and_get_health(&mut instance, "service:user.rpc-1:1", Status::Warning),
+            (Health::Passing, None)
+        );
+        assert_eq!(
+            record_and_get_health(&mut instance, "service:user.rpc-1", Status::Critical).1.as_deref(),
+            Some("it is late")
+        );
+        assert_eq!(instance.record_check_result("other", Status::Passing, "", 7), None);
     }
 
     #[test]
-    fn what_tidings_clients_can_not_use_fails_there() {
-        let mut one = from_register_body(
+    fn instance_without_a_port_fails_only_for_tidings_clients() {
+        let mut instance = parse_instance(
             r#"{"name": "ssh", "check": {}, "connect": {"native": false, "sidecar_service": null}}"#,
         );
-        assert_eq!(one.build_registration(Ok(None)).port, 1);
-        assert_eq!(one.health(), (Health::Failing, Some("it has no port".to_owned())));
+        assert_eq!(instance.build_registration(Ok(None)).port, 1);
+        assert_eq!(instance.health(), (Health::Failing, Some("it has no port".to_owned())));
         assert_eq!(
-            one.consul_field_json(),
+            instance.consul_field_json(),
             json!({"ID": "ssh", "Service": "ssh"}),
             "Consul's clients see no check, and no port"
         );
     }
 
     #[test]
-    fn another_registration_keeps_what_it_does_not_say() {
-        let mut former = from_register_body(KRATOS);
-        former.record_check_result("service:user.rpc-1:1", Status::Passing, "fine", 7);
-        former.set_maintenance_reason("upgrade");
-        let mut next = from_register_body(
+    fn reregistration_keeps_check_results_and_the_maintenance_reason() {
+        let mut previous = parse_instance(KRATOS_REGISTER_BODY);
+        previous.record_check_result("service:user.rpc-1:1", Status::Passing, "fine", 7);
+        previous.set_maintenance_reason("upgrade");
+        let mut merged = parse_instance(
             r#"{"Name": "user.rpc", "ID": "user.rpc-1", "Check": {"CheckID": "service:user.rpc-1:1", "TTL": "5s"}}"#,
         );
-        let mut replacing = next.clone();
-        next.inherit_state_from(&former, false);
-        replacing.inherit_state_from(&former, true);
-        assert_eq!((next.checks().len(), replacing.checks().len()), (2, 1));
-        assert_eq!((next.checks()[0].status, next.service.reason.as_str()), (Status::Passing, "upgrade"));
-        next.build_registration(Ok(None)).check().expect("a registration");
-        let text = serde_json::to_string(&next).expect("text and numbers are JSON");
-        assert_eq!(serde_json::from_str::<Instance>(&text).ok(), Some(next), "it is saved as it is");
+        let mut replacing = merged.clone();
+        merged.inherit_state_from(&previous, false);
+        replacing.inherit_state_from(&previous, true);
+        assert_eq!((merged.checks().len(), replacing.checks().len()), (2, 1));
+        assert_eq!((merged.checks()[0].status, merged.service.reason.as_str()), (Status::Passing, "upgrade"));
+        merged.build_registration(Ok(None)).check().expect("a registration");
+        let text = serde_json::to_string(&merged).expect("text and numbers are JSON");
+        assert_eq!(serde_json::from_str::<Instance>(&text).ok(), Some(merged), "it is saved as it is");
     }
 
     #[test]
-    fn a_given_status_applies_only_to_a_new_check() {
-        for (given, actual) in [("passing", Status::Critical), ("critical", Status::Passing)] {
-            let check = json!({"CheckID": "c", "TCP": "127.0.0.1:9", "Interval": "30s", "Status": given});
+    fn initial_status_applies_only_to_a_new_check() {
+        for (initial_status, latest_status) in [("passing", Status::Critical), ("critical", Status::Passing)]
+        {
+            let check =
+                json!({"CheckID": "c", "TCP": "127.0.0.1:9", "Interval": "30s", "Status": initial_status});
             let body = json!({"Name": "pay", "Check": check}).to_string();
-            let mut former = from_register_body(&body);
-            assert_eq!(former.checks()[0].status.as_str(), given);
-            former.record_check_result("c", actual, "the result", 7);
-            let mut again = from_register_body(&body);
-            again.inherit_state_from(&former, true);
-            assert_eq!(again, former);
-            again.add_check(check.to_string().as_bytes()).expect("a check");
-            assert_eq!(again.checks()[0].status, actual);
+            let mut previous = parse_instance(&body);
+            assert_eq!(previous.checks()[0].status.as_str(), initial_status);
+            previous.record_check_result("c", latest_status, "the result", 7);
+            let mut reregistered = parse_instance(&body);
+            reregistered.inherit_state_from(&previous, true);
+            assert_eq!(reregistered, previous);
+            reregistered.add_check(check.to_string().as_bytes()).expect("a check");
+            assert_eq!(reregistered.checks()[0].status, latest_status);
         }
     }
 
     #[test]
-    fn a_restart_keeps_what_remains_of_a_ttl_and_repeats_other_checks() {
-        let mut saved = from_register_body(KRATOS);
+    fn restart_keeps_the_remaining_ttl_and_reruns_other_checks() {
+        let mut saved = parse_instance(KRATOS_REGISTER_BODY);
         saved.start_ttls(100_000);
         saved.record_check_result("service:user.rpc-1:1", Status::Passing, "connected", 100_000);
-        let resumed = |now| {
+        let checks_after_restart_at = |now_ms| {
             let mut instance = saved.clone();
-            instance.resume_after_restart(now);
+            instance.resume_after_restart(now_ms);
             instance.checks
         };
-        let soon = resumed(115_000);
-        assert!(soon[0].awaits_recheck());
-        assert_eq!((soon[1].status, soon[1].remaining_ttl(115_000).as_secs()), (Status::Passing, 5));
-        let late = resumed(120_000);
-        assert_eq!((late[1].status, late[1].output.as_str()), (Status::Critical, "TTL expired"));
+        let before_expiry = checks_after_restart_at(115_000);
+        assert!(before_expiry[0].awaits_recheck());
+        assert_eq!(
+            (before_expiry[1].status, before_expiry[1].remaining_ttl(115_000).as_secs()),
+            (Status::Passing, 5)
+        );
+        let after_expiry = checks_after_restart_at(120_000);
+        assert_eq!(
+            (after_expiry[1].status, after_expiry[1].output.as_str()),
+            (Status::Critical, "TTL expired")
+        );
     }
 
     #[test]
-    fn what_can_not_be_registered_is_refused_in_known_words() {
-        for (body, text) in [
+    fn rejects_invalid_registrations_with_the_expected_messages() {
+        for (body, expected_text) in [
             (r#"{"ID": "a"}"#, "Missing service name"),
             (r#"{"Name": "a", "Address": "0.0.0.0"}"#, "Invalid service address"),
             (r#"{"Name": "a", "Address": "::"}"#, "Invalid service address"),
@@ -445,8 +497,8 @@ mod tests {
             (r#"{"Name": "a", "Kind": "connect-proxy"}"#, "Permission denied"),
             (r#"{"Name": "a", "Connect": {"SidecarService": {}}}"#, "Permission denied"),
         ] {
-            let refusal = Instance::from_register_body(body.as_bytes()).expect_err(body);
-            assert!(refusal.text.contains(text), "{body}: {refusal}");
+            let error = Instance::from_register_body(body.as_bytes()).expect_err(body);
+            assert!(error.text.contains(expected_text), "{body}: {error}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The service half of Consul's HTTP API, so that its clients work with an agent of Tidings.
+//! The service discovery part of Consul's HTTP API, so that Consul clients work with a Tidings agent.
 //!
-//! It is pure: no clock, socket or file. [`ApiRequest`] is what a request asks for, and [`RequestError`] the answer to what is not done. An
-//! [`Instance`] is what a client registered, with its [`Check`]s. It becomes a registration of Tidings with one more field,
-//! `consul`, which has what is Consul's alone. The [`Directory`] reads the registrations of all nodes, and answers each
+//! This crate does no I/O and reads no clock. [`ApiRequest`] is a parsed request, and [`RequestError`] is the
+//! response to a rejected one. An [`Instance`] is a service instance that a client registered, with its
+//! [`Check`]s. Each is gossiped as a Tidings registration with an extra field, `consul`, for the
+//! Consul-specific data. The [`Directory`] indexes the registrations of all nodes and answers each
 //! [`ReadRequest`].
 
 mod check;
@@ -22,7 +23,7 @@ pub use error::RequestError;
 pub use instance::{Instance, parse_check_service_id};
 pub use request::{ApiRequest, ReadRequest, WriteRequest};
 
-// Earlier names, which programs may still use.
+// Names from earlier releases, kept so that existing code still compiles.
 #[doc(hidden)]
 pub use {
     ApiRequest as Asked, CheckKind as Kind, HttpCheckRequest as Request, ReadRequest as Question,

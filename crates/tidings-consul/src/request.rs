@@ -1,4 +1,7 @@
-//! What clients ask for: the path, the query and the method of a request.
+//! Parses the method, path and query of a Consul API request into a read or a write.
+//!
+//! Features that need consensus, such as key-value writes, sessions and transactions, are rejected with 403,
+//! as are the service mesh and cluster administration. Reads of keys and sessions succeed, but find nothing.
 
 use std::time::Duration;
 
@@ -11,26 +14,28 @@ use crate::fields::{self, JsonFields};
 use crate::filter::Filter;
 use crate::filter::schema::{self, FieldType};
 
-/// What a request asks for.
+/// A parsed request to the Consul API.
 #[derive(Debug)]
 pub enum ApiRequest {
-    /// An answer from the directory.
+    /// A read, which the [`Directory`](crate::Directory) answers.
     Question(ReadRequest),
-    /// A change at this agent.
+    /// A write to the instances or checks of this agent.
     Change(WriteRequest),
 }
 
-/// A question to the directory.
+/// A parsed read request: its endpoint, its filters and its blocking-query parameters.
 #[derive(Debug)]
 pub struct ReadRequest {
     pub(crate) endpoint: ReadEndpoint,
-    /// What it is about. `AlwaysEmptyList` if it is only about this agent: then it has no index, and never waits.
+    /// The data that the request watches as a blocking query. `None` for endpoints that have no index and
+    /// never block, such as those under `/v1/agent`.
     pub subject: Option<WatchScope>,
-    /// The index that the client had last. It waits for a later one, unless this is 0.
+    /// The last index that the client saw (`?index`). The request blocks until there is a later one, unless
+    /// this is 0.
     pub index: u64,
-    /// How long it waits at most.
+    /// The longest time for which the request blocks (`?wait`).
     pub wait: Duration,
-    /// Whether the answer is for people.
+    /// Whether the client asked for indented JSON (`?pretty`).
     pub is_pretty: bool,
     pub(crate) passing_only: bool,
     pub(crate) required_tags: Vec<String>,
@@ -39,7 +44,7 @@ pub struct ReadRequest {
     filter: Option<Filter>,
 }
 
-/// What to read.
+/// The endpoint that a read request addresses. Most variants are named after their path under `/v1/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ReadEndpoint {
     AgentSelf,
@@ -53,19 +58,20 @@ pub(crate) enum ReadEndpoint {
     CatalogDatacenters,
     CatalogNodes,
     CatalogNode(String),
-    /// All names of services with their tags.
+    /// `catalog/services`: the names of all services, with their tags.
     CatalogServices,
     CatalogService(String),
     HealthService(String),
     HealthChecks(CheckSelector),
-    /// A list that is always empty.
+    /// An endpoint for something that Tidings does not have, such as sessions, which returns an empty list.
     AlwaysEmptyList,
-    /// A key, which is never there.
+    /// A read from Consul's key-value store, in which no key ever exists.
     MissingKvKey,
 }
 
 impl ReadEndpoint {
-    /// The type of the items that `?filter` selects. `AlwaysEmptyList` if the route ignores that parameter.
+    /// Returns the type of the items that `?filter` selects, or `None` if the endpoint ignores that
+    /// parameter.
     fn filter_item_type(&self) -> Option<FieldType> {
         match self {
             Self::CatalogNodes => Some(schema::NODE),
@@ -94,45 +100,46 @@ pub(crate) enum CheckSelector {
     All,
 }
 
-/// A change at this agent.
+/// A parsed request to change the instances or checks of this agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteRequest {
-    /// Register the instance in the body.
+    /// Registers the instance defined in the request body.
     Register {
-        /// Whether checks that the body lacks are removed.
+        /// Whether existing checks that the body does not define are removed (`?replace-existing-checks`).
         replaces_checks: bool,
     },
-    /// Deregister the instance with this ID.
+    /// Deregisters the instance with the given service ID.
     Deregister(String),
-    /// Take an instance out of service, or put it back.
+    /// Turns an instance's maintenance mode on or off.
     Maintain {
-        /// Its ID.
+        /// The service ID of the instance.
         id: String,
-        /// Whether it is taken out.
+        /// Whether maintenance mode is turned on, which takes the instance out of service.
         is_on: bool,
-        /// Why.
+        /// The reason for the maintenance, or an empty string if none was given.
         reason: String,
     },
-    /// Add the check in the body to an instance.
+    /// Adds the check defined in the request body to an instance.
     RegisterCheck,
-    /// Remove the check with this ID.
+    /// Removes the check with the given check ID.
     DeregisterCheck(String),
-    /// Take a heartbeat.
+    /// Updates a TTL check with the status that its instance reports.
     Hear {
-        /// The ID of the check.
+        /// The ID of the TTL check.
         check: String,
-        /// How the instance is.
+        /// The status that the instance reports.
         status: Status,
-        /// What it says of that.
+        /// The text that the instance sent with the status, which may be empty.
         output: String,
     },
 }
 
-/// How long a question waits if it does not say so, and at most.
+/// How long a blocking query waits if it has no `?wait` parameter.
 const DEFAULT_BLOCKING_WAIT: Duration = Duration::from_secs(300);
+/// The upper limit on `?wait`. Longer values are reduced to it.
 const MAX_BLOCKING_WAIT: Duration = Duration::from_secs(600);
 
-/// The pairs of a query.
+/// The decoded name-value pairs of a URL's query string.
 struct QueryParams<'a>(&'a [(String, String)]);
 
 impl QueryParams<'_> {
@@ -144,7 +151,8 @@ impl QueryParams<'_> {
         self.first_value(name).filter(|value| !value.is_empty())
     }
 
-    /// Whether it is there: alone, or with a word that says yes.
+    /// Returns whether the flag `name` is set: present either without a value, or with a value that means
+    /// true. Fails if the value is not a boolean.
     fn parse_flag(&self, name: &str) -> Result<bool, RequestError> {
         match self.first_value(name) {
             None => Ok(false),
@@ -156,10 +164,12 @@ impl QueryParams<'_> {
 }
 
 impl ApiRequest {
-    /// Reads a request: its method, the decoded parts of its path after `/v1/`, its query, and its body.
+    /// Parses a request to the Consul API. `path` holds the decoded segments after `/v1/`, and `datacenter`
+    /// is the name of this agent's datacentre.
     ///
     /// # Errors
-    /// It is not understood, or asks for what an agent of Tidings never does.
+    /// Returns the error response to send if the request is malformed, has an unknown route, names another
+    /// datacentre, or asks for a feature that Tidings does not support.
     pub fn parse(
         method: &str,
         path: &[String],
@@ -168,19 +178,22 @@ impl ApiRequest {
         datacenter: &str,
     ) -> Result<Self, RequestError> {
         let query = QueryParams(query);
-        // A name may have slashes that were not escaped.
-        let rest = |from: usize| path.get(from..).unwrap_or_default().join("/");
-        let parts: Vec<_> = path.iter().map(String::as_str).collect();
-        let parts = parts.as_slice();
-        reject_unsupported_route(method, parts)?;
+        // A name or ID may contain unescaped slashes, so it extends to the end of the path.
+        let join_path_from = |start: usize| path.get(start..).unwrap_or_default().join("/");
+        let segments: Vec<_> = path.iter().map(String::as_str).collect();
+        let segments = segments.as_slice();
+        reject_unsupported_route(method, segments)?;
         if method == "PUT" {
-            let change = parse_write_route(parts, &query, body, &rest)?;
-            return change.map(Self::Change).ok_or_else(|| unknown_route_error(method, path));
+            let write_request = parse_write_route(segments, &query, body, &join_path_from)?;
+            return write_request.map(Self::Change).ok_or_else(|| unknown_route_error(method, path));
         }
-        let Some((read, subject)) = parse_read_route(parts, &rest).filter(|_| method == "GET") else {
+        if method != "GET" {
+            return Err(unknown_route_error(method, path));
+        }
+        let Some((endpoint, scope)) = parse_read_route(segments, &join_path_from) else {
             return Err(unknown_route_error(method, path));
         };
-        ReadRequest::from_query_params(read, subject, &query, datacenter).map(Self::Question)
+        ReadRequest::from_query_params(endpoint, scope, &query, datacenter).map(Self::Question)
     }
 }
 
@@ -192,10 +205,11 @@ fn unknown_route_error(method: &str, path: &[String]) -> RequestError {
     RequestError::new(404, text)
 }
 
-/// Refuses what needs one order of all writes, or a service mesh. Half of it would be worse than nothing.
-fn reject_unsupported_route(method: &str, parts: &[&str]) -> Result<(), RequestError> {
+/// Returns a 403 error for routes that need a total order of writes, a service mesh or Consul's cluster
+/// administration. Partial support for these would be worse than none.
+fn reject_unsupported_route(method: &str, segments: &[&str]) -> Result<(), RequestError> {
     let is_read = method == "GET";
-    Err(RequestError::permission_denied(match *parts {
+    let reason = match *segments {
         ["kv", ..] if !is_read => {
             "Tidings has no store with one order of writes: keep configuration elsewhere".to_owned()
         }
@@ -207,99 +221,104 @@ fn reject_unsupported_route(method: &str, parts: &[&str]) -> Result<(), RequestE
             "only the agent of a node changes its services: use /v1/agent/service/ there".to_owned()
         }
         [
-            what @ ("acl" | "connect" | "config" | "discovery-chain" | "event" | "exported-services"
+            feature @ ("acl" | "connect" | "config" | "discovery-chain" | "event" | "exported-services"
             | "operator" | "peering" | "peerings" | "query" | "snapshot"),
             ..,
         ]
         | [
             "agent",
-            what @ ("connect" | "force-leave" | "join" | "leave" | "maintenance" | "monitor" | "reload"
+            feature @ ("connect" | "force-leave" | "join" | "leave" | "maintenance" | "monitor" | "reload"
             | "token"),
             ..,
         ] => {
-            format!("Tidings serves no {what}")
+            format!("Tidings serves no {feature}")
         }
         _ => return Ok(()),
-    }))
+    };
+    Err(RequestError::permission_denied(reason))
 }
 
 fn parse_write_route(
-    parts: &[&str],
+    segments: &[&str],
     query: &QueryParams<'_>,
     body: &[u8],
-    rest: &impl Fn(usize) -> String,
+    join_path_from: &impl Fn(usize) -> String,
 ) -> Result<Option<WriteRequest>, RequestError> {
-    Ok(Some(match *parts {
+    Ok(Some(match *segments {
         ["agent", "service", "register"] => {
             WriteRequest::Register { replaces_checks: query.parse_flag("replace-existing-checks")? }
         }
-        ["agent", "service", "deregister", _, ..] => WriteRequest::Deregister(rest(3)),
+        ["agent", "service", "deregister", _, ..] => WriteRequest::Deregister(join_path_from(3)),
         ["agent", "service", "maintenance", _, ..] => {
-            let Some(is_on) = query.non_empty_value("enable") else {
+            let Some(enable_param) = query.non_empty_value("enable") else {
                 return Err(RequestError::bad_request("Missing value for enable"));
             };
-            let is_on = fields::parse_go_bool(is_on)
-                .ok_or_else(|| RequestError::bad_request(format!("Invalid value for enable: {is_on:?}")))?;
+            let is_enabled = fields::parse_go_bool(enable_param).ok_or_else(|| {
+                RequestError::bad_request(format!("Invalid value for enable: {enable_param:?}"))
+            })?;
             WriteRequest::Maintain {
-                id: rest(3),
-                is_on,
+                id: join_path_from(3),
+                is_on: is_enabled,
                 reason: query.first_value("reason").unwrap_or_default().to_owned(),
             }
         }
         ["agent", "check", "register"] => WriteRequest::RegisterCheck,
-        ["agent", "check", "deregister", _, ..] => WriteRequest::DeregisterCheck(rest(3)),
-        ["agent", "check", how @ ("pass" | "warn" | "fail"), _, ..] => {
-            let status = match how {
+        ["agent", "check", "deregister", _, ..] => WriteRequest::DeregisterCheck(join_path_from(3)),
+        ["agent", "check", verb @ ("pass" | "warn" | "fail"), _, ..] => {
+            let status = match verb {
                 "pass" => Status::Passing,
                 "warn" => Status::Warning,
                 _ => Status::Critical,
             };
             WriteRequest::Hear {
-                check: rest(3),
+                check: join_path_from(3),
                 status,
                 output: query.first_value("note").unwrap_or_default().to_owned(),
             }
         }
         ["agent", "check", "update", _, ..] => {
             let mut fields = JsonFields::from_body(body)?;
-            let given = fields.take_string("status")?;
-            let status = Status::from_name(&given)
-                .ok_or_else(|| RequestError::bad_request(format!("Invalid check status: '{given}'")))?;
-            WriteRequest::Hear { check: rest(3), status, output: fields.take_string("output")? }
+            let status_name = fields.take_string("status")?;
+            let status = Status::from_name(&status_name)
+                .ok_or_else(|| RequestError::bad_request(format!("Invalid check status: '{status_name}'")))?;
+            WriteRequest::Hear { check: join_path_from(3), status, output: fields.take_string("output")? }
         }
         _ => return Ok(None),
     }))
 }
 
 fn parse_read_route(
-    parts: &[&str],
-    rest: &impl Fn(usize) -> String,
+    segments: &[&str],
+    join_path_from: &impl Fn(usize) -> String,
 ) -> Option<(ReadEndpoint, Option<WatchScope>)> {
-    let all = |read| (read, Some(WatchScope::All));
-    let of_service =
-        |read: fn(String) -> ReadEndpoint| (read(rest(2)), Some(WatchScope::Service(fold_case(&rest(2)))));
-    Some(match *parts {
+    let watch_all = |endpoint| (endpoint, Some(WatchScope::All));
+    let watch_service = |endpoint: fn(String) -> ReadEndpoint| {
+        (endpoint(join_path_from(2)), Some(WatchScope::Service(fold_case(&join_path_from(2)))))
+    };
+    Some(match *segments {
         ["agent", "self"] => (ReadEndpoint::AgentSelf, None),
         ["agent", "host"] => (ReadEndpoint::AgentHost, None),
         ["agent", "services"] => (ReadEndpoint::AgentServices, None),
-        ["agent", "service", _, ..] => (ReadEndpoint::AgentService(rest(2)), None),
+        ["agent", "service", _, ..] => (ReadEndpoint::AgentService(join_path_from(2)), None),
         ["agent", "checks"] => (ReadEndpoint::AgentChecks, None),
         ["agent", "members"] => (ReadEndpoint::AgentMembers, None),
         ["status", "leader"] => (ReadEndpoint::StatusLeader, None),
         ["status", "peers"] => (ReadEndpoint::StatusPeers, None),
         ["catalog", "datacenters"] => (ReadEndpoint::CatalogDatacenters, None),
-        ["catalog", "nodes"] => all(ReadEndpoint::CatalogNodes),
-        ["catalog", "node", _, ..] => all(ReadEndpoint::CatalogNode(rest(2))),
-        ["catalog", "services"] => all(ReadEndpoint::CatalogServices),
-        ["catalog", "service", _, ..] => of_service(ReadEndpoint::CatalogService),
-        ["health", "service", _, ..] => of_service(ReadEndpoint::HealthService),
+        ["catalog", "nodes"] => watch_all(ReadEndpoint::CatalogNodes),
+        ["catalog", "node", _, ..] => watch_all(ReadEndpoint::CatalogNode(join_path_from(2))),
+        ["catalog", "services"] => watch_all(ReadEndpoint::CatalogServices),
+        ["catalog", "service", _, ..] => watch_service(ReadEndpoint::CatalogService),
+        ["health", "service", _, ..] => watch_service(ReadEndpoint::HealthService),
         ["health", "checks", _, ..] => {
-            of_service(|name| ReadEndpoint::HealthChecks(CheckSelector::ByService(name)))
+            watch_service(|name| ReadEndpoint::HealthChecks(CheckSelector::ByService(name)))
         }
-        ["health", "node", _, ..] => all(ReadEndpoint::HealthChecks(CheckSelector::ByNode(rest(2)))),
-        ["health", "state", "any"] => all(ReadEndpoint::HealthChecks(CheckSelector::All)),
+        ["health", "node", _, ..] => {
+            watch_all(ReadEndpoint::HealthChecks(CheckSelector::ByNode(join_path_from(2))))
+        }
+        ["health", "state", "any"] => watch_all(ReadEndpoint::HealthChecks(CheckSelector::All)),
         ["health", "state", status] => {
-            all(ReadEndpoint::HealthChecks(CheckSelector::ByStatus(Status::from_name(status)?)))
+            watch_all(ReadEndpoint::HealthChecks(CheckSelector::ByStatus(Status::from_name(status)?)))
         }
         ["health", "connect" | "ingress", _, ..] | ["catalog", "connect", _, ..] | ["session", ..] => {
             (ReadEndpoint::AlwaysEmptyList, Some(WatchScope::Nothing))
@@ -311,8 +330,8 @@ fn parse_read_route(
 
 impl ReadRequest {
     fn from_query_params(
-        read: ReadEndpoint,
-        subject: Option<WatchScope>,
+        endpoint: ReadEndpoint,
+        scope: Option<WatchScope>,
         query: &QueryParams<'_>,
         datacenter: &str,
     ) -> Result<Self, RequestError> {
@@ -332,7 +351,7 @@ impl ReadRequest {
             .non_empty_value("wait")
             .map_or(Some(DEFAULT_BLOCKING_WAIT), fields::parse_go_duration)
             .ok_or_else(|| RequestError::bad_request("Invalid wait time"))?;
-        let all = |name: &str| {
+        let non_empty_values = |name: &str| {
             query
                 .0
                 .iter()
@@ -341,21 +360,21 @@ impl ReadRequest {
                 .collect()
         };
         // Consul ignores `node-meta` where the route already names a node.
-        let names_node = matches!(
-            read,
+        let route_names_a_node = matches!(
+            endpoint,
             ReadEndpoint::CatalogNode(_) | ReadEndpoint::HealthChecks(CheckSelector::ByNode(_))
         );
-        let has_node_meta = query.non_empty_value("node-meta").is_some() && !names_node;
-        let filter = query.non_empty_value("filter").zip(read.filter_item_type());
+        let has_node_meta = query.non_empty_value("node-meta").is_some() && !route_names_a_node;
+        let filter = query.non_empty_value("filter").zip(endpoint.filter_item_type());
         let filter = filter.map(|(text, item_type)| Filter::parse(text, item_type)).transpose()?;
         Ok(Self {
-            endpoint: read,
-            subject,
+            endpoint,
+            subject: scope,
             index,
             wait: if wait.is_zero() { DEFAULT_BLOCKING_WAIT } else { wait.min(MAX_BLOCKING_WAIT) },
             is_pretty: query.first_value("pretty").is_some(),
             passing_only: query.parse_flag("passing")?,
-            required_tags: all("tag"),
+            required_tags: non_empty_values("tag"),
             has_node_meta_filter: has_node_meta,
             near_node: query.non_empty_value("near").map(str::to_owned),
             filter,
@@ -366,12 +385,13 @@ impl ReadRequest {
         self.filter.is_some()
     }
 
-    /// Whether the client's filter, if it has one, selects this item.
-    pub(crate) fn matches_filter(&self, one: &Value) -> bool {
-        self.filter.as_ref().is_none_or(|filter| filter.matches(one))
+    /// Returns whether `item` satisfies the request's `?filter`. Every item does if there is no filter.
+    pub(crate) fn matches_filter(&self, item: &Value) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.matches(item))
     }
 
-    /// Whether it asks who leads. Clients take an empty answer as: nobody yet.
+    /// Returns whether this is a request for `/v1/status/leader`. Clients interpret an empty response to it
+    /// as "no leader yet".
     #[must_use]
     pub fn is_leader_request(&self) -> bool {
         self.endpoint == ReadEndpoint::StatusLeader
@@ -382,7 +402,7 @@ impl ReadRequest {
 mod tests {
     use super::*;
 
-    fn read(
+    fn parse_request(
         method: &str,
         path: &str,
         query: &[(&str, &str)],
@@ -394,12 +414,12 @@ mod tests {
         ApiRequest::parse(method, &path, &query, body.as_bytes(), "dc1")
     }
 
-    fn status(method: &str, path: &str) -> u16 {
-        read(method, path, &[], "").map_or_else(|refusal| refusal.status, |_| 200)
+    fn response_status(method: &str, path: &str) -> u16 {
+        parse_request(method, path, &[], "").map_or_else(|error| error.status, |_| 200)
     }
 
     #[test]
-    fn what_needs_one_order_of_writes_is_refused() {
+    fn rejects_unsupported_routes_with_403_and_unknown_routes_with_404() {
         for (method, path, expected) in [
             ("GET", "kv/config/web", 200),
             ("GET", "session/list", 200),
@@ -417,21 +437,22 @@ mod tests {
             ("GET", "nothing", 404),
             ("GET", "", 404),
         ] {
-            assert_eq!(status(method, path), expected, "{method} {path}");
+            assert_eq!(response_status(method, path), expected, "{method} {path}");
         }
     }
 
     #[test]
-    fn a_query_is_taken_as_clients_write_it() {
-        let ask = |query: &[(&str, &str)]| match read("GET", "health/service/a.b/c", query, "") {
-            Ok(ApiRequest::Question(question)) => Ok(question),
-            Ok(ApiRequest::Change(change)) => panic!("{change:?}"),
-            Err(refusal) => Err(refusal.status),
-        };
-        let usual = ask(&[]).expect("a question");
-        assert_eq!((usual.index, usual.wait, usual.passing_only), (0, DEFAULT_BLOCKING_WAIT, false));
-        assert_eq!(usual.subject, Some(WatchScope::Service("a.b/c".to_owned())));
-        let full = [
+    fn parses_query_parameters_and_rejects_invalid_values() {
+        let parse_query =
+            |query: &[(&str, &str)]| match parse_request("GET", "health/service/a.b/c", query, "") {
+                Ok(ApiRequest::Question(read_request)) => Ok(read_request),
+                Ok(ApiRequest::Change(write_request)) => panic!("{write_request:?}"),
+                Err(error) => Err(error.status),
+            };
+        let defaults = parse_query(&[]).expect("a question");
+        assert_eq!((defaults.index, defaults.wait, defaults.passing_only), (0, DEFAULT_BLOCKING_WAIT, false));
+        assert_eq!(defaults.subject, Some(WatchScope::Service("a.b/c".to_owned())));
+        let all_params = [
             ("index", "7"),
             ("wait", "20m"),
             ("passing", ""),
@@ -441,12 +462,12 @@ mod tests {
             ("dc", "DC1"),
             ("cached", ""),
         ];
-        let full = ask(&full).expect("a question");
+        let parsed = parse_query(&all_params).expect("a question");
         assert_eq!(
-            (full.index, full.wait, full.passing_only, full.required_tags.len()),
+            (parsed.index, parsed.wait, parsed.passing_only, parsed.required_tags.len()),
             (7, MAX_BLOCKING_WAIT, true, 2)
         );
-        for (wrong, expected) in [
+        for (invalid_query, expected) in [
             (&[("index", "-1")][..], 400),
             (&[("wait", "soon")], 400),
             (&[("passing", "perhaps")], 400),
@@ -454,29 +475,34 @@ mod tests {
             (&[("filter", "a ==")], 400),
             (&[("dc", "dc2")], 500),
         ] {
-            assert_eq!(ask(wrong).err(), Some(expected), "{wrong:?}");
+            assert_eq!(parse_query(invalid_query).err(), Some(expected), "{invalid_query:?}");
         }
     }
 
     #[test]
-    fn heartbeats_say_their_status() {
-        let hear = |status, output: &str| WriteRequest::Hear {
+    fn parses_the_status_and_output_of_ttl_updates() {
+        let ttl_update = |status, output: &str| WriteRequest::Hear {
             check: "service:a/b".to_owned(),
             status,
             output: output.to_owned(),
         };
         for (path, query, body, expected) in [
-            ("agent/check/pass/service:a/b", &[("note", "fine")][..], "", hear(Status::Passing, "fine")),
-            ("agent/check/warn/service:a/b", &[], "", hear(Status::Warning, "")),
+            (
+                "agent/check/pass/service:a/b",
+                &[("note", "fine")][..],
+                "",
+                ttl_update(Status::Passing, "fine"),
+            ),
+            ("agent/check/warn/service:a/b", &[], "", ttl_update(Status::Warning, "")),
             (
                 "agent/check/update/service:a/b",
                 &[],
                 r#"{"status": "critical", "Output": "x"}"#,
-                hear(Status::Critical, "x"),
+                ttl_update(Status::Critical, "x"),
             ),
         ] {
             assert!(
-                matches!(read("PUT", path, query, body), Ok(ApiRequest::Change(change)) if change == expected),
+                matches!(parse_request("PUT", path, query, body), Ok(ApiRequest::Change(write_request)) if write_request == expected),
                 "{path}"
             );
         }

@@ -1,4 +1,7 @@
-//! The answers to questions, as JSON that Consul's clients read.
+//! Builds the JSON responses to Consul read requests from the [`Directory`].
+//!
+//! The responses have the shape that Consul's clients expect. Fields without an equivalent in Tidings, such
+//! as `CreateIndex` or the Serf port, hold fixed values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,17 +12,18 @@ use crate::directory::{CatalogInstance, CheckResult, Directory, Host};
 use crate::names;
 use crate::request::{CheckSelector, ReadEndpoint, ReadRequest};
 
-/// The release of Consul whose API this is. Clients compare it with what they need.
+/// The Consul version that the agent reports. Clients compare it with the minimum version that they require.
 const CONSUL_VERSION: &str = "1.15.0";
 
+/// A service instance, with the name and host of its node.
 type InstanceRef<'a> = (&'a str, &'a Host, &'a CatalogInstance);
 
 impl Directory {
-    /// What a client that asks gets. `AlwaysEmptyList` if there is no such thing.
+    /// Returns the JSON response to a read request, or `None` if the requested instance or key does not
+    /// exist.
     #[must_use]
-    pub fn answer(&self, question: &ReadRequest) -> Option<Value> {
-        let found = |name: Option<&str>| self.matching_instances(question, name);
-        let all = match &question.endpoint {
+    pub fn answer(&self, request: &ReadRequest) -> Option<Value> {
+        let response = match &request.endpoint {
             ReadEndpoint::AgentSelf => self.agent_self_json(),
             ReadEndpoint::AgentHost => json!({}),
             ReadEndpoint::StatusLeader => json!(self.leader_address()),
@@ -27,91 +31,97 @@ impl Directory {
             ReadEndpoint::CatalogDatacenters => json!([self.datacenter]),
             ReadEndpoint::AgentMembers => self.members_json(),
             ReadEndpoint::AgentServices => {
-                let own = self
-                    .instances_on_known_hosts(None)
-                    .into_iter()
-                    .filter(|(node, ..)| *node == self.local_node);
-                let own = own.map(|found| (found.2.service.id.clone(), self.agent_service_json(found)));
-                Value::Object(own.filter(|(_, service)| question.matches_filter(service)).collect())
+                let services = self.local_instances().map(|instance_ref @ (_, _, instance)| {
+                    (instance.service.id.clone(), self.agent_service_json(instance_ref))
+                });
+                Value::Object(services.filter(|(_, service)| request.matches_filter(service)).collect())
             }
             ReadEndpoint::AgentService(id) => {
-                let own = self
-                    .instances_on_known_hosts(None)
-                    .into_iter()
-                    .find(|(node, _, entry)| *node == self.local_node && entry.service.id == *id);
-                self.agent_service_json(own?)
+                let instance_ref =
+                    self.local_instances().find(|(_, _, instance)| instance.service.id == *id)?;
+                self.agent_service_json(instance_ref)
             }
             ReadEndpoint::AgentChecks => {
-                let own = self
-                    .instances_on_known_hosts(None)
-                    .into_iter()
-                    .filter(|(node, ..)| *node == self.local_node);
-                let checks = own.flat_map(|found| {
-                    found
-                        .2
+                let checks = self.local_instances().flat_map(|(node, _, instance)| {
+                    instance
                         .checks
                         .iter()
-                        .map(move |one| (one.id.clone(), check_json(found.0, one, Some(found.2))))
+                        .map(move |check| (check.id.clone(), check_json(node, check, Some(instance))))
                 });
-                Value::Object(checks.filter(|(_, check)| question.matches_filter(check)).collect())
+                Value::Object(checks.filter(|(_, check)| request.matches_filter(check)).collect())
             }
             ReadEndpoint::CatalogNodes => self
                 .hosts
                 .iter()
-                .filter(|_| !question.has_node_meta_filter)
+                .filter(|_| !request.has_node_meta_filter)
                 .map(|(name, host)| self.node_json(name, host))
-                .filter(|node| question.matches_filter(node))
+                .filter(|node| request.matches_filter(node))
                 .collect(),
             ReadEndpoint::CatalogNode(name) => {
                 let Some((name, host)) = self.find_host(name) else { return Some(Value::Null) };
                 let node = self.node_json(name, host);
-                let services = found(None).into_iter().filter(|(node, ..)| node == name);
-                let services = services.map(|found| (found.2.service.id.clone(), service_json(found)));
-                let services: Map<_, _> =
-                    services.filter(|(_, service)| question.matches_filter(service)).collect();
+                let services: Map<_, _> = self
+                    .matching_instances(request, None)
+                    .into_iter()
+                    .filter(|(node, ..)| node == name)
+                    .map(|instance_ref @ (_, _, instance)| {
+                        (instance.service.id.clone(), service_json(instance_ref))
+                    })
+                    .filter(|(_, service)| request.matches_filter(service))
+                    .collect();
                 json!({"Node": node, "Services": services})
             }
-            ReadEndpoint::CatalogServices => self.service_names_json(question),
-            ReadEndpoint::CatalogService(name) => found(Some(name))
+            ReadEndpoint::CatalogServices => self.service_names_json(request),
+            ReadEndpoint::CatalogService(name) => self
+                .matching_instances(request, Some(name))
                 .into_iter()
-                .map(|found| self.catalog_entry_json(found))
-                .filter(|one| question.matches_filter(one))
+                .map(|instance_ref| self.catalog_entry_json(instance_ref))
+                .filter(|entry| request.matches_filter(entry))
                 .collect(),
             ReadEndpoint::HealthService(name) => {
-                let is_wanted = |found: &InstanceRef<'_>| {
-                    !question.passing_only
-                        || found.1.is_up && found.2.checks.iter().all(|one| one.status == Status::Passing)
+                let is_passing = |(_, host, instance): &InstanceRef<'_>| {
+                    host.is_up && instance.checks.iter().all(|check| check.status == Status::Passing)
                 };
-                let wanted = found(Some(name))
+                self.matching_instances(request, Some(name))
                     .into_iter()
-                    .filter(is_wanted)
-                    .map(|found| self.health_entry_json(found));
-                wanted.filter(|one| question.matches_filter(one)).collect()
+                    .filter(|instance_ref| !request.passing_only || is_passing(instance_ref))
+                    .map(|instance_ref| self.health_entry_json(instance_ref))
+                    .filter(|entry| request.matches_filter(entry))
+                    .collect()
             }
-            ReadEndpoint::HealthChecks(which) => self.checks_json(question, which),
+            ReadEndpoint::HealthChecks(selector) => self.checks_json(request, selector),
             ReadEndpoint::AlwaysEmptyList => json!([]),
             ReadEndpoint::MissingKvKey => return None,
         };
-        Some(all)
+        Some(response)
     }
 
-    /// The instances that a question is about.
-    fn matching_instances<'a>(&'a self, question: &ReadRequest, name: Option<&str>) -> Vec<InstanceRef<'a>> {
-        // No node of Tidings has metadata, and so none has what is asked for.
-        if question.has_node_meta_filter {
+    fn local_instances(&self) -> impl Iterator<Item = InstanceRef<'_>> {
+        self.instances_on_known_hosts(None).into_iter().filter(|(node, ..)| *node == self.local_node)
+    }
+
+    /// Returns the instances of `service_name`, or of all services, that have the tags that `request`
+    /// requires. Instances on the node named by `?near` come first.
+    fn matching_instances<'a>(
+        &'a self,
+        request: &ReadRequest,
+        service_name: Option<&str>,
+    ) -> Vec<InstanceRef<'a>> {
+        // Tidings nodes have no metadata, so no node can match `?node-meta`.
+        if request.has_node_meta_filter {
             return Vec::new();
         }
-        let has_tag = |entry: &CatalogInstance, tag: &str| {
-            entry.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
+        let has_tag = |instance: &CatalogInstance, tag: &str| {
+            instance.service.tags.iter().any(|instance_tag| instance_tag.eq_ignore_ascii_case(tag))
         };
-        let mut all = self.instances_on_known_hosts(name);
-        all.retain(|(_, _, entry)| question.required_tags.iter().all(|tag| has_tag(entry, tag)));
-        if let Some(near) = &question.near_node {
-            let near = if near == "_agent" { &self.local_node } else { near };
-            let near = self.find_host(near).map(|(name, _)| name.as_str());
-            all.sort_by_key(|(node, ..)| Some(*node) != near);
+        let mut instances = self.instances_on_known_hosts(service_name);
+        instances.retain(|(_, _, instance)| request.required_tags.iter().all(|tag| has_tag(instance, tag)));
+        if let Some(near_name) = &request.near_node {
+            let near_name = if near_name == "_agent" { &self.local_node } else { near_name };
+            let near_node = self.find_host(near_name).map(|(name, _)| name.as_str());
+            instances.sort_by_key(|(node, ..)| Some(*node) != near_node);
         }
-        all
+        instances
     }
 
     fn leader_address(&self) -> Option<String> {
@@ -132,11 +142,11 @@ impl Directory {
     }
 
     fn members_json(&self) -> Value {
-        let member = |(name, host): (&String, &Host)| {
+        let member_json = |(name, host): (&String, &Host)| {
             let status = if host.is_up { 1 } else { 4 };
             json!({"Name": name, "Addr": host.address, "Port": 8301, "Tags": {"dc": self.datacenter}, "Status": status})
         };
-        self.hosts.iter().map(member).collect()
+        self.hosts.iter().map(member_json).collect()
     }
 
     fn node_json(&self, name: &str, host: &Host) -> Value {
@@ -146,74 +156,77 @@ impl Directory {
         })
     }
 
-    /// The names of all services, with the tags of their instances.
-    fn service_names_json(&self, question: &ReadRequest) -> Value {
-        let mut all = BTreeMap::<&str, BTreeSet<&str>>::new();
-        for found @ (_, _, entry) in self.matching_instances(question, None) {
-            if question.has_filter() && !question.matches_filter(&self.catalog_entry_json(found)) {
+    /// Builds the response to `catalog/services`: each service's name, with the tags of all its instances.
+    fn service_names_json(&self, request: &ReadRequest) -> Value {
+        let mut tags_by_service = BTreeMap::<&str, BTreeSet<&str>>::new();
+        for instance_ref @ (_, _, instance) in self.matching_instances(request, None) {
+            if request.has_filter() && !request.matches_filter(&self.catalog_entry_json(instance_ref)) {
                 continue;
             }
-            all.entry(&entry.service.name).or_default().extend(entry.service.tags.iter().map(String::as_str));
+            tags_by_service
+                .entry(&instance.service.name)
+                .or_default()
+                .extend(instance.service.tags.iter().map(String::as_str));
         }
-        json!(all)
+        json!(tags_by_service)
     }
 
-    fn agent_service_json(&self, found: InstanceRef<'_>) -> Value {
-        let mut service = service_json(found);
+    fn agent_service_json(&self, instance_ref: InstanceRef<'_>) -> Value {
+        let mut service = service_json(instance_ref);
         service["Datacenter"] = json!(self.datacenter);
         service
     }
 
-    fn health_entry_json(&self, found: InstanceRef<'_>) -> Value {
-        let (node, host, entry) = found;
-        let checks = entry.checks.iter().map(|one| check_json(node, one, Some(entry)));
+    fn health_entry_json(&self, instance_ref: InstanceRef<'_>) -> Value {
+        let (node, host, instance) = instance_ref;
+        let checks = instance.checks.iter().map(|check| check_json(node, check, Some(instance)));
         let checks: Vec<_> = std::iter::once(serf_health_check_json(node, host)).chain(checks).collect();
-        json!({"Node": self.node_json(node, host), "Service": service_json(found), "Checks": checks})
+        json!({"Node": self.node_json(node, host), "Service": service_json(instance_ref), "Checks": checks})
     }
 
-    /// An instance as the catalogue has it, with all fields in one object.
-    fn catalog_entry_json(&self, found: InstanceRef<'_>) -> Value {
-        let mut flat = self.node_json(found.0, found.1);
-        flat["NodeMeta"] = flat["Meta"].take();
-        let Value::Object(service) = service_json(found) else { return flat };
+    /// Builds an item of `catalog/service/NAME`, which has the node's and the instance's fields in one flat
+    /// object.
+    fn catalog_entry_json(&self, instance_ref: InstanceRef<'_>) -> Value {
+        let (node, host, _) = instance_ref;
+        let mut entry_json = self.node_json(node, host);
+        entry_json["NodeMeta"] = entry_json["Meta"].take();
+        let Value::Object(service) = service_json(instance_ref) else { return entry_json };
         for (name, value) in service {
             match name.as_str() {
-                "Service" => flat["ServiceName"] = value,
-                "CreateIndex" | "ModifyIndex" => flat[name] = value,
-                _ => flat[format!("Service{name}")] = value,
+                "Service" => entry_json["ServiceName"] = value,
+                "CreateIndex" | "ModifyIndex" => entry_json[name] = value,
+                _ => entry_json[format!("Service{name}")] = value,
             }
         }
-        if let Value::Object(flat) = &mut flat {
-            flat.remove("Meta");
+        if let Value::Object(entry_json) = &mut entry_json {
+            entry_json.remove("Meta");
         }
-        flat
+        entry_json
     }
 
-    fn checks_json(&self, question: &ReadRequest, which: &CheckSelector) -> Value {
-        let name = if let CheckSelector::ByService(name) = which { Some(name.as_str()) } else { None };
-        let of_nodes = self.hosts.iter().filter(|_| name.is_none() && !question.has_node_meta_filter);
-        let of_nodes = of_nodes.map(|(name, host)| serf_health_check_json(name, host));
-        let services = self.matching_instances(question, name);
-        let of_services = services.into_iter().flat_map(|(node, _, entry)| {
-            entry.checks.iter().map(move |one| check_json(node, one, Some(entry)))
+    fn checks_json(&self, request: &ReadRequest, selector: &CheckSelector) -> Value {
+        let name = if let CheckSelector::ByService(name) = selector { Some(name.as_str()) } else { None };
+        let node_checks = self.hosts.iter().filter(|_| name.is_none() && !request.has_node_meta_filter);
+        let node_checks = node_checks.map(|(name, host)| serf_health_check_json(name, host));
+        let instances = self.matching_instances(request, name);
+        let service_checks = instances.into_iter().flat_map(|(node, _, instance)| {
+            instance.checks.iter().map(move |check| check_json(node, check, Some(instance)))
         });
-        let node = if let CheckSelector::ByNode(name) = which { self.find_host(name) } else { None };
-        let is_wanted = |check: &Value| match which {
+        let node = if let CheckSelector::ByNode(name) = selector { self.find_host(name) } else { None };
+        let is_selected = |check: &Value| match selector {
             CheckSelector::ByService(_) | CheckSelector::All => true,
             CheckSelector::ByNode(_) => node.is_some_and(|(node, _)| check["Node"] == **node),
             CheckSelector::ByStatus(status) => check["Status"] == status.as_str(),
         };
-        of_nodes
-            .chain(of_services)
-            .filter(|check| is_wanted(check) && question.matches_filter(check))
+        node_checks
+            .chain(service_checks)
+            .filter(|check| is_selected(check) && request.matches_filter(check))
             .collect()
     }
 }
 
-fn service_json(
-    (_, host, CatalogInstance { service, uses_node_address: is_at_node, .. }): InstanceRef<'_>,
-) -> Value {
-    let address = if *is_at_node { host.address.to_string() } else { service.address.clone() };
+fn service_json((_, host, CatalogInstance { service, uses_node_address, .. }): InstanceRef<'_>) -> Value {
+    let address = if *uses_node_address { host.address.to_string() } else { service.address.clone() };
     json!({
         "ID": service.id, "Service": service.name, "Tags": service.tags, "Meta": service.meta, "Port": service.port, "Address": address,
         "TaggedAddresses": service.tagged_addresses, "Weights": service.weights, "EnableTagOverride": false,
@@ -221,7 +234,7 @@ fn service_json(
     })
 }
 
-/// The check that each node of Consul has.
+/// Builds the `serfHealth` check that every Consul node has, which reports whether the node is reachable.
 fn serf_health_check_json(node: &str, host: &Host) -> Value {
     let (status, output) = if host.is_up {
         (Status::Passing, "Agent alive and reachable")
@@ -233,11 +246,11 @@ fn serf_health_check_json(node: &str, host: &Host) -> Value {
     check_json(node, &CheckResult { id, name, status, output: output.to_owned(), notes: String::new() }, None)
 }
 
-fn check_json(node: &str, check: &CheckResult, of: Option<&CatalogInstance>) -> Value {
-    let service = of.map(|entry| &entry.service);
+fn check_json(node: &str, check: &CheckResult, instance: Option<&CatalogInstance>) -> Value {
+    let service = instance.map(|instance| &instance.service);
     json!({
         "Node": node, "CheckID": check.id, "Name": check.name, "Status": check.status, "Notes": check.notes, "Output": check.output,
-        "ServiceID": service.map_or("", |one| &one.id), "ServiceName": service.map_or("", |one| &one.name),
-        "ServiceTags": service.map_or(&[][..], |one| &one.tags), "Type": "", "Definition": {}, "CreateIndex": 1, "ModifyIndex": 1,
+        "ServiceID": service.map_or("", |service| &service.id), "ServiceName": service.map_or("", |service| &service.name),
+        "ServiceTags": service.map_or(&[][..], |service| &service.tags), "Type": "", "Definition": {}, "CreateIndex": 1, "ModifyIndex": 1,
     })
 }

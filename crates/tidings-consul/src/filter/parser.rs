@@ -1,12 +1,16 @@
-//! The syntax of filter expressions.
+//! A tokenizer and recursive descent parser for Consul's filter expressions.
+//!
+//! `not` binds more tightly than `and`, which binds more tightly than `or`. Selectors are not checked here;
+//! `filter.rs` validates them against the route's schema.
 
 use super::{Comparison, Expression, Operator};
 
-/// How deeply parentheses and `not` may nest. This bounds the recursion of the parser and the evaluator.
+/// The maximum nesting depth of parentheses and `not`. This bounds the recursion of the parser and the
+/// evaluator.
 const MAX_DEPTH: usize = 32;
 const INCOMPLETE_COMPARISON_ERROR: &str = "a comparison is not complete";
 
-/// The error says what is wrong with the expression.
+/// The result of a parsing step. The error is a message that describes the syntax error.
 type ParseResult<T> = Result<T, &'static str>;
 
 #[derive(Debug)]
@@ -35,15 +39,15 @@ fn tokenize(text: &str) -> ParseResult<Vec<Token<'_>>> {
     Ok(tokens)
 }
 
-/// The token at the start of `text`, and its length in bytes.
+/// Returns the token at the start of `text`, and its length in bytes.
 fn first_token(text: &str) -> ParseResult<(Token<'_>, usize)> {
     const UNCLOSED_QUOTE_ERROR: &str = "a quote is not closed";
     if let Some(symbol) = ["==", "!=", "(", ")", "[", "]"].into_iter().find(|symbol| text.starts_with(symbol))
     {
         return Ok((Token::Symbol(symbol), symbol.len()));
     }
-    if let Some(raw) = text.strip_prefix('`') {
-        let (content, _) = raw.split_once('`').ok_or(UNCLOSED_QUOTE_ERROR)?;
+    if let Some(after_backtick) = text.strip_prefix('`') {
+        let (content, _) = after_backtick.split_once('`').ok_or(UNCLOSED_QUOTE_ERROR)?;
         return Ok((Token::Quoted(content.to_owned()), content.len() + 2));
     }
     if text.starts_with('"') {
@@ -55,8 +59,9 @@ fn first_token(text: &str) -> ParseResult<(Token<'_>, usize)> {
             _ => Err(UNCLOSED_QUOTE_ERROR),
         };
     }
-    let is_end = |c: char| c.is_whitespace() || "()[]\"`=!".contains(c);
-    let len = text.char_indices().skip(1).find(|(_, c)| is_end(*c)).map_or(text.len(), |(at, _)| at);
+    let is_delimiter = |c: char| c.is_whitespace() || "()[]\"`=!".contains(c);
+    let len =
+        text.char_indices().skip(1).find(|(_, c)| is_delimiter(*c)).map_or(text.len(), |(offset, _)| offset);
     Ok((Token::Word(&text[..len]), len))
 }
 
@@ -65,7 +70,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Consumes the next token if it is this keyword or symbol.
+    /// Consumes the next token if it is the keyword or symbol `expected`, and returns whether it was.
     fn consume_if(&mut self, expected: &str) -> bool {
         match self.tokens {
             [Token::Word(next) | Token::Symbol(next), rest @ ..] if *next == expected => {
@@ -150,19 +155,21 @@ impl Parser<'_> {
         Ok(value.to_owned())
     }
 
-    /// The names in `Service.Meta.owner` or `Service.Meta["owner"]`.
+    /// Parses a selector such as `Service.Meta.owner` or `Service.Meta["owner"]` into its field names.
     fn parse_selector(&mut self) -> ParseResult<Vec<String>> {
-        let [Token::Word(first), rest @ ..] = self.tokens else { return Err(INCOMPLETE_COMPARISON_ERROR) };
+        let [Token::Word(first_word), rest @ ..] = self.tokens else {
+            return Err(INCOMPLETE_COMPARISON_ERROR);
+        };
         self.tokens = rest;
-        let mut names: Vec<_> = first.split('.').map(str::to_owned).collect();
+        let mut names: Vec<_> = first_word.split('.').map(str::to_owned).collect();
         loop {
             self.tokens = match self.tokens {
                 [Token::Symbol("["), Token::Quoted(name), Token::Symbol("]"), rest @ ..] => {
                     names.push(name.clone());
                     rest
                 }
-                [Token::Word(more), rest @ ..] if more.starts_with('.') => {
-                    names.extend(more.split('.').skip(1).map(str::to_owned));
+                [Token::Word(suffix), rest @ ..] if suffix.starts_with('.') => {
+                    names.extend(suffix.split('.').skip(1).map(str::to_owned));
                     rest
                 }
                 _ => return Ok(names),

@@ -1,7 +1,8 @@
-//! The fields that filters may select, for each kind of item in an answer.
+//! The fields that filters may select, for each kind of item in a response.
 //!
-//! These include fields that are always empty here, such as `CheckKind` and `Proxy`, because clients use them to exclude
-//! mesh proxies. A check's `FieldType` is left out: agents do not gossip it, so a filter on it would select the wrong checks.
+//! These include fields that are always empty here, such as `Kind` and `Proxy`, because clients use them to
+//! exclude mesh proxies. A check's `Type` is left out: agents do not gossip it, so a filter on it would
+//! select the wrong checks.
 
 use FieldType::{Bool, Integer, List, Map, String, Struct};
 
@@ -12,19 +13,22 @@ pub(crate) enum FieldType {
     Integer,
     Bool,
     List(&'static Self),
-    /// Any key may be selected.
+    /// A map with values of the given type, in which a selector may name any key.
     Map(&'static Self),
     Struct(&'static [(&'static str, Self)]),
 }
 
 impl FieldType {
-    /// The type that `name` selects in a value of this type. In a list, it selects a field of the items.
+    /// Returns the type of the field `name` within a value of this type, or `None` if there is no such field.
+    /// For a list, `name` refers to a field of the items.
     pub(super) fn child_type(self, name: &str) -> Option<Self> {
         match self {
             String | Integer | Bool => None,
-            List(item) => item.child_type(name),
-            Map(value) => Some(*value),
-            Struct(fields) => fields.iter().find(|(field, _)| *field == name).map(|(_, child)| *child),
+            List(item_type) => item_type.child_type(name),
+            Map(value_type) => Some(*value_type),
+            Struct(fields) => {
+                fields.iter().find(|(field, _)| *field == name).map(|(_, child_type)| *child_type)
+            }
         }
     }
 }
@@ -55,7 +59,7 @@ const PROXY: FieldType = Struct(&[
     ("Upstreams", List(&UPSTREAM)),
 ]);
 
-/// An item of `catalog/nodes`.
+/// The filterable fields of a node in `catalog/nodes`.
 pub(crate) const NODE: FieldType = Struct(&[
     ("Address", String),
     ("Datacenter", String),
@@ -66,7 +70,7 @@ pub(crate) const NODE: FieldType = Struct(&[
     ("TaggedAddresses", Map(&String)),
 ]);
 
-/// An instance in `agent/services` and `catalog/node/NAME`.
+/// The filterable fields of an instance in `agent/services` and `catalog/node/NAME`.
 pub(crate) const SERVICE: FieldType = Struct(&[
     ("Address", String),
     ("Connect", CONNECT),
@@ -84,7 +88,8 @@ pub(crate) const SERVICE: FieldType = Struct(&[
     ("Weights", WEIGHTS),
 ]);
 
-/// An item of `agent/checks`, `health/checks/NAME`, `health/node/NAME` and `health/state/STATUS`.
+/// The filterable fields of a check in `agent/checks`, `health/checks/NAME`, `health/node/NAME` and
+/// `health/state/STATUS`.
 pub(crate) const CHECK: FieldType = Struct(&[
     ("CheckID", String),
     ("Name", String),
@@ -97,11 +102,12 @@ pub(crate) const CHECK: FieldType = Struct(&[
     ("Status", String),
 ]);
 
-/// An item of `health/service/NAME`.
+/// The filterable fields of an item in `health/service/NAME`.
 pub(crate) const HEALTH_ENTRY: FieldType =
     Struct(&[("Checks", List(&CHECK)), ("Node", NODE), ("Service", SERVICE)]);
 
-/// An item of `catalog/service/NAME`. `catalog/services` filters these too, before it groups them by name.
+/// The filterable fields of an item in `catalog/service/NAME`. `catalog/services` also filters these items,
+/// before grouping them by name.
 pub(crate) const CATALOG_ENTRY: FieldType = Struct(&[
     ("Address", String),
     ("Datacenter", String),

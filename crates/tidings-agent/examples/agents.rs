@@ -1,9 +1,9 @@
-//! How soon many agents on one machine know each other, and what they take then: `agents PROGRAM [COUNT]`, by default
-//! 1000.
+//! Measures how long many agents on one machine take to discover each other, and how much CPU they use
+//! afterwards. Usage: `agents PROGRAM [COUNT]`, where `COUNT` defaults to 1000. Linux only.
 //!
-//! Linux only. Agent i listens on port 10000 + i of the loopback address, and its API on 20000 + i. The first one is the seed of
-//! all others. Every five seconds, five of them are asked how many live nodes they know. Once they are at rest, another
-//! program takes a processor for a minute.
+//! Agent i gossips on loopback port 10000 + i and serves its API on port 20000 + i. The first agent is the
+//! seed of all others. Every five seconds, five agents are asked how many live nodes they know. Once the
+//! cluster is idle, a busy loop occupies one core for a minute, to show how the cluster copes with less CPU.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -12,21 +12,22 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-const PAUSE: Duration = Duration::from_secs(5);
-/// How long to wait for them.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// For how long another program takes a processor, once they are at rest.
-const TAKEN: Duration = Duration::from_secs(60);
-/// As a part of a processor: below this, they are at rest.
-const REST: f64 = 0.5;
+/// The time between two samples, and the read timeout of a status request.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long to wait for the agents to converge and become idle.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the busy loop occupies a core once the agents are idle.
+const CPU_LOAD_DURATION: Duration = Duration::from_secs(60);
+/// The machine's CPU usage, in cores, below which the agents count as idle.
+const MAX_IDLE_CORES: f64 = 0.5;
 
-/// The agents end with this program.
-struct Agents(Vec<Child>);
+/// The running agent processes, which are killed on drop.
+struct AgentProcesses(Vec<Child>);
 
-impl Drop for Agents {
+impl Drop for AgentProcesses {
     fn drop(&mut self) {
         for agent in &mut self.0 {
-            // One that has ended already is no fault.
+            // The agent may have exited already, which is not an error.
             let _ = agent.kill();
             let _ = agent.wait();
         }
@@ -36,77 +37,87 @@ impl Drop for Agents {
 fn main() {
     let mut args = std::env::args().skip(1);
     let program = args.next().expect("the first argument is the program `tidings`");
-    let count: u16 = args.next().map_or(1_000, |count| count.parse().expect("COUNT is a number"));
-    assert!((2..=10_000).contains(&count), "COUNT is from 2 to 10000");
+    let agent_count: u16 =
+        args.next().map_or(1_000, |agent_count| agent_count.parse().expect("COUNT is a number"));
+    assert!((2..=10_000).contains(&agent_count), "COUNT is from 2 to 10000");
 
-    let began = Instant::now();
-    let agents = Agents((0..count).map(|place| start(&program, place)).collect());
-    println!("{count} started within {} s", began.elapsed().as_secs());
+    let started_at = Instant::now();
+    let agents = AgentProcesses((0..agent_count).map(|index| spawn_agent(&program, index)).collect());
+    println!("{agent_count} started within {} s", started_at.elapsed().as_secs());
 
-    if !come_to_rest(count, "the last one started") {
+    if !wait_until_converged_and_idle(agent_count, "the last one started") {
         return;
     }
-    println!("another program takes a processor for {} s", TAKEN.as_secs());
-    let until = Instant::now() + TAKEN;
-    let other = std::thread::spawn(move || while Instant::now() < until {});
-    while !other.is_finished() {
-        std::thread::sleep(PAUSE);
-        println!("live nodes known: {:?}", five(count));
+    println!("another program takes a processor for {} s", CPU_LOAD_DURATION.as_secs());
+    let deadline = Instant::now() + CPU_LOAD_DURATION;
+    let load_thread = std::thread::spawn(move || while Instant::now() < deadline {});
+    while !load_thread.is_finished() {
+        std::thread::sleep(POLL_INTERVAL);
+        println!("live nodes known: {:?}", sample_live_counts(agent_count));
     }
-    come_to_rest(count, "it ended");
+    wait_until_converged_and_idle(agent_count, "it ended");
     drop(agents);
 }
 
-/// Waits until the agents know each other and are at rest, and says how long that took since `what`. Returns whether they did.
-fn come_to_rest(count: u16, what: &str) -> bool {
-    let began = Instant::now();
-    while began.elapsed() < PATIENCE {
-        let before = busy();
-        let since = Instant::now();
-        std::thread::sleep(PAUSE);
-        let cores = (busy() - before) / since.elapsed().as_secs_f64();
-        let live = five(count);
-        let after = began.elapsed().as_secs();
-        println!("{after:>4} s: {cores:.2} processors busy, live nodes known: {live:?}");
-        if live.iter().all(|live| *live == Some(count.into())) && cores < REST {
-            println!("{count} know each other, and are at rest, {after} s after {what}");
+/// Waits until the sampled agents see all nodes as live and the machine is idle. Returns `false` on timeout.
+///
+/// Prints how long that took. `start_event` describes the start of the wait in that message.
+fn wait_until_converged_and_idle(agent_count: u16, start_event: &str) -> bool {
+    let started_at = Instant::now();
+    while started_at.elapsed() < CONVERGENCE_TIMEOUT {
+        let busy_seconds_before = total_busy_cpu_seconds();
+        let sample_started_at = Instant::now();
+        std::thread::sleep(POLL_INTERVAL);
+        let busy_cores =
+            (total_busy_cpu_seconds() - busy_seconds_before) / sample_started_at.elapsed().as_secs_f64();
+        let live_counts = sample_live_counts(agent_count);
+        let elapsed_seconds = started_at.elapsed().as_secs();
+        println!(
+            "{elapsed_seconds:>4} s: {busy_cores:.2} processors busy, live nodes known: {live_counts:?}"
+        );
+        if live_counts.iter().all(|live_count| *live_count == Some(agent_count.into()))
+            && busy_cores < MAX_IDLE_CORES
+        {
+            println!(
+                "{agent_count} know each other, and are at rest, {elapsed_seconds} s after {start_event}"
+            );
             return true;
         }
     }
-    println!("they did not come to rest within {} s", PATIENCE.as_secs());
+    println!("they did not come to rest within {} s", CONVERGENCE_TIMEOUT.as_secs());
     false
 }
 
-/// How many live nodes five of the agents know.
-fn five(count: u16) -> Vec<Option<u64>> {
-    (0..5).map(|part| known(part * (count - 1) / 4)).collect()
+/// Returns the number of live nodes that each of five evenly spaced agents reports.
+fn sample_live_counts(agent_count: u16) -> Vec<Option<u64>> {
+    (0..5).map(|quartile| fetch_live_count(quartile * (agent_count - 1) / 4)).collect()
 }
 
-fn start(program: &str, place: u16) -> Child {
-    let mut agent = Command::new(program);
-    agent.args(["agent", "--name", &format!("agent-{place}")]);
-    agent.args(["--listen", &format!("127.0.0.1:{}", 10_000 + place)]);
-    agent.args(["--api", &format!("127.0.0.1:{}", 20_000 + place)]);
-    if place > 0 {
-        agent.args(["--seed", "127.0.0.1:10000"]);
+fn spawn_agent(program: &str, index: u16) -> Child {
+    let mut command = Command::new(program);
+    command.args(["agent", "--name", &format!("agent-{index}")]);
+    command.args(["--listen", &format!("127.0.0.1:{}", 10_000 + index)]);
+    command.args(["--api", &format!("127.0.0.1:{}", 20_000 + index)]);
+    if index > 0 {
+        command.args(["--seed", "127.0.0.1:10000"]);
     }
-    agent.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    agent.spawn().expect("the program runs")
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.spawn().expect("the program runs")
 }
 
-/// How many live nodes the agent at `place` knows. `None` if it does not answer.
-fn known(place: u16) -> Option<u64> {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, 20_000 + place)).ok()?;
-    stream.set_read_timeout(Some(PAUSE)).ok()?;
+/// Asks agent number `index` how many live nodes it knows. Returns `None` if the agent does not respond.
+fn fetch_live_count(index: u16) -> Option<u64> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, 20_000 + index)).ok()?;
+    stream.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
     stream.write_all(b"GET /v1/status HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let status: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let status: Value = serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()?;
     status["live"].as_u64()
 }
 
-/// For how many seconds all processors of this machine were busy so far.
-fn busy() -> f64 {
+/// Returns the user, nice and system time of all of this machine's cores since boot, in seconds.
+fn total_busy_cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/stat").expect("a Linux machine");
     let ticks = stat.lines().next().unwrap_or_default().split_whitespace().skip(1).take(3);
     ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0

@@ -1,4 +1,7 @@
-//! `tidings cassandra`: observes a Cassandra cluster from the command line.
+//! `tidings cassandra`: observes a Cassandra cluster from the command line, without joining it.
+//!
+//! `status` prints one snapshot, and `watch` prints changes as they happen. Both run the observer of
+//! `tidings-cassandra` through the daemon's `ObserverDriver`, so neither needs a running agent.
 
 mod status;
 mod watch;
@@ -13,7 +16,7 @@ use tidings_daemon::cassandra::driver::ObserverDriver;
 use tidings_daemon::config::cassandra::CassandraConfig;
 use tidings_daemon::{limits, runtime};
 
-/// What there is to do with a Cassandra cluster.
+/// The subcommands of `tidings cassandra`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CassandraCommand {
     /// List the nodes of a Cassandra cluster, and what they disagree about
@@ -26,7 +29,7 @@ pub(crate) enum CassandraCommand {
     Watch(watch::WatchArgs),
 }
 
-/// `tidings cassandra`.
+/// Runs a subcommand of `tidings cassandra` on a new tokio runtime.
 pub(crate) fn run(command: &CassandraCommand) -> Result<(), CliError> {
     // `status` holds two connections for each node.
     limits::raise_open_file_limit();
@@ -40,9 +43,9 @@ pub(crate) fn run(command: &CassandraCommand) -> Result<(), CliError> {
     result
 }
 
-/// Connects a command to the cluster, and warns on stderr about seeds that do not resolve.
-async fn connect(cluster: &CassandraConfig) -> Result<ObserverDriver, CliError> {
-    let driver = ObserverDriver::connect(cluster).await?;
+/// Connects an observer to the Cassandra cluster, and warns on stderr about seeds that do not resolve.
+async fn connect(config: &CassandraConfig) -> Result<ObserverDriver, CliError> {
+    let driver = ObserverDriver::connect(config).await?;
     for error in driver.lookup_errors() {
         // With stderr closed there is nobody to warn.
         let _ = writeln!(io::stderr(), "warning: {}", escape_for_terminal(error));
@@ -50,7 +53,8 @@ async fn connect(cluster: &CassandraConfig) -> Result<ObserverDriver, CliError> 
     Ok(driver)
 }
 
-/// What a member told, made safe for a terminal.
-fn escaped_application_state(member: &Member, number: i32) -> Option<String> {
-    member.value(number).map(|text| escape_for_terminal(&text))
+/// Returns one of a member's gossiped application states, such as its rack, escaped for printing to a
+/// terminal. Returns `None` if the member has not gossiped that state.
+fn escaped_application_state(member: &Member, state_id: i32) -> Option<String> {
+    member.value(state_id).map(|text| escape_for_terminal(&text))
 }

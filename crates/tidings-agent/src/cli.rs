@@ -1,4 +1,7 @@
-//! The command line: commands, flags and their help.
+//! Defines the command line for clap: every command and its flags.
+//!
+//! The doc comments on commands and flags are the text of `--help`, the manual pages and
+//! `docs/command-line.md`. `main.rs` dispatches the parsed command.
 
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand, value_parser};
@@ -37,12 +40,12 @@ pub(crate) mod serf;
                   New here? Run `tidings demo`."
 )]
 pub(crate) struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// What to do.
+/// The top-level subcommands of `tidings`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a small cluster on this machine, and explain what happens
@@ -63,7 +66,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         flags: AgentFlags,
         #[command(flatten)]
-        print: OutputArgs,
+        output_args: OutputArgs,
     },
     /// List the nodes of the cluster
     Members {
@@ -71,14 +74,14 @@ pub(crate) enum Command {
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Explain the state of a node: its changes in the last day, and the evidence
     Why {
         /// The node
         node: String,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Show what changed lately: nodes, and the health of instances
     Timeline(TimelineArgs),
@@ -87,7 +90,7 @@ pub(crate) enum Command {
         /// Show how this node sees all others
         node: Option<String>,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Write a key, and measure when each node has it
     Trace(TraceArgs),
@@ -99,7 +102,7 @@ pub(crate) enum Command {
         #[arg(long)]
         live: bool,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Print the value of a key
     #[command(allow_missing_positional = true)]
@@ -109,7 +112,7 @@ pub(crate) enum Command {
         /// The key
         key: String,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Write a key of the agent's node, or ask another node to write its own
     Set {
@@ -119,20 +122,20 @@ pub(crate) enum Command {
         #[arg(allow_negative_numbers = true)]
         value: String,
         #[command(flatten)]
-        lasts: KeyLifetimeArgs,
+        lifetime_args: KeyLifetimeArgs,
         #[command(flatten)]
-        terms: WriteArgs,
+        write_args: WriteArgs,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Delete a key of the agent's node, or ask another node to delete its own
     Delete {
         /// The key
         key: String,
         #[command(flatten)]
-        terms: WriteArgs,
+        write_args: WriteArgs,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Print the present state, and then each change until interrupted
     Watch {
@@ -143,12 +146,12 @@ pub(crate) enum Command {
         #[arg(long)]
         changes: bool,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// List the topics on which nodes have published
     Topics {
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Publish a message on a topic
     Publish(PublishArgs),
@@ -167,7 +170,7 @@ pub(crate) enum Command {
         #[arg(long)]
         verbose: bool,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Manage the encryption keys of the cluster
     #[command(subcommand)]
@@ -192,7 +195,7 @@ pub(crate) enum Command {
         #[arg(long, value_parser = NonEmptyStringValueParser::new())]
         zone: Option<String>,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// List the nodes that a text is assigned to, by consistent hashing
     ///
@@ -209,7 +212,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME", value_parser = parse_label)]
         service: Option<String>,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Remove a node that is gone for good
     ///
@@ -219,12 +222,12 @@ pub(crate) enum Command {
         /// The whole name of the node
         node: String,
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Leave the cluster gracefully, and stop the agent
     Leave {
         #[command(flatten)]
-        to: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Wait until all given conditions hold
     Wait(WaitArgs),
@@ -232,11 +235,11 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Cassandra(
         #[cfg(feature = "cassandra")] CassandraCommand,
-        #[cfg(not(feature = "cassandra"))] disabled::Disabled,
+        #[cfg(not(feature = "cassandra"))] disabled::DisabledCommand,
     ),
     /// Simulate clusters in virtual time
     #[command(subcommand)]
-    Sim(#[cfg(feature = "sim")] SimCommand, #[cfg(not(feature = "sim"))] disabled::Disabled),
+    Sim(#[cfg(feature = "sim")] SimCommand, #[cfg(not(feature = "sim"))] disabled::DisabledCommand),
     /// Show the configuration of an agent, without starting it
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -256,7 +259,7 @@ pub(crate) enum Command {
     },
 }
 
-/// Reads how to choose an instance. Completions offer the ways.
+/// Returns the parser for `pick --by`. It lists the strategy names so that shell completion can offer them.
 fn balancing_strategy_parser() -> impl TypedValueParser<Value = BalancingStrategy> {
     let names = ["adaptive", "two-choices", "least-load", "round-robin", "random"];
     PossibleValuesParser::new(names).try_map(|name| name.parse())

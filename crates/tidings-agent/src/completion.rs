@@ -1,4 +1,8 @@
-//! Completion of what only an agent knows: nodes, keys and services. The scripts of `tidings completions` ask for it.
+//! Dynamic shell completion of node names, keys and services, which only a running agent knows.
+//!
+//! clap generates static scripts that complete commands and options. This module adds a hook to the bash, zsh
+//! and fish scripts that calls `tidings completions SHELL -- WORDS`, and answers those calls by querying the
+//! agent.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;
@@ -13,10 +17,11 @@ use tidings_cli::client::{Client, ClientArgs, RequestError, percent_encode};
 
 use crate::help;
 
-/// How long a user waits for the agent at most. Without an answer by then, no names are offered.
+/// How long completion waits for the agent. If no response arrives in time, no names are offered.
 const AGENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the scripts have beside the completion of commands and options: names come before these.
+/// The bash function that fetches names from the agent. It runs before the static completion of commands and
+/// options.
 const BASH_COMPLETION_HOOK: &str = r#"_tidings_names() {
     local name
     COMPREPLY=()
@@ -47,27 +52,38 @@ for option in owner service
 end
 "#;
 
-/// `script`, which completes commands and options, with the names that the agent knows.
+/// Returns clap's completion `script` extended with a hook that completes names from the agent. Scripts for
+/// shells other than bash, zsh and fish are returned unchanged.
 pub(crate) fn add_dynamic_completion(shell: Shell, script: &str) -> String {
-    let names = if shell == Shell::Bash {
+    let hook = if shell == Shell::Bash {
         BASH_COMPLETION_HOOK
     } else if shell == Shell::Zsh {
         ZSH_COMPLETION_HOOK
+    } else if shell == Shell::Fish {
+        return format!("{script}{FISH_COMPLETION_HOOK}");
     } else {
-        return format!("{script}{}", if shell == Shell::Fish { FISH_COMPLETION_HOOK } else { "" });
+        return script.to_owned();
     };
-    let begin = "_tidings() {\n";
-    script.replacen(begin, &format!("{names}{begin}    _tidings_names \"$@\" && return\n"), 1)
+    let function_start = "_tidings() {\n";
+    script.replacen(
+        function_start,
+        &format!("{hook}{function_start}    _tidings_names \"$@\" && return\n"),
+        1,
+    )
 }
 
-/// The names that can stand at the cursor. `words` are those before it and the beginning of the present one. For bash,
-/// they are the line up to the cursor, and the end of it that bash replaces.
+/// Returns the node names, keys or services that could complete the word at the cursor.
+///
+/// For zsh and fish, `words` holds the preceding words followed by the partial word. For bash, it holds two
+/// items: the line up to the cursor, and the suffix of that line that bash will replace.
 pub(crate) fn completion_candidates(shell: Shell, words: &[String]) -> Vec<String> {
-    let (line, replaced) = match words {
-        [line, replaced] if shell == Shell::Bash => (PartialCommandLine::parse(line), replaced.as_str()),
-        [before @ .., word] => (
+    let (line, replaced_suffix) = match words {
+        [line, replaced_suffix] if shell == Shell::Bash => {
+            (PartialCommandLine::parse(line), replaced_suffix.as_str())
+        }
+        [previous_words @ .., word] => (
             PartialCommandLine {
-                previous_words: before.to_vec(),
+                previous_words: previous_words.to_vec(),
                 current_word: word.clone(),
                 ..PartialCommandLine::default()
             },
@@ -75,30 +91,31 @@ pub(crate) fn completion_candidates(shell: Shell, words: &[String]) -> Vec<Strin
         ),
         [] => return Vec::new(),
     };
-    let (tell, told) = mpsc::channel();
-    let Some(place) = CompletionContext::from_command_line(&help::build_command(), &line) else {
+    let (sender, receiver) = mpsc::channel();
+    let Some(context) = CompletionContext::from_command_line(&help::build_command(), &line) else {
         return Vec::new();
     };
-    // Whatever takes too long, as the look-up of a host, ends with the process.
-    thread::spawn(move || tell.send(place.fetch_candidates()));
-    let mut names = told.recv_timeout(AGENT_REQUEST_TIMEOUT).ok().flatten().unwrap_or_default();
+    // The thread is never joined, so a slow step such as a DNS lookup cannot delay the exit of the process.
+    thread::spawn(move || sender.send(context.fetch_candidates()));
+    let mut names = receiver.recv_timeout(AGENT_REQUEST_TIMEOUT).ok().flatten().unwrap_or_default();
     names.retain(|name| !name.contains(char::is_control));
     if shell == Shell::Bash {
-        names.iter().filter_map(|name| line.bash_replacement(name, replaced)).collect()
+        names.iter().filter_map(|name| line.bash_replacement(name, replaced_suffix)).collect()
     } else {
         names
     }
 }
 
-/// A command line up to the cursor, as bash reads it.
+/// A command line up to the cursor, split into words by the quoting rules of bash.
 #[derive(Debug, Default)]
 struct PartialCommandLine {
-    /// The words after the program, without their quotes.
+    /// The complete words after the program's name, with quotes removed.
     previous_words: Vec<String>,
-    /// The word at the cursor, and as it was typed.
+    /// The partial word at the cursor, with quotes and escapes removed.
     current_word: String,
+    /// The partial word at the cursor, including its quotes and escapes.
     current_word_as_typed: String,
-    /// The quote that is open at the cursor.
+    /// The quote character that is still open at the cursor, or `None` outside quotes.
     open_quote: Option<char>,
 }
 
@@ -106,56 +123,63 @@ impl PartialCommandLine {
     fn parse(text: &str) -> Self {
         let mut line = Self::default();
         let mut chars = text.trim_start().chars();
-        while let Some(c) = chars.next() {
-            line.current_word_as_typed.push(c);
-            match (line.open_quote, c) {
+        while let Some(character) = chars.next() {
+            line.current_word_as_typed.push(character);
+            match (line.open_quote, character) {
                 (None, ' ' | '\t') => {
                     if line.current_word_as_typed.len() > 1 {
                         line.previous_words.push(std::mem::take(&mut line.current_word));
                     }
                     line.current_word_as_typed.clear();
                 }
-                (None, '\'' | '"') => line.open_quote = Some(c),
-                (Some(quote), _) if quote == c => line.open_quote = None,
+                (None, '\'' | '"') => line.open_quote = Some(character),
+                (Some(quote), _) if quote == character => line.open_quote = None,
                 (None | Some('"'), '\\') => {
-                    let next = chars.next();
-                    line.current_word_as_typed.extend(next);
-                    line.current_word.extend(next);
+                    let escaped = chars.next();
+                    line.current_word_as_typed.extend(escaped);
+                    line.current_word.extend(escaped);
                 }
-                _ => line.current_word.push(c),
+                _ => line.current_word.push(character),
             }
         }
+        // The first word is the program's name.
         line.previous_words = line.previous_words.split_off(line.previous_words.len().min(1));
         line
     }
 
-    /// What bash has to put in the place of `replaced`, the end of the line, so that the word becomes `name`. `None` if
-    /// the word is the beginning of another name.
-    fn bash_replacement(&self, name: &str, replaced: &str) -> Option<String> {
-        let kept = self.current_word_as_typed.strip_suffix(replaced)?;
-        let kept = Self::parse(&format!("tidings {kept}")).current_word;
-        let rest = name.strip_prefix(&kept).filter(|_| name.starts_with(&self.current_word))?;
-        let mut text = String::new();
-        for c in rest.chars() {
+    /// Returns the escaped text that bash must substitute for `replaced_suffix` to turn the current word into
+    /// `name`. Returns `None` if `name` does not start with the current word.
+    fn bash_replacement(&self, name: &str, replaced_suffix: &str) -> Option<String> {
+        let kept_prefix = self.current_word_as_typed.strip_suffix(replaced_suffix)?;
+        let kept_prefix = Self::parse(&format!("tidings {kept_prefix}")).current_word;
+        if !name.starts_with(&self.current_word) {
+            return None;
+        }
+        let remainder = name.strip_prefix(&kept_prefix)?;
+        let mut replacement = String::new();
+        for character in remainder.chars() {
             match self.open_quote {
-                Some('\'') if c == '\'' => text.push_str(r"'\'"),
-                Some('"') if "\\\"$`".contains(c) => text.push('\\'),
-                None if c.is_ascii() && !c.is_ascii_alphanumeric() && !"_-./:=@%+,".contains(c) => {
-                    text.push('\\');
+                Some('\'') if character == '\'' => replacement.push_str(r"'\'"),
+                Some('"') if "\\\"$`".contains(character) => replacement.push('\\'),
+                None if character.is_ascii()
+                    && !character.is_ascii_alphanumeric()
+                    && !"_-./:=@%+,".contains(character) =>
+                {
+                    replacement.push('\\');
                 }
                 _ => {}
             }
-            text.push(c);
+            replacement.push(character);
         }
-        Some(text)
+        Some(replacement)
     }
 }
 
-/// What can stand at the cursor.
+/// The kind of name to complete at the cursor, and the arguments needed to fetch the candidates.
 #[derive(Debug)]
 struct CompletionContext {
     candidate_kind: CandidateKind,
-    /// The values of arguments before, by their ids.
+    /// The values of the arguments before the cursor, keyed by clap's argument ID.
     argument_values: BTreeMap<String, String>,
 }
 
@@ -163,14 +187,15 @@ struct CompletionContext {
 enum CandidateKind {
     Nodes,
     Keys,
-    /// Keys of all nodes.
+    /// The keys of all nodes, rather than those of one owner.
     AllKeys,
-    /// The only argument may be a key, and the first of two is a node.
+    /// Both node names and keys, because the first argument of `get` is a key when alone and a node
+    /// otherwise.
     NodesOrKeys,
     Services,
 }
 
-/// A node or an instance, as an agent lists it.
+/// A member or a service instance in the agent's JSON responses, reduced to its node or service name.
 #[derive(Deserialize)]
 struct NamedItem {
     #[serde(alias = "service")]
@@ -178,41 +203,49 @@ struct NamedItem {
 }
 
 impl CompletionContext {
-    fn from_command_line(all: &Command, line: &PartialCommandLine) -> Option<Self> {
-        let mut command = all;
-        let mut first = "";
-        let mut given = BTreeMap::new();
-        let mut place = 0;
-        let mut open = None::<&Arg>;
+    fn from_command_line(root_command: &Command, line: &PartialCommandLine) -> Option<Self> {
+        let mut command = root_command;
+        let mut top_level_command = "";
+        let mut argument_values = BTreeMap::new();
+        let mut positional_index = 0;
+        let mut pending_option = None::<&Arg>;
         for word in &line.previous_words {
-            if let Some(arg) = open.take() {
-                given.insert(arg.get_id().to_string(), word.clone());
+            if let Some(arg) = pending_option.take() {
+                argument_values.insert(arg.get_id().to_string(), word.clone());
             } else if word.len() > 1 && word.starts_with('-') {
-                let (name, value) = word.split_once('=').map_or((word.as_str(), None), |(a, b)| (a, Some(b)));
-                let is_meant = |arg: &&Arg| match name.strip_prefix("--") {
+                let (name, value) = match word.split_once('=') {
+                    Some((name, value)) => (name, Some(value)),
+                    None => (word.as_str(), None),
+                };
+                let has_this_name = |arg: &&Arg| match name.strip_prefix("--") {
                     Some(long) => arg.get_long() == Some(long),
                     None => name.len() == 2 && arg.get_short() == name.chars().nth(1),
                 };
                 let arg =
-                    command.get_arguments().find(is_meant).filter(|arg| arg.get_action().takes_values());
+                    command.get_arguments().find(has_this_name).filter(|arg| arg.get_action().takes_values());
                 match (arg, value) {
                     (Some(arg), Some(value)) => {
-                        drop(given.insert(arg.get_id().to_string(), value.to_owned()));
+                        argument_values.insert(arg.get_id().to_string(), value.to_owned());
                     }
-                    (arg, _) => open = arg,
+                    (arg, _) => pending_option = arg,
                 }
-            } else if let Some(one) = command.find_subcommand(word) {
-                first = if first.is_empty() { one.get_name() } else { first };
-                command = one;
+            } else if let Some(subcommand) = command.find_subcommand(word) {
+                if top_level_command.is_empty() {
+                    top_level_command = subcommand.get_name();
+                }
+                command = subcommand;
             } else {
-                let arg = command.get_positionals().nth(place)?;
-                given.insert(arg.get_id().to_string(), word.clone());
-                place += 1;
+                let arg = command.get_positionals().nth(positional_index)?;
+                argument_values.insert(arg.get_id().to_string(), word.clone());
+                positional_index += 1;
             }
         }
-        let is_option = open.is_none() && line.current_word.starts_with('-');
-        let arg = open.or_else(|| command.get_positionals().nth(place)).filter(|_| !is_option)?;
-        let wanted = match (first, arg.get_id().as_str()) {
+        let is_typing_option = pending_option.is_none() && line.current_word.starts_with('-');
+        if is_typing_option {
+            return None;
+        }
+        let arg = pending_option.or_else(|| command.get_positionals().nth(positional_index))?;
+        let candidate_kind = match (top_level_command, arg.get_id().as_str()) {
             ("get", "owner") => CandidateKind::NodesOrKeys,
             ("why" | "views" | "state" | "remove", "node") | ("set" | "delete", "owner") => {
                 CandidateKind::Nodes
@@ -224,21 +257,24 @@ impl CompletionContext {
             }
             _ => return None,
         };
-        Some(Self { candidate_kind: wanted, argument_values: given })
+        Some(Self { candidate_kind, argument_values })
     }
 
-    /// The names, as the agent has them that the line names. `None` if it does not answer.
+    /// Fetches the sorted candidates from the agent that the command line addresses. Returns `None` if the
+    /// request fails.
     fn fetch_candidates(&self) -> Option<Vec<String>> {
         let client = self.build_client()?;
-        let named = |path: &str| -> Option<Vec<String>> {
-            let all: Vec<NamedItem> = serde_json::from_str(&client.get(path).ok()?).ok()?;
-            Some(all.into_iter().map(|one| one.name).collect())
+        let fetch_names = |path: &str| -> Option<Vec<String>> {
+            let items: Vec<NamedItem> = serde_json::from_str(&client.get(path).ok()?).ok()?;
+            Some(items.into_iter().map(|item| item.name).collect())
         };
         let mut names = match self.candidate_kind {
-            CandidateKind::Nodes => named("/v1/members")?,
+            CandidateKind::Nodes => fetch_names("/v1/members")?,
             CandidateKind::Keys | CandidateKind::AllKeys => self.fetch_keys(&client).ok()?,
-            CandidateKind::NodesOrKeys => [self.fetch_keys(&client).ok()?, named("/v1/members")?].concat(),
-            CandidateKind::Services => named("/v1/services")?,
+            CandidateKind::NodesOrKeys => {
+                [self.fetch_keys(&client).ok()?, fetch_names("/v1/members")?].concat()
+            }
+            CandidateKind::Services => fetch_names("/v1/services")?,
         };
         names.sort_unstable();
         names.dedup();
@@ -247,26 +283,26 @@ impl CompletionContext {
 
     fn fetch_keys(&self, client: &Client) -> Result<Vec<String>, RequestError> {
         let owner = self.argument_values.get("owner").map_or("@self", String::as_str);
-        let ask = |owner: &str| client.get(&format!("/v1/kv?owner={}", percent_encode(owner)));
+        let fetch_owner_keys = |owner: &str| client.get(&format!("/v1/kv?owner={}", percent_encode(owner)));
         let body = match self.candidate_kind {
             CandidateKind::AllKeys => client.get("/v1/kv")?,
             CandidateKind::Nodes
             | CandidateKind::Keys
             | CandidateKind::NodesOrKeys
-            | CandidateKind::Services => client.request_resolving_short_name(owner, ask)?.1,
+            | CandidateKind::Services => client.request_resolving_short_name(owner, fetch_owner_keys)?.1,
         };
         let nodes: Vec<NodeStateBody> = serde_json::from_str(&body).unwrap_or_default();
         Ok(nodes.into_iter().flat_map(|node| node.entries).map(|entry| entry.key).collect())
     }
 
     fn build_client(&self) -> Option<Client> {
-        let mut line = vec!["tidings".to_owned()];
+        let mut args = vec!["tidings".to_owned()];
         for id in ["api", "api_token_file", "api_ca"] {
             if let Some(value) = self.argument_values.get(id) {
-                line.extend([format!("--{}", id.replace('_', "-")), value.clone()]);
+                args.extend([format!("--{}", id.replace('_', "-")), value.clone()]);
             }
         }
-        let matches = ClientArgs::augment_args(Command::new("tidings")).try_get_matches_from(line).ok()?;
+        let matches = ClientArgs::augment_args(Command::new("tidings")).try_get_matches_from(args).ok()?;
         Client::new(&ClientArgs::from_arg_matches(&matches).ok()?, AGENT_REQUEST_TIMEOUT).ok()
     }
 }
@@ -277,11 +313,11 @@ mod tests {
 
     fn candidate_kind(line: &str) -> Option<CandidateKind> {
         CompletionContext::from_command_line(&help::build_command(), &PartialCommandLine::parse(line))
-            .map(|place| place.candidate_kind)
+            .map(|context| context.candidate_kind)
     }
 
     #[test]
-    fn the_place_on_the_line_says_what_is_offered() {
+    fn candidate_kind_depends_on_the_cursor_position() {
         for (line, expected) in [
             ("tidings why ", Some(CandidateKind::Nodes)),
             ("tidings why api-1 ", None),
@@ -304,10 +340,10 @@ mod tests {
         }
     }
 
-    /// What bash replaces begins after an open quote, or after the last `:` or `=`.
+    /// Bash replaces only the text after an open quote, or after the last `:` or `=`.
     #[test]
-    fn bash_gets_names_as_they_are_typed() {
-        for (line, replaced, name, expected) in [
+    fn escapes_bash_candidates_to_match_the_typed_quoting() {
+        for (line, replaced_suffix, name, expected) in [
             ("tidings get my", "my", "my key", Some(r"my\ key")),
             (r"tidings get my\ k", r"my\ k", "my key", Some(r"my\ key")),
             ("tidings get 'my k", "my k", "my key's", Some(r"my key'\''s")),
@@ -317,7 +353,7 @@ mod tests {
             ("tidings get x", "x", "my key", None),
         ] {
             assert_eq!(
-                PartialCommandLine::parse(line).bash_replacement(name, replaced).as_deref(),
+                PartialCommandLine::parse(line).bash_replacement(name, replaced_suffix).as_deref(),
                 expected,
                 "{line}"
             );

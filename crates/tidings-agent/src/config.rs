@@ -1,4 +1,6 @@
-//! `tidings config`: shows an agent's configuration without starting it.
+//! `tidings config`: shows an agent's configuration without starting the agent.
+//!
+//! Flags, environment variables and the file are resolved by the same code as in `tidings agent`.
 
 mod show;
 
@@ -7,7 +9,7 @@ use tidings_api::error::CliError;
 use tidings_cli::output::OutputArgs;
 use tidings_daemon::config::layers::{AgentFlags, ResolvedConfig};
 
-/// What there is to do with a configuration.
+/// The subcommands of `tidings config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Print each setting of an agent, and where it comes from
@@ -17,16 +19,16 @@ pub(crate) enum ConfigCommand {
         #[command(flatten)]
         flags: AgentFlags,
         #[command(flatten)]
-        print: OutputArgs,
+        output_args: OutputArgs,
     },
 }
 
-/// `tidings config`.
+/// Runs `tidings config show`. Prints the settings, and then returns an error if they are invalid.
 pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
-    let ConfigCommand::Show { flags, print: OutputArgs { output: format } } = command;
-    let settings = ResolvedConfig::resolve(flags)?;
-    settings.print_warnings();
-    show::print_settings(&settings, *format)?;
-    // The check comes last, so that the table is shown even if something is wrong.
-    settings.config.validate().map(drop)
+    let ConfigCommand::Show { flags, output_args: OutputArgs { output: format } } = command;
+    let resolved = ResolvedConfig::resolve(flags)?;
+    resolved.print_warnings();
+    show::print_settings(&resolved, *format)?;
+    // Validation comes last, so that the table is also shown for an invalid configuration.
+    resolved.config.validate().map(drop)
 }

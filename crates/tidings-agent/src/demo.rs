@@ -1,4 +1,8 @@
-//! `tidings demo`: a real cluster in one process, told step by step, with measured figures beside the theory.
+//! `tidings demo`: runs a real cluster in one process and explains its behaviour step by step.
+//!
+//! The walkthrough has five phases: startup, a write, a crash, a restart and an idle period. It prints
+//! measurements for each, and the theoretical expectation where there is one. Afterwards the cluster can keep
+//! running, so that the user can inject faults from a web page.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
@@ -29,7 +33,7 @@ mod printer;
 mod theory;
 mod web_server;
 
-/// The flags of `demo`.
+/// The arguments of `tidings demo`.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
     /// How many nodes to run
@@ -49,118 +53,131 @@ pub(crate) struct DemoArgs {
     #[arg(long)]
     pub(crate) stay: bool,
     #[command(flatten)]
-    pub(crate) print: OutputArgs,
+    pub(crate) output_args: OutputArgs,
 }
 
-/// Tells the story.
+/// Runs `tidings demo`: the walkthrough, followed by interactive mode if the cluster should keep running.
 pub(crate) fn run(args: &DemoArgs) -> Result<(), CliError> {
     limits::raise_open_file_limit();
     build_runtime(usize::MAX)?.block_on(async {
-        let limit = Duration::from_secs(args.seconds.into()).min(MAX_WALKTHROUGH_DURATION);
-        let mut story = Walkthrough::new(args, limit);
-        let told = story.run_all_phases().await;
-        // The steps so far are part of the answer, also where the story broke off.
-        story.printer.print_buffered_json()?;
-        if let Some(page) = story.web_server.as_ref().filter(|_| should_keep_running(args)) {
-            if let Err(CliError::Message { message: fact, .. }) = &told
-                && args.print.output.is_human_readable()
+        let time_limit = Duration::from_secs(args.seconds.into()).min(MAX_WALKTHROUGH_DURATION);
+        let mut walkthrough = Walkthrough::new(args, time_limit);
+        let result = walkthrough.run_all_phases().await;
+        // The steps completed so far are printed even if the walkthrough failed.
+        walkthrough.printer.print_buffered_json()?;
+        if let Some(web_server) = walkthrough.web_server.as_ref().filter(|_| should_keep_running(args)) {
+            if let Err(CliError::Message { message, .. }) = &result
+                && args.output_args.output.is_human_readable()
             {
-                output::print_line(&format!("\nThe explanation ends here: {fact}."))?;
+                output::print_line(&format!("\nThe explanation ends here: {message}."))?;
             }
-            let url = page.url.clone();
-            run_interactive(story.cluster, &story.page_state, story.action_requests, &url, args.print.output)
-                .await?;
+            let url = web_server.url.clone();
+            run_interactive(
+                walkthrough.cluster,
+                &walkthrough.page_state,
+                walkthrough.action_requests,
+                &url,
+                args.output_args.output,
+            )
+            .await?;
         }
-        told
+        result
     })
 }
 
-/// Whether the cluster runs on for its reader. Scripts go on when the explanation is over.
+/// Returns whether the cluster should keep running after the walkthrough: with `--stay`, or when text output
+/// goes to a terminal. Otherwise the demo exits, so that scripts can continue.
 fn should_keep_running(args: &DemoArgs) -> bool {
-    args.stay || args.print.output.is_human_readable() && io::stdout().is_terminal()
+    args.stay || args.output_args.output.is_human_readable() && io::stdout().is_terminal()
 }
 
-/// Lets the cluster run on until Ctrl-C, and does to it what the page asks for. There is always something to see.
+/// Keeps the cluster running until Ctrl-C, and performs the actions that the web page requests.
+///
+/// A node writes a key every [`BACKGROUND_WRITE_INTERVAL`], so that the page always has traffic to show.
 async fn run_interactive(
-    mut stage: DemoCluster,
-    board: &DemoPageState,
-    mut asks: mpsc::Receiver<ActionRequest>,
+    mut cluster: DemoCluster,
+    page_state: &DemoPageState,
+    mut action_requests: mpsc::Receiver<ActionRequest>,
     url: &str,
     format: OutputFormat,
 ) -> Result<(), CliError> {
-    board.begin_phase(INTERACTIVE_MODE_MESSAGE);
-    board.enable_actions();
-    let say = |said: &str| if format.is_human_readable() { output::print_line(said) } else { Ok(()) };
-    say(&format!("\n{INTERACTIVE_MODE_MESSAGE}\nOpen {url} for that. The cluster runs on until Ctrl-C."))?;
-    let end = tokio::signal::ctrl_c();
-    tokio::pin!(end);
-    let mut writes = interval(BACKGROUND_WRITE_INTERVAL);
-    let mut number = 0;
+    page_state.begin_phase(INTERACTIVE_MODE_MESSAGE);
+    page_state.enable_actions();
+    let print_message =
+        |message: &str| if format.is_human_readable() { output::print_line(message) } else { Ok(()) };
+    print_message(&format!(
+        "\n{INTERACTIVE_MODE_MESSAGE}\nOpen {url} for that. The cluster runs on until Ctrl-C."
+    ))?;
+    let ctrl_c = tokio::signal::ctrl_c();
+    tokio::pin!(ctrl_c);
+    let mut write_timer = interval(BACKGROUND_WRITE_INTERVAL);
+    let mut write_count = 0;
     loop {
         tokio::select! {
-            _ = &mut end => return Ok(()),
-            Some((act, reply)) = asks.recv() => {
-                let done = stage.perform_action(act).await;
-                board.update_from_cluster(&stage);
-                if let Ok(said) = &done {
-                    board.begin_phase(said);
-                    say(&format!("   {said}"))?;
+            _ = &mut ctrl_c => return Ok(()),
+            Some((action, reply)) = action_requests.recv() => {
+                let result = cluster.perform_action(action).await;
+                page_state.update_from_cluster(&cluster);
+                if let Ok(description) = &result {
+                    page_state.begin_phase(description);
+                    print_message(&format!("   {description}"))?;
                 }
-                // The page may be gone.
-                let _ = reply.send(done.map(drop));
+                // The browser may have disconnected.
+                let _ = reply.send(result.map(drop));
             }
-            _ = writes.tick() => {
-                // A story that broke off may have left some.
-                if stage.started_count() < stage.node_count() {
-                    let _ = stage.start_next_batch().await;
-                    board.update_from_cluster(&stage);
-                    board.begin_phase(&format!("{} of {} have started.", stage.started_count(), format_count(stage.node_count(), "node")));
-                    writes.reset_immediately();
+            _ = write_timer.tick() => {
+                // If the walkthrough timed out during startup, some nodes have not started yet.
+                if cluster.started_count() < cluster.node_count() {
+                    let _ = cluster.start_next_batch().await;
+                    page_state.update_from_cluster(&cluster);
+                    page_state.begin_phase(&format!("{} of {} have started.", cluster.started_count(), format_count(cluster.node_count(), "node")));
+                    write_timer.reset_immediately();
                 }
-                number += 1;
-                let writer = stage.responsive_nodes().nth(number * 3 % stage.responsive_nodes().count());
+                write_count += 1;
+                let writer = cluster.responsive_nodes().nth(write_count * 3 % cluster.responsive_nodes().count());
                 if let Some((_, node)) = writer {
-                    // The page can make a node leave.
-                    let _ = node.set(BACKGROUND_WRITE_KEY, "I".repeat(1 + number % 40)).await;
+                    // The write can fail, because the user can make a node leave from the web page.
+                    let _ = node.set(BACKGROUND_WRITE_KEY, "I".repeat(1 + write_count % 40)).await;
                 }
             }
         }
     }
 }
 
-/// The story: what is on stage, who tells it, and until when.
+/// The scripted part of the demo, which drives the cluster through its phases and prints each step before a
+/// deadline.
 struct Walkthrough {
     cluster: DemoCluster,
     printer: DemoPrinter,
     time_limit: Duration,
     deadline: Instant,
     redraw_timer: Interval,
-    /// The page of the first node, once that has started; what it is told, and what it asks for.
+    /// The server of the demo's web page, or `None` until the first node has started.
     web_server: Option<DemoWebServer>,
     page_state: Arc<DemoPageState>,
     action_requests: mpsc::Receiver<ActionRequest>,
 }
 
 impl Walkthrough {
-    fn new(args: &DemoArgs, limit: Duration) -> Self {
-        let nodes = usize::from(args.nodes);
-        let seed_number = args.seed_number.unwrap_or_else(cluster::rng_seed_from_clock);
-        let round = theory::choose_gossip_interval(limit, nodes);
-        let (board, asks) = DemoPageState::new(should_keep_running(args), round);
+    fn new(args: &DemoArgs, time_limit: Duration) -> Self {
+        let node_count = usize::from(args.nodes);
+        let rng_seed = args.seed_number.unwrap_or_else(cluster::rng_seed_from_clock);
+        let gossip_interval = theory::choose_gossip_interval(time_limit, node_count);
+        let (page_state, action_requests) = DemoPageState::new(should_keep_running(args), gossip_interval);
         Self {
-            cluster: DemoCluster::new(nodes, round, seed_number, args.loss),
-            printer: DemoPrinter::new(args.print.output, Arc::clone(&board)),
-            time_limit: limit,
-            deadline: Instant::now() + limit,
+            cluster: DemoCluster::new(node_count, gossip_interval, rng_seed, args.loss),
+            printer: DemoPrinter::new(args.output_args.output, Arc::clone(&page_state)),
+            time_limit,
+            deadline: Instant::now() + time_limit,
             redraw_timer: interval(REDRAW_INTERVAL),
             web_server: None,
-            page_state: board,
-            action_requests: asks,
+            page_state,
+            action_requests,
         }
     }
 
     async fn run_all_phases(&mut self) -> Result<(), CliError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         self.printer.print_text(&format!(
             "{} in this process gossip over UDP on 127.0.0.1.\n\
              A round is {} ms. The random seed is {}.",
@@ -179,51 +196,52 @@ impl Walkthrough {
         self.run_crash_phase().await?;
         self.run_restart_phase().await?;
         self.run_idle_phase().await?;
-        let total = self.cluster.total_traffic().await;
+        let traffic = self.cluster.total_traffic().await;
         self.printer.print_conclusion(&format!(
             "All of it took {:.1} s, {} datagrams{} and {} bytes.\n\
              To start a node of your own: `tidings agent --name api-1`.",
-            began.elapsed().as_secs_f64(),
-            total.datagrams,
-            if total.lost_datagrams == 0 {
+            started_at.elapsed().as_secs_f64(),
+            traffic.datagrams,
+            if traffic.lost_datagrams == 0 {
                 String::new()
             } else {
-                format!(" ({} lost)", total.lost_datagrams)
+                format!(" ({} lost)", traffic.lost_datagrams)
             },
-            total.bytes,
+            traffic.bytes,
         ))
     }
 
-    /// All start, and get to know each other through the seed.
+    /// Starts all nodes, and waits until they have discovered each other through the seed and converged.
     async fn run_startup_phase(&mut self) -> Result<(), CliError> {
-        let seed = self.cluster.node_names()[0].clone();
+        let seed_name = self.cluster.node_names()[0].clone();
         self.begin_phase(
             "start",
-            &format!("The nodes start. All they know is the address of {seed}, the seed."),
+            &format!("The nodes start. All they know is the address of {seed_name}, the seed."),
         )
         .await?;
         while self.cluster.start_next_batch().await.map_err(|error| node_error_to_cli_error(&error))? {
-            if let (None, Some(node)) = (&self.web_server, self.cluster.node(&seed)) {
-                let page = web_server::serve(node, &self.page_state, self.cluster.gossip_interval()).await?;
-                self.printer.print_text(&format!("   See it in a browser: {}", page.url))?;
-                self.web_server = Some(page);
+            if let (None, Some(node)) = (&self.web_server, self.cluster.node(&seed_name)) {
+                let web_server =
+                    web_server::serve(node, &self.page_state, self.cluster.gossip_interval()).await?;
+                self.printer.print_text(&format!("   See it in a browser: {}", web_server.url))?;
+                self.web_server = Some(web_server);
             }
             self.page_state.update_from_cluster(&self.cluster);
             if Instant::now() > self.deadline {
-                let started = format!(
+                let progress = format!(
                     "only {} of {} had started",
                     self.cluster.started_count(),
                     self.cluster.node_count()
                 );
-                return Err(self.timeout_error(&started));
+                return Err(self.timeout_error(&progress));
             }
         }
         self.page_state.update_from_cluster(&self.cluster);
-        let size = self.cluster.node_count();
+        let node_count = self.cluster.node_count();
         self.wait_until("not every node knew all the others", DemoCluster::is_fully_joined).await?;
         self.report_step(
             "known",
-            format!("every node knows {}, and a key of each", format_all_or_both(size)),
+            format!("every node knows {}, and a key of each", format_all_or_both(node_count)),
         )
         .await?;
         self.wait_until(NOT_CONVERGED_MESSAGE, DemoCluster::is_converged).await?;
@@ -231,7 +249,7 @@ impl Walkthrough {
         self.report_step("converged", "converged: exchanges find nothing more to send".to_owned()).await
     }
 
-    /// A write on one node reaches all.
+    /// Writes a key on one node, and waits until all other nodes have received it.
     async fn run_write_phase(&mut self) -> Result<(), CliError> {
         let writer = self.cluster.node_names()[self.cluster.node_count() / 2].clone();
         self.begin_phase("write", &format!("{writer} sets {GREETING_KEY} = hello.")).await?;
@@ -243,21 +261,26 @@ impl Walkthrough {
             .set_key(&writer, GREETING_KEY, "hello")
             .await
             .map_err(|error| node_error_to_cli_error(&error))?;
-        let others = self.node_names_except(&writer);
-        self.wait_for_event_from_each(others, "arrival", "did not receive the write", |heard| {
-            let EventKind::Set { key, value, .. } = &heard.event.kind else { return None };
-            let ours = heard.event.node.as_str() == writer && key.as_str() == GREETING_KEY;
-            (ours && value.as_str() == Some("hello")).then(|| format!("{} has it", heard.observer))
+        let other_nodes = self.node_names_except(&writer);
+        self.wait_for_event_from_each(other_nodes, "arrival", "did not receive the write", |observed| {
+            let EventKind::Set { key, value, .. } = &observed.event.kind else { return None };
+            let is_greeting = observed.event.node.as_str() == writer && key.as_str() == GREETING_KEY;
+            if is_greeting && value.as_str() == Some("hello") {
+                Some(format!("{} has it", observed.observer))
+            } else {
+                None
+            }
         })
         .await?;
-        let size = self.cluster.node_count();
-        let rounds = theory::expected_spread_rounds(size);
-        let step = DemoStep::new("spread", format!("{} have it", format_all_or_both(size)));
-        let why = "log3 n + log2 ln n (Karp et al., 2000)";
-        self.report_measured_step(step.with_expected_rounds(rounds, why)).await
+        let node_count = self.cluster.node_count();
+        let expected_rounds = theory::expected_spread_rounds(node_count);
+        let step = DemoStep::new("spread", format!("{} have it", format_all_or_both(node_count)));
+        let theory_note = "log3 n + log2 ln n (Karp et al., 2000)";
+        self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await
     }
 
-    /// A node dies, the others notice, and its keys stay.
+    /// Kills the last node, waits until all others mark it as unreachable, and checks that its key is still
+    /// readable.
     async fn run_crash_phase(&mut self) -> Result<(), CliError> {
         let victim = self.cluster.last_node_name().to_owned();
         self.begin_phase("kill", &actions::killed_message(&victim)).await?;
@@ -265,34 +288,33 @@ impl Walkthrough {
         self.page_state.update_from_cluster(&self.cluster);
         self.printer
             .print_text("   Each node estimates how likely it is that another one has crashed. From a\n   phi of 8 on, it marks that node as unreachable.")?;
-        let others = self.node_names_except(&victim);
-        let number = others.len();
-        self.wait_for_event_from_each(
-            others,
-            "convicted",
-            "did not find it unreachable",
-            |heard| match &heard.event {
+        let other_nodes = self.node_names_except(&victim);
+        let other_count = other_nodes.len();
+        self.wait_for_event_from_each(other_nodes, "convicted", "did not find it unreachable", |observed| {
+            match &observed.event {
                 Event { node, kind: EventKind::Unreachable { phi, cause }, .. }
                     if node.as_str() == victim =>
                 {
-                    Some(format!("{} marks it as unreachable: phi {phi:.1}", heard.observer))
+                    Some(format!("{} marks it as unreachable: phi {phi:.1}", observed.observer))
                 }
                 _ => None,
-            },
-        )
+            }
+        })
         .await?;
         let step = DemoStep::new(
             "unreachable",
-            format!("{} it unreachable", format_all_others(number, "finds", "find")),
+            format!("{} it unreachable", format_all_others(other_count, "finds", "find")),
         );
-        let why = "the first after 1 round and a patience of 2";
-        self.report_measured_step(step.with_expected_rounds(theory::EXPECTED_DETECTION_ROUNDS, why)).await?;
+        let theory_note = "the first after 1 round and a patience of 2";
+        self.report_measured_step(step.with_expected_rounds(theory::EXPECTED_DETECTION_ROUNDS, theory_note))
+            .await?;
 
         let address = self.cluster.service_address(&victim);
-        let kept = |node: &NodeState| has_key_value(node, cluster::SERVICE_ADDRESS_KEY, &address);
-        if !self.cluster.holds_on_all_nodes(&victim, kept).await {
-            let what = format!("{} of {victim} is not readable everywhere", cluster::SERVICE_ADDRESS_KEY);
-            return Err(self.timeout_error(&what));
+        let has_service_address =
+            |node: &NodeState| has_key_value(node, cluster::SERVICE_ADDRESS_KEY, &address);
+        if !self.cluster.holds_on_all_nodes(&victim, has_service_address).await {
+            let failure = format!("{} of {victim} is not readable everywhere", cluster::SERVICE_ADDRESS_KEY);
+            return Err(self.timeout_error(&failure));
         }
         self.report_step(
             "readable",
@@ -300,17 +322,17 @@ impl Walkthrough {
         )
         .await?;
         if self.printer.has_live_table() {
-            // This is the picture that people come for.
+            // Pause, so that the user has time to see the unreachable node in the table.
             self.redraw_until(Instant::now() + PAUSE_AFTER_CRASH).await?;
         }
         Ok(())
     }
 
-    /// It comes back, in a new life, and all agree again.
+    /// Restarts the killed node as a new incarnation, and waits until the cluster has converged again.
     async fn run_restart_phase(&mut self) -> Result<(), CliError> {
         let name = self.cluster.last_node_name().to_owned();
         self.begin_phase("restart", &actions::restarted_message(&name)).await?;
-        let (old, new) =
+        let (old_generation, new_generation) =
             self.cluster.restart(&name).await.map_err(|error| node_error_to_cli_error(&error))?;
         self.page_state.update_from_cluster(&self.cluster);
         self.cluster
@@ -321,148 +343,165 @@ impl Walkthrough {
             self.node_names_except(&name),
             "restarted",
             "did not see it restart",
-            |heard| {
-                let ours = heard.event.node.as_str() == name && heard.event.generation == new;
-                (ours && heard.event.kind == EventKind::Restarted)
-                    .then(|| format!("{} sees it restart", heard.observer))
+            |observed| {
+                let is_new_incarnation =
+                    observed.event.node.as_str() == name && observed.event.generation == new_generation;
+                (is_new_incarnation && observed.event.kind == EventKind::Restarted)
+                    .then(|| format!("{} sees it restart", observed.observer))
             },
         )
         .await?;
-        let number = self.cluster.node_count() - 1;
-        self.wait_until("not every node found it live again, with its new write", async |stage| {
-            let back = |node: &NodeState| {
-                let live = node.member.standing == MemberState::Live && node.member.generation == new;
-                live && has_key_value(node, GREETING_KEY, "back")
+        let other_count = self.cluster.node_count() - 1;
+        self.wait_until("not every node found it live again, with its new write", async |cluster| {
+            let is_back = |node: &NodeState| {
+                let is_live =
+                    node.member.standing == MemberState::Live && node.member.generation == new_generation;
+                is_live && has_key_value(node, GREETING_KEY, "back")
             };
-            stage.holds_on_all_nodes(&name, back).await
+            cluster.holds_on_all_nodes(&name, is_back).await
         })
         .await?;
-        let readers = format_all_others(number, "finds", "find");
-        self.report_step("live", format!("{readers} it live, and {GREETING_KEY} = back")).await?;
+        let others_find = format_all_others(other_count, "finds", "find");
+        self.report_step("live", format!("{others_find} it live, and {GREETING_KEY} = back")).await?;
         self.report_step(
             "generation",
-            format!("its generation is {new}, {} higher", new.0.saturating_sub(old.0)),
+            format!(
+                "its generation is {new_generation}, {} higher",
+                new_generation.0.saturating_sub(old_generation.0)
+            ),
         )
         .await?;
         self.wait_until(NOT_CONVERGED_MESSAGE, DemoCluster::is_converged).await?;
         let digest = self.cluster.common_digest(|_| true).await.unwrap_or_default();
         self.report_step(
             "converged",
-            format!("converged: {} digests are {digest}", format_all_or_both(number + 1)),
+            format!("converged: {} digests are {digest}", format_all_or_both(other_count + 1)),
         )
         .await
     }
 
-    /// Nothing happens for some rounds, if there is time: what a cluster takes that has nothing to tell.
+    /// Measures the traffic and CPU time of the idle cluster over a few rounds. The phase is skipped if it
+    /// would end after the deadline.
     async fn run_idle_phase(&mut self) -> Result<(), CliError> {
-        let [settled, end] = [SETTLING_ROUNDS, SETTLING_ROUNDS + IDLE_MEASUREMENT_ROUNDS]
+        let [settled_at, ends_at] = [SETTLING_ROUNDS, SETTLING_ROUNDS + IDLE_MEASUREMENT_ROUNDS]
             .map(|rounds| Instant::now() + self.cluster.gossip_interval() * rounds);
-        if end > self.deadline {
+        if ends_at > self.deadline {
             return Ok(());
         }
-        let seconds = end.saturating_duration_since(Instant::now()).as_secs_f64();
-        let said = format!("Nothing changes for {seconds:.0} s. This is what an idle cluster costs.");
-        self.begin_phase("rest", &said).await?;
-        self.redraw_until(settled).await?;
+        let seconds = ends_at.saturating_duration_since(Instant::now()).as_secs_f64();
+        let description = format!("Nothing changes for {seconds:.0} s. This is what an idle cluster costs.");
+        self.begin_phase("rest", &description).await?;
+        self.redraw_until(settled_at).await?;
         self.cluster.start_measurement().await;
-        let begun = ProcessTime::now();
-        // Asking the nodes for a picture would count as their work.
-        let mut ticks = interval(REDRAW_INTERVAL);
-        while Instant::now() < end {
-            ticks.tick().await;
-            self.printer.draw_countdown(end.saturating_duration_since(Instant::now()))?;
+        let cpu_time_at_start = ProcessTime::now();
+        // The table is not redrawn during the measurement, because querying the nodes would add to their CPU
+        // time.
+        let mut countdown_timer = interval(REDRAW_INTERVAL);
+        while Instant::now() < ends_at {
+            countdown_timer.tick().await;
+            self.printer.draw_countdown(ends_at.saturating_duration_since(Instant::now()))?;
         }
         self.printer.draw_countdown(Duration::ZERO)?;
-        let processor = begun.elapsed();
-        let figures = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
-        let each = |all: f64| all / figures.rounds / self.cluster.node_count() as f64;
-        // The first command that people type is built for speed of building.
-        let built = if cfg!(debug_assertions) { " (debug build)" } else { "" };
-        let said = format!(
-            "a node and round: {:.0} bytes, {:.0} µs{built}",
-            each(figures.sent.bytes as f64),
-            each(processor.as_secs_f64() * 1e6)
+        let cpu_time = cpu_time_at_start.elapsed();
+        let measurement = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
+        let per_node_and_round = |total: f64| total / measurement.rounds / self.cluster.node_count() as f64;
+        // A plain `cargo run` produces a debug build, which uses more CPU time, so the output says so.
+        let build_note = if cfg!(debug_assertions) { " (debug build)" } else { "" };
+        let description = format!(
+            "a node and round: {:.0} bytes, {:.0} µs{build_note}",
+            per_node_and_round(measurement.sent.bytes as f64),
+            per_node_and_round(cpu_time.as_secs_f64() * 1e6)
         );
-        self.printer
-            .print_step(DemoStep::new("rested", said).with_measurement(figures).with_cpu_time(processor))
+        self.printer.print_step(
+            DemoStep::new("rested", description).with_measurement(measurement).with_cpu_time(cpu_time),
+        )
     }
 
-    /// Begins an act: what is measured from here on counts for it.
-    async fn begin_phase(&mut self, step: &'static str, said: &str) -> Result<(), CliError> {
+    /// Prints the heading of a new phase, and restarts the measurement of time and traffic.
+    async fn begin_phase(&mut self, step_name: &'static str, description: &str) -> Result<(), CliError> {
         self.cluster.start_measurement().await;
-        self.printer.begin_phase(DemoStep::new(step, said.to_owned()))
+        self.printer.begin_phase(DemoStep::new(step_name, description.to_owned()))
     }
 
-    async fn report_step(&mut self, step: &'static str, said: String) -> Result<(), CliError> {
-        self.report_measured_step(DemoStep::new(step, said)).await
+    async fn report_step(&mut self, step_name: &'static str, description: String) -> Result<(), CliError> {
+        self.report_measured_step(DemoStep::new(step_name, description)).await
     }
 
     async fn report_measured_step(&mut self, step: DemoStep) -> Result<(), CliError> {
-        let figures = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
-        self.printer.print_step(step.with_measurement(figures))
+        let measurement = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
+        self.printer.print_step(step.with_measurement(measurement))
     }
 
-    /// Waits until each of `waiting` told what `said` recognises, and tells each as it comes.
+    /// Waits until every node in `pending_nodes` has emitted a matching event, and prints a step as each one
+    /// does.
+    ///
+    /// `describe_event` returns the text to print for a matching event, and `None` for any other. If the
+    /// deadline passes first, the error lists the remaining nodes followed by `timeout_message`.
     async fn wait_for_event_from_each(
         &mut self,
-        mut waiting: BTreeSet<String>,
-        step: &'static str,
-        missing: &str,
-        said: impl Fn(&ObservedEvent) -> Option<String>,
+        mut pending_nodes: BTreeSet<String>,
+        step_name: &'static str,
+        timeout_message: &str,
+        describe_event: impl Fn(&ObservedEvent) -> Option<String>,
     ) -> Result<(), CliError> {
-        let all = waiting.len();
-        while !waiting.is_empty() {
-            let Some(heard) = self.next_event().await? else {
-                let names: Vec<_> = waiting.into_iter().collect();
-                return Err(self.timeout_error(&format!("{} {missing}", names.join(", "))));
+        let total_nodes = pending_nodes.len();
+        while !pending_nodes.is_empty() {
+            let Some(observed) = self.next_event().await? else {
+                let names: Vec<_> = pending_nodes.into_iter().collect();
+                return Err(self.timeout_error(&format!("{} {timeout_message}", names.join(", "))));
             };
-            let Some(said) = said(&heard) else { continue };
-            if !waiting.remove(&heard.observer) {
+            let Some(description) = describe_event(&observed) else { continue };
+            if !pending_nodes.remove(&observed.observer) {
                 continue;
             }
-            let figures = self.cluster.measure_phase(heard.observed_at, self.cluster.gossip_interval()).await;
-            let step = DemoStep::new(step, said).with_node(&heard.observer).with_measurement(figures);
-            self.printer.print_node_progress(step, all - waiting.len(), all)?;
+            let measurement =
+                self.cluster.measure_phase(observed.observed_at, self.cluster.gossip_interval()).await;
+            let step = DemoStep::new(step_name, description)
+                .with_node(&observed.observer)
+                .with_measurement(measurement);
+            self.printer.print_node_progress(step, total_nodes - pending_nodes.len(), total_nodes)?;
         }
         Ok(())
     }
 
-    /// Goes on showing the nodes.
-    async fn redraw_until(&mut self, end: Instant) -> Result<(), CliError> {
+    /// Keeps redrawing the live table until `ends_at` or the walkthrough's deadline, whichever comes first.
+    async fn redraw_until(&mut self, ends_at: Instant) -> Result<(), CliError> {
         loop {
             tokio::select! {
-                () = sleep_until(end.min(self.deadline)) => return Ok(()),
+                () = sleep_until(ends_at.min(self.deadline)) => return Ok(()),
                 _ = self.redraw_timer.tick() => self.printer.draw_live_table(&self.cluster).await?,
             }
         }
     }
 
-    /// The next thing that a node told; `None` when the time is up.
+    /// Waits for the next event from any node while redrawing the live table. Returns `None` once the
+    /// deadline passes.
     async fn next_event(&mut self) -> Result<Option<ObservedEvent>, CliError> {
         loop {
             tokio::select! {
-                heard = self.cluster.next_event() => return Ok(heard),
+                observed = self.cluster.next_event() => return Ok(observed),
                 () = sleep_until(self.deadline) => return Ok(None),
                 _ = self.redraw_timer.tick() => self.printer.draw_live_table(&self.cluster).await?,
             }
         }
     }
 
-    /// Looks every half round until `holds`.
+    /// Polls `condition` every half gossip round until it is true. Fails with `timeout_message` if the
+    /// deadline passes first.
     async fn wait_until(
         &mut self,
-        missing: &str,
-        holds: impl AsyncFn(&DemoCluster) -> bool,
+        timeout_message: &str,
+        condition: impl AsyncFn(&DemoCluster) -> bool,
     ) -> Result<(), CliError> {
-        let mut look = interval(self.cluster.gossip_interval() / 2);
+        let mut poll_timer = interval(self.cluster.gossip_interval() / 2);
         loop {
             tokio::select! {
-                _ = look.tick() => {
-                    if holds(&self.cluster).await {
+                _ = poll_timer.tick() => {
+                    if condition(&self.cluster).await {
                         return Ok(());
                     }
                 }
-                () = sleep_until(self.deadline) => return Err(self.timeout_error(missing)),
+                () = sleep_until(self.deadline) => return Err(self.timeout_error(timeout_message)),
                 _ = self.redraw_timer.tick() => self.printer.draw_live_table(&self.cluster).await?,
             }
         }
@@ -472,51 +511,61 @@ impl Walkthrough {
         self.cluster.node_names().iter().filter(|other| *other != name).cloned().collect()
     }
 
-    fn timeout_error(&self, what: &str) -> CliError {
-        let fact = format!("{what}, within {} s", self.time_limit.as_secs());
+    fn timeout_error(&self, failure: &str) -> CliError {
+        let message = format!("{failure}, within {} s", self.time_limit.as_secs());
         CliError::new(
             ExitKind::Failed,
-            fact,
+            message,
             "run it again with fewer --nodes or more --seconds, or on a less busy host",
         )
     }
 }
 
-/// Whether a node's `key` shows `value`.
+/// Returns whether `node` has `key` set to the text `value`.
 fn has_key_value(node: &NodeState, key: &str, value: &str) -> bool {
-    node.entries.get(key).and_then(|shown| shown.value.as_str()) == Some(value)
+    node.entries.get(key).and_then(|entry| entry.value.as_str()) == Some(value)
 }
 
-/// "all 5", or "both".
-fn format_all_or_both(number: usize) -> String {
-    if number == 2 { "both".to_owned() } else { format!("all {number}") }
+/// Returns "both" for a count of two, and otherwise a phrase such as "all 5".
+fn format_all_or_both(count: usize) -> String {
+    if count == 2 { "both".to_owned() } else { format!("all {count}") }
 }
 
-/// "all 4 others find", or "the other one finds".
-fn format_all_others(number: usize, finds: &str, find: &str) -> String {
-    if number == 1 { format!("the other one {finds}") } else { format!("all {number} others {find}") }
+/// Returns a subject and verb that agree with `count`, for example "all 4 others find" or "the other one
+/// finds".
+fn format_all_others(count: usize, singular_verb: &str, plural_verb: &str) -> String {
+    if count == 1 {
+        format!("the other one {singular_verb}")
+    } else {
+        format!("all {count} others {plural_verb}")
+    }
 }
 
-/// The longest that a stranger watches.
+/// The upper limit on the walkthrough's duration, whatever `--seconds` says. A new user is unlikely to watch
+/// for longer.
 const MAX_WALKTHROUGH_DURATION: Duration = Duration::from_secs(30);
 
-/// For how long people see that a node is gone.
+/// How long the walkthrough pauses after the crash, so that the user can see the unreachable node in the
+/// table.
 const PAUSE_AFTER_CRASH: Duration = Duration::from_secs(1);
 
-/// How often the live table is drawn: smooth for the eye, cheap for the nodes.
+/// The time between redraws of the live table: short enough to look smooth, and long enough to cost the nodes
+/// little.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// For how many rounds after a change exchanges still tell that it was, among a hundred nodes.
+/// The number of rounds to wait before measuring the idle cluster. With a hundred nodes, gossip exchanges
+/// show the effects of a change for about this long.
 const SETTLING_ROUNDS: u32 = 20;
 
-/// For how many rounds a cluster is then watched in which nothing happens.
+/// The number of gossip rounds over which the idle cluster is measured.
 const IDLE_MEASUREMENT_ROUNDS: u32 = 10;
 
-/// How long it takes from one write to the next after the story, and their key.
+/// The time between two background writes in interactive mode.
 const BACKGROUND_WRITE_INTERVAL: Duration = Duration::from_secs(2);
+/// The key that the background writes change.
 const BACKGROUND_WRITE_KEY: &str = "visits";
 
-/// What the page says after the story.
+/// The message shown on the web page and in the terminal when interactive mode begins.
 const INTERACTIVE_MODE_MESSAGE: &str =
     "Now the cluster is yours: kill nodes, cut the network, lose datagrams.";
 
@@ -531,22 +580,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_story_that_does_not_end_in_time_says_what_was_not_reached() {
-        // Whatever it waits for first, the time is up; and no silence is noticed in no time.
+    async fn walkthrough_fails_when_its_time_limit_expires() {
+        // With a time limit of zero some wait must time out, at the latest the one for failure detection.
         let args = DemoArgs {
             nodes: 2,
             seconds: 1,
             loss: 0.0,
             seed_number: Some(7),
             stay: false,
-            print: OutputArgs { output: OutputFormat::Json },
+            output_args: OutputArgs { output: OutputFormat::Json },
         };
-        let mut story = Walkthrough::new(&args, Duration::ZERO);
-        let Err(CliError::Message { exit_kind: exit, message: fact, .. }) = story.run_all_phases().await
-        else {
-            panic!("it ended in no time")
+        let mut walkthrough = Walkthrough::new(&args, Duration::ZERO);
+        let Err(CliError::Message { exit_kind, message, .. }) = walkthrough.run_all_phases().await else {
+            panic!("the walkthrough should have timed out")
         };
-        assert_eq!(exit, ExitKind::Failed);
-        assert!(fact.ends_with(", within 0 s"), "{fact}");
+        assert_eq!(exit_kind, ExitKind::Failed);
+        assert!(message.ends_with(", within 0 s"), "{message}");
     }
 }

@@ -1,4 +1,8 @@
-//! `tidings doctor`: why the node of this machine does not meet the others, before it runs or while it does.
+//! `tidings doctor`: finds out why this machine's node cannot reach the rest of the cluster.
+//!
+//! The command takes the agent's flags, and works both before the agent starts and while it runs. The
+//! library's `diagnose` probes the seeds, `seed_checks` interprets the results, and `host_checks` examines
+//! the local machine.
 
 use std::net::SocketAddr;
 
@@ -20,15 +24,15 @@ mod host_checks;
 mod key_file;
 mod seed_checks;
 
-/// What is wrong, and what is worth knowing: a sentence each.
+/// The problems and notes collected by the checks, one sentence each.
 #[derive(Debug, Default)]
 struct DoctorFindings {
-    /// What is wrong, and after a colon what to do about it.
+    /// The problems found. Each sentence states the problem and then, after a colon, how to fix it.
     problems: Vec<String>,
     notes: Vec<String>,
 }
 
-/// What the command prints as JSON.
+/// The result of `tidings doctor`, which is also its JSON output.
 #[derive(Debug, Serialize, Deserialize)]
 struct DoctorReport {
     ok: bool,
@@ -36,104 +40,116 @@ struct DoctorReport {
     notes: Vec<String>,
     name: String,
     cluster: String,
-    /// Whether the node runs.
+    /// Whether the node is currently running.
     running: bool,
     listen: SocketAddr,
-    /// Where others reach it.
+    /// The address at which other nodes reach this node.
     gossip: SocketAddr,
-    /// Present if the node gossips on loopback only.
+    /// The explanation of why the node gossips on loopback only, or `None` if that is not the case.
     #[serde(skip_serializing_if = "Option::is_none")]
     loopback: Option<LoopbackNotice>,
-    /// The length of its longest datagram.
+    /// The size of the largest datagram that the node sends, in bytes.
     datagram: usize,
     seeds: Vec<SeedReport>,
 }
 
+/// The probe results for one configured seed, in the JSON output.
 #[derive(Debug, Serialize, Deserialize)]
 struct SeedReport {
     seed: String,
-    /// Why its name was not found.
+    /// The error from resolving the seed's name, or `None` if the name resolved.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     addresses: Vec<AddressReport>,
 }
 
+/// The probe results for one address of a seed, in the JSON output.
 #[derive(Debug, Serialize, Deserialize)]
 struct AddressReport {
     address: SocketAddr,
-    /// Whether it is the node itself.
+    /// Whether the address belongs to the node being diagnosed.
     #[serde(rename = "self")]
     is_self: bool,
-    /// `answered` or `silent`.
+    /// The result of the UDP probe: `answered` or `silent`.
     udp: String,
-    /// `answered`, `opened`, `refused` or `silent`.
+    /// The result of the TCP probe: `answered`, `opened`, `refused` or `silent`.
     tcp: String,
-    /// What the node there says of a datagram's way. Null if its release does not say it.
+    /// The size in bytes of the largest datagram that reached the seed and came back. Null if the seed did
+    /// not report it, for example because it runs an older release.
     longest_datagram: Option<usize>,
     seen: Option<SocketAddr>,
     clock_ahead_ms: Option<i64>,
     clock_error_ms: Option<u64>,
 }
 
-/// Prints what is wrong, and fails if anything is.
-pub(crate) fn run(flags: &AgentFlags, print: &OutputArgs) -> Result<(), CliError> {
-    let settings = ResolvedConfig::resolve(flags)?;
-    settings.print_warnings();
+/// Runs `tidings doctor`. Prints the findings, and returns an error if there is any problem.
+pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), CliError> {
+    let resolved = ResolvedConfig::resolve(flags)?;
+    resolved.print_warnings();
     limits::raise_open_file_limit();
-    let config = &settings.config;
+    let config = &resolved.config;
     let builder = agent::node_builder(config)?;
     let runtime = runtime::build_runtime(1)?;
-    let (diagnosis, machine) =
+    let (diagnosis, host_checks) =
         runtime.block_on(async { tokio::join!(builder.diagnose(), HostChecks::run(config)) });
-    // A name server that does not answer keeps nobody.
+    // A DNS lookup may still be blocking a thread, and must not delay the exit.
     runtime.shutdown_background();
     let diagnosis = diagnosis.map_err(|error| agent::node_error_to_cli_error(&error))?;
     let mut findings = DoctorFindings::default();
-    machine.add_findings(config, &diagnosis, &mut findings);
-    let status = machine.running_agent_status(&diagnosis);
-    let loopback = loopback_notice(&settings, &diagnosis, status);
+    host_checks.add_findings(config, &diagnosis, &mut findings);
+    let status = host_checks.running_agent_status(&diagnosis);
+    let loopback = loopback_notice(&resolved, &diagnosis, status);
     findings.notes.extend(seed_checks::no_peers_note(&diagnosis, status, loopback.is_some()));
     seed_checks::add_seed_findings(config, &diagnosis, &mut findings);
     let report = DoctorReport {
         // The running agent may have other flags than this command.
         gossip: status.map_or(diagnosis.advertised, |status| status.gossip),
         loopback,
-        ..DoctorReport::new(&diagnosis, config.cluster.clone(), machine.is_node_running(&diagnosis), findings)
+        ..DoctorReport::new(
+            &diagnosis,
+            config.cluster.clone(),
+            host_checks.is_node_running(&diagnosis),
+            findings,
+        )
     };
     let body = serde_json::to_string(&report).expect("text and numbers are JSON");
-    output::print_object(print.output, &body, |report: DoctorReport| Ok(report.format_table()))?;
+    output::print_object(output_args.output, &body, |report: DoctorReport| Ok(report.format_table()))?;
     if report.ok {
         return Ok(());
     }
-    let fact = format!("{} found", format_count(report.reasons.len(), "problem"));
-    Err(CliError::new(ExitKind::Failed, fact, "see the end of each line above"))
+    let message = format!("{} found", format_count(report.reasons.len(), "problem"));
+    Err(CliError::new(ExitKind::Failed, message, "see the end of each line above"))
 }
 
-/// Returns the loopback notice of the running agent, which has `status`, or else the one that `settings` would lead to.
+/// Returns the notice that the node gossips on loopback only, or `None` if no notice applies.
+///
+/// If the agent is running, the notice comes from its `status`. Otherwise it is predicted from the
+/// configuration.
 fn loopback_notice(
-    settings: &ResolvedConfig,
+    resolved: &ResolvedConfig,
     diagnosis: &Diagnosis,
     status: Option<&StatusBody>,
 ) -> Option<LoopbackNotice> {
-    let gossip_settings = GossipAddressSettings::new(settings);
+    let gossip_settings = GossipAddressSettings::new(resolved);
     if let Some(status) = status {
         // Agents of earlier releases send no notice.
-        let derive =
+        let derive_notice =
             || gossip_settings.loopback_notice(status.gossip).filter(|_| status.gossip.ip().is_loopback());
-        return status.loopback.clone().or_else(derive);
+        return status.loopback.clone().or_else(derive_notice);
     }
-    // An agent waits for the name of a seed, or a route to it, where the diagnosis falls back to loopback.
+    // If a remote seed has no address or route yet, the diagnosis falls back to loopback, but a real agent
+    // would wait. The notice would therefore be wrong.
     let is_remote = |seed: &SeedDiagnosis| {
-        seed.addresses.is_empty() || seed.addresses.iter().any(|found| !found.address.ip().is_loopback())
+        seed.addresses.is_empty() || seed.addresses.iter().any(|address| !address.address.ip().is_loopback())
     };
-    if settings.config.listen.is_none() && diagnosis.seeds.iter().any(is_remote) {
+    if resolved.config.listen.is_none() && diagnosis.seeds.iter().any(is_remote) {
         return None;
     }
     gossip_settings.loopback_notice_before_start(diagnosis.advertised)
 }
 
 impl DoctorReport {
-    fn new(diagnosis: &Diagnosis, cluster: String, running: bool, findings: DoctorFindings) -> Self {
+    fn new(diagnosis: &Diagnosis, cluster: String, is_running: bool, findings: DoctorFindings) -> Self {
         let DoctorFindings { problems: reasons, notes } = findings;
         Self {
             ok: reasons.is_empty(),
@@ -141,7 +157,7 @@ impl DoctorReport {
             notes,
             name: diagnosis.name.to_string(),
             cluster,
-            running,
+            running: is_running,
             listen: diagnosis.listen,
             gossip: diagnosis.advertised,
             loopback: None,
@@ -152,9 +168,9 @@ impl DoctorReport {
 
     fn format_table(&self) -> String {
         let mut lines = loopback::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
-        let runs = if self.running { "runs" } else { "does not run" };
+        let run_state = if self.running { "runs" } else { "does not run" };
         lines.push(format!(
-            "{:<10}  {} in cluster {}, {runs}",
+            "{:<10}  {} in cluster {}, {run_state}",
             "node",
             self.name,
             escape_for_terminal(&self.cluster)
@@ -169,29 +185,29 @@ impl DoctorReport {
 }
 
 impl From<&SeedDiagnosis> for SeedReport {
-    fn from(found: &SeedDiagnosis) -> Self {
-        let addresses = found.addresses.iter().map(AddressReport::from).collect();
-        Self { seed: found.seed.clone(), error: found.error.clone(), addresses }
+    fn from(diagnosis: &SeedDiagnosis) -> Self {
+        let addresses = diagnosis.addresses.iter().map(AddressReport::from).collect();
+        Self { seed: diagnosis.seed.clone(), error: diagnosis.error.clone(), addresses }
     }
 }
 
 impl From<&AddressDiagnosis> for AddressReport {
-    fn from(found: &AddressDiagnosis) -> Self {
-        let tcp = match found.stream {
+    fn from(diagnosis: &AddressDiagnosis) -> Self {
+        let tcp = match diagnosis.stream {
             StreamDiagnosis::Answered => "answered",
             StreamDiagnosis::Opened => "opened",
             StreamDiagnosis::Refused => "refused",
             StreamDiagnosis::Silent | _ => "silent",
         };
         Self {
-            address: found.address,
-            is_self: found.is_self,
-            udp: if found.answers { "answered" } else { "silent" }.to_owned(),
+            address: diagnosis.address,
+            is_self: diagnosis.is_self,
+            udp: if diagnosis.answers { "answered" } else { "silent" }.to_owned(),
             tcp: tcp.to_owned(),
-            longest_datagram: found.longest,
-            seen: found.seen,
-            clock_ahead_ms: found.clock.map(|clock| clock.ahead),
-            clock_error_ms: found.clock.map(|clock| saturating_millis(clock.error)),
+            longest_datagram: diagnosis.longest,
+            seen: diagnosis.seen,
+            clock_ahead_ms: diagnosis.clock.map(|clock| clock.ahead),
+            clock_error_ms: diagnosis.clock.map(|clock| saturating_millis(clock.error)),
         }
     }
 }

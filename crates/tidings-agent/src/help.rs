@@ -1,4 +1,7 @@
-//! How the command line explains itself: help in groups, examples, completions for shells, and manual pages.
+//! Builds the command line's help: grouped commands, examples, shell completion scripts and manual pages.
+//!
+//! The commands and flags themselves are defined in `cli.rs`. This module adds what clap cannot derive from
+//! them.
 
 use std::fmt::Write as _;
 
@@ -11,7 +14,7 @@ use tidings_cli::output;
 use crate::cli::Cli;
 use crate::completion;
 
-/// The commands as `tidings --help` lists them.
+/// The headings of `tidings --help`, each with the commands listed under it.
 const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Cluster", &["agent", "members", "status", "wait", "leave", "remove", "keyring", "config"]),
     ("Keys", &["get", "set", "delete", "state", "watch"]),
@@ -22,7 +25,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Shell", &["completions", "man"]),
 ];
 
-/// Two examples for each command.
+/// Two example invocations for each command, keyed by the command's path. They appear at the end of its help.
 const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     (
         "agent",
@@ -96,35 +99,39 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("man", ["tidings man | man -l -", "tidings man config show | man -l -"]),
 ];
 
-/// The command line, with its groups and examples.
+/// Builds the clap command for `tidings`, with grouped subcommands and examples in its help.
 pub(crate) fn build_command() -> Command {
-    let mut all = Cli::command();
+    let mut root_command = Cli::command();
     for (path, examples) in COMMAND_EXAMPLES {
         let path: Vec<_> = path.split(' ').collect();
-        all = with_examples(all, &path, &format!("Examples:\n  {}\n  {}", examples[0], examples[1]));
+        root_command =
+            with_examples(root_command, &path, &format!("Examples:\n  {}\n  {}", examples[0], examples[1]));
     }
-    let groups = format_command_groups(&all);
-    all.help_template(format!(
+    let groups = format_command_groups(&root_command);
+    root_command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
     ))
 }
 
-/// `command`, where its subcommand at `path` shows `examples`.
+/// Returns `command` with `examples` appended to the help of the subcommand at `path`.
 fn with_examples(command: Command, path: &[&str], examples: &str) -> Command {
     match path {
         [] => command.after_help(examples.to_owned()),
-        // A build may lack the simulator.
+        // The subcommand is missing if its feature, such as the simulator, is disabled in this build.
         [name, ..] if command.find_subcommand(name).is_none() => command,
-        [name, rest @ ..] => command.mut_subcommand(name, |one| with_examples(one, rest, examples)),
+        [name, remaining_path @ ..] => {
+            command.mut_subcommand(name, |subcommand| with_examples(subcommand, remaining_path, examples))
+        }
     }
 }
 
-/// The commands with what each does, group by group.
-fn format_command_groups(all: &Command) -> String {
+/// Formats the command list of `tidings --help`: each group's heading, then its commands with their
+/// descriptions.
+fn format_command_groups(root_command: &Command) -> String {
     let mut text = String::new();
     for (title, names) in COMMAND_GROUPS {
         let _ = writeln!(text, "{title}:");
-        for command in names.iter().filter_map(|name| all.find_subcommand(name)) {
+        for command in names.iter().filter_map(|name| root_command.find_subcommand(name)) {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             let _ = writeln!(text, "  {:<11}  {about}", command.get_name());
         }
@@ -133,7 +140,8 @@ fn format_command_groups(all: &Command) -> String {
     text
 }
 
-/// `tidings completions`: the script for `shell`, or what that asks for when it completes `words`.
+/// Runs `tidings completions`. Prints the completion script for `shell`, or, when the script calls back with
+/// `words`, the candidates that complete them.
 pub(crate) fn print_completions(shell: Shell, words: &[String]) -> Result<(), CliError> {
     if !words.is_empty() {
         let names = completion::completion_candidates(shell, words);
@@ -148,13 +156,14 @@ pub(crate) fn print_completions(shell: Shell, words: &[String]) -> Result<(), Cl
     )
 }
 
-/// `tidings man`: the page of `tidings`, or of the command that `path` leads to.
+/// Runs `tidings man`. Prints the manual page of the subcommand at `path`, or of `tidings` if `path` is
+/// empty.
 pub(crate) fn print_man_page(path: &[String]) -> Result<(), CliError> {
     let mut command = build_command();
     command.build();
-    let mut page = &command;
+    let mut subcommand = &command;
     for name in path {
-        page = page.find_subcommand(name).ok_or_else(|| {
+        subcommand = subcommand.find_subcommand(name).ok_or_else(|| {
             CliError::new(
                 ExitKind::Usage,
                 format!("there is no command `tidings {}`", path.join(" ")),
@@ -163,8 +172,8 @@ pub(crate) fn print_man_page(path: &[String]) -> Result<(), CliError> {
         })?;
     }
     let mut roff = Vec::new();
-    Man::new(page.clone()).source(concat!("tidings ", env!("CARGO_PKG_VERSION"))).render(&mut roff)?;
-    // The library does not know that examples are such.
+    Man::new(subcommand.clone()).source(concat!("tidings ", env!("CARGO_PKG_VERSION"))).render(&mut roff)?;
+    // `clap_mangen` puts the examples under the generic heading EXTRA.
     let roff = String::from_utf8_lossy(&roff).replace(".SH EXTRA\nExamples:\n", ".SH EXAMPLES\n");
     output::print_bytes(roff.as_bytes())
 }
@@ -173,38 +182,46 @@ pub(crate) fn print_man_page(path: &[String]) -> Result<(), CliError> {
 mod tests {
     use super::*;
 
-    /// The commands that do something, by their paths.
-    fn leaves(command: &Command, path: &str) -> Vec<String> {
-        let own = command.get_subcommands().filter(|one| one.get_name() != "help");
-        let own: Vec<_> = own.flat_map(|one| leaves(one, &format!("{path} {}", one.get_name()))).collect();
-        if own.is_empty() { vec![path.trim().to_owned()] } else { own }
+    /// Returns the paths of all commands that have no subcommands, for example `config show`.
+    fn leaf_command_paths(command: &Command, path: &str) -> Vec<String> {
+        let subcommands = command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help");
+        let paths: Vec<_> = subcommands
+            .flat_map(|subcommand| {
+                leaf_command_paths(subcommand, &format!("{path} {}", subcommand.get_name()))
+            })
+            .collect();
+        if paths.is_empty() { vec![path.trim().to_owned()] } else { paths }
     }
 
     #[test]
     fn each_command_has_a_group_and_examples() {
-        let all = build_command();
-        let mut grouped: Vec<_> =
+        let root_command = build_command();
+        let mut grouped_names: Vec<_> =
             COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
-        let mut names: Vec<_> = all.get_subcommands().map(Command::get_name).collect();
-        grouped.sort_unstable();
+        let mut names: Vec<_> = root_command.get_subcommands().map(Command::get_name).collect();
+        grouped_names.sort_unstable();
         names.sort_unstable();
-        assert_eq!(grouped, names);
-        for path in leaves(&all, "") {
-            assert!(COMMAND_EXAMPLES.iter().any(|(of, _)| *of == path) || !cfg!(feature = "sim"), "{path}");
+        assert_eq!(grouped_names, names);
+        for path in leaf_command_paths(&root_command, "") {
+            assert!(
+                COMMAND_EXAMPLES.iter().any(|(example_path, _)| *example_path == path)
+                    || !cfg!(feature = "sim"),
+                "{path}"
+            );
         }
     }
 
     #[test]
-    fn each_example_can_be_typed() {
+    fn every_help_example_parses() {
         for (path, examples) in
             COMMAND_EXAMPLES.iter().filter(|(path, _)| cfg!(feature = "sim") || !path.starts_with("sim"))
         {
             for example in examples {
-                let typed = example.split_once("tidings ").expect("it is a command").1;
-                let typed =
-                    typed.split(['|', '>', ')']).next().unwrap_or_default().replace("'version 7'", "7");
-                assert!(typed.starts_with(path), "{example}");
-                let words = std::iter::once("tidings").chain(typed.split_whitespace());
+                let arguments = example.split_once("tidings ").expect("it is a command").1;
+                let arguments =
+                    arguments.split(['|', '>', ')']).next().unwrap_or_default().replace("'version 7'", "7");
+                assert!(arguments.starts_with(path), "{example}");
+                let words = std::iter::once("tidings").chain(arguments.split_whitespace());
                 if let Err(error) = build_command().try_get_matches_from(words) {
                     panic!("{example}: {error}");
                 }
@@ -213,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_commands_fits_a_terminal() {
+    fn command_list_fits_in_92_columns() {
         let text = format_command_groups(&build_command());
         for line in text.lines() {
             assert!(line.chars().count() <= 92, "{line}");

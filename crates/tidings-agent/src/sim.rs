@@ -1,4 +1,7 @@
-//! `tidings sim`: whole clusters in virtual time, and the laboratory.
+//! `tidings sim`: the command line of the deterministic simulator and its experiments.
+//!
+//! The simulator, in `tidings-sim`, runs whole clusters in virtual time and checks the protocol's promises
+//! (its invariants). The submodules parse each subcommand's arguments and format its results.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -11,7 +14,7 @@ mod fuzz;
 mod lab;
 mod run;
 
-/// What there is to simulate.
+/// The subcommands of `tidings sim`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SimCommand {
     /// Run a scenario, and check its promises at each step
@@ -35,10 +38,10 @@ pub(crate) enum SimCommand {
     Lab(lab::LabArgs),
 }
 
-/// The folder for files, if the user gives none.
+/// The default directory for generated files, such as reports and failing scenarios.
 const DEFAULT_OUTPUT_DIR: &str = "tidings-lab";
 
-/// `tidings sim`.
+/// Runs a subcommand of `tidings sim`.
 pub(crate) fn run(command: &SimCommand) -> Result<(), CliError> {
     match command {
         SimCommand::Run(args) => run::run(args),
@@ -49,26 +52,32 @@ pub(crate) fn run(command: &SimCommand) -> Result<(), CliError> {
     }
 }
 
-/// The hash of a trace as text.
-fn format_trace_hash(trace: u64) -> String {
-    format!("{trace:016x}")
+/// Formats the hash of a simulation's event trace as 16 hexadecimal digits.
+fn format_trace_hash(trace_hash: u64) -> String {
+    format!("{trace_hash:016x}")
 }
 
-/// A broken promise as JSON.
-fn violation_json(broken: &Violation) -> Value {
+/// Converts a violation of one of the protocol's promises to JSON.
+fn violation_json(violation: &Violation) -> Value {
     json!({
-        "promise": broken.promise.to_string(),
-        "at_ms": u64::try_from(broken.at.as_millis()).unwrap_or(u64::MAX),
-        "node": broken.place.map(|place| place.0),
-        "what": broken.what,
+        "promise": violation.promise.to_string(),
+        "at_ms": u64::try_from(violation.at.as_millis()).unwrap_or(u64::MAX),
+        "node": violation.place.map(|node_index| node_index.0),
+        "what": violation.what,
     })
 }
 
-/// A broken promise as a line for people.
-fn format_violation(broken: &Violation) -> String {
-    let node = broken.place.map_or_else(String::new, |place| format!(", node {}", place.0));
-    let at = broken.at.as_secs_f64();
-    format!("{} after {at:.3} s{node}: {}", broken.promise, escape_for_terminal(&broken.what))
+/// Formats a violation of one of the protocol's promises as one line: the promise, the time, the node and the
+/// details.
+fn format_violation(violation: &Violation) -> String {
+    let node_suffix =
+        violation.place.map_or_else(String::new, |node_index| format!(", node {}", node_index.0));
+    let seconds = violation.at.as_secs_f64();
+    format!(
+        "{} after {seconds:.3} s{node_suffix}: {}",
+        violation.promise,
+        escape_for_terminal(&violation.what)
+    )
 }
 
 /// Joins `items` as in a sentence: `a, b and c`.

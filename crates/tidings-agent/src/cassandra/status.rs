@@ -1,4 +1,7 @@
-//! `tidings cassandra status`: the table of `nodetool status`, and what is wrong.
+//! `tidings cassandra status`: prints the table of `nodetool status`, followed by the cluster's problems.
+//!
+//! The command polls every node over gossip, so it can also report where the nodes disagree: outdated gossip
+//! state and differing schema versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,71 +21,75 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cassandra::{connect, escaped_application_state};
 
-/// Which cluster to ask, and how to print it.
+/// The arguments of `tidings cassandra status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     cluster: CassandraConfig,
     #[command(flatten)]
-    print: OutputArgs,
+    output_args: OutputArgs,
 }
 
-/// How long nodes have to answer. One that does not, and of which no other one has news in that time, is down.
+/// How long to wait for the nodes to respond. A node counts as down if it does not respond in this time and
+/// no other node has a newer heartbeat from it.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cluster as JSON.
+/// The result of `tidings cassandra status`, which is also its JSON output.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct CassandraStatusReport {
     cluster: String,
-    /// What is wrong, a sentence each.
+    /// The cluster's problems, one sentence each.
     reasons: Vec<String>,
     notes: Vec<String>,
     nodes: Vec<CassandraNodeBody>,
 }
 
-/// A node as JSON. What it did not tell is null.
+/// The state of one Cassandra node in JSON output. Values that the node has not gossiped are null.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct CassandraNodeBody {
     pub(super) address: SocketAddr,
-    /// Null if that is not known yet.
+    /// Whether the node is up, or null if that is not known yet.
     pub(super) up: Option<bool>,
     pub(super) status: String,
     pub(super) datacenter: Option<String>,
     pub(super) rack: Option<String>,
-    /// The bytes of its data.
+    /// The size of the node's data, in bytes.
     load: Option<f64>,
     tokens: usize,
     host_id: Option<String>,
     release: Option<String>,
     schema: Option<String>,
-    /// The address for clients, and whether it serves them.
+    /// The address at which the node accepts CQL clients, provided that `serves_clients` is true.
     clients: Option<String>,
     serves_clients: bool,
-    /// When it started. Null if it has been down since the other nodes started.
+    /// The node's start time, or null if the node has been down since the other nodes started.
     started_at: Option<String>,
-    /// The nodes that it has old news of.
+    /// The peers for which this node holds outdated gossip state.
     behind: Vec<ReplicaLagBody>,
 }
 
+/// How far one node's copy of a peer's gossip state lags behind.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ReplicaLagBody {
+    /// The peer whose state is outdated.
     on: SocketAddr,
-    /// How many versions it lacks, about one a second. Null if it does not know that the node runs.
+    /// The number of missing versions, of which a node produces about one per second. Null if the lagging
+    /// node does not know that the peer is running.
     versions: Option<u32>,
 }
 
-/// `tidings cassandra status`.
+/// Runs `tidings cassandra status`.
 pub(super) async fn run(args: &StatusArgs) -> Result<(), CliError> {
     let report = survey_cluster(&args.cluster).await?;
     let body = serde_json::to_string(&report).expect("text and numbers are JSON");
-    output::print_object(args.print.output, &body, |report| {
-        Ok(format_table(&report, args.print.output == OutputFormat::Wide))
+    output::print_object(args.output_args.output, &body, |report| {
+        Ok(format_table(&report, args.output_args.output == OutputFormat::Wide))
     })
 }
 
 /// Polls every node, and reports once all have answered or [`SURVEY_TIMEOUT`] has passed.
-async fn survey_cluster(cluster: &CassandraConfig) -> Result<CassandraStatusReport, CliError> {
-    let mut driver = connect(cluster).await?;
+async fn survey_cluster(config: &CassandraConfig) -> Result<CassandraStatusReport, CliError> {
+    let mut driver = connect(config).await?;
     driver.observer.start_survey();
     let deadline = Instant::now() + SURVEY_TIMEOUT;
     while is_waiting_for_replies(&driver.observer) && timeout_at(deadline, driver.step()).await.is_ok() {}
@@ -90,23 +97,28 @@ async fn survey_cluster(cluster: &CassandraConfig) -> Result<CassandraStatusRepo
     let members = driver.observer.members().iter();
     let nodes =
         members.map(|(node, member)| CassandraNodeBody::new(*node, member, now, SURVEY_TIMEOUT)).collect();
-    Ok(CassandraStatusReport::new(cluster.name.clone(), nodes))
+    Ok(CassandraStatusReport::new(config.name.clone(), nodes))
 }
 
-/// Whether a node that should be running has not answered yet.
+/// Returns whether a ring member that should be running has not responded yet.
 fn is_waiting_for_replies(observer: &Observer) -> bool {
-    let is_late =
+    let is_awaited =
         |member: &Member| member.status().is_running() && member.is_in_ring() && !member.has_answered();
-    observer.members().values().any(is_late)
+    observer.members().values().any(is_awaited)
 }
 
 impl CassandraNodeBody {
-    pub(super) fn new(address: SocketAddr, member: &Member, now: Duration, silence: Duration) -> Self {
-        let seconds = u64::try_from(member.generation()).unwrap_or_default();
-        let behind = member.replica_lags().iter();
+    pub(super) fn new(
+        address: SocketAddr,
+        member: &Member,
+        now: Duration,
+        silence_timeout: Duration,
+    ) -> Self {
+        let start_seconds = u64::try_from(member.generation()).unwrap_or_default();
+        let lags = member.replica_lags().iter();
         Self {
             address,
-            up: member.is_up(now, silence),
+            up: member.is_up(now, silence_timeout),
             status: member.status().to_string(),
             datacenter: escaped_application_state(member, value::DC),
             rack: escaped_application_state(member, value::RACK),
@@ -117,8 +129,8 @@ impl CassandraNodeBody {
             schema: escaped_application_state(member, value::SCHEMA),
             clients: escaped_application_state(member, value::NATIVE_ADDRESS),
             serves_clients: member.value(value::RPC_READY).as_deref() == Some("true"),
-            started_at: (seconds > 0).then(|| format_timestamp(WallClock(1_000 * seconds))),
-            behind: behind.map(|one| ReplicaLagBody { on: one.on, versions: one.versions }).collect(),
+            started_at: (start_seconds > 0).then(|| format_timestamp(WallClock(1_000 * start_seconds))),
+            behind: lags.map(|lag| ReplicaLagBody { on: lag.on, versions: lag.versions }).collect(),
         }
     }
 
@@ -130,32 +142,36 @@ impl CassandraNodeBody {
         self.has_any_status(&[Status::Left, Status::Removing, Status::Removed])
     }
 
-    /// Whether it is in the table of `nodetool status`.
+    /// Returns whether `nodetool status` would list this node.
     fn is_in_ring(&self) -> bool {
         let has_left = self.has_any_status(&[Status::Shutdown, Status::Hibernating]) && self.tokens == 0;
         !self.is_gone() && !self.has_any_status(&[Status::Outside]) && !has_left
     }
 
-    /// The two letters of `nodetool status`.
+    /// Returns the two-letter code that `nodetool status` shows, for example `UN` for up and normal.
     fn nodetool_status_code(&self) -> String {
-        let up = self.up.map_or('?', |is_up| if is_up { 'U' } else { 'D' });
-        let place = match self.status.as_str() {
+        let up_letter = match self.up {
+            Some(true) => 'U',
+            Some(false) => 'D',
+            None => '?',
+        };
+        let state_letter = match self.status.as_str() {
             "leaving" => 'L',
             "joining" => 'J',
             "moving" => 'M',
             _ => 'N',
         };
-        format!("{up}{place}")
+        format!("{up_letter}{state_letter}")
     }
 }
 
 impl CassandraStatusReport {
-    fn new(cluster: String, mut nodes: Vec<CassandraNodeBody>) -> Self {
+    fn new(cluster_name: String, mut nodes: Vec<CassandraNodeBody>) -> Self {
         // A node cannot be blamed for lacking the state of one that turned out to be down.
-        let up: BTreeSet<_> =
+        let up_addresses: BTreeSet<_> =
             nodes.iter().filter(|node| node.up == Some(true)).map(|node| node.address).collect();
         for node in &mut nodes {
-            node.behind.retain(|behind| up.contains(&behind.on));
+            node.behind.retain(|lag| up_addresses.contains(&lag.on));
         }
         let mut reasons = Vec::new();
         for node in nodes.iter().filter(|node| node.is_in_ring() && node.up != Some(true)) {
@@ -175,98 +191,115 @@ impl CassandraStatusReport {
         }
         reasons.extend(nodes.iter().flat_map(CassandraNodeBody::describe_lag));
         reasons.extend(describe_schema_disagreement(&nodes));
-        let gone = nodes.iter().filter(|node| node.is_gone());
-        let gone: Vec<_> =
-            gone.map(|node| format!("{} ({})", format_node_address(&node.address), node.status)).collect();
-        let outside = nodes.iter().filter(|node| !node.is_gone() && !node.is_in_ring());
-        let outside: Vec<_> = outside.map(|node| format_node_address(&node.address)).collect();
+        let gone_nodes = nodes.iter().filter(|node| node.is_gone());
+        let gone_nodes: Vec<_> = gone_nodes
+            .map(|node| format!("{} ({})", format_node_address(&node.address), node.status))
+            .collect();
+        let tokenless_nodes = nodes.iter().filter(|node| !node.is_gone() && !node.is_in_ring());
+        let tokenless_nodes: Vec<_> =
+            tokenless_nodes.map(|node| format_node_address(&node.address)).collect();
         let mut notes = Vec::new();
-        if !gone.is_empty() {
-            let what = "still in gossip, until the nodes forget them, after three days at most";
-            notes.push(format!("{what}: {}", format_truncated_list(&gone, 5)));
+        if !gone_nodes.is_empty() {
+            let explanation = "still in gossip, until the nodes forget them, after three days at most";
+            notes.push(format!("{explanation}: {}", format_truncated_list(&gone_nodes, 5)));
         }
-        if !outside.is_empty() {
-            notes.push(format!("in gossip without tokens: {}", format_truncated_list(&outside, 5)));
+        if !tokenless_nodes.is_empty() {
+            notes.push(format!("in gossip without tokens: {}", format_truncated_list(&tokenless_nodes, 5)));
         }
-        Self { cluster, reasons, notes, nodes }
+        Self { cluster: cluster_name, reasons, notes, nodes }
     }
 }
 
 impl CassandraNodeBody {
-    /// On whom this node is behind, as a sentence.
+    /// Returns a sentence that lists the peers for which this node has outdated state. Returns `None` if
+    /// there are none, or if this node is not up.
     fn describe_lag(&self) -> Option<String> {
-        let lacks = |one: &ReplicaLagBody| {
-            let by = one.versions.map_or_else(|| "all".to_owned(), |versions| format!("{versions} versions"));
-            format!("{} ({by})", format_node_address(&one.on))
+        let format_lag = |lag: &ReplicaLagBody| {
+            let missing =
+                lag.versions.map_or_else(|| "all".to_owned(), |versions| format!("{versions} versions"));
+            format!("{} ({missing})", format_node_address(&lag.on))
         };
-        let all: Vec<_> = self.behind.iter().map(lacks).collect();
-        let is_behind = !all.is_empty() && self.up == Some(true);
+        let lags: Vec<_> = self.behind.iter().map(format_lag).collect();
+        let is_behind = !lags.is_empty() && self.up == Some(true);
         is_behind.then(|| {
             format!(
                 "{} does not hear what other nodes hear: it lacks news of {}",
                 format_node_address(&self.address),
-                format_truncated_list(&all, 5)
+                format_truncated_list(&lags, 5)
             )
         })
     }
 }
 
-/// Which nodes have another version of the schema than most, as a sentence.
+/// Returns a sentence that lists the nodes whose schema version differs from the most common one. Returns
+/// `None` if all ring members that are up agree.
 fn describe_schema_disagreement(nodes: &[CassandraNodeBody]) -> Option<String> {
-    let mut all: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut nodes_by_schema: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| node.is_in_ring() && node.up == Some(true)) {
         if let Some(schema) = &node.schema {
-            all.entry(schema).or_default().push(format_node_address(&node.address));
+            nodes_by_schema.entry(schema).or_default().push(format_node_address(&node.address));
         }
     }
-    let most = all.iter().max_by_key(|(_, nodes)| nodes.len()).map(|(schema, _)| (*schema).to_owned())?;
-    let others = all.iter().filter(|(schema, _)| **schema != most);
-    let others: Vec<_> =
-        others.map(|(schema, nodes)| format!("{schema} on {}", format_truncated_list(nodes, 5))).collect();
-    let schemas = format_count(all.len(), "schema version");
-    (!others.is_empty())
-        .then(|| format!("{schemas}: most nodes have {most}, and there is {}", others.join(", ")))
+    let majority_schema = nodes_by_schema
+        .iter()
+        .max_by_key(|(_, nodes)| nodes.len())
+        .map(|(schema, _)| (*schema).to_owned())?;
+    let minority_schemas = nodes_by_schema.iter().filter(|(schema, _)| **schema != majority_schema);
+    let minority_schemas: Vec<_> = minority_schemas
+        .map(|(schema, nodes)| format!("{schema} on {}", format_truncated_list(nodes, 5)))
+        .collect();
+    let version_count = format_count(nodes_by_schema.len(), "schema version");
+    (!minority_schemas.is_empty()).then(|| {
+        format!(
+            "{version_count}: most nodes have {majority_schema}, and there is {}",
+            minority_schemas.join(", ")
+        )
+    })
 }
 
-/// The table of `nodetool status`, one for each datacentre, and below it what is wrong.
-fn format_table(report: &CassandraStatusReport, wide: bool) -> String {
-    let datacenter = |node: &CassandraNodeBody| node.datacenter.clone().unwrap_or_else(|| "?".to_owned());
-    let in_ring = || report.nodes.iter().filter(|node| node.is_in_ring());
+/// Formats one `nodetool status` table for each datacentre, followed by the problems and notes.
+fn format_table(report: &CassandraStatusReport, is_wide: bool) -> String {
+    let datacenter_name =
+        |node: &CassandraNodeBody| node.datacenter.clone().unwrap_or_else(|| "?".to_owned());
+    let ring_nodes = || report.nodes.iter().filter(|node| node.is_in_ring());
     let mut text = String::new();
-    for name in in_ring().map(datacenter).collect::<BTreeSet<_>>() {
+    for name in ring_nodes().map(datacenter_name).collect::<BTreeSet<_>>() {
         let title = format!("Datacenter: {name}");
-        let line = "=".repeat(title.chars().count());
-        text.push_str(&format!("{title}\n{line}\nStatus=Up/Down\n|/ State=Normal/Leaving/Joining/Moving\n"));
-        let rows = in_ring().filter(|node| datacenter(node) == name).map(|node| table_row(node, wide));
-        text.push_str(&output::format_table(&table_columns(wide), rows));
+        let underline = "=".repeat(title.chars().count());
+        text.push_str(&format!(
+            "{title}\n{underline}\nStatus=Up/Down\n|/ State=Normal/Leaving/Joining/Moving\n"
+        ));
+        let rows =
+            ring_nodes().filter(|node| datacenter_name(node) == name).map(|node| table_row(node, is_wide));
+        text.push_str(&output::format_table(&table_columns(is_wide), rows));
         text.push_str("\n\n");
     }
     text.push_str(&output::format_health_summary(&report.reasons, &report.notes).join("\n"));
     text
 }
 
-fn table_columns(wide: bool) -> Vec<Column> {
-    let mut all =
+fn table_columns(is_wide: bool) -> Vec<Column> {
+    let mut columns =
         ["--", "Address", "Load", "Tokens", "Owns", "Host ID", "Rack"].map(Column::LeftAligned).to_vec();
-    if wide {
-        all.extend(["Release", "Schema", "Clients", "Started"].map(Column::LeftAligned));
+    if is_wide {
+        columns.extend(["Release", "Schema", "Clients", "Started"].map(Column::LeftAligned));
     }
-    all
+    columns
 }
 
-fn table_row(node: &CassandraNodeBody, wide: bool) -> Vec<String> {
+fn table_row(node: &CassandraNodeBody, is_wide: bool) -> Vec<String> {
     let or_unknown = |text: &Option<String>| text.clone().unwrap_or_else(|| "?".to_owned());
     let mut row = vec![
         node.nodetool_status_code(),
         format_node_address(&node.address),
         node.load.map_or_else(|| "?".to_owned(), format_size),
         node.tokens.to_string(),
-        // That takes the replication of a keyspace, which is not gossiped.
+        // Computing ownership requires a keyspace's replication settings, which are not gossiped.
         "?".to_owned(),
         or_unknown(&node.host_id),
         or_unknown(&node.rack),
     ];
-    if wide {
+    if is_wide {
         let clients = if node.serves_clients { or_unknown(&node.clients) } else { "-".to_owned() };
         row.extend([
             or_unknown(&node.release),
@@ -278,12 +311,12 @@ fn table_row(node: &CassandraNodeBody, wide: bool) -> Vec<String> {
     row
 }
 
-/// A size as `nodetool` writes it.
+/// Formats a size the way `nodetool` does, for example `119.52 KiB`.
 fn format_size(bytes: f64) -> String {
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    let unit = units.into_iter().find(|(_, power)| bytes >= 2_f64.powi(*power));
-    let Some((name, power)) = unit else { return format!("{bytes:.0} bytes") };
-    let number = format!("{:.2}", bytes / 2_f64.powi(power));
+    let unit = units.into_iter().find(|(_, exponent)| bytes >= 2_f64.powi(*exponent));
+    let Some((name, exponent)) = unit else { return format!("{bytes:.0} bytes") };
+    let number = format!("{:.2}", bytes / 2_f64.powi(exponent));
     format!("{} {name}", number.trim_end_matches('0').trim_end_matches('.'))
 }
 
@@ -295,7 +328,7 @@ mod tests {
     use tidings_daemon::cassandra::mock::{self, MockNode};
 
     #[tokio::test]
-    async fn a_node_that_answers_is_up() {
+    async fn reports_a_responding_node_as_up() {
         let mock = MockNode::default().start();
         let report = survey_cluster(&mock.config()).await.expect("the node answers");
         let [node] = &report.nodes[..] else { panic!("{report:?}") };
@@ -305,12 +338,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_down_since_a_restart_of_the_ring_has_a_row() {
-        let up = ([10, 0, 0, 1], 7000).into();
-        let down = ([10, 0, 0, 2], 7000).into();
+    fn lists_a_node_that_has_been_down_since_the_ring_restarted() {
+        let up_address = ([10, 0, 0, 1], 7000).into();
+        let down_address = ([10, 0, 0, 2], 7000).into();
         let observer = mock::observer_with_states(vec![
-            (up, mock::normal_state("a")),
-            (down, mock::placeholder_state("b")),
+            (up_address, mock::normal_state("a")),
+            (down_address, mock::placeholder_state("b")),
         ]);
         let members = observer.members().iter();
         let mut nodes: Vec<_> = members
@@ -338,9 +371,9 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_that_of_nodetool() {
-        let body = |last: u8, up, status: &str| CassandraNodeBody {
-            address: ([10, 0, 0, last], 7000).into(),
+    fn table_matches_the_nodetool_status_format() {
+        let node_body = |last_octet: u8, up, status: &str| CassandraNodeBody {
+            address: ([10, 0, 0, last_octet], 7000).into(),
             up,
             status: status.to_owned(),
             datacenter: Some("south".to_owned()),
@@ -356,12 +389,12 @@ mod tests {
             behind: Vec::new(),
         };
         let mut nodes = vec![
-            body(1, Some(true), "normal"),
-            body(2, Some(true), "joining"),
-            body(3, Some(false), "normal"),
-            body(4, Some(false), "shutdown"),
-            body(5, Some(false), "left"),
-            body(9, Some(true), "outside"),
+            node_body(1, Some(true), "normal"),
+            node_body(2, Some(true), "joining"),
+            node_body(3, Some(false), "normal"),
+            node_body(4, Some(false), "shutdown"),
+            node_body(5, Some(false), "left"),
+            node_body(9, Some(true), "outside"),
         ];
         nodes[1].schema = Some("0ther".to_owned());
         nodes[1].behind = vec![ReplicaLagBody { on: nodes[0].address, versions: Some(70) }];

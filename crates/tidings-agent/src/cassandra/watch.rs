@@ -1,4 +1,7 @@
-//! `tidings cassandra watch`: a line for each change, as it happens.
+//! `tidings cassandra watch`: prints the nodes of a Cassandra cluster, and then one line for each change.
+//!
+//! The command also reports when the observer loses or regains its connection, and runs until SIGINT or
+//! SIGTERM.
 
 use std::net::SocketAddr;
 
@@ -17,35 +20,36 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cassandra::connect;
 use crate::cassandra::status::CassandraNodeBody;
 
-/// Which cluster to watch, and how to print it.
+/// The arguments of `tidings cassandra watch`.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     #[command(flatten)]
     cluster: CassandraConfig,
     #[command(flatten)]
-    print: OutputArgs,
+    output_args: OutputArgs,
 }
 
-/// A change as JSON.
+/// One event in the JSON output of `tidings cassandra watch`.
 #[derive(Debug, Serialize)]
 struct CassandraEventBody {
     at: String,
     #[serde(rename = "type")]
     kind: &'static str,
-    /// Null for `synced`, `disconnected` and `reconnected`, which are about the observer.
+    /// The node that changed. Null for `synced`, `disconnected` and `reconnected`, which concern the
+    /// observer.
     node: Option<SocketAddr>,
-    /// What the node tells of itself. Null if it is forgotten.
+    /// The node's gossiped state. Null if the node has been forgotten, or if the event concerns the observer.
     state: Option<CassandraNodeBody>,
 }
 
 impl CassandraEventBody {
-    /// An event about the observer itself.
+    /// Creates an event that concerns the observer itself rather than a Cassandra node.
     fn without_node(kind: &'static str) -> Self {
         Self { at: time::timestamp_now(), kind, node: None, state: None }
     }
 }
 
-/// `tidings cassandra watch`.
+/// Runs `tidings cassandra watch` until the process is interrupted.
 pub(super) async fn run(args: &WatchArgs) -> Result<(), CliError> {
     tokio::select! {
         result = watch_cluster(args) => result,
@@ -53,23 +57,23 @@ pub(super) async fn run(args: &WatchArgs) -> Result<(), CliError> {
     }
 }
 
-/// Returns once a signal asks for the end.
+/// Waits for SIGINT or SIGTERM. Never returns if the SIGTERM handler cannot be installed.
 async fn wait_for_shutdown_signal() {
-    let Ok(mut terminate) = signal(SignalKind::terminate()) else { return std::future::pending().await };
+    let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return std::future::pending().await };
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
+        _ = sigterm.recv() => {}
     }
 }
 
 async fn watch_cluster(args: &WatchArgs) -> Result<(), CliError> {
-    let is_for_people = args.print.output.is_human_readable();
+    let is_human_readable = args.output_args.output.is_human_readable();
     let mut driver = connect(&args.cluster).await?;
-    if is_for_people {
+    if is_human_readable {
         output::print_line("now:")?;
     }
-    print_changes(&mut driver, is_for_people)?;
-    if is_for_people {
+    print_changes(&mut driver, is_human_readable)?;
+    if is_human_readable {
         output::print_line("changes:")?;
     } else {
         print_json(&CassandraEventBody::without_node("synced"))?;
@@ -80,18 +84,22 @@ async fn watch_cluster(args: &WatchArgs) -> Result<(), CliError> {
         match (was_connected, driver.observer.is_connected()) {
             (true, false) => {
                 let detail = "no node answers, so the state of the cluster is unknown".to_owned();
-                print_event(&CassandraEventBody::without_node("disconnected"), Some(detail), is_for_people)?;
+                print_event(
+                    &CassandraEventBody::without_node("disconnected"),
+                    Some(detail),
+                    is_human_readable,
+                )?;
             }
             (false, true) => {
-                print_event(&CassandraEventBody::without_node("reconnected"), None, is_for_people)?;
+                print_event(&CassandraEventBody::without_node("reconnected"), None, is_human_readable)?;
             }
             _ => {}
         }
-        print_changes(&mut driver, is_for_people)?;
+        print_changes(&mut driver, is_human_readable)?;
     }
 }
 
-fn print_changes(driver: &mut ObserverDriver, is_for_people: bool) -> Result<(), CliError> {
+fn print_changes(driver: &mut ObserverDriver, is_human_readable: bool) -> Result<(), CliError> {
     while let Some(event) = driver.observer.poll_event() {
         let member = driver.observer.members().get(&event.node);
         let state =
@@ -106,25 +114,25 @@ fn print_changes(driver: &mut ObserverDriver, is_for_people: bool) -> Result<(),
             node: Some(event.node),
             state,
         };
-        print_event(&body, detail, is_for_people)?;
+        print_event(&body, detail, is_human_readable)?;
     }
     Ok(())
 }
 
-/// Prints an event. Only the line for people has the `detail`.
+/// Prints an event as a line of text or as JSON. Only the text includes `detail`.
 fn print_event(
     body: &CassandraEventBody,
     detail: Option<String>,
-    is_for_people: bool,
+    is_human_readable: bool,
 ) -> Result<(), CliError> {
-    if is_for_people { output::print_line(&format_event_line(body, detail)) } else { print_json(body) }
+    if is_human_readable { output::print_line(&format_event_line(body, detail)) } else { print_json(body) }
 }
 
 fn print_json(body: &CassandraEventBody) -> Result<(), CliError> {
     output::print_line(&serde_json::to_string(body).expect("text and numbers are JSON"))
 }
 
-/// The word for a change.
+/// Returns the name under which an event is printed, which is also its `type` in JSON.
 fn event_type_name(event: &Event) -> &'static str {
     match event.change {
         Change::Restarted => "restarted",
@@ -147,14 +155,14 @@ fn event_type_name(event: &Event) -> &'static str {
     }
 }
 
-/// A change as a line for people.
+/// Formats an event as a human-readable line: time, type, node, datacentre, rack and detail.
 fn format_event_line(body: &CassandraEventBody, detail: Option<String>) -> String {
     let mut parts = vec![format!("{:<24}", body.at), format!("{:<12}", body.kind)];
     parts.extend(body.node.as_ref().map(format_node_address));
     if let Some(state) = &body.state {
-        let place =
+        let location =
             [&state.datacenter, &state.rack].map(|part| part.clone().unwrap_or_else(|| "?".to_owned()));
-        parts.push(place.join(" "));
+        parts.push(location.join(" "));
     }
     parts.extend(detail);
     parts.join("  ").trim_end().to_owned()

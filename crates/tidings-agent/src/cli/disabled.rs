@@ -1,27 +1,31 @@
-//! Accepts the subcommands of a feature that this build lacks, so that the error can name the feature.
+//! A stand-in for the subcommands of a Cargo feature that is disabled in this build.
+//!
+//! Any subcommand is accepted by the parser, so that the error can name the missing feature.
 
 use clap::Subcommand;
 use tidings_api::error::{CliError, ExitKind};
 
-/// Any subcommand.
+/// A catch-all for the subcommands of a disabled feature.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Disabled {
-    /// Its name and arguments.
+pub(crate) enum DisabledCommand {
+    /// The subcommand's name, followed by its arguments.
     #[command(external_subcommand)]
     Any(Vec<String>),
 }
 
-impl Disabled {
-    /// Returns the error for a subcommand of `tidings FEATURE`, which provides `what`.
-    pub(crate) fn failure(&self, feature: &str, what: &str) -> CliError {
-        let Self::Any(typed) = self;
-        let fact = format!(
-            "there is no `tidings {feature} {}`: this program was built without {what}",
-            typed.join(" ")
+impl DisabledCommand {
+    /// Returns the usage error saying that this subcommand needs the Cargo feature `feature`.
+    ///
+    /// `component` describes what the feature provides, for example "the simulator".
+    pub(crate) fn missing_feature_error(&self, feature: &str, component: &str) -> CliError {
+        let Self::Any(words) = self;
+        let message = format!(
+            "there is no `tidings {feature} {}`: this program was built without {component}",
+            words.join(" ")
         );
         CliError::new(
             ExitKind::Usage,
-            fact,
+            message,
             format!("build it with the feature `{feature}`, which is on by default"),
         )
     }

@@ -1,4 +1,6 @@
-//! `tidings config show`: each setting, and where it came from.
+//! Formats the output of `tidings config show`.
+//!
+//! Each setting is printed with its effective value and the source of that value, as a table or as JSON.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -8,23 +10,23 @@ use tidings_cli::output::{self, Column, OutputFormat};
 use tidings_daemon::config::layers::ResolvedConfig;
 use tidings_daemon::config::settings::SETTINGS;
 
-/// A setting with its value.
+/// One row of the output: a setting's key, its effective value and the source of that value.
 #[derive(Debug, Serialize)]
 struct SettingRow {
     key: &'static str,
-    /// Null if there is none.
+    /// The effective value, or null if the setting is unset.
     value: Value,
     from: String,
 }
 
-/// Prints all settings.
-pub(super) fn print_settings(settings: &ResolvedConfig, format: OutputFormat) -> Result<(), CliError> {
+/// Prints every setting with its value and source, in the given output format.
+pub(super) fn print_settings(resolved: &ResolvedConfig, format: OutputFormat) -> Result<(), CliError> {
     let rows: Vec<_> = SETTINGS
         .iter()
         .map(|setting| SettingRow {
             key: setting.key,
-            value: (setting.to_json)(&settings.config),
-            from: settings.describe_origin(setting.key),
+            value: (setting.to_json)(&resolved.config),
+            from: resolved.describe_origin(setting.key),
         })
         .collect();
     let body = serde_json::to_string(&rows).expect("text and numbers are JSON");
@@ -40,7 +42,8 @@ fn format_table(rows: &[SettingRow]) -> String {
     )
 }
 
-/// A value as it would be written in a variable. The instance of a service is its name and its ID.
+/// Formats a value as it would be written in an environment variable, or as `-` if it is unset. A service
+/// instance is shown as `name/id`.
 fn format_value(value: &Value) -> String {
     let texts: Vec<_> = match value {
         Value::Null => vec![],
@@ -50,7 +53,7 @@ fn format_value(value: &Value) -> String {
             let names = ["name", "id"].iter().filter_map(|key| instance.get(*key)?.as_str());
             vec![names.collect::<Vec<_>>().join("/")]
         }
-        other @ (Value::Bool(_) | Value::Number(_)) => vec![other.to_string()],
+        scalar @ (Value::Bool(_) | Value::Number(_)) => vec![scalar.to_string()],
     };
     if texts.is_empty() { "-".to_owned() } else { texts.join(",") }
 }

@@ -1,4 +1,7 @@
-//! The nodes of the demo. This starts and kills them, and gathers their events and figures.
+//! The demo's cluster: real nodes that run in this process and gossip over loopback.
+//!
+//! This module starts, kills and restarts the nodes, collects their events, and measures their traffic. The
+//! walkthrough in `demo.rs` and the web page's actions both drive the cluster through it.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,98 +17,100 @@ use tokio::time::Instant;
 
 use crate::demo::actions::InjectedFaults;
 
-/// Real nodes on loopback.
+/// The demo's nodes, which run in this process on loopback, with their events and traffic counters.
 pub(super) struct DemoCluster {
     gossip_interval: Duration,
     rng_seed: u64,
     pub(super) loss_rate: f64,
-    /// What was done to the nodes after the story, and how often the page wrote.
+    /// The faults injected from the web page after the walkthrough.
     pub(super) injected_faults: InjectedFaults,
+    /// The number of writes requested from the web page, which selects the next value to write.
     pub(super) page_write_count: usize,
     node_names: Vec<String>,
     running_nodes: BTreeMap<String, Node>,
     seed_address: Option<SocketAddr>,
-    /// How many nodes were ever started.
+    /// The number of nodes that have been started, including those killed since. Restarts do not count.
     started_count: usize,
-    /// What the nodes that were stopped had sent.
+    /// The traffic that killed nodes had sent before they stopped.
     stopped_nodes_traffic: TrafficTotals,
     phase_start: PhaseStart,
-    /// The last sum of all that was sent, and when it was made. A burst of events uses it again, so that counting does
-    /// not slow it down.
+    /// The most recent traffic totals and the time they were computed. A burst of events reuses them, so that
+    /// querying every node's counters does not slow the burst down.
     cached_traffic: (Instant, TrafficTotals),
-    /// The place of the last node that was found to differ from the others.
+    /// The index in `running_nodes` of the last node that failed the check in [`Self::common_digest`].
     last_divergent_index: AtomicUsize,
     event_sender: mpsc::UnboundedSender<ObservedEvent>,
     event_receiver: mpsc::UnboundedReceiver<ObservedEvent>,
 }
 
-/// An event that a node reported.
+/// An event emitted by one of the demo's nodes.
 pub(super) struct ObservedEvent {
-    /// The node that reported it.
+    /// The name of the node that emitted the event.
     pub(super) observer: String,
-    /// When the node reported it.
+    /// The time at which the demo received the event.
     pub(super) observed_at: Instant,
-    /// The event.
     pub(super) event: Event,
 }
 
-/// What all nodes sent.
+/// The traffic sent by all nodes together.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct TrafficTotals {
-    /// Datagrams.
+    /// The number of datagrams sent.
     pub(super) datagrams: u64,
-    /// Bytes in datagrams and streams.
+    /// The number of bytes sent, in datagrams and streams.
     pub(super) bytes: u64,
-    /// How many of the datagrams were lost on purpose.
+    /// The number of datagrams dropped by simulated packet loss.
     pub(super) lost_datagrams: u64,
 }
 
-/// What an act of the demo took so far.
+/// The time and traffic that the current phase of the demo has taken so far.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PhaseMeasurement {
-    /// How long it took.
+    /// The time since the phase began.
     pub(super) elapsed: Duration,
-    /// The same time in rounds.
+    /// The time since the phase began, in gossip rounds.
     pub(super) rounds: f64,
-    /// What was sent meanwhile.
+    /// The traffic sent since the phase began.
     pub(super) sent: TrafficTotals,
 }
 
-/// When an act began, and what had been sent until then.
+/// The time and the traffic totals at the start of a phase, which measurements are relative to.
 #[derive(Debug, Clone, Copy)]
 struct PhaseStart {
     started_at: Instant,
     traffic_at_start: TrafficTotals,
 }
 
-/// How many nodes start at a time, or one in sixteen if that is more.
+/// The minimum number of nodes that start concurrently. Large clusters start a sixteenth of their nodes at a
+/// time.
 const MIN_START_BATCH_SIZE: usize = 20;
 
-/// How many nodes are asked at a time.
+/// The number of nodes whose status is queried concurrently.
 const STATUS_QUERY_BATCH_SIZE: usize = 16;
 
-/// The key that each node has from the beginning.
+/// The key that every node sets when it starts, with a made-up service address as its value.
 pub(super) const SERVICE_ADDRESS_KEY: &str = "web/address";
 
-/// A number for the random choices of the nodes, if the user gave none.
+/// Derives a random seed from the system clock, for runs without `--seed-number`.
 pub(super) fn rng_seed_from_clock() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::from(since.subsec_micros())
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::from(since_epoch.subsec_micros())
 }
 
 impl DemoCluster {
-    /// A stage for so many `nodes`, none of which has started. The network loses the share `loss` of their datagrams.
-    pub(super) fn new(nodes: usize, interval: Duration, seed_number: u64, loss: f64) -> Self {
-        let width = nodes.to_string().len();
-        let (tell, heard) = mpsc::unbounded_channel();
+    /// Creates a cluster of `node_count` nodes without starting any. Each node will drop the fraction
+    /// `loss_rate` of its datagrams.
+    pub(super) fn new(node_count: usize, gossip_interval: Duration, rng_seed: u64, loss_rate: f64) -> Self {
+        let digit_count = node_count.to_string().len();
+        let (event_sender, event_receiver) = mpsc::unbounded_channel();
         let now = Instant::now();
         Self {
-            gossip_interval: interval,
-            rng_seed: seed_number,
-            loss_rate: loss,
+            gossip_interval,
+            rng_seed,
+            loss_rate,
             injected_faults: InjectedFaults::default(),
             page_write_count: 0,
-            node_names: (1..=nodes).map(|number| format!("node-{number:0width$}")).collect(),
+            node_names: (1..=node_count).map(|number| format!("node-{number:0digit_count$}")).collect(),
             running_nodes: BTreeMap::new(),
             seed_address: None,
             started_count: 0,
@@ -113,42 +118,45 @@ impl DemoCluster {
             phase_start: PhaseStart { started_at: now, traffic_at_start: TrafficTotals::default() },
             cached_traffic: (now, TrafficTotals::default()),
             last_divergent_index: AtomicUsize::new(0),
-            event_sender: tell,
-            event_receiver: heard,
+            event_sender,
+            event_receiver,
         }
     }
 
-    /// Starts the next nodes, each with a key of its own. The first one comes alone, and is the seed. Returns whether there
-    /// are more to start. Some that start together tell the others the same with fewer datagrams than one after the other;
-    /// if they are too many, they know nobody who could tell them of the rest.
+    /// Starts the next batch of nodes, and returns whether any nodes remain to be started.
+    ///
+    /// The first batch contains only the seed. Starting nodes together takes fewer datagrams than starting
+    /// them one by one. Batches are limited in size, because otherwise the new nodes would know no peer that
+    /// could tell them about the rest of the cluster.
     pub(super) async fn start_next_batch(&mut self) -> Result<bool, Error> {
-        let wave =
+        let batch_size =
             if self.seed_address.is_none() { 1 } else { MIN_START_BATCH_SIZE.max(self.node_count() / 16) };
-        let next = self.node_names.iter().zip(0..).skip(self.started_count).take(wave);
-        let begun =
-            try_join_all(next.map(|(name, number)| self.start_node(name, number, self.rng_seed))).await?;
-        self.started_count += begun.len();
-        self.seed_address = self.seed_address.or(begun.first().map(Node::address));
-        self.running_nodes.extend(begun.into_iter().map(|node| (node.name().to_string(), node)));
+        let batch = self.node_names.iter().zip(0..).skip(self.started_count).take(batch_size);
+        let started_nodes =
+            try_join_all(batch.map(|(name, node_index)| self.start_node(name, node_index, self.rng_seed)))
+                .await?;
+        self.started_count += started_nodes.len();
+        self.seed_address = self.seed_address.or(started_nodes.first().map(Node::address));
+        self.running_nodes.extend(started_nodes.into_iter().map(|node| (node.name().to_string(), node)));
         Ok(self.started_count < self.node_names.len())
     }
 
-    /// How many nodes were ever started.
+    /// Returns the number of nodes that have been started, including those killed since.
     pub(super) fn started_count(&self) -> usize {
         self.started_count
     }
 
-    /// A node that runs.
+    /// Returns the node called `name`, or `None` if it is not running.
     pub(super) fn node(&self, name: &str) -> Option<&Node> {
         self.running_nodes.get(name)
     }
 
-    /// The nodes that run, with their names.
+    /// Returns the running nodes, including paused ones, with their names.
     pub(super) fn running_nodes(&self) -> impl Iterator<Item = (&String, &Node)> {
         self.running_nodes.iter()
     }
 
-    /// Stops a node, as a crash would.
+    /// Stops a node without announcing that it leaves, which simulates a crash.
     pub(super) async fn kill(&mut self, name: &str) {
         let Some(node) = self.running_nodes.remove(name) else { return };
         if let Ok(counters) = node.counters().await {
@@ -160,15 +168,16 @@ impl DemoCluster {
     /// Starts a killed node again. Returns the generation that the other nodes remember, and the new one.
     pub(super) async fn restart(&mut self, name: &str) -> Result<(Generation, Generation), Error> {
         let members = self.members_seen_by_seed().await;
-        let old = members.iter().find(|member| member.name.as_str() == name).map(|member| member.generation);
-        let number = self.running_nodes.len() as u64;
-        let node = self.start_node(name, number, self.rng_seed.wrapping_add(1)).await?;
-        let new = node.generation().await?;
+        let old_generation =
+            members.iter().find(|member| member.name.as_str() == name).map(|member| member.generation);
+        let node_index = self.running_nodes.len() as u64;
+        let node = self.start_node(name, node_index, self.rng_seed.wrapping_add(1)).await?;
+        let new_generation = node.generation().await?;
         self.running_nodes.insert(name.to_owned(), node);
-        Ok((old.unwrap_or_default(), new))
+        Ok((old_generation.unwrap_or_default(), new_generation))
     }
 
-    /// Sets a key of a node.
+    /// Sets a key on the node called `name`. Fails with [`Error::Stopped`] if that node is not running.
     pub(super) async fn set_key(&self, name: &str, key: &str, value: &str) -> Result<(), Error> {
         match self.running_nodes.get(name) {
             Some(node) => node.set(key, value).await.map(drop),
@@ -176,20 +185,21 @@ impl DemoCluster {
         }
     }
 
-    /// Lets all nodes report their events from now on. While they get to know each other, each has news of all others: that
-    /// would be far more than anybody reads.
+    /// Starts forwarding the events of all running nodes to [`Self::next_event`].
+    ///
+    /// Call this after startup, because during discovery every node emits events about every other node,
+    /// which is far more than the demo needs.
     pub(super) fn subscribe_to_events(&self) {
         for (name, node) in &self.running_nodes {
             let mut events = node.events();
-            let tell = self.event_sender.clone();
-            let by = name.clone();
+            let event_sender = self.event_sender.clone();
+            let observer = name.clone();
             tokio::spawn(async move {
                 while let Some(notice) = events.next().await {
                     let Notice::Event(event) = notice else { continue };
-                    if tell
-                        .send(ObservedEvent { observer: by.clone(), observed_at: Instant::now(), event })
-                        .is_err()
-                    {
+                    let observed =
+                        ObservedEvent { observer: observer.clone(), observed_at: Instant::now(), event };
+                    if event_sender.send(observed).is_err() {
                         return;
                     }
                 }
@@ -197,91 +207,109 @@ impl DemoCluster {
         }
     }
 
-    /// The next event that a node reports.
+    /// Waits for the next event from any subscribed node.
     pub(super) async fn next_event(&mut self) -> Option<ObservedEvent> {
         self.event_receiver.recv().await
     }
 
-    /// Begins to measure anew. Events that were not read yet are dropped.
+    /// Starts measuring a new phase, and discards any unread events.
     pub(super) async fn start_measurement(&mut self) {
         while self.event_receiver.try_recv().is_ok() {}
         self.phase_start =
             PhaseStart { traffic_at_start: self.total_traffic().await, started_at: Instant::now() };
     }
 
-    /// What was measured from the mark to `at`. The sums may be as old as `age`.
-    pub(super) async fn measure_phase(&mut self, at: Instant, age: Duration) -> PhaseMeasurement {
-        if self.cached_traffic.0 < self.phase_start.started_at || self.cached_traffic.0.elapsed() >= age {
+    /// Returns the time from the start of the phase to `ended_at`, and the traffic sent in the phase. The
+    /// traffic totals may come from a cache that is up to `max_traffic_age` old.
+    pub(super) async fn measure_phase(
+        &mut self,
+        ended_at: Instant,
+        max_traffic_age: Duration,
+    ) -> PhaseMeasurement {
+        let cached_at = self.cached_traffic.0;
+        if cached_at < self.phase_start.started_at || cached_at.elapsed() >= max_traffic_age {
             self.cached_traffic = (Instant::now(), self.total_traffic().await);
         }
-        let elapsed = at.saturating_duration_since(self.phase_start.started_at);
-        let TrafficTotals { datagrams, bytes, lost_datagrams: lost } = self.cached_traffic.1;
+        let elapsed = ended_at.saturating_duration_since(self.phase_start.started_at);
+        let TrafficTotals { datagrams, bytes, lost_datagrams } = self.cached_traffic.1;
         let sent = TrafficTotals {
             datagrams: datagrams.saturating_sub(self.phase_start.traffic_at_start.datagrams),
             bytes: bytes.saturating_sub(self.phase_start.traffic_at_start.bytes),
-            lost_datagrams: lost.saturating_sub(self.phase_start.traffic_at_start.lost_datagrams),
+            lost_datagrams: lost_datagrams.saturating_sub(self.phase_start.traffic_at_start.lost_datagrams),
         };
         PhaseMeasurement { elapsed, rounds: elapsed.div_duration_f64(self.gossip_interval), sent }
     }
 
-    /// What all nodes ever sent.
+    /// Returns the total traffic sent since the demo began, including that of killed nodes.
     pub(super) async fn total_traffic(&self) -> TrafficTotals {
-        let all = join_all(self.running_nodes.values().map(Node::counters)).await;
-        all.iter()
+        let counters_by_node = join_all(self.running_nodes.values().map(Node::counters)).await;
+        counters_by_node
+            .iter()
             .flatten()
             .fold(self.stopped_nodes_traffic, |total, counters| total + TrafficTotals::from(counters))
     }
 
-    /// Whether each running node knows `name`, and `holds` is true of what it knows.
-    pub(super) async fn holds_on_all_nodes(&self, name: &str, holds: impl Fn(&NodeState) -> bool) -> bool {
+    /// Returns whether every running node has a replica of the node `name` that satisfies `condition`.
+    pub(super) async fn holds_on_all_nodes(
+        &self,
+        name: &str,
+        condition: impl Fn(&NodeState) -> bool,
+    ) -> bool {
         let states = join_all(self.running_nodes.values().map(|node| node.state(name))).await;
-        states.iter().all(|state| matches!(state, Ok(Some(state)) if holds(state)))
+        states.iter().all(|state| matches!(state, Ok(Some(state)) if condition(state)))
     }
 
-    /// Whether every node knows all others, and a key of each. If all hold the same, one of them speaks for all.
+    /// Returns whether every node sees all others as live and holds a key of each. Once all digests are
+    /// equal, it is enough to check the keys on one node.
     pub(super) async fn is_fully_joined(&self) -> bool {
         if self.common_digest(|status| status.live == self.node_count()).await.is_none() {
             return false;
         }
         let Some(seed) = self.running_nodes.values().next() else { return false };
-        seed.snapshot().await.is_ok_and(|all| all.nodes.iter().all(|node| !node.entries.is_empty()))
+        seed.snapshot().await.is_ok_and(|snapshot| snapshot.nodes.iter().all(|node| !node.entries.is_empty()))
     }
 
-    /// Whether exchanges of all nodes find nothing to send, and all nodes hold the same.
+    /// Returns whether all nodes are running, report that gossip finds nothing more to send, and have the
+    /// same digest.
     pub(super) async fn is_converged(&self) -> bool {
         self.running_nodes.len() == self.node_count()
             && self.common_digest(|status| status.converged).await.is_some()
     }
 
-    /// The digest, if all nodes have the same, and `holds` is true of each. A status takes the more of the processor the more
-    /// nodes there are. So this ends at the first node that differs, and begins with that one the next time.
-    pub(super) async fn common_digest(&self, holds: impl Fn(&Status) -> bool) -> Option<String> {
+    /// Returns the digest that all running nodes share. Returns `None` if the digests differ, or if any
+    /// node's status fails `condition`.
+    ///
+    /// Computing a status costs more CPU in a larger cluster. The check therefore stops at the first node
+    /// that fails, and the next call starts from that node.
+    pub(super) async fn common_digest(&self, condition: impl Fn(&Status) -> bool) -> Option<String> {
         let nodes: Vec<_> = self.running_nodes.values().collect();
-        let first = nodes.first()?.status().await.ok().filter(&holds)?.digest;
-        let begin = self.last_divergent_index.load(Relaxed).min(nodes.len());
-        let (later, sooner) = nodes.split_at(begin);
-        let rounds = sooner.chunks(STATUS_QUERY_BATCH_SIZE).chain(later.chunks(STATUS_QUERY_BATCH_SIZE));
-        for some in rounds {
-            let statuses = join_all(some.iter().map(|node| node.status())).await;
-            let holds = |status: &Result<Status, Error>| {
-                status.as_ref().is_ok_and(|status| holds(status) && status.digest == first)
+        let first_digest = nodes.first()?.status().await.ok().filter(&condition)?.digest;
+        let start_index = self.last_divergent_index.load(Relaxed).min(nodes.len());
+        let (wrapped_nodes, leading_nodes) = nodes.split_at(start_index);
+        let batches = leading_nodes
+            .chunks(STATUS_QUERY_BATCH_SIZE)
+            .chain(wrapped_nodes.chunks(STATUS_QUERY_BATCH_SIZE));
+        for batch in batches {
+            let statuses = join_all(batch.iter().map(|node| node.status())).await;
+            let agrees = |status: &Result<Status, Error>| {
+                status.as_ref().is_ok_and(|status| condition(status) && status.digest == first_digest)
             };
-            if let Some(place) = statuses.iter().position(|status| !holds(status)) {
-                let name = some[place].name().as_str();
-                let place = self.running_nodes.keys().position(|other| other == name);
-                self.last_divergent_index.store(place.unwrap_or_default(), Relaxed);
+            if let Some(batch_index) = statuses.iter().position(|status| !agrees(status)) {
+                let name = batch[batch_index].name().as_str();
+                let node_index = self.running_nodes.keys().position(|other| other == name);
+                self.last_divergent_index.store(node_index.unwrap_or_default(), Relaxed);
                 return None;
             }
         }
-        Some(first)
+        Some(first_digest)
     }
 
-    /// How a node is doing, if it runs.
+    /// Returns the status of the node called `name`, or `None` if it is not running.
     pub(super) async fn node_status(&self, name: &str) -> Option<Status> {
         self.running_nodes.get(name)?.status().await.ok()
     }
 
-    /// The members, as the seed sees them.
+    /// Returns the seed's member list, which is empty if no node is running.
     pub(super) async fn members_seen_by_seed(&self) -> Vec<Member> {
         match self.running_nodes.values().next() {
             Some(seed) => seed.members().await.unwrap_or_default(),
@@ -289,51 +317,52 @@ impl DemoCluster {
         }
     }
 
-    /// The nodes' names; the first one is the seed.
+    /// Returns the names of all nodes, running or not. The first node is the seed.
     pub(super) fn node_names(&self) -> &[String] {
         &self.node_names
     }
 
-    /// The name of the last node.
+    /// Returns the name of the last node, which the walkthrough kills and restarts.
     pub(super) fn last_node_name(&self) -> &str {
         self.node_names.last().map_or("", String::as_str)
     }
 
-    /// How many nodes there are when none is killed.
+    /// Returns the configured cluster size, including nodes that are not running.
     pub(super) fn node_count(&self) -> usize {
         self.node_names.len()
     }
 
-    /// How long a round is.
+    /// Returns the time between two gossip rounds.
     pub(super) fn gossip_interval(&self) -> Duration {
         self.gossip_interval
     }
 
-    /// What the nodes' random choices come from.
+    /// Returns the random seed from which each node's own random seed is derived.
     pub(super) fn rng_seed(&self) -> u64 {
         self.rng_seed
     }
 
-    /// Which share of all datagrams is lost.
+    /// Returns the fraction of datagrams that the nodes drop to simulate packet loss.
     pub(super) fn loss_rate(&self) -> f64 {
         self.loss_rate
     }
 
-    /// The value of [`SERVICE_ADDRESS_KEY`] on a node.
+    /// Returns the made-up address that the node `name` stores under [`SERVICE_ADDRESS_KEY`].
     pub(super) fn service_address(&self, name: &str) -> String {
         let number = self.node_names.iter().position(|other| other == name).map_or(0, |index| index + 1);
         format!("10.0.0.{number}:8080")
     }
 
-    /// Starts a node with a key of its own. `number` and `seed_number` decide its random choices.
-    async fn start_node(&self, name: &str, number: u64, seed_number: u64) -> Result<Node, Error> {
+    /// Starts a node and sets its [`SERVICE_ADDRESS_KEY`]. The node's random seed is derived from `rng_seed`
+    /// and `node_index`.
+    async fn start_node(&self, name: &str, node_index: u64, rng_seed: u64) -> Result<Node, Error> {
         let node = Node::builder(name)
             .cluster("demo")
             .listen((Ipv4Addr::LOCALHOST, 0))
             .seeds(self.seed_address.map(|seed| seed.to_string()))
             .interval(self.gossip_interval)
             .packet_loss(self.loss_rate)
-            .rng_seed(seed_number.wrapping_mul(1_000).wrapping_add(number))
+            .rng_seed(rng_seed.wrapping_mul(1_000).wrapping_add(node_index))
             .start()
             .await?;
         node.set(SERVICE_ADDRESS_KEY, self.service_address(name)).await?;
@@ -345,11 +374,11 @@ impl std::ops::Add for TrafficTotals {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        let Self { datagrams, bytes, lost_datagrams: lost } = other;
+        let Self { datagrams, bytes, lost_datagrams } = other;
         Self {
             datagrams: self.datagrams + datagrams,
             bytes: self.bytes + bytes,
-            lost_datagrams: self.lost_datagrams + lost,
+            lost_datagrams: self.lost_datagrams + lost_datagrams,
         }
     }
 }
@@ -357,11 +386,7 @@ impl std::ops::Add for TrafficTotals {
 impl From<&Counters> for TrafficTotals {
     fn from(counters: &Counters) -> Self {
         let sent = &counters.sent;
-        let lost = counters.dropped.get("lost").copied().unwrap_or_default();
-        Self {
-            datagrams: sent.datagrams,
-            bytes: sent.datagram_bytes + sent.stream_bytes,
-            lost_datagrams: lost,
-        }
+        let lost_datagrams = counters.dropped.get("lost").copied().unwrap_or_default();
+        Self { datagrams: sent.datagrams, bytes: sent.datagram_bytes + sent.stream_bytes, lost_datagrams }
     }
 }

@@ -1,5 +1,7 @@
-//! What the page of the demo is told beside what an agent tells, and what it may ask for. Only the process of `tidings demo`
-//! has these routes.
+//! The state that the demo shares with its web page, and the HTTP routes under `/v1/demo` that serve it.
+//!
+//! The page reads the current phase, the injected faults and recent gossip exchanges from these routes, and
+//! posts the user's actions to them. Only `tidings demo` has these routes; an ordinary agent does not.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,139 +24,149 @@ use crate::demo::actions::DemoAction;
 use crate::demo::cluster::DemoCluster;
 use crate::demo::printer::DemoStep;
 
-/// What the story and the page share.
+/// The state shared between the running demo and the HTTP handlers of its web page.
 pub(super) struct DemoPageState {
     snapshot: Mutex<DemoSnapshot>,
-    /// The nodes that answer.
+    /// The nodes that are running and not paused, by name.
     responsive_nodes: Mutex<BTreeMap<String, Node>>,
     action_sender: mpsc::Sender<ActionRequest>,
 }
 
-/// Something that the page asked for, and where to say whether it is done.
+/// An action requested by the web page, with the channel on which to report its result.
 pub(super) type ActionRequest = (DemoAction, oneshot::Sender<Result<(), Problem>>);
 
-/// What the page shows of the demo.
+/// The demo's current state, as returned by `GET /v1/demo`.
 #[derive(Debug, Clone, Default, Serialize)]
 struct DemoSnapshot {
-    /// What happens, in a sentence, and then how it goes on.
+    /// A sentence that describes the current phase or the latest action.
     said: String,
+    /// The most recent steps of the current phase, oldest first.
     steps: Vec<DemoStep>,
-    /// Whether the story is over, so that the page may do something to the cluster.
+    /// Whether the walkthrough has finished, so that the page may request actions.
     over: bool,
-    /// Whether the cluster runs on after the story.
+    /// Whether the cluster will keep running after the walkthrough.
     stays: bool,
-    /// How long a round is.
+    /// The gossip interval, in milliseconds.
     interval_ms: u64,
     #[serde(flatten)]
-    trouble: InjectedFaultsBody,
+    faults: InjectedFaultsBody,
 }
 
-/// What was done to the cluster.
+/// The currently injected faults, as JSON for the web page. The lists hold node names.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct InjectedFaultsBody {
     pub(super) killed: Vec<String>,
     pub(super) paused: Vec<String>,
     pub(super) slow: Vec<String>,
-    /// The nodes on the side of the cut where the page's node is not.
+    /// The nodes that a partition separates from the node that serves the page.
     pub(super) cut: Vec<String>,
-    /// The share of all datagrams that is lost.
+    /// The fraction of datagrams that are dropped.
     pub(super) loss: f64,
 }
 
-/// How many steps are kept.
+/// The maximum number of steps of the current phase that are kept for the web page.
 const MAX_STEPS_SHOWN: usize = 10;
-/// How old an exchange may be.
+/// The maximum age of the gossip exchanges that the web page is sent.
 const MAX_EXCHANGE_AGE: Duration = Duration::from_secs(3);
-/// How long the nodes have to say with whom they talked. One that was paused meanwhile says nothing.
+/// How long to wait for a node to list its recent exchanges. A node that has just been paused would never
+/// respond.
 const EXCHANGE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl DemoPageState {
-    /// A board, and what the page asks for.
-    pub(super) fn new(stays: bool, interval: Duration) -> (Arc<Self>, mpsc::Receiver<ActionRequest>) {
-        let (asked, asks) = mpsc::channel(1);
-        let scene = Mutex::new(DemoSnapshot {
-            stays,
-            interval_ms: saturating_millis(interval),
+    /// Creates the shared state, and returns it with the receiver of the actions that the web page requests.
+    pub(super) fn new(
+        keeps_running: bool,
+        gossip_interval: Duration,
+    ) -> (Arc<Self>, mpsc::Receiver<ActionRequest>) {
+        let (action_sender, action_receiver) = mpsc::channel(1);
+        let snapshot = Mutex::new(DemoSnapshot {
+            stays: keeps_running,
+            interval_ms: saturating_millis(gossip_interval),
             ..DemoSnapshot::default()
         });
-        (Arc::new(Self { snapshot: scene, responsive_nodes: Mutex::default(), action_sender: asked }), asks)
+        (Arc::new(Self { snapshot, responsive_nodes: Mutex::default(), action_sender }), action_receiver)
     }
 
-    /// Begins with something new.
-    pub(super) fn begin_phase(&self, said: &str) {
-        let mut scene = lock(&self.snapshot);
-        scene.said = said.to_owned();
-        scene.steps = Vec::new();
+    /// Shows `description` as the current phase on the web page, and clears the previous phase's steps.
+    pub(super) fn begin_phase(&self, description: &str) {
+        let mut snapshot = lock(&self.snapshot);
+        snapshot.said = description.to_owned();
+        snapshot.steps = Vec::new();
     }
 
-    /// Goes on with it.
+    /// Appends a step to the current phase, dropping the oldest steps beyond [`MAX_STEPS_SHOWN`].
     pub(super) fn push_step(&self, step: &DemoStep) {
         let steps = &mut lock(&self.snapshot).steps;
         steps.drain(..(steps.len() + 1).saturating_sub(MAX_STEPS_SHOWN));
         steps.push(step.clone());
     }
 
-    /// Lets the page do something to the cluster.
+    /// Marks the walkthrough as finished, which allows the web page to request actions.
     pub(super) fn enable_actions(&self) {
         lock(&self.snapshot).over = true;
     }
 
-    /// Notes which nodes answer, and what was done to the others.
-    pub(super) fn update_from_cluster(&self, stage: &DemoCluster) {
+    /// Copies the set of responsive nodes and the injected faults from `cluster`.
+    pub(super) fn update_from_cluster(&self, cluster: &DemoCluster) {
         *lock(&self.responsive_nodes) =
-            stage.responsive_nodes().map(|(name, node)| (name.clone(), node.clone())).collect();
-        lock(&self.snapshot).trouble = stage.injected_faults_body();
+            cluster.responsive_nodes().map(|(name, node)| (name.clone(), node.clone())).collect();
+        lock(&self.snapshot).faults = cluster.injected_faults_body();
     }
 
-    /// The routes of the page beside those of an agent.
+    /// Returns the `/v1/demo` routes, which are served in addition to the agent's usual ones.
     pub(super) fn routes(self: Arc<Self>) -> Router<Arc<AppState>> {
-        let [told, asked, seen] = [(); 3].map(|()| Arc::clone(&self));
-        let tell = move || std::future::ready(Json(lock(&told.snapshot).clone()));
-        let act = move |body: Bytes| {
-            let board = Arc::clone(&asked);
-            async move { board.handle_action_request(&body).await }
+        let state = Arc::clone(&self);
+        let get_snapshot = move || std::future::ready(Json(lock(&state.snapshot).clone()));
+        let state = Arc::clone(&self);
+        let post_action = move |body: Bytes| {
+            let state = Arc::clone(&state);
+            async move { state.handle_action_request(&body).await }
         };
-        let exchanges = move || {
-            let board = Arc::clone(&seen);
-            async move { Json(board.recent_exchanges().await) }
+        let get_exchanges = move || {
+            let state = Arc::clone(&self);
+            async move { Json(state.recent_exchanges().await) }
         };
-        Router::new().route("/v1/demo", get(tell).post(act)).route("/v1/demo/exchanges", get(exchanges))
+        Router::new()
+            .route("/v1/demo", get(get_snapshot).post(post_action))
+            .route("/v1/demo/exchanges", get(get_exchanges))
     }
 
-    /// Has something done to the cluster, and returns how it then is.
+    /// Handles `POST /v1/demo`: passes the requested action to the demo, waits for it to finish, and returns
+    /// the new snapshot. Fails while the walkthrough is still running.
     async fn handle_action_request(&self, body: &[u8]) -> Result<Json<DemoSnapshot>, Problem> {
-        let act = serde_json::from_slice(body).map_err(|error| {
-            let fix = r#"send {"act": "kill"}, or start, pause, resume, slow, cut, lose, write or heal; all but the last ones take a "node""#;
-            Problem::new(ProblemKind::BadRequest, format!("this is nothing that can be done: {error}"), fix)
+        let action = serde_json::from_slice(body).map_err(|error| {
+            let hint = r#"send {"act": "kill"}, or start, pause, resume, slow, cut, lose, write or heal; all but the last ones take a "node""#;
+            Problem::new(ProblemKind::BadRequest, format!("this is nothing that can be done: {error}"), hint)
         })?;
         if !lock(&self.snapshot).over {
-            let fix = "wait until it is over; `tidings demo --stay` lets the cluster run on after it";
-            return Err(Problem::new(ProblemKind::NotNow, "the demo has not finished its explanation", fix));
+            let hint = "wait until it is over; `tidings demo --stay` lets the cluster run on after it";
+            return Err(Problem::new(ProblemKind::NotNow, "the demo has not finished its explanation", hint));
         }
-        let (reply, done) = oneshot::channel();
-        let ended = || Problem::from(tidings::Error::Stopped);
-        self.action_sender.send((act, reply)).await.map_err(|_| ended())?;
-        done.await.map_err(|_| ended())??;
+        let (result_sender, result_receiver) = oneshot::channel();
+        let stopped_problem = || Problem::from(tidings::Error::Stopped);
+        self.action_sender.send((action, result_sender)).await.map_err(|_| stopped_problem())?;
+        result_receiver.await.map_err(|_| stopped_problem())??;
         Ok(Json(lock(&self.snapshot).clone()))
     }
 
-    /// The last exchanges of all nodes.
+    /// Returns the gossip exchanges of all responsive nodes within the last [`MAX_EXCHANGE_AGE`].
     async fn recent_exchanges(&self) -> Vec<ExchangeBody> {
-        let cast = lock(&self.responsive_nodes).clone();
-        let names = cast.iter().map(|(name, node)| (node.address(), name.clone())).collect();
-        let all = join_all(cast.values().map(|node| timeout(EXCHANGE_QUERY_TIMEOUT, node.exchanges()))).await;
-        let since =
+        let nodes = lock(&self.responsive_nodes).clone();
+        let names_by_address = nodes.iter().map(|(name, node)| (node.address(), name.clone())).collect();
+        let results =
+            join_all(nodes.values().map(|node| timeout(EXCHANGE_QUERY_TIMEOUT, node.exchanges()))).await;
+        let cutoff =
             SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(MAX_EXCHANGE_AGE);
-        let mut late = Vec::new();
-        for ((name, _), exchanges) in cast.iter().zip(all) {
+        let mut bodies = Vec::new();
+        for ((name, _), exchanges) in nodes.iter().zip(results) {
             let exchanges = exchanges.map_or_else(|_| Vec::new(), Result::unwrap_or_default);
-            let recent = exchanges.iter().filter(|exchange| u128::from(exchange.at.0) >= since.as_millis());
-            late.extend(recent.map(|exchange| ExchangeBody::new(name, exchange, &names)));
+            let recent = exchanges.iter().filter(|exchange| u128::from(exchange.at.0) >= cutoff.as_millis());
+            bodies.extend(recent.map(|exchange| ExchangeBody::new(name, exchange, &names_by_address)));
         }
-        late
+        bodies
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nobody panics while holding it")
+    mutex.lock().expect("no thread panics while holding this lock")
 }

@@ -1,5 +1,7 @@
-//! Prints the steps of the demo: at a terminal as sentences above a live table, and elsewhere as plain lines or as
-//! JSON.
+//! Prints the steps of the demo's walkthrough, and mirrors them to the web page.
+//!
+//! On a terminal, the steps appear as sentences above a live table of the nodes. Otherwise they are printed
+//! as plain lines or as JSON.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
@@ -14,9 +16,11 @@ use tidings_cli::output::{self, Column, OutputFormat, colourise_state};
 use crate::demo::cluster::{DemoCluster, PhaseMeasurement};
 use crate::demo::page_state::DemoPageState;
 
-/// A step of the demo.
+/// One step of the walkthrough, with the time and traffic since its phase began. Also the JSON form of the
+/// step.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct DemoStep {
+    /// The step's machine-readable name, for example `converged`.
     step: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
@@ -31,113 +35,112 @@ pub(super) struct DemoStep {
     expected_rounds: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     theory: Option<&'static str>,
+    /// The sentence that describes the step to the user.
     said: String,
 }
 
 impl DemoStep {
-    /// A step with its sentence.
-    pub(super) fn new(step: &'static str, said: String) -> Self {
-        let ms = 0;
-        let rounds = 0.0;
-        let datagrams = 0;
-        let bytes = 0;
-        let lost = 0;
+    /// Creates a step with the given name and description, and no measurements.
+    pub(super) fn new(step_name: &'static str, description: String) -> Self {
         Self {
-            step,
+            step: step_name,
             node: None,
-            ms,
-            rounds,
-            datagrams,
-            bytes,
-            lost,
+            ms: 0,
+            rounds: 0.0,
+            datagrams: 0,
+            bytes: 0,
+            lost: 0,
             processor_us: None,
             expected_rounds: None,
             theory: None,
-            said,
+            said: description,
         }
     }
 
-    /// The node that the step happened on.
+    /// Sets the name of the node on which the step happened.
     pub(super) fn with_node(self, node: &str) -> Self {
         Self { node: Some(node.to_owned()), ..self }
     }
 
-    /// What the act took up to this step.
-    pub(super) fn with_measurement(self, figures: PhaseMeasurement) -> Self {
+    /// Sets the time and traffic from the start of the phase to this step.
+    pub(super) fn with_measurement(self, measurement: PhaseMeasurement) -> Self {
         Self {
-            ms: u64::try_from(figures.elapsed.as_millis()).unwrap_or(u64::MAX),
-            rounds: round_to_tenths(figures.rounds),
-            datagrams: figures.sent.datagrams,
-            bytes: figures.sent.bytes,
-            lost: figures.sent.lost_datagrams,
+            ms: u64::try_from(measurement.elapsed.as_millis()).unwrap_or(u64::MAX),
+            rounds: round_to_tenths(measurement.rounds),
+            datagrams: measurement.sent.datagrams,
+            bytes: measurement.sent.bytes,
+            lost: measurement.sent.lost_datagrams,
             ..self
         }
     }
 
-    /// How much processor time all nodes together took.
-    pub(super) fn with_cpu_time(self, processor: Duration) -> Self {
-        Self { processor_us: u64::try_from(processor.as_micros()).ok(), ..self }
+    /// Sets the CPU time that all nodes used together.
+    pub(super) fn with_cpu_time(self, cpu_time: Duration) -> Self {
+        Self { processor_us: u64::try_from(cpu_time.as_micros()).ok(), ..self }
     }
 
-    /// How many rounds theory expects, and which theory.
+    /// Sets the number of rounds that theory predicts for this step, and a note on where the prediction comes
+    /// from.
     pub(super) fn with_expected_rounds(self, rounds: f64, theory: &'static str) -> Self {
         Self { expected_rounds: Some(round_to_tenths(rounds)), theory: Some(theory), ..self }
     }
 }
 
-/// Prints the steps of the demo.
+/// The writer of the demo's output, which also keeps the live table at the bottom of the terminal.
 pub(super) struct DemoPrinter {
     format: OutputFormat,
-    /// Whether there is a live table.
+    /// Whether a live table of the nodes is drawn, which requires text output to a terminal.
     has_live_table: bool,
     use_colours: bool,
     phase_count: usize,
-    /// What was sent in the present act, in datagrams and bytes, and how many datagrams were lost.
+    /// The current phase's traffic so far, as datagrams sent, bytes sent and datagrams lost. `None` until a
+    /// step of the phase has been printed.
     phase_traffic: Option<(u64, u64, u64)>,
-    /// The table on the screen.
+    /// The text of the live table that is currently on the screen.
     drawn_table: String,
+    /// The steps collected for `-o json`, which prints them as one array at the end.
     buffered_steps: Vec<DemoStep>,
-    /// The page is told the same as people at the terminal.
+    /// The web page's state, which receives the same phases and steps as the terminal.
     page_state: Arc<DemoPageState>,
 }
 
 impl DemoPrinter {
-    /// A teller that prints in this format.
-    pub(super) fn new(format: OutputFormat, board: Arc<DemoPageState>) -> Self {
-        let live = format.is_human_readable() && io::stdout().is_terminal();
+    /// Creates a printer for the given output format.
+    pub(super) fn new(format: OutputFormat, page_state: Arc<DemoPageState>) -> Self {
+        let has_live_table = format.is_human_readable() && io::stdout().is_terminal();
         Self {
             format,
-            has_live_table: live,
+            has_live_table,
             use_colours: output::should_use_colour(),
             phase_count: 0,
             phase_traffic: None,
             drawn_table: String::new(),
             buffered_steps: Vec::new(),
-            page_state: board,
+            page_state,
         }
     }
 
-    /// Whether people see a table that moves.
+    /// Returns whether a live table of the nodes is drawn in the terminal.
     pub(super) fn has_live_table(&self) -> bool {
         self.has_live_table
     }
 
-    /// Prints the introduction, if people read the output.
-    pub(super) fn print_text(&mut self, said: &str) -> Result<(), CliError> {
-        if self.format.is_human_readable() { self.print_above_table(said) } else { Ok(()) }
+    /// Prints explanatory text. Does nothing if the output is JSON.
+    pub(super) fn print_text(&mut self, text: &str) -> Result<(), CliError> {
+        if self.format.is_human_readable() { self.print_above_table(text) } else { Ok(()) }
     }
 
-    /// Prints the end, if people read the output.
-    pub(super) fn print_conclusion(&mut self, said: &str) -> Result<(), CliError> {
-        let end = self.take_phase_traffic_line();
+    /// Prints the last phase's traffic and the closing text. Prints nothing if the output is JSON.
+    pub(super) fn print_conclusion(&mut self, text: &str) -> Result<(), CliError> {
+        let traffic_line = self.take_phase_traffic_line();
         if self.format.is_human_readable() {
-            self.print_above_table(&format!("{end}\n{said}"))
+            self.print_above_table(&format!("{traffic_line}\n{text}"))
         } else {
             Ok(())
         }
     }
 
-    /// Begins an act.
+    /// Prints the previous phase's traffic, and then `step` as the numbered heading of a new phase.
     pub(super) fn begin_phase(&mut self, step: DemoStep) -> Result<(), CliError> {
         self.phase_count += 1;
         self.page_state.begin_phase(&step.said);
@@ -145,7 +148,7 @@ impl DemoPrinter {
         self.emit_step(step, Some(line))
     }
 
-    /// Tells a step with its time, and what theory expects.
+    /// Prints a step with its elapsed time, and the theoretical expectation if it has one.
     pub(super) fn print_step(&mut self, step: DemoStep) -> Result<(), CliError> {
         let mut line = format_timed_step(&step);
         if let (Some(rounds), Some(theory)) = (step.expected_rounds, step.theory) {
@@ -156,56 +159,64 @@ impl DemoPrinter {
         self.emit_step(step, Some(line))
     }
 
-    /// Tells that the `nth` of `all` nodes reached a step. If there are many nodes, people see only some of these
-    /// lines.
+    /// Prints that another node has reached a step, making `reached_count` of `total_nodes`.
+    ///
+    /// In a large cluster, text output includes only the counts that are powers of two, and the last one.
     pub(super) fn print_node_progress(
         &mut self,
         step: DemoStep,
-        nth: usize,
-        all: usize,
+        reached_count: usize,
+        total_nodes: usize,
     ) -> Result<(), CliError> {
-        let worth_a_line = all <= MAX_NODES_LISTED_INDIVIDUALLY || nth.is_power_of_two() || nth == all;
-        if worth_a_line {
-            self.page_state.push_step(&step);
+        let lists_every_node = total_nodes <= MAX_NODES_LISTED_INDIVIDUALLY;
+        let should_print =
+            lists_every_node || reached_count.is_power_of_two() || reached_count == total_nodes;
+        if !should_print {
+            return self.emit_step(step, None);
         }
-        let line = worth_a_line.then(|| match all <= MAX_NODES_LISTED_INDIVIDUALLY {
-            true => format_timed_step(&step),
-            // Such a line has to fit 80 columns as well.
-            false => {
-                let brief = step.said.split(':').next().unwrap_or_default();
-                format_timed_step(&DemoStep { said: format!("{nth} of {all}: {brief}"), ..step.clone() })
-            }
-        });
-        self.emit_step(step, line)
+        self.page_state.push_step(&step);
+        let line = if lists_every_node {
+            format_timed_step(&step)
+        } else {
+            // The description is shortened so that the line still fits in 80 columns with the count in front.
+            let summary = step.said.split(':').next().unwrap_or_default();
+            format_timed_step(&DemoStep {
+                said: format!("{reached_count} of {total_nodes}: {summary}"),
+                ..step.clone()
+            })
+        };
+        self.emit_step(step, Some(line))
     }
 
-    /// Draws the live table, if there is one.
-    pub(super) async fn draw_live_table(&mut self, stage: &DemoCluster) -> Result<(), CliError> {
+    /// Redraws the live table with the nodes' current state. Does nothing if there is no live table.
+    pub(super) async fn draw_live_table(&mut self, cluster: &DemoCluster) -> Result<(), CliError> {
         if !self.has_live_table {
             return Ok(());
         }
-        let picture = render_live_table(stage, self.use_colours).await;
-        let erase = self.erase_table_sequence();
-        self.drawn_table = picture;
-        output::print_bytes(format!("{erase}{}", self.drawn_table).as_bytes())
+        let table_text = render_live_table(cluster, self.use_colours).await;
+        let erase_sequence = self.erase_table_sequence();
+        self.drawn_table = table_text;
+        output::print_bytes(format!("{erase_sequence}{}", self.drawn_table).as_bytes())
     }
 
-    /// Says below the live table for how much longer something is measured.
-    pub(super) fn draw_countdown(&mut self, left: Duration) -> Result<(), CliError> {
+    /// Shows the remaining measurement time below the live table. A duration of zero removes the countdown.
+    pub(super) fn draw_countdown(&mut self, remaining: Duration) -> Result<(), CliError> {
         if !self.has_live_table {
             return Ok(());
         }
-        let erase = self.erase_table_sequence();
+        let erase_sequence = self.erase_table_sequence();
         if self.drawn_table.lines().last().is_some_and(|line| line.starts_with(COUNTDOWN_PREFIX)) {
-            self.drawn_table.truncate(self.drawn_table.trim_end().rfind('\n').map_or(0, |end| end + 1));
+            self.drawn_table.truncate(
+                self.drawn_table.trim_end().rfind('\n').map_or(0, |newline_index| newline_index + 1),
+            );
         }
-        if !left.is_zero() {
-            let _ = writeln!(self.drawn_table, "{COUNTDOWN_PREFIX} {:.1} s", left.as_secs_f64());
+        if !remaining.is_zero() {
+            let _ = writeln!(self.drawn_table, "{COUNTDOWN_PREFIX} {:.1} s", remaining.as_secs_f64());
         }
-        output::print_bytes(format!("{erase}{}", self.drawn_table).as_bytes())
+        output::print_bytes(format!("{erase_sequence}{}", self.drawn_table).as_bytes())
     }
 
-    /// Prints all steps, if the output is a JSON document.
+    /// Prints the collected steps as one JSON array if the format is `-o json`, and does nothing otherwise.
     pub(super) fn print_buffered_json(self) -> Result<(), CliError> {
         match self.format {
             OutputFormat::Table | OutputFormat::Wide | OutputFormat::Jsonl => Ok(()),
@@ -230,12 +241,12 @@ impl DemoPrinter {
         }
     }
 
-    /// The line that ends an act: what it took on the wire.
+    /// Returns the line that summarises the current phase's traffic, and clears those totals. Returns an
+    /// empty string if the phase has none.
     fn take_phase_traffic_line(&mut self) -> String {
-        self.phase_traffic.take().map_or_else(String::new, |(datagrams, bytes, lost)| {
-            let lost = if lost == 0 { String::new() } else { format!(", {lost} lost") };
-            format!("   in all {datagrams} datagrams, {bytes} bytes{lost}\n")
-        })
+        let Some((datagrams, bytes, lost)) = self.phase_traffic.take() else { return String::new() };
+        let lost_suffix = if lost == 0 { String::new() } else { format!(", {lost} lost") };
+        format!("   in all {datagrams} datagrams, {bytes} bytes{lost_suffix}\n")
     }
 
     /// Prints a line above the live table.
@@ -243,22 +254,23 @@ impl DemoPrinter {
         output::print_bytes(format!("{}{line}\n{}", self.erase_table_sequence(), self.drawn_table).as_bytes())
     }
 
-    /// The control characters that erase the live table.
+    /// Returns the ANSI escape sequence that erases the live table from the screen.
     fn erase_table_sequence(&self) -> String {
         match self.drawn_table.lines().count() {
             0 => String::new(),
-            lines => format!("\u{1b}[{lines}A\r\u{1b}[J"),
+            line_count => format!("\u{1b}[{line_count}A\r\u{1b}[J"),
         }
     }
 }
 
-/// A sentence with its time, in columns.
+/// Formats a step's description, elapsed milliseconds and rounds as aligned columns.
 fn format_timed_step(step: &DemoStep) -> String {
     format!("   {:<50} {:>6} ms  {:>5.1} rounds", step.said, step.ms, step.rounds)
 }
 
-/// The live table. It tells the terminal not to wrap lines, since a wrapped line could not be erased.
-async fn render_live_table(stage: &DemoCluster, colours: bool) -> String {
+/// Renders the table of nodes as the seed sees them. The text turns off the terminal's line wrapping, because
+/// a wrapped line could not be erased.
+async fn render_live_table(cluster: &DemoCluster, use_colours: bool) -> String {
     let columns = [
         Column::LeftAligned("NODE"),
         Column::LeftAligned("STATE"),
@@ -268,48 +280,49 @@ async fn render_live_table(stage: &DemoCluster, colours: bool) -> String {
         Column::RightAligned("SENT"),
         Column::RightAligned("RECEIVED"),
     ];
-    let members = stage.members_seen_by_seed().await;
-    let shown = members.iter().skip(members.len().saturating_sub(MAX_TABLE_ROWS));
-    let statuses = join_all(shown.clone().map(|member| stage.node_status(member.name.as_str()))).await;
-    let rows = shown.zip(&statuses).map(|(member, status)| {
-        let figure = |figure: Option<u64>| figure.map_or("-".to_owned(), |figure| figure.to_string());
+    let members = cluster.members_seen_by_seed().await;
+    let shown_members = members.iter().skip(members.len().saturating_sub(MAX_TABLE_ROWS));
+    let statuses =
+        join_all(shown_members.clone().map(|member| cluster.node_status(member.name.as_str()))).await;
+    let rows = shown_members.zip(&statuses).map(|(member, status)| {
+        let format_counter = |counter: Option<u64>| counter.map_or("-".to_owned(), |count| count.to_string());
         vec![
             member.name.to_string(),
             member.standing.to_string(),
             member.generation.to_string(),
             member.keys.to_string(),
-            figure(status.as_ref().map(|status| status.rounds)),
-            figure(status.as_ref().map(|status| status.sent.datagrams)),
-            figure(status.as_ref().map(|status| status.received.datagrams)),
+            format_counter(status.as_ref().map(|status| status.rounds)),
+            format_counter(status.as_ref().map(|status| status.sent.datagrams)),
+            format_counter(status.as_ref().map(|status| status.received.datagrams)),
         ]
     });
     let table = output::format_table(&columns, rows);
-    let mut picture = String::from("\u{1b}[?7l\n");
+    let mut table_text = String::from("\u{1b}[?7l\n");
     for line in table.lines() {
-        picture.push_str(&colourise_state(line, colours));
-        picture.push('\n');
+        table_text.push_str(&colourise_state(line, use_colours));
+        table_text.push('\n');
     }
-    let more = members.len().saturating_sub(MAX_TABLE_ROWS);
-    if more > 0 {
-        let _ = writeln!(picture, "and {more} more");
+    let hidden_count = members.len().saturating_sub(MAX_TABLE_ROWS);
+    if hidden_count > 0 {
+        let _ = writeln!(table_text, "and {hidden_count} more");
     }
     let _ = writeln!(
-        picture,
+        table_text,
         "as seen by {}\u{1b}[?7h",
-        stage.node_names().first().map_or("nobody", String::as_str)
+        cluster.node_names().first().map_or("nobody", String::as_str)
     );
-    picture
+    table_text
 }
 
 fn round_to_tenths(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
 
-/// How the line begins that says for how long something is measured.
+/// The start of the countdown line that is shown below the live table during a measurement.
 const COUNTDOWN_PREFIX: &str = "measured for another";
 
-/// Up to how many nodes people see a line for each arrival.
+/// The largest number of nodes for which a progress line is printed for every node.
 const MAX_NODES_LISTED_INDIVIDUALLY: usize = 16;
 
-/// How many rows the live table has at most. So there is room for the lines above it.
+/// The maximum number of rows in the live table, which leaves room on the screen for the text above it.
 const MAX_TABLE_ROWS: usize = 10;

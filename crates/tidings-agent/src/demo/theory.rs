@@ -1,28 +1,36 @@
-//! What theory expects of the demo, in rounds.
+//! The theoretical expectations that the demo prints next to its measurements, in gossip rounds.
+//!
+//! The spread of a write follows Karp et al.'s analysis of push-pull rumor spreading. This module also
+//! chooses a gossip interval at which the walkthrough fits its time limit.
 
 use std::time::Duration;
 
-/// How many rounds push-pull takes to bring one write to the last of `nodes`: log3 n + log2 ln n, for synchronised
-/// rounds (Karp, Schindelhauer, Shenker, Vöcking 2000). The formula is for many nodes; no spread takes less than one.
-pub(super) fn expected_spread_rounds(nodes: usize) -> f64 {
-    let ln = as_f64(nodes).ln();
-    (ln / 3_f64.ln() + ln.log2()).max(1.0)
+/// Returns the expected number of synchronised push-pull rounds for one write to reach all `node_count`
+/// nodes: log3 n + log2 ln n (Karp, Schindelhauer, Shenker and Vöcking, 2000).
+///
+/// The formula is asymptotic, so the result is raised to at least one round for small clusters.
+pub(super) fn expected_spread_rounds(node_count: usize) -> f64 {
+    let ln_node_count = as_f64(node_count).ln();
+    (ln_node_count / 3_f64.ln() + ln_node_count.log2()).max(1.0)
 }
 
-/// How many rounds it takes until the first node notices a crash. On average, an attempt to reach the crashed node
-/// fails after one round. After that, the node has two more rounds to answer: the patience that every node is given.
-/// The number of nodes does not matter.
+/// The expected number of rounds until the first node detects a crash, regardless of cluster size.
+///
+/// On average, a probe of the crashed node fails after one round. The node then has two more rounds to
+/// respond, which is the `patience` that every node is given.
 pub(super) const EXPECTED_DETECTION_ROUNDS: f64 = 3.0;
 
-/// The interval at which the demo takes about half of `limit`, since it takes some forty rounds. It is at least 20 and
-/// at most 200 ms, and longer where `nodes` are so many that their rounds would take all of a small machine's processor.
-pub(super) fn choose_gossip_interval(limit: Duration, nodes: usize) -> Duration {
-    let short = (limit / 80).clamp(Duration::from_millis(20), Duration::from_millis(200));
-    short.max(Duration::from_micros(500) * u32::try_from(nodes).unwrap_or(u32::MAX))
+/// Returns a gossip interval at which the walkthrough, about forty rounds long, takes half of `time_limit`.
+///
+/// The interval is clamped to between 20 and 200 ms, and then raised to at least 0.5 ms per node, so that a
+/// large cluster does not saturate a small machine's CPU.
+pub(super) fn choose_gossip_interval(time_limit: Duration, node_count: usize) -> Duration {
+    let interval = (time_limit / 80).clamp(Duration::from_millis(20), Duration::from_millis(200));
+    interval.max(Duration::from_micros(500) * u32::try_from(node_count).unwrap_or(u32::MAX))
 }
 
-fn as_f64(nodes: usize) -> f64 {
-    u32::try_from(nodes).map_or(f64::MAX, f64::from)
+fn as_f64(node_count: usize) -> f64 {
+    u32::try_from(node_count).map_or(f64::MAX, f64::from)
 }
 
 #[cfg(test)]
@@ -30,14 +38,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expectations_are_those_of_the_papers() {
-        let rounded = |nodes| (expected_spread_rounds(nodes) * 10.0).round() / 10.0;
-        assert_eq!([2, 5, 100, 1000].map(rounded), [1.0, 2.2, 6.4, 9.1]);
+    fn expected_spread_rounds_match_karps_formula() {
+        let rounded_rounds = |node_count| (expected_spread_rounds(node_count) * 10.0).round() / 10.0;
+        assert_eq!([2, 5, 100, 1000].map(rounded_rounds), [1.0, 2.2, 6.4, 9.1]);
     }
 
     #[test]
-    fn the_interval_fits_the_time() {
-        let millis = |seconds, nodes| choose_gossip_interval(Duration::from_secs(seconds), nodes).as_millis();
-        assert_eq!([millis(30, 5), millis(10, 5), millis(1, 5), millis(30, 1_000)], [200, 125, 20, 500]);
+    fn gossip_interval_scales_with_the_time_limit_and_cluster_size() {
+        let interval_ms = |seconds, node_count| {
+            choose_gossip_interval(Duration::from_secs(seconds), node_count).as_millis()
+        };
+        assert_eq!(
+            [interval_ms(30, 5), interval_ms(10, 5), interval_ms(1, 5), interval_ms(30, 1_000)],
+            [200, 125, 20, 500]
+        );
     }
 }

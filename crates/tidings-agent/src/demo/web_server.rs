@@ -1,4 +1,7 @@
-//! The page of the demo: the first node serves it, as an agent does.
+//! Serves the demo's web page from its first node.
+//!
+//! The server is the agent's own HTTP server, with the `/v1/demo` routes added. It listens on a free loopback
+//! port.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -20,34 +23,34 @@ use tokio::sync::oneshot;
 
 use crate::demo::page_state::DemoPageState;
 
-/// A page that is served until this is dropped.
+/// A handle to the demo's HTTP server. Dropping the handle stops the server.
 pub(super) struct DemoWebServer {
     pub(super) url: String,
     _shutdown_on_drop: oneshot::Sender<()>,
 }
 
-/// Serves the page of `node` at a free port of this machine.
+/// Starts serving the web page and HTTP API of `node` on a free loopback port.
 pub(super) async fn serve(
     node: &Node,
-    board: &Arc<DemoPageState>,
-    interval: Duration,
+    page_state: &Arc<DemoPageState>,
+    gossip_interval: Duration,
 ) -> Result<DemoWebServer, CliError> {
-    let api = ApiAddress { address: Some((Ipv4Addr::LOCALHOST, 0).into()), unix_socket: None };
-    let config = AgentConfig { api, ..AgentConfig::default() };
-    let (listeners, api) =
-        Listeners::bind(&config.api).await.map_err(|BindError { address: place, error }| {
+    let api_address = ApiAddress { address: Some((Ipv4Addr::LOCALHOST, 0).into()), unix_socket: None };
+    let config = AgentConfig { api: api_address, ..AgentConfig::default() };
+    let (listeners, api_address) =
+        Listeners::bind(&config.api).await.map_err(|BindError { address, error }| {
             CliError::new(
                 ExitKind::Failed,
-                format!("the page can't be served on {place}: {error}"),
+                format!("the page can't be served on {address}: {error}"),
                 "free a port",
             )
         })?;
     let registry = ServiceRegistry::start(node.clone(), StartupInstances::new(&[], None)).await;
-    let news = EventLog::spawn(node, None).await.map_err(|error| node_error_to_cli_error(&error))?;
-    news.mark_joined();
-    let url = format!("http://{api}/#/nodes");
-    let service = AppConfig {
-        api_address: api,
+    let event_log = EventLog::spawn(node, None).await.map_err(|error| node_error_to_cli_error(&error))?;
+    event_log.mark_joined();
+    let url = format!("http://{api_address}/#/nodes");
+    let app_config = AppConfig {
+        api_address,
         access: AccessControl::load(&config)?,
         allowed_hosts: Vec::new(),
         is_ui_enabled: true,
@@ -56,17 +59,17 @@ pub(super) async fn serve(
         registry: registry.map_err(|error| node_error_to_cli_error(&error))?,
         catalog: ServiceCatalog::new(node.clone()),
         default_zone: None,
-        gossip_timing: GossipTiming { gossip_interval: interval, ..GossipTiming::from(&config) },
+        gossip_timing: GossipTiming { gossip_interval, ..GossipTiming::from(&config) },
         seeds_source: None,
         gossip_settings: None,
     };
-    let desk = Arc::new(AppState::new(node.clone(), news, service));
-    let (stop, stopped) = oneshot::channel::<()>();
+    let app_state = Arc::new(AppState::new(node.clone(), event_log, app_config));
+    let (shutdown_sender, shutdown_receiver) = oneshot::channel::<()>();
     let connections = ConnectionTracker::new();
-    let routes = http::router(Arc::clone(board).routes(), Arc::clone(&desk));
-    tokio::spawn(http::serve(routes, listeners, connections, desk, async {
-        // A dropped sender stops the server as well as a word does.
-        let _ = stopped.await;
+    let routes = http::router(Arc::clone(page_state).routes(), Arc::clone(&app_state));
+    tokio::spawn(http::serve(routes, listeners, connections, app_state, async {
+        // Nothing is ever sent on this channel: dropping the sender is the shutdown signal.
+        let _ = shutdown_receiver.await;
     }));
-    Ok(DemoWebServer { url, _shutdown_on_drop: stop })
+    Ok(DemoWebServer { url, _shutdown_on_drop: shutdown_sender })
 }

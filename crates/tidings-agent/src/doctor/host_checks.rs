@@ -1,5 +1,7 @@
-//! What this machine has for an agent: free ports, files that can be read, enough open files. If the agent runs, it is
-//! asked.
+//! The checks of `tidings doctor` that concern the local machine.
+//!
+//! They verify that the agent's ports are free, that its files are readable, and that its open file limit is
+//! high enough. If the agent is already running, the problems in its status are reported too.
 
 use std::time::Duration;
 
@@ -17,71 +19,70 @@ use tokio::net::TcpListener;
 
 use crate::doctor::{DoctorFindings, key_file};
 
-/// What was found on this machine.
+/// The results of checking the local machine.
 pub(super) struct HostChecks {
-    /// What the agent at the API's address says of itself, or why none did.
+    /// The status of the agent at the configured API address, or the error from requesting it.
     agent_status: Result<StatusBody, String>,
-    /// How many files an agent may open.
+    /// The open file limit of the running agent, or of this process if the agent does not report one.
     open_file_limit: usize,
-    /// What is wrong with the agent's files.
+    /// The errors from loading the files that the API's access control needs.
     file_problems: Vec<String>,
-    /// The places that an agent could not serve now. If the agent runs, it serves there itself.
+    /// One message for each of the API and DNS addresses that could not be bound. Ignored if the node is
+    /// running, because its own agent then holds those ports.
     port_conflicts: Vec<String>,
 }
 
-/// How long the agent has to answer.
+/// The timeout for each request to the local agent.
 const AGENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// After how many rounds an agent that hears nobody has waited long enough.
+/// The number of gossip rounds that a running agent must have completed before its lack of contact with other
+/// nodes is reported as a problem.
 const ROUNDS_BEFORE_REPORTING_SILENCE: u64 = 5;
-/// With fewer open files, readers of events and other connections soon find no room.
+/// The lowest acceptable open file limit. Below it, event streams and other connections soon run out of file
+/// descriptors.
 const MIN_OPEN_FILE_LIMIT: usize = 1_024;
 
 impl HostChecks {
     pub(super) async fn run(config: &AgentConfig) -> Self {
         let client = local_agent_client(config, AGENT_REQUEST_TIMEOUT);
-        let asked = tokio::task::spawn_blocking(move || {
+        let request_task = tokio::task::spawn_blocking(move || {
             let client = client?;
             let status = output::parse_response(&client.get("/v1/status")?)?;
             Ok((status, client.get("/metrics").unwrap_or_default()))
         });
-        let answer = asked.await.expect("asking does not panic");
-        let (status, metrics) = match answer.map_err(format_error) {
+        let response = request_task.await.expect("the status request does not panic");
+        let (status, metrics) = match response.map_err(format_error) {
             Ok((status, metrics)) => (Ok(status), metrics),
-            Err(why) => (Err(why), String::new()),
+            Err(error) => (Err(error), String::new()),
         };
-        let mut taken = Vec::new();
+        let mut port_conflicts = Vec::new();
         if status.is_err() {
             if let Some(address) = config.api.address
                 && let Err(error) = TcpListener::bind(address).await
             {
-                let fix = "stop the process that uses the port, or choose another one with `api`";
-                taken.push(format!("the API can't be served on {address} ({error}): {fix}"));
+                let hint = "stop the process that uses the port, or choose another one with `api`";
+                port_conflicts.push(format!("the API can't be served on {address} ({error}): {hint}"));
             }
             if let Some(address) = config.dns_address {
-                taken.extend(DnsSockets::bind(address).err().map(format_error));
+                port_conflicts.extend(DnsSockets::bind(address).err().map(format_error));
             }
         }
-        let open_files = parse_max_fds(&metrics).unwrap_or_else(limits::open_file_limit);
-        let faults = AccessControl::load(config).err().map(format_error).into_iter().collect();
-        Self {
-            agent_status: status,
-            open_file_limit: open_files,
-            file_problems: faults,
-            port_conflicts: taken,
-        }
+        let open_file_limit = parse_max_fds(&metrics).unwrap_or_else(limits::open_file_limit);
+        let file_problems = AccessControl::load(config).err().map(format_error).into_iter().collect();
+        Self { agent_status: status, open_file_limit, file_problems, port_conflicts }
     }
 
-    /// The status of the agent that runs this very node.
+    /// Returns the status of the local agent if that agent runs the node being diagnosed. Returns `None` if
+    /// no agent responded, or if the agent runs a different node.
     pub(super) fn running_agent_status(&self, diagnosis: &Diagnosis) -> Option<&StatusBody> {
         let status =
             self.agent_status.as_ref().ok().filter(|status| status.name == diagnosis.name.as_str())?;
-        let is_here = diagnosis.runs
+        let is_same_node = diagnosis.runs
             || status.gossip.port() == diagnosis.listen.port()
             || diagnosis.namesake == Some(status.gossip);
-        is_here.then_some(status)
+        is_same_node.then_some(status)
     }
 
-    /// Whether the node runs.
+    /// Returns whether the node being diagnosed is running, according to the diagnosis or the local agent.
     pub(super) fn is_node_running(&self, diagnosis: &Diagnosis) -> bool {
         diagnosis.runs || self.running_agent_status(diagnosis).is_some()
     }
@@ -92,32 +93,38 @@ impl HostChecks {
         diagnosis: &Diagnosis,
         findings: &mut DoctorFindings,
     ) {
-        let runs = self.is_node_running(diagnosis);
-        findings
-            .problems
-            .extend(self.file_problems.iter().chain(self.port_conflicts.iter().filter(|_| !runs)).cloned());
-        for fault in diagnosis.faults.iter().filter(|fault| !(runs && is_caused_by_running_agent(fault))) {
-            let fix = fault.suggested_fix().map_or_else(String::new, |fix| format!(": {fix}"));
-            findings.problems.push(format!("{fault}{fix}"));
+        let is_running = self.is_node_running(diagnosis);
+        findings.problems.extend(self.file_problems.iter().cloned());
+        if !is_running {
+            findings.problems.extend(self.port_conflicts.iter().cloned());
+        }
+        for fault in
+            diagnosis.faults.iter().filter(|fault| !(is_running && is_caused_by_running_agent(fault)))
+        {
+            let hint = fault.suggested_fix().map_or_else(String::new, |hint| format!(": {hint}"));
+            findings.problems.push(format!("{fault}{hint}"));
         }
         match (&self.agent_status, self.running_agent_status(diagnosis)) {
             (_, Some(status)) => {
-                let said = status_problems(status);
-                findings.problems.extend(said.iter().map(|reason| format!("the agent says: {reason}")));
+                let agent_problems = status_problems(status);
+                findings
+                    .problems
+                    .extend(agent_problems.iter().map(|reason| format!("the agent says: {reason}")));
             }
             (Ok(status), None) => findings.problems.push(format!(
                 "the agent of another node, {}, has the API's place {}: choose another one with `api`",
                 status.name, config.api
             )),
-            (Err(why), None) if runs => {
-                findings.notes.push(format!("the agent did not return its status: {why}"));
+            (Err(error), None) if is_running => {
+                findings.notes.push(format!("the agent did not return its status: {error}"));
             }
             (Err(_), None) => {}
         }
-        if let Some(namesake) = diagnosis.namesake.filter(|_| self.running_agent_status(diagnosis).is_none())
+        if let Some(conflicting_address) = diagnosis.namesake
+            && self.running_agent_status(diagnosis).is_none()
         {
             findings.problems.push(format!(
-                "the name {} is taken by a process at {namesake}: give this node another name with --name, or stop that process",
+                "the name {} is taken by a process at {conflicting_address}: give this node another name with --name, or stop that process",
                 diagnosis.name
             ));
         }
@@ -128,15 +135,15 @@ impl HostChecks {
                 self.open_file_limit
             ));
         }
-        let is_deaf = self
-            .running_agent_status(diagnosis)
-            .is_some_and(|own| own.rounds >= ROUNDS_BEFORE_REPORTING_SILENCE && own.live <= 1 + own.silent);
-        if is_deaf && has_remote_seed_answered(diagnosis) {
+        let receives_nothing = self.running_agent_status(diagnosis).is_some_and(|status| {
+            status.rounds >= ROUNDS_BEFORE_REPORTING_SILENCE && status.live <= 1 + status.silent
+        });
+        if receives_nothing && has_remote_seed_answered(diagnosis) {
             findings.problems.push(format!(
                 "seeds answer another port of this machine, but its agent receives nothing: let UDP in to port {} here",
                 diagnosis.listen.port()
             ));
-        } else if runs {
+        } else if is_running {
             findings.notes.push(format!(
                 "the node runs, so that others were asked from another port: what a firewall or a router does with port {} is \
                  not known",
@@ -146,12 +153,13 @@ impl HostChecks {
     }
 }
 
-/// Whether another node answered what was sent from this machine.
+/// Returns whether any seed other than this node responded to a UDP probe.
 fn has_remote_seed_answered(diagnosis: &Diagnosis) -> bool {
-    diagnosis.seeds.iter().flat_map(|seed| &seed.addresses).any(|found| found.answers && !found.is_self)
+    diagnosis.seeds.iter().flat_map(|seed| &seed.addresses).any(|address| address.answers && !address.is_self)
 }
 
-/// Whether the fault is only that the running node has its port and its directory.
+/// Returns whether `fault` is to be expected while the agent is running: its port or data directory is in
+/// use.
 fn is_caused_by_running_agent(fault: &tidings::Error) -> bool {
     if let tidings::Error::Bind { source, .. } = fault {
         return source.kind() == std::io::ErrorKind::AddrInUse;
@@ -159,24 +167,26 @@ fn is_caused_by_running_agent(fault: &tidings::Error) -> bool {
     matches!(fault, tidings::Error::DataDirInUse { .. })
 }
 
-/// How many files the agent may open, from its figures.
+/// Extracts the agent's open file limit from its Prometheus metrics.
 fn parse_max_fds(metrics: &str) -> Option<usize> {
     metrics.lines().find_map(|line| line.strip_prefix("process_max_fds "))?.trim().parse().ok()
 }
 
-fn format_error(failure: CliError) -> String {
-    match failure {
-        CliError::Message { message: fact, fix, .. } => format!("{fact}: {fix}"),
+fn format_error(error: CliError) -> String {
+    match error {
+        CliError::Message { message, fix: hint, .. } => format!("{message}: {hint}"),
         CliError::BrokenPipe => String::new(),
     }
 }
 
-/// A client of the agent with this configuration, from its own machine.
-fn local_agent_client(config: &AgentConfig, patience: Duration) -> Result<Client, CliError> {
-    let place = config.api.socket_url().unwrap_or_else(|| config.api.to_string());
-    let api = place.parse().map_err(|fact: String| CliError::new(ExitKind::Usage, fact, "correct `api`"))?;
-    let print = OutputArgs { output: OutputFormat::Json };
+/// Creates a client for the API of the local agent that `config` describes.
+fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<Client, CliError> {
+    let address = config.api.socket_url().unwrap_or_else(|| config.api.to_string());
+    let api = address
+        .parse()
+        .map_err(|message: String| CliError::new(ExitKind::Usage, message, "correct `api`"))?;
+    let output_args = OutputArgs { output: OutputFormat::Json };
     let api_token_file = config.api_token_file.clone();
     let api_ca = config.api_cert.clone();
-    Client::new(&ClientArgs { api, api_token_file, api_ca, print }, patience)
+    Client::new(&ClientArgs { api, api_token_file, api_ca, print: output_args }, timeout)
 }

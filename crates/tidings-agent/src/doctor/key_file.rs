@@ -1,35 +1,40 @@
-//! Whether the agent can save changed keys. It replaces its key file then.
+//! Checks whether the agent can save changes to its encryption keys.
+//!
+//! The agent saves keys by replacing its key file, which fails if the directory is not writable or the file
+//! is a mount point.
 
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
-/// What to know of a key file that can't be replaced. If that is not sure, this says nothing.
+/// Returns a warning if the key file at `path` cannot be replaced. Returns `None` if it can, or if that is
+/// uncertain.
 pub(super) fn unreplaceable_key_file_warning(path: &Path) -> Option<String> {
-    // If the path is a link, the file that it leads to is replaced. That there is no such file is told as a fault.
-    let file = path.canonicalize().ok()?;
-    let why = if is_mount(&file) {
+    // For a symbolic link, the agent replaces the link's target. A missing file is reported by another check.
+    let real_path = path.canonicalize().ok()?;
+    let reason = if is_mount_point(&real_path) {
         "it is mounted by itself".to_owned()
     } else {
-        let folder = file.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
-        access(&folder, Access::WRITE_OK).err()?.kind().to_string()
+        let directory = real_path.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
+        access(&directory, Access::WRITE_OK).err()?.kind().to_string()
     };
     Some(format!(
-        "the key file {} can't be replaced ({why}), so that changes by `tidings keyring` are lost at a restart: keep it in a folder that the \
+        "the key file {} can't be replaced ({reason}), so that changes by `tidings keyring` are lost at a restart: keep it in a folder that the \
          agent can write to, or change it by hand as well",
         path.display()
     ))
 }
 
-/// Whether the file itself is mounted, as containers do it. Nothing can take its place then.
+/// Returns whether `file` is itself a mount point, as is common in containers. Such a file cannot be
+/// replaced.
 #[cfg(target_os = "linux")]
-fn is_mount(file: &Path) -> bool {
+fn is_mount_point(file: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-    let found = statx(CWD, file, AtFlags::empty(), StatxFlags::empty());
-    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    let result = statx(CWD, file, AtFlags::empty(), StatxFlags::empty());
+    result.is_ok_and(|metadata| metadata.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 #[cfg(not(target_os = "linux"))]
-fn is_mount(_: &Path) -> bool {
+fn is_mount_point(_: &Path) -> bool {
     false
 }

@@ -1,4 +1,7 @@
-//! What the seeds' answers mean, and what to do about it.
+//! Turns the results of probing the seeds into problems and advice for `tidings doctor`.
+//!
+//! For each seed address it covers UDP and TCP reachability, encryption keys, the largest datagram that gets
+//! through, clock skew, and whether the seed sees this node at its advertised address.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,30 +16,31 @@ use tidings_daemon::config::AgentConfig;
 
 use crate::doctor::DoctorFindings;
 
-/// From which difference on clocks are worth a word.
+/// The clock difference from which a note says that a seed's clock is ahead or behind, rather than in
+/// agreement.
 const NOTABLE_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
-/// Says what came of asking the seeds.
+/// Adds the problems and notes for every seed to `findings`. An address shared by several seeds is reported
+/// once.
 pub(super) fn add_seed_findings(config: &AgentConfig, diagnosis: &Diagnosis, findings: &mut DoctorFindings) {
-    let mut told = BTreeSet::new();
+    let mut reported_addresses = BTreeSet::new();
     for seed in &diagnosis.seeds {
         if let Some(reason) = resolution_problem(seed) {
             findings.problems.push(reason);
             continue;
         }
-        for found in seed.addresses.iter().filter(|found| found.is_covered && told.insert(found.address)) {
-            ProbedAddress {
-                config,
-                diagnosis,
-                probe_result: found,
-                display_name: format_seed_address(seed, found),
+        for probe in &seed.addresses {
+            if !probe.is_covered || !reported_addresses.insert(probe.address) {
+                continue;
             }
-            .add_findings(findings);
+            let display_name = format_seed_address(seed, probe);
+            ProbedAddress { config, diagnosis, probe_result: probe, display_name }.add_findings(findings);
         }
     }
 }
 
-/// Returns a note if no seed leads to another node. `status` is that of the agent, if it runs.
+/// Returns a note if no seed leads to another node. `status` is the local agent's status, if the agent is
+/// running.
 pub(super) fn no_peers_note(
     diagnosis: &Diagnosis,
     status: Option<&StatusBody>,
@@ -50,23 +54,24 @@ pub(super) fn no_peers_note(
             seed.address
         ));
     }
-    let mut all = diagnosis.seeds.iter().flat_map(|seed| &seed.addresses);
-    let why = if diagnosis.seeds.is_empty() {
+    let mut probes = diagnosis.seeds.iter().flat_map(|seed| &seed.addresses);
+    let reason = if diagnosis.seeds.is_empty() {
         "there are no seeds"
-    } else if diagnosis.seeds.iter().all(|seed| !seed.addresses.is_empty()) && all.all(|found| found.is_self)
+    } else if diagnosis.seeds.iter().all(|seed| !seed.addresses.is_empty())
+        && probes.all(|probe| probe.is_self)
     {
         "all seeds are the node itself"
     } else {
         return None;
     };
     if is_loopback_only {
-        return Some(format!("{why}, so this node joins no other node"));
+        return Some(format!("{reason}, so this node joins no other node"));
     }
     let seed = address_argument(status.map_or(diagnosis.advertised, |status| status.gossip));
-    Some(format!("{why}, so this node joins no other node; other agents join it with --seed {seed}"))
+    Some(format!("{reason}, so this node joins no other node; other agents join it with --seed {seed}"))
 }
 
-/// What is wrong with a seed of which no address can be asked.
+/// Returns the problem with a seed that has no address to probe, or `None` if at least one address is usable.
 fn resolution_problem(seed: &SeedDiagnosis) -> Option<String> {
     let name = &seed.seed;
     if let Some(error) = &seed.error {
@@ -77,19 +82,19 @@ fn resolution_problem(seed: &SeedDiagnosis) -> Option<String> {
     if seed.addresses.is_empty() {
         return Some(format!("the seed {name} has no address: check the name"));
     }
-    let is_alien = seed.addresses.iter().all(|found| !found.is_covered);
-    is_alien.then(|| {
+    let has_wrong_ip_version = seed.addresses.iter().all(|probe| !probe.is_covered);
+    has_wrong_ip_version.then(|| {
         format!("the seed {name} has only addresses of the other IP version: listen on [::], and advertise an address")
     })
 }
 
-/// An address as it is told: with the name that led there.
-fn format_seed_address(seed: &SeedDiagnosis, found: &AddressDiagnosis) -> String {
-    let address = found.address.to_string();
+/// Formats a seed's address for messages, as `name (address)` if the seed was given by name.
+fn format_seed_address(seed: &SeedDiagnosis, probe: &AddressDiagnosis) -> String {
+    let address = probe.address.to_string();
     if seed.seed == address { address } else { format!("{} ({address})", seed.seed) }
 }
 
-/// An address that was asked.
+/// The probe result for one seed address, with the context needed to explain it.
 struct ProbedAddress<'a> {
     config: &'a AgentConfig,
     diagnosis: &'a Diagnosis,
@@ -99,48 +104,54 @@ struct ProbedAddress<'a> {
 
 impl ProbedAddress<'_> {
     fn add_findings(&self, findings: &mut DoctorFindings) {
-        let Self { probe_result: found, display_name: place, .. } = self;
-        if found.is_self {
-            return findings.notes.push(format!("{place} is the node itself"));
+        let Self { probe_result: probe, display_name, .. } = self;
+        if probe.is_self {
+            findings.notes.push(format!("{display_name} is the node itself"));
+            return;
         }
-        if !found.answers {
-            return findings.problems.push(self.explain_no_udp_reply());
+        if !probe.answers {
+            findings.problems.push(self.explain_no_udp_reply());
+            return;
         }
-        if found.is_plain {
-            let plain = || format!("{place} does not encrypt, and this node does: give it the key file, too");
-            return findings.problems.push(self.encryption_key_problem().unwrap_or_else(plain));
+        if probe.is_plain {
+            let problem = self.encryption_key_problem().unwrap_or_else(|| {
+                format!("{display_name} does not encrypt, and this node does: give it the key file, too")
+            });
+            findings.problems.push(problem);
+            return;
         }
-        let clock = found.clock.and_then(|clock| clock_skew_problem(place, clock.ahead));
-        let faults = [self.tcp_problem(), self.datagram_size_problem(), clock];
-        findings.problems.extend(faults.into_iter().flatten());
+        let clock_problem =
+            probe.clock.and_then(|clock_problem| clock_skew_problem(display_name, clock_problem.ahead));
+        let problems = [self.tcp_problem(), self.datagram_size_problem(), clock_problem];
+        findings.problems.extend(problems.into_iter().flatten());
         findings.notes.push(self.describe_working_checks());
         self.check_advertised_address(findings);
     }
 
     fn describe_working_checks(&self) -> String {
-        let Self { probe_result: found, display_name: place, diagnosis, .. } = self;
-        let tcp = if found.stream == StreamDiagnosis::Answered { " and TCP" } else { "" };
-        let mut text = format!("{place} answers by UDP{tcp}");
-        if found.longest.is_none() {
+        let Self { probe_result: probe, display_name, diagnosis, .. } = self;
+        let tcp = if probe.stream == StreamDiagnosis::Answered { " and TCP" } else { "" };
+        let mut text = format!("{display_name} answers by UDP{tcp}");
+        if probe.longest.is_none() {
             text.push_str(
                 "; its release can't say how datagrams arrive, so that their length, its clock and the address that it sees are \
                  not known",
             );
         }
-        if found.longest.is_some_and(|longest| longest >= diagnosis.datagram) {
+        if probe.longest.is_some_and(|largest_size| largest_size >= diagnosis.datagram) {
             text.push_str(&format!(
                 "; datagrams get there and back up to the longest, {} bytes",
                 diagnosis.datagram
             ));
         }
-        if let Some(clock) = found.clock.filter(|clock| clock.magnitude() < ClockDifference::MAX_TOLERATED) {
-            let most = clock.magnitude() + clock.error;
-            let side = if clock.ahead < 0 { "behind" } else { "ahead" };
-            text.push_str(&if most < NOTABLE_CLOCK_SKEW {
-                format!("; its clock and this one agree within {} ms", most.as_millis())
+        if let Some(clock) = probe.clock.filter(|clock| clock.magnitude() < ClockDifference::MAX_TOLERATED) {
+            let max_skew = clock.magnitude() + clock.error;
+            let direction = if clock.ahead < 0 { "behind" } else { "ahead" };
+            text.push_str(&if max_skew < NOTABLE_CLOCK_SKEW {
+                format!("; its clock and this one agree within {} ms", max_skew.as_millis())
             } else {
                 format!(
-                    "; its clock is {} {side}, which is harmless below a day",
+                    "; its clock is {} {direction}, which is harmless below a day",
                     format_whole_seconds(clock.magnitude())
                 )
             });
@@ -148,53 +159,55 @@ impl ProbedAddress<'_> {
         text
     }
 
-    /// Why no datagram was answered.
+    /// Returns the most likely reason why the seed did not respond over UDP, and how to fix it.
     fn explain_no_udp_reply(&self) -> String {
-        let Self { probe_result: found, display_name: place, config, .. } = self;
-        let port = found.address.port();
+        let Self { probe_result: probe, display_name, config, .. } = self;
+        let port = probe.address.port();
         if let Some(reason) = self.encryption_key_problem() {
             return reason;
         }
         let listen = self.diagnosis.listen;
-        if listen.ip().is_loopback() && !found.address.ip().is_loopback() {
+        if listen.ip().is_loopback() && !probe.address.ip().is_loopback() {
             return if config.listen.is_some() {
                 format!(
-                    "the node listens on {listen}, from where {place} is not reached: set `listen` to an address that the others reach"
+                    "the node listens on {listen}, from where {display_name} is not reached: set `listen` to an address that the others reach"
                 )
             } else {
-                // Otherwise the node would listen on the address from which this machine sends there.
-                format!("this machine has no way to {place}: look at its network and its routes")
+                // Without `listen`, the node would have chosen the local address of the route to the seed, so
+                // there is no such route.
+                format!("this machine has no way to {display_name}: look at its network and its routes")
             };
         }
-        if let Some(error) = &found.unsent {
+        if let Some(error) = &probe.unsent {
             return format!(
-                "this machine sends nothing to {place} ({error}): look at its firewall and its routes"
+                "this machine sends nothing to {display_name} ({error}): look at its firewall and its routes"
             );
         }
-        match found.stream {
+        match probe.stream {
             StreamDiagnosis::Answered => format!(
-                "TCP gets through to {place}, and UDP does not: let UDP through to port {port}, and the answers back"
+                "TCP gets through to {display_name}, and UDP does not: let UDP through to port {port}, and the answers back"
             ),
             StreamDiagnosis::Opened => format!(
-                "{place} takes connections, and does not answer as a node of the cluster {:?}: check that a node has that port, \
+                "{display_name} takes connections, and does not answer as a node of the cluster {:?}: check that a node has that port, \
                  that its `cluster` and its key file are those of this node, and that UDP gets through",
                 config.cluster
             ),
             StreamDiagnosis::Refused => {
                 format!(
-                    "nothing listens at {place}, or connections are refused on the way: start the node there, or correct the seed{}",
+                    "nothing listens at {display_name}, or connections are refused on the way: start the node there, or correct the seed{}",
                     self.loopback_hint()
                 )
             }
             StreamDiagnosis::Silent | _ => format!(
-                "nothing comes back from {place}, by UDP or by TCP: check that the machine runs and has this address, and let both \
+                "nothing comes back from {display_name}, by UDP or by TCP: check that the machine runs and has this address, and let both \
                  through to port {port}{}",
                 self.loopback_hint()
             ),
         }
     }
 
-    /// Names the most common reason why a running seed on another machine cannot be reached. Empty for a local seed.
+    /// Returns a hint about the most common reason why a running seed on another machine cannot be reached:
+    /// it listens on loopback only. Returns an empty string for a seed on this machine.
     fn loopback_hint(&self) -> String {
         let address = self.probe_result.address;
         if address.ip().is_loopback() {
@@ -207,89 +220,94 @@ impl ProbedAddress<'_> {
         )
     }
 
-    /// What is wrong if the node there encrypts with a key that is not in use here.
+    /// Returns a problem if the seed encrypts with a key that this node does not use.
     fn encryption_key_problem(&self) -> Option<String> {
-        let place = &self.display_name;
+        let display_name = &self.display_name;
         let key = self.probe_result.other_key.as_ref()?;
         Some(match (&self.config.key_file, self.config.encryption) {
             (Some(_), Encryption::Off) => {
-                format!("{place} encrypts, and this node does not: set `encryption = \"on\"`")
+                format!("{display_name} encrypts, and this node does not: set `encryption = \"on\"`")
             }
             (Some(_), _) => format!(
-                "{place} encrypts with the key {key}, which this node does not have: give all nodes the same key file"
+                "{display_name} encrypts with the key {key}, which this node does not have: give all nodes the same key file"
             ),
             (None, _) => {
                 format!(
-                    "{place} encrypts, and this node has no keys: give it the key file of the others (key: {key})"
+                    "{display_name} encrypts, and this node has no keys: give it the key file of the others (key: {key})"
                 )
             }
         })
     }
 
     fn tcp_problem(&self) -> Option<String> {
-        let Self { probe_result: found, display_name: place, .. } = self;
-        (found.stream != StreamDiagnosis::Answered).then(|| {
+        let Self { probe_result: probe, display_name, .. } = self;
+        (probe.stream != StreamDiagnosis::Answered).then(|| {
             format!(
-                "UDP gets through to {place}, and TCP does not: let TCP through to port {}, since all that is large goes that way",
-                found.address.port()
+                "UDP gets through to {display_name}, and TCP does not: let TCP through to port {}, since all that is large goes that way",
+                probe.address.port()
             )
         })
     }
 
     fn datagram_size_problem(&self) -> Option<String> {
-        let place = &self.display_name;
-        let most = self.diagnosis.datagram;
-        let longest = self.probe_result.longest.filter(|longest| *longest < most)?;
-        let least = *tidings_core::Config::DATAGRAM_SIZE_RANGE.start();
-        let fix = if longest < least {
+        let display_name = &self.display_name;
+        let configured_size = self.diagnosis.datagram;
+        let largest_size =
+            self.probe_result.longest.filter(|largest_size| *largest_size < configured_size)?;
+        let min_size = *tidings_core::Config::DATAGRAM_SIZE_RANGE.start();
+        let hint = if largest_size < min_size {
             "let longer ones through".to_owned()
         } else {
-            format!("let them through, or set `datagram = \"{longest}B\"` on all nodes")
+            format!("let them through, or set `datagram = \"{largest_size}B\"` on all nodes")
         };
         Some(format!(
-            "datagrams of more than {longest} bytes do not get to {place} and back, and nodes send up to {most}: {fix}"
+            "datagrams of more than {largest_size} bytes do not get to {display_name} and back, and nodes send up to {configured_size}: {hint}"
         ))
     }
 
-    /// Compares the address that the node there saw with the one that this node tells others.
+    /// Reports if the seed saw this node at an IP address other than the advertised one, as happens behind
+    /// NAT.
     fn check_advertised_address(&self, findings: &mut DoctorFindings) {
-        let place = &self.display_name;
-        let told = self.diagnosis.advertised;
-        let is_other = |seen: &SocketAddr| {
-            !seen.ip().is_loopback() && seen.is_ipv4() == told.is_ipv4() && seen.ip() != told.ip()
+        let display_name = &self.display_name;
+        let advertised = self.diagnosis.advertised;
+        let differs_from_advertised = |observed: &SocketAddr| {
+            !observed.ip().is_loopback()
+                && observed.is_ipv4() == advertised.is_ipv4()
+                && observed.ip() != advertised.ip()
         };
-        let Some(seen) = self.probe_result.seen.filter(is_other) else { return };
+        let Some(observed) = self.probe_result.seen.filter(differs_from_advertised) else { return };
         if self.config.advertise.is_some() {
             findings.notes.push(format!(
-                "{place} sees this node at {}, and `advertise` says {told}: that is right if a router forwards {told} to this machine",
-                seen.ip()
+                "{display_name} sees this node at {}, and `advertise` says {advertised}: that is right if a router forwards {advertised} to this machine",
+                observed.ip()
             ));
         } else {
             findings.problems.push(format!(
-                "{place} sees this node at {}, but the node advertises {told}: publish its port there by UDP and TCP, and set \
+                "{display_name} sees this node at {}, but the node advertises {advertised}: publish its port there by UDP and TCP, and set \
                  `advertise = \"{}\"`",
-                seen.ip(),
-                SocketAddr::new(seen.ip(), told.port())
+                observed.ip(),
+                SocketAddr::new(observed.ip(), advertised.port())
             ));
         }
     }
 }
 
-/// What is wrong with a clock at `place` that is `ahead` by so many milliseconds.
-fn clock_skew_problem(place: &str, ahead: i64) -> Option<String> {
-    let apart = Duration::from_millis(ahead.unsigned_abs());
-    let side = if ahead < 0 { "behind" } else { "ahead of" };
-    (apart >= ClockDifference::MAX_TOLERATED).then(|| {
-        let apart = format_whole_seconds(apart);
+/// Returns a problem if the clock of the seed `display_name` differs from this machine's by a day or more.
+/// `ahead_ms` is negative if the seed's clock is behind.
+fn clock_skew_problem(display_name: &str, ahead_ms: i64) -> Option<String> {
+    let skew = Duration::from_millis(ahead_ms.unsigned_abs());
+    let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
+    (skew >= ClockDifference::MAX_TOLERATED).then(|| {
+        let skew = format_whole_seconds(skew);
         format!(
-            "the clock of {place} is {apart} {side} this machine's, and nodes ignore one that is more than a day ahead: correct the wrong clock"
+            "the clock of {display_name} is {skew} {direction} this machine's, and nodes ignore one that is more than a day ahead: correct the wrong clock"
         )
     })
 }
 
-/// A span in whole seconds.
-fn format_whole_seconds(span: Duration) -> impl std::fmt::Display {
-    humantime::format_duration(Duration::from_secs(span.as_secs()))
+/// Formats a duration for people, truncated to whole seconds.
+fn format_whole_seconds(duration: Duration) -> impl std::fmt::Display {
+    humantime::format_duration(Duration::from_secs(duration.as_secs()))
 }
 
 #[cfg(test)]
@@ -297,11 +315,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_a_day_apart_are_a_fault_whichever_is_ahead() {
-        const DAY: i64 = 24 * 3_600 * 1_000;
-        let told = |ahead| clock_skew_problem("bob", ahead).unwrap_or_default();
-        assert!(told(DAY).starts_with("the clock of bob is 1day ahead of this machine's, "), "{}", told(DAY));
-        assert!(told(-DAY - 3_600_000).contains(" 1day 1h behind this machine's, "));
-        assert_eq!([told(DAY - 1), told(1 - DAY)], ["", ""]);
+    fn reports_clock_skew_of_a_day_in_either_direction() {
+        const DAY_MS: i64 = 24 * 3_600 * 1_000;
+        let problem_for = |ahead_ms| clock_skew_problem("bob", ahead_ms).unwrap_or_default();
+        assert!(
+            problem_for(DAY_MS).starts_with("the clock of bob is 1day ahead of this machine's, "),
+            "{}",
+            problem_for(DAY_MS)
+        );
+        assert!(problem_for(-DAY_MS - 3_600_000).contains(" 1day 1h behind this machine's, "));
+        assert_eq!([problem_for(DAY_MS - 1), problem_for(1 - DAY_MS)], ["", ""]);
     }
 }

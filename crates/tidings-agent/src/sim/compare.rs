@@ -1,4 +1,7 @@
-//! `tidings sim compare`: compares what scenarios take now with what they took before.
+//! `tidings sim compare`: a regression check on the time and traffic that scenarios take.
+//!
+//! Every scenario in a folder is run, and its metrics are compared with those in the folder's
+//! `baseline.toml`. The command fails if any metric differs by more than the tolerance.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +15,7 @@ use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 
 use super::run::{fail_on_violation, read_scenario, replay_command};
 
-/// The flags of `sim compare`.
+/// The arguments of `tidings sim compare`.
 #[derive(Debug, Args)]
 pub(crate) struct CompareArgs {
     /// The folder with the scenarios, and with the recorded figures: baseline.toml
@@ -25,21 +28,23 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "PER CENT", default_value_t = 5.0, value_parser = parse_tolerance_percent)]
     tolerance: f64,
     #[command(flatten)]
-    print: OutputArgs,
+    output_args: OutputArgs,
 }
 
 fn parse_tolerance_percent(text: &str) -> Result<f64, String> {
-    let number = text.trim_end_matches('%').parse().ok();
-    number.filter(|number| (0.0..=1_000.0).contains(number)).ok_or_else(|| "give a number like 5".to_owned())
+    let percent = text.trim_end_matches('%').parse().ok();
+    percent
+        .filter(|percent| (0.0..=1_000.0).contains(percent))
+        .ok_or_else(|| "give a number like 5".to_owned())
 }
 
-/// The figures of each scenario, by the name of its file.
+/// The contents of `baseline.toml`: each scenario's cost, keyed by its file name without the extension.
 type Baseline = BTreeMap<String, ScenarioCost>;
 
-/// How much time and traffic a scenario takes.
+/// The simulated time and the traffic that one run of a scenario takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct ScenarioCost {
-    /// How many intervals the run took, with the calm at its end.
+    /// The length of the run in gossip intervals, including the quiet period at its end.
     rounds: u64,
     messages: u64,
     bytes: u64,
@@ -47,7 +52,7 @@ struct ScenarioCost {
     streams: u64,
 }
 
-/// A figure, and what it was before.
+/// One metric of one scenario, with its baseline value and its current value.
 struct MetricComparison {
     scenario: String,
     metric_name: &'static str,
@@ -84,87 +89,101 @@ impl ScenarioCost {
 }
 
 impl MetricComparison {
-    /// By how many per cent the figure has changed. `None` if there was none before.
-    #[allow(clippy::cast_precision_loss)] // Counts of a short run.
+    /// Returns the change from the baseline in per cent, or `None` if the metric has no baseline value.
+    #[allow(clippy::cast_precision_loss)] // The counts of a short run are exact in an `f64`.
     fn change_percent(&self) -> Option<f64> {
-        let before = self.baseline_value?;
-        Some((self.current_value as f64 - before as f64) / (before.max(1)) as f64 * 100.0)
+        let baseline_value = self.baseline_value?;
+        Some((self.current_value as f64 - baseline_value as f64) / (baseline_value.max(1)) as f64 * 100.0)
     }
 }
 
-/// `tidings sim compare`.
+/// Runs `tidings sim compare`.
 pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
-    let path = args.folder.join("baseline.toml");
-    let mut now = Baseline::new();
+    let baseline_path = args.folder.join("baseline.toml");
+    let mut current_costs = Baseline::new();
     for file in list_scenario_files(&args.folder)? {
         let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        now.insert(name, ScenarioCost::from_scenario_run(&file)?);
+        current_costs.insert(name, ScenarioCost::from_scenario_run(&file)?);
     }
     if args.update {
-        let text = toml::to_string(&now).map_err(|error| write_error(&path, &error.to_string()))?;
-        fs::write(&path, text).map_err(|error| write_error(&path, &error.to_string()))?;
+        let text = toml::to_string(&current_costs)
+            .map_err(|error| write_error(&baseline_path, &error.to_string()))?;
+        fs::write(&baseline_path, text).map_err(|error| write_error(&baseline_path, &error.to_string()))?;
     }
-    let before = read_baseline(&path)?;
-    if let Some(gone) = before.keys().find(|name| !now.contains_key(*name)) {
-        let fact = format!("{} has {gone}, and there is no {gone}.toml", path.display());
+    let baseline = read_baseline(&baseline_path)?;
+    if let Some(missing_name) = baseline.keys().find(|name| !current_costs.contains_key(*name)) {
+        let message =
+            format!("{} has {missing_name}, and there is no {missing_name}.toml", baseline_path.display());
         return Err(CliError::new(
             ExitKind::Failed,
-            fact,
+            message,
             "restore the file, or record the present scenarios with --update",
         ));
     }
-    let all: Vec<_> =
-        now.iter().flat_map(|(name, now)| compare_with_baseline(name, *now, before.get(name))).collect();
-    match args.print.output {
-        OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_table(&all))?,
+    let comparisons: Vec<_> = current_costs
+        .iter()
+        .flat_map(|(name, cost)| compare_with_baseline(name, *cost, baseline.get(name)))
+        .collect();
+    match args.output_args.output {
+        OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_table(&comparisons))?,
         OutputFormat::Json => {
-            output::print_line(&json!(all.iter().map(comparison_json).collect::<Vec<_>>()).to_string())?;
+            output::print_line(
+                &json!(comparisons.iter().map(comparison_json).collect::<Vec<_>>()).to_string(),
+            )?;
         }
         OutputFormat::Jsonl => {
-            all.iter().try_for_each(|c| output::print_line(&comparison_json(c).to_string()))?;
+            for comparison in &comparisons {
+                output::print_line(&comparison_json(comparison).to_string())?;
+            }
         }
     }
-    let is_off =
-        |c: &&MetricComparison| c.change_percent().is_none_or(|difference| difference.abs() > args.tolerance);
-    match all.iter().filter(is_off).count() {
+    let exceeds_tolerance = |comparison: &&MetricComparison| {
+        comparison.change_percent().is_none_or(|difference| difference.abs() > args.tolerance)
+    };
+    match comparisons.iter().filter(exceeds_tolerance).count() {
         0 => Ok(()),
-        off => Err(CliError::new(
+        changed_count => Err(CliError::new(
             ExitKind::Failed,
             format!(
-                "{off} of {} figures differ by more than {} % from {}",
-                all.len(),
+                "{changed_count} of {} figures differ by more than {} % from {}",
+                comparisons.len(),
                 args.tolerance,
-                path.display()
+                baseline_path.display()
             ),
             "find out why. If the change is intended, record the new figures with --update",
         )),
     }
 }
 
-fn comparison_json(c: &MetricComparison) -> Value {
+fn comparison_json(comparison: &MetricComparison) -> Value {
     json!({
-        "scenario": c.scenario, "figure": c.metric_name, "before": c.baseline_value, "now": c.current_value,
-        "difference_percent": c.change_percent(),
+    "scenario": comparison.scenario,
+    "figure": comparison.metric_name,
+    "before": comparison.baseline_value,
+    "now": comparison.current_value,
+    "difference_percent": comparison.change_percent(),
     })
 }
 
 fn compare_with_baseline(
     name: &str,
-    now: ScenarioCost,
-    before: Option<&ScenarioCost>,
+    current_cost: ScenarioCost,
+    baseline_cost: Option<&ScenarioCost>,
 ) -> Vec<MetricComparison> {
-    let before = before.map(|before| before.named_metrics());
-    let figures = now.named_metrics().into_iter().enumerate();
-    let one = |(place, (figure, now)): (usize, (&'static str, u64))| MetricComparison {
-        scenario: name.to_owned(),
-        metric_name: figure,
-        baseline_value: before.map(|before| before[place].1),
-        current_value: now,
-    };
-    figures.map(one).collect()
+    let baseline_metrics = baseline_cost.map(|cost| cost.named_metrics());
+    let mut comparisons = Vec::new();
+    for (index, (metric_name, current_value)) in current_cost.named_metrics().into_iter().enumerate() {
+        comparisons.push(MetricComparison {
+            scenario: name.to_owned(),
+            metric_name,
+            baseline_value: baseline_metrics.map(|metrics| metrics[index].1),
+            current_value,
+        });
+    }
+    comparisons
 }
 
-fn format_table(all: &[MetricComparison]) -> String {
+fn format_table(comparisons: &[MetricComparison]) -> String {
     let columns = [
         Column::LeftAligned("SCENARIO"),
         Column::LeftAligned("FIGURE"),
@@ -172,49 +191,59 @@ fn format_table(all: &[MetricComparison]) -> String {
         Column::RightAligned("NOW"),
         Column::RightAligned("DIFFERENCE"),
     ];
-    let row = |c: &MetricComparison| {
-        let before = c.baseline_value.map_or_else(|| "-".to_owned(), |before| before.to_string());
-        let difference = c.change_percent().map_or_else(|| "new".to_owned(), |d| format!("{d:+.1} %"));
-        vec![c.scenario.clone(), c.metric_name.to_owned(), before, c.current_value.to_string(), difference]
+    let table_row = |comparison: &MetricComparison| {
+        let baseline_text =
+            comparison.baseline_value.map_or_else(|| "-".to_owned(), |value| value.to_string());
+        let difference = comparison
+            .change_percent()
+            .map_or_else(|| "new".to_owned(), |percent| format!("{percent:+.1} %"));
+        vec![
+            comparison.scenario.clone(),
+            comparison.metric_name.to_owned(),
+            baseline_text,
+            comparison.current_value.to_string(),
+            difference,
+        ]
     };
-    output::format_table(&columns, all.iter().map(row))
+    output::format_table(&columns, comparisons.iter().map(table_row))
 }
 
-/// The scenarios of a folder, by name.
+/// Returns the sorted paths of the scenario files in `folder`. Fails if there are none.
 fn list_scenario_files(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
-    let unreadable = |error: std::io::Error| {
-        let fact = format!("{} can't be read: {error}", folder.display());
-        CliError::new(ExitKind::Usage, fact, "name a folder of scenarios")
+    let read_error = |error: std::io::Error| {
+        let message = format!("{} can't be read: {error}", folder.display());
+        CliError::new(ExitKind::Usage, message, "name a folder of scenarios")
     };
-    let entries = fs::read_dir(folder).map_err(unreadable)?;
+    let entries = fs::read_dir(folder).map_err(read_error)?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path())).collect::<Result<Vec<_>, _>>();
     let is_scenario = |path: &PathBuf| {
-        path.extension().is_some_and(|end| end == "toml") && path.file_stem() != Some("baseline".as_ref())
+        path.extension().is_some_and(|extension| extension == "toml")
+            && path.file_stem() != Some("baseline".as_ref())
     };
-    let mut files: Vec<_> = paths.map_err(unreadable)?.into_iter().filter(is_scenario).collect();
+    let mut files: Vec<_> = paths.map_err(read_error)?.into_iter().filter(is_scenario).collect();
     files.sort();
     if files.is_empty() {
-        let fact = format!("{} has no scenarios", folder.display());
-        return Err(CliError::new(ExitKind::Usage, fact, "name a folder with files that end in .toml"));
+        let message = format!("{} has no scenarios", folder.display());
+        return Err(CliError::new(ExitKind::Usage, message, "name a folder with files that end in .toml"));
     }
     Ok(files)
 }
 
 fn read_baseline(path: &Path) -> Result<Baseline, CliError> {
-    let fix = "record the present figures with --update";
+    let hint = "record the present figures with --update";
     let text = fs::read_to_string(path).map_err(|error| {
-        CliError::new(ExitKind::Usage, format!("{} can't be read: {error}", path.display()), fix)
+        CliError::new(ExitKind::Usage, format!("{} can't be read: {error}", path.display()), hint)
     })?;
     toml::from_str(&text).map_err(|error| {
         CliError::new(
             ExitKind::Usage,
             format!("{} is not a baseline: {}", path.display(), error.to_string().trim()),
-            fix,
+            hint,
         )
     })
 }
 
 fn write_error(path: &Path, error: &str) -> CliError {
-    let fact = format!("{} can't be written: {error}", path.display());
-    CliError::new(ExitKind::Failed, fact, "run it in a folder where you may write")
+    let message = format!("{} can't be written: {error}", path.display());
+    CliError::new(ExitKind::Failed, message, "run it in a folder where you may write")
 }

@@ -1,4 +1,8 @@
-//! `tidings sim fuzz`: draws scenarios from seeds, and checks the promises in them.
+//! `tidings sim fuzz`: generates a random scenario from each random seed, and checks the protocol's promises
+//! in it.
+//!
+//! For each failing seed, the text output gives a replay command and saves the scenario, shrunk if possible.
+//! The command also fails if some kind of event never occurred, because that is a gap in coverage.
 
 use std::fs;
 use std::ops::Range;
@@ -14,7 +18,7 @@ use tidings_sim::swarm::{Campaign, FailingSeed, Report, Shard};
 
 use super::{format_trace_hash, violation_json};
 
-/// The flags of `sim fuzz`.
+/// The arguments of `tidings sim fuzz`.
 #[derive(Debug, Args)]
 pub(crate) struct FuzzArgs {
     /// The seeds, from the first one up to the second one, which is not among them
@@ -27,14 +31,14 @@ pub(crate) struct FuzzArgs {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     threads: Option<u16>,
     #[command(flatten)]
-    print: OutputArgs,
+    output_args: OutputArgs,
 }
 
-/// How many seeds one campaign has at most.
+/// The maximum number of random seeds in the range given to `--seeds`.
 const MAX_SEEDS_PER_CAMPAIGN: u64 = 1_000_000_000;
 
 fn parse_seed_range(text: &str) -> Result<Range<u64>, String> {
-    let bounds = text.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
+    let bounds = text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
     let seeds = bounds.filter(|seeds: &Range<u64>| !seeds.is_empty());
     let seeds = seeds.ok_or("give two numbers, the first one below the second, like 0..1000")?;
     if seeds.end - seeds.start > MAX_SEEDS_PER_CAMPAIGN {
@@ -44,41 +48,42 @@ fn parse_seed_range(text: &str) -> Result<Range<u64>, String> {
 }
 
 fn parse_shard(text: &str) -> Result<Shard, String> {
-    let parts = text.split_once('/').and_then(|(k, n)| Some((k.parse().ok()?, n.parse().ok()?)));
-    let shard = parts.filter(|(number, of)| (1..=*of).contains(number));
-    let shard = shard.map(|(number, of)| Shard { number, of });
+    let parts =
+        text.split_once('/').and_then(|(number, count)| Some((number.parse().ok()?, count.parse().ok()?)));
+    let shard = parts.filter(|(number, count)| (1..=*count).contains(number));
+    let shard = shard.map(|(number, count)| Shard { number, of: count });
     shard.ok_or_else(|| "give which part of how many, like 3/16".to_owned())
 }
 
-/// `tidings sim fuzz`.
+/// Runs `tidings sim fuzz`.
 pub(crate) fn run(args: &FuzzArgs) -> Result<(), CliError> {
     let mut campaign = Campaign::new(args.seeds.clone());
     campaign.shard = args.shard.unwrap_or_default();
     campaign.threads = args.threads.map_or(campaign.threads, usize::from);
-    let bar = ProgressBar::new(campaign.len());
+    let progress_bar = ProgressBar::new(campaign.len());
     let style = ProgressStyle::with_template("{elapsed:>4} {bar:24} {pos}/{len} seeds, {eta} left");
-    bar.set_style(style.expect("the template is right"));
-    let report = campaign.run(&|done| bar.set_position(done));
-    bar.finish_and_clear();
-    match args.print.output {
+    progress_bar.set_style(style.expect("the progress bar template is valid"));
+    let report = campaign.run(&|completed| progress_bar.set_position(completed));
+    progress_bar.finish_and_clear();
+    match args.output_args.output {
         OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_report(&report)?)?,
         OutputFormat::Json | OutputFormat::Jsonl => output::print_line(&report_json(&report).to_string())?,
     }
     check_failures_and_coverage(&report)
 }
 
-/// The command that runs a seed again, and tells what happens.
+/// Returns the command line that replays the scenario generated from `seed`.
 fn replay_command(seed: u64) -> String {
     format!("tidings sim replay {seed}")
 }
 
 fn report_json(report: &Report) -> Value {
-    let failure = |found: &FailingSeed| {
-        let mut body = violation_json(&found.broken);
-        body["seed"] = found.seed.into();
-        body["replay"] = replay_command(found.seed).into();
-        body["is_smaller"] = found.is_shrunk.into();
-        body["scenario"] = found.scenario.to_toml().into();
+    let failure_json = |failure: &FailingSeed| {
+        let mut body = violation_json(&failure.broken);
+        body["seed"] = failure.seed.into();
+        body["replay"] = replay_command(failure.seed).into();
+        body["is_smaller"] = failure.is_shrunk.into();
+        body["scenario"] = failure.scenario.to_toml().into();
         body
     };
     json!({
@@ -86,7 +91,7 @@ fn report_json(report: &Report) -> Value {
         "simulated_hours": report.simulated.as_secs_f64() / 3_600.0,
         "core_seconds": report.processor.as_secs_f64(),
         "coverage": report.coverage,
-        "failures": report.failures.iter().map(failure).collect::<Vec<_>>(),
+        "failures": report.failures.iter().map(failure_json).collect::<Vec<_>>(),
         "trace_hash": format_trace_hash(report.trace_hash),
     })
 }
@@ -96,10 +101,10 @@ fn format_report(report: &Report) -> Result<String, CliError> {
     let rows = report.coverage.iter().map(|(name, count)| vec![count.to_string(), (*name).to_owned()]);
     let mut text = output::format_table(&columns, rows);
     let seconds = report.processor.as_secs_f64();
-    #[allow(clippy::cast_precision_loss)] // Seeds are far fewer than a float counts.
-    let each = seconds / (report.seeds.max(1)) as f64;
+    #[allow(clippy::cast_precision_loss)] // The number of seeds is small enough to be exact in an `f64`.
+    let seconds_per_seed = seconds / (report.seeds.max(1)) as f64;
     text += &format!(
-        "\n\n{} seeds, {:.1} hours simulated in {seconds:.1} core-seconds ({each:.3} each), trace {}",
+        "\n\n{} seeds, {:.1} hours simulated in {seconds:.1} core-seconds ({seconds_per_seed:.3} each), trace {}",
         report.seeds,
         report.simulated.as_secs_f64() / 3_600.0,
         format_trace_hash(report.trace_hash),
@@ -107,29 +112,29 @@ fn format_report(report: &Report) -> Result<String, CliError> {
     if report.failures.is_empty() {
         text += "\nall promises kept";
     }
-    for found in &report.failures {
-        text += &save_and_describe_failure(found)?;
+    for failure in &report.failures {
+        text += &save_and_describe_failure(failure)?;
     }
     Ok(text)
 }
 
-fn save_and_describe_failure(found: &FailingSeed) -> Result<String, CliError> {
-    let seed = found.seed;
-    let broken = &found.broken;
+fn save_and_describe_failure(failure: &FailingSeed) -> Result<String, CliError> {
+    let seed = failure.seed;
+    let violation = &failure.broken;
     let path = Path::new(super::DEFAULT_OUTPUT_DIR).join(format!("seed-{seed}.toml"));
-    let write = || {
+    let save_scenario = || {
         fs::create_dir_all(super::DEFAULT_OUTPUT_DIR)?;
-        fs::write(&path, found.scenario.to_toml())
+        fs::write(&path, failure.scenario.to_toml())
     };
-    write().map_err(|error| {
-        let fact = format!("{} can't be written: {error}", path.display());
-        CliError::new(ExitKind::Failed, fact, "run it in a folder where you may write, or with -o json")
+    save_scenario().map_err(|error| {
+        let message = format!("{} can't be written: {error}", path.display());
+        CliError::new(ExitKind::Failed, message, "run it in a folder where you may write, or with -o json")
     })?;
     Ok(format!(
         "\n\nseed {seed} breaks {}\n  replay: {}\n  {}: {}, for `tidings sim run`",
-        super::format_violation(broken),
+        super::format_violation(violation),
         replay_command(seed),
-        if found.is_shrunk { "smaller" } else { "scenario" },
+        if failure.is_shrunk { "smaller" } else { "scenario" },
         path.display(),
     ))
 }
@@ -137,14 +142,14 @@ fn save_and_describe_failure(found: &FailingSeed) -> Result<String, CliError> {
 fn check_failures_and_coverage(report: &Report) -> Result<(), CliError> {
     let gaps = report.coverage_gaps();
     if !report.failures.is_empty() {
-        let fact = format!("{} broke a promise", format_count(report.failures.len(), "seed"));
-        return Err(CliError::new(ExitKind::Failed, fact, "replay one, and fix the cause"));
+        let message = format!("{} broke a promise", format_count(report.failures.len(), "seed"));
+        return Err(CliError::new(ExitKind::Failed, message, "replay one, and fix the cause"));
     }
     if !gaps.is_empty() {
-        let fact = format!("in {} seeds these never happened: {}", report.seeds, gaps.join(", "));
+        let message = format!("in {} seeds these never happened: {}", report.seeds, gaps.join(", "));
         return Err(CliError::new(
             ExitKind::Failed,
-            fact,
+            message,
             "the generator of scenarios has to produce them again",
         ));
     }

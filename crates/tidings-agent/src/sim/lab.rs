@@ -1,4 +1,8 @@
-//! `tidings sim lab`: measures what theory expects, and prints both.
+//! `tidings sim lab`: runs experiments on the protocol, and prints the measurements next to the theoretical
+//! values.
+//!
+//! The experiments are implemented in `tidings-lab`. This module selects them, prints the results, writes the
+//! HTML report and plots, and fails if a measurement is outside its accepted range.
 
 mod summary;
 
@@ -20,7 +24,7 @@ use tidings_sim::lab::{
 
 use super::DEFAULT_OUTPUT_DIR;
 
-/// The flags of `sim lab`.
+/// The arguments of `tidings sim lab`.
 #[derive(Debug, Args)]
 pub(crate) struct LabArgs {
     /// The experiment, or all of them
@@ -54,10 +58,10 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "FILE", hide = true)]
     docs: Option<PathBuf>,
     #[command(flatten)]
-    print: OutputArgs,
+    output_args: OutputArgs,
 }
 
-/// Which experiments to run.
+/// The experiments selected on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExperimentSelection {
     /// One experiment.
@@ -66,7 +70,7 @@ enum ExperimentSelection {
     All,
 }
 
-/// A row of results as JSON.
+/// One row of an experiment's results, in the JSON output.
 #[derive(Debug, Serialize)]
 struct RowBody<'a> {
     experiment: &'static str,
@@ -79,7 +83,7 @@ struct RowBody<'a> {
     ok: bool,
 }
 
-/// The name that stands for all experiments.
+/// The experiment name on the command line that selects all experiments.
 const ALL_EXPERIMENTS_NAME: &str = "all";
 
 fn experiment_name_parser() -> impl clap::builder::TypedValueParser<Value = ExperimentSelection> {
@@ -97,26 +101,26 @@ fn parse_node_count(text: &str) -> Result<usize, String> {
     nodes.ok_or_else(|| "give a number from 2 to 10000000, or several with commas".to_owned())
 }
 
-/// `tidings sim lab`.
+/// Runs `tidings sim lab`.
 pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     let experiments = match args.name {
         ExperimentSelection::One(experiment) => vec![experiment],
         ExperimentSelection::All => Experiment::ALL.to_vec(),
     };
-    let asked = spread_settings(args)?;
-    // The folder is made before anything is measured. So if that fails, it fails at once and not after a long time.
+    let spread = spread_settings(args)?;
+    // The folder is created first, so that an error appears immediately rather than after a long measurement.
     let folder = report_dir(args);
-    folder
-        .into_iter()
-        .try_for_each(|folder| with_write_error_context(folder, || fs::create_dir_all(folder)))?;
-    let findings = run_experiments(args, &experiments, &asked)?;
-    if args.print.output == OutputFormat::Json {
+    if let Some(folder) = folder {
+        with_write_error_context(folder, || fs::create_dir_all(folder))?;
+    }
+    let findings = run_experiments(args, &experiments, &spread)?;
+    if args.output_args.output == OutputFormat::Json {
         let rows: Vec<_> = findings.iter().flat_map(|findings| &findings.rows).map(RowBody::from).collect();
         output::print_line(&to_json(&rows)?)?;
     }
     if let Some(folder) = folder {
         let path = write_html_report(folder, args, &findings)?;
-        if args.print.output.is_human_readable() {
+        if args.output_args.output.is_human_readable() {
             output::print_line(&format!("report: {}, plots beside it", path.display()))?;
         }
     }
@@ -126,61 +130,62 @@ pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     check_accepted_ranges(&findings)
 }
 
-/// The options of the experiment `spread`.
+/// Builds the settings of the `spread` experiment from the flags. Fails if those flags are given for another
+/// experiment.
 fn spread_settings(args: &LabArgs) -> Result<SpreadSettings, CliError> {
     let LabArgs { mode, nodes, fanout, loss, .. } = args;
-    let is_plain = mode.is_empty() && nodes.is_empty() && fanout.is_none() && loss.is_none();
-    if args.name != ExperimentSelection::One(Experiment::Spread) && !is_plain {
+    let has_no_spread_flags = mode.is_empty() && nodes.is_empty() && fanout.is_none() && loss.is_none();
+    if args.name != ExperimentSelection::One(Experiment::Spread) && !has_no_spread_flags {
         return Err(CliError::new(
             ExitKind::Usage,
             "--mode, --nodes, --fanout and --loss are only for the experiment spread",
             "leave them out, or experiment with `tidings sim lab spread`",
         ));
     }
-    let default = SpreadSettings::default();
+    let defaults = SpreadSettings::default();
     Ok(SpreadSettings {
-        modes: if mode.is_empty() { default.modes } else { mode.clone() },
-        nodes: if nodes.is_empty() { default.nodes } else { nodes.clone() },
-        fanout: fanout.map_or(default.fanout, usize::from),
-        loss: loss.unwrap_or(default.loss),
+        modes: if mode.is_empty() { defaults.modes } else { mode.clone() },
+        nodes: if nodes.is_empty() { defaults.nodes } else { nodes.clone() },
+        fanout: fanout.map_or(defaults.fanout, usize::from),
+        loss: loss.unwrap_or(defaults.loss),
     })
 }
 
-/// The folder for the report. `None` if there is to be no report. By default, there is none with JSON output, so that
-/// scripts do not write files by surprise.
+/// Returns the folder for the report, or `None` if no report should be written. JSON output has no report by
+/// default, so that scripts do not write files unexpectedly.
 fn report_dir(args: &LabArgs) -> Option<&Path> {
-    let usual = !args.no_report && args.print.output.is_human_readable();
-    args.out.as_deref().or_else(|| usual.then_some(Path::new(DEFAULT_OUTPUT_DIR)))
+    let writes_report_by_default = !args.no_report && args.output_args.output.is_human_readable();
+    args.out.as_deref().or_else(|| writes_report_by_default.then_some(Path::new(DEFAULT_OUTPUT_DIR)))
 }
 
-/// Runs the experiments, and prints the results of each one as soon as it is done. Only a JSON document is printed
-/// later, since it has the results of all.
+/// Runs the experiments, and prints each one's results as soon as it finishes. With `-o json` nothing is
+/// printed here, because the caller prints all results as one document.
 fn run_experiments(
     args: &LabArgs,
     experiments: &[Experiment],
-    asked: &SpreadSettings,
+    spread: &SpreadSettings,
 ) -> Result<Vec<Findings>, CliError> {
-    let bar = ProgressBar::new(1);
+    let progress_bar = ProgressBar::new(1);
     let style = ProgressStyle::with_template("{elapsed:>4} {bar:24} {pos}/{len} {msg}");
-    bar.set_style(style.expect("the template is right"));
-    let progress = |progress: &Progress<'_>| {
+    progress_bar.set_style(style.expect("the progress bar template is valid"));
+    let on_progress = |progress: &Progress<'_>| {
         if progress.done == 0 {
-            bar.set_length(progress.runs as u64);
-            bar.set_message(progress.what.to_owned());
+            progress_bar.set_length(progress.runs as u64);
+            progress_bar.set_message(progress.what.to_owned());
         }
-        bar.set_position(progress.done as u64);
+        progress_bar.set_position(progress.done as u64);
     };
     let runs = args.runs.and_then(|runs| usize::try_from(runs).ok());
-    let lab = Lab { seed: args.seed_number, runs, progress: &progress, ..Lab::default() };
-    let mut all = Vec::new();
+    let lab = Lab { seed: args.seed_number, runs, progress: &on_progress, ..Lab::default() };
+    let mut all_findings = Vec::new();
     for &experiment in experiments {
         let is_spread = experiment == Experiment::Spread;
-        let findings = if is_spread { lab.run_spread(asked) } else { lab.run(experiment) };
-        bar.suspend(|| print_findings(args.print.output, &findings))?;
-        all.push(findings);
+        let findings = if is_spread { lab.run_spread(spread) } else { lab.run(experiment) };
+        progress_bar.suspend(|| print_findings(args.output_args.output, &findings))?;
+        all_findings.push(findings);
     }
-    bar.finish_and_clear();
-    Ok(all)
+    progress_bar.finish_and_clear();
+    Ok(all_findings)
 }
 
 fn print_findings(format: OutputFormat, findings: &Findings) -> Result<(), CliError> {
@@ -188,23 +193,26 @@ fn print_findings(format: OutputFormat, findings: &Findings) -> Result<(), CliEr
         OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_findings(findings)),
         OutputFormat::Json => Ok(()),
         OutputFormat::Jsonl => {
-            findings.rows.iter().try_for_each(|row| output::print_line(&to_json(&RowBody::from(row))?))
+            for row in &findings.rows {
+                output::print_line(&to_json(&RowBody::from(row))?)?;
+            }
+            Ok(())
         }
     }
 }
 
 fn format_findings(findings: &Findings) -> String {
     let columns = findings.column_names();
-    let column = |title: &&'static str| match *title {
+    let aligned_column = |title: &&'static str| match *title {
         "measured" | "expected" | "nodes" | "fanout" | "loss" => Column::RightAligned(title),
         title => Column::LeftAligned(title),
     };
-    let columns: Vec<_> = columns.iter().map(column).collect();
-    let judged = findings.rows.iter().filter(|row| row.has_accepted_range()).count();
-    let verdict = match (judged, findings.failure_count()) {
+    let columns: Vec<_> = columns.iter().map(aligned_column).collect();
+    let judged_count = findings.rows.iter().filter(|row| row.has_accepted_range()).count();
+    let verdict = match (judged_count, findings.failure_count()) {
         (0, _) => "none of them judged: there were too few runs or nodes to compare with theory".to_owned(),
-        (_, 0) => format!("{judged} of them judged, all ok"),
-        (_, failures) => format!("{judged} of them judged, {failures} NOT OK"),
+        (_, 0) => format!("{judged_count} of them judged, all ok"),
+        (_, failures) => format!("{judged_count} of them judged, {failures} NOT OK"),
     };
     let summary =
         summary::summarise_findings(findings).map(|lines| lines.join("\n") + "\n\n").unwrap_or_default();
@@ -245,8 +253,8 @@ fn write_markdown_page(file: &Path, args: &LabArgs, findings: &[Findings]) -> Re
     })
 }
 
-fn with_write_error_context(path: &Path, how: impl FnOnce() -> io::Result<()>) -> Result<(), CliError> {
-    how().map_err(|error| {
+fn with_write_error_context(path: &Path, write: impl FnOnce() -> io::Result<()>) -> Result<(), CliError> {
+    write().map_err(|error| {
         CliError::new(
             ExitKind::Failed,
             format!("{} can't be written: {error}", path.display()),
@@ -256,12 +264,12 @@ fn with_write_error_context(path: &Path, how: impl FnOnce() -> io::Result<()>) -
 }
 
 fn check_accepted_ranges(findings: &[Findings]) -> Result<(), CliError> {
-    let rows: usize = findings.iter().map(|findings| findings.rows.len()).sum();
+    let row_count: usize = findings.iter().map(|findings| findings.rows.len()).sum();
     match findings.iter().map(Findings::failure_count).sum() {
         0 => Ok(()),
         failures => Err(CliError::new(
             ExitKind::Failed,
-            format!("{failures} of {} are outside of the accepted range", format_count(rows, "row")),
+            format!("{failures} of {} are outside of the accepted range", format_count(row_count, "row")),
             "see those that are not ok. With few --runs, they may be chance: try another --seed-number",
         )),
     }
@@ -275,7 +283,7 @@ fn serialize_params<S: Serializer>(row: &Row, serializer: S) -> Result<S::Ok, S:
     serializer.collect_map(row.params.iter().map(|(name, param)| (name, ParamBody::from(param))))
 }
 
-/// The value of a parameter as JSON.
+/// The value of an experiment's parameter, serialised as a plain JSON string or number.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 enum ParamBody<'a> {

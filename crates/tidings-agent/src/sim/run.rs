@@ -1,4 +1,7 @@
-//! `tidings sim run` and `tidings sim replay`: run a scenario, and tell what happens in it.
+//! `tidings sim run` and `tidings sim replay`: run one scenario in the simulator.
+//!
+//! `run` prints a summary and traffic counts, and `replay` prints the trace of events. Both fail if the run
+//! violates one of the protocol's promises.
 
 mod json;
 mod summary;
@@ -18,7 +21,7 @@ use tidings_sim::swarm;
 
 use super::{format_trace_hash, format_violation, violation_json};
 
-/// The flags of `sim run`.
+/// The arguments of `tidings sim run`.
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
     /// The scenario, in TOML
@@ -27,10 +30,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
     #[command(flatten)]
-    print: OutputArgs,
+    output_args: OutputArgs,
 }
 
-/// The flags of `sim replay`.
+/// The arguments of `tidings sim replay`.
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
     /// A seed of `sim fuzz`, or a scenario's file
@@ -49,73 +52,79 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "NUMBER")]
     node: Option<usize>,
     #[command(flatten)]
-    print: OutputArgs,
+    output_args: OutputArgs,
 }
 
-/// Reads the scenario in `file`.
+/// Reads and parses the TOML scenario in `file`.
 pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
     let text = fs::read_to_string(file).map_err(|error| {
-        let fact = format!("{} can't be read: {error}", file.display());
-        CliError::new(ExitKind::Usage, fact, "name a scenario's file; there are some in the folder scenarios")
-    })?;
-    ScenarioFile::parse(&text).map_err(|error| {
-        let fact = format!("{} is not a scenario: {error}", file.display());
+        let message = format!("{} can't be read: {error}", file.display());
         CliError::new(
             ExitKind::Usage,
-            fact,
+            message,
+            "name a scenario's file; there are some in the folder scenarios",
+        )
+    })?;
+    ScenarioFile::parse(&text).map_err(|error| {
+        let message = format!("{} is not a scenario: {error}", file.display());
+        CliError::new(
+            ExitKind::Usage,
+            message,
             "correct the file; those in the folder scenarios show how it is written",
         )
     })
 }
 
-/// `tidings sim run`.
+/// Runs `tidings sim run`.
 pub(crate) fn run(args: &RunArgs) -> Result<(), CliError> {
-    let mut file = read_scenario(Path::new(&args.file))?;
-    file.scenario.seed = args.seed.unwrap_or(file.scenario.seed);
-    let (outcome, measured) = file.run();
-    let scenario = &file.scenario;
-    let report = match args.print.output {
+    let mut scenario_file = read_scenario(Path::new(&args.file))?;
+    scenario_file.scenario.seed = args.seed.unwrap_or(scenario_file.scenario.seed);
+    let (outcome, measurements) = scenario_file.run();
+    let scenario = &scenario_file.scenario;
+    let report = match args.output_args.output {
         OutputFormat::Table | OutputFormat::Wide => format!(
             "{}\n\n{}\n\n{}",
-            summary::summarise_outcome(scenario, &outcome, &measured).join("\n"),
-            summary::summarise_traffic(&measured).join("\n"),
+            summary::summarise_outcome(scenario, &outcome, &measurements).join("\n"),
+            summary::summarise_traffic(&measurements).join("\n"),
             format_counts_table(scenario, &outcome)
         ),
-        OutputFormat::Json | OutputFormat::Jsonl => report_json(scenario, &outcome, &measured).to_string(),
+        OutputFormat::Json | OutputFormat::Jsonl => {
+            report_json(scenario, &outcome, &measurements).to_string()
+        }
     };
     output::print_line(&report)?;
     warn_about_skipped_steps(scenario, &outcome);
     fail_on_violation(scenario, &outcome, &replay_command(&args.file, args.seed))
 }
 
-/// The command that runs the scenario of a file again, and tells what happens.
+/// Returns the command line that replays the scenario in `file`, quoting the path for the shell if necessary.
 pub(super) fn replay_command(file: &str, seed: Option<u64>) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
-    let file = if !file.is_empty() && file.chars().all(is_plain) {
+    let is_shell_safe = |character: char| character.is_ascii_alphanumeric() || "/._-+".contains(character);
+    let quoted_file = if !file.is_empty() && file.chars().all(is_shell_safe) {
         file.to_owned()
     } else {
         format!("'{}'", file.replace('\'', r"'\''"))
     };
-    seed.map_or_else(
-        || format!("tidings sim replay {file}"),
-        |seed| format!("tidings sim replay {file} --seed {seed}"),
-    )
+    match seed {
+        Some(seed) => format!("tidings sim replay {quoted_file} --seed {seed}"),
+        None => format!("tidings sim replay {quoted_file}"),
+    }
 }
 
-/// Says which steps did nothing.
+/// Prints a note on stderr for each step of the scenario that had no effect.
 fn warn_about_skipped_steps(scenario: &Scenario, outcome: &Outcome) {
-    for step in outcome.idle.iter().filter_map(|number| scenario.steps.get(*number)) {
+    for step in outcome.idle.iter().filter_map(|step_index| scenario.steps.get(*step_index)) {
         let name = step.action.name();
-        let at = humantime::format_duration(step.at);
-        // With stderr closed there is nobody to tell.
+        let step_time = humantime::format_duration(step.at);
+        // If stderr is closed, the note cannot be delivered anyway.
         let _ = writeln!(
             io::stderr(),
-            "note: the step of {at}, {name}, did nothing: its node was down, or up already, or refused it"
+            "note: the step of {step_time}, {name}, did nothing: its node was down, or up already, or refused it"
         );
     }
 }
 
-fn report_json(scenario: &Scenario, outcome: &Outcome, measured: &Measurements) -> Value {
+fn report_json(scenario: &Scenario, outcome: &Outcome, measurements: &Measurements) -> Value {
     let counts = outcome.counts;
     json!({
         "name": scenario.name,
@@ -139,8 +148,8 @@ fn report_json(scenario: &Scenario, outcome: &Outcome, measured: &Measurements) 
         "coverage": outcome.coverage,
         "broken": outcome.broken.as_ref().map(violation_json),
         "trace_hash": format_trace_hash(outcome.trace_hash),
-        "summary": summary::summarise_outcome(scenario, outcome, measured),
-        "measured": json::measurements_json(measured),
+        "summary": summary::summarise_outcome(scenario, outcome, measurements),
+        "measured": json::measurements_json(measurements),
     })
 }
 
@@ -159,10 +168,9 @@ fn format_counts_table(scenario: &Scenario, outcome: &Outcome) -> String {
     let rows = totals.into_iter().chain(events).filter(|(_, count)| *count > 0);
     let rows = rows.map(|(label, count)| vec![count.to_string(), label.to_owned()]);
     let columns = [Column::RightAligned("COUNT"), Column::LeftAligned("WHAT")];
-    let verdict = outcome
-        .broken
-        .as_ref()
-        .map_or("all promises kept".to_owned(), |broken| format!("breaks {}", format_violation(broken)));
+    let verdict = outcome.broken.as_ref().map_or("all promises kept".to_owned(), |violation| {
+        format!("breaks {}", format_violation(violation))
+    });
     format!(
         "{}, seed {}\n\n{}\n\n{verdict}, trace {}",
         escape_for_terminal(&scenario.name),
@@ -172,7 +180,7 @@ fn format_counts_table(scenario: &Scenario, outcome: &Outcome) -> String {
     )
 }
 
-/// Explains the names in [`Outcome::coverage`] that are jargon. JSON output keeps the short names.
+/// Returns a readable label for an event name in [`Outcome::coverage`]. JSON output keeps the short names.
 fn event_label(name: &str) -> &str {
     match name {
         "calls for help" => "messages of indirect probes",
@@ -191,54 +199,68 @@ fn event_label(name: &str) -> &str {
     }
 }
 
-pub(super) fn fail_on_violation(scenario: &Scenario, outcome: &Outcome, again: &str) -> Result<(), CliError> {
-    let Some(broken) = &outcome.broken else { return Ok(()) };
-    let fact = format!("{} breaks {}", escape_for_terminal(&scenario.name), format_violation(broken));
-    Err(CliError::new(ExitKind::Failed, fact, format!("`{again}` prints what happened before")))
+pub(super) fn fail_on_violation(
+    scenario: &Scenario,
+    outcome: &Outcome,
+    replay_command_line: &str,
+) -> Result<(), CliError> {
+    let Some(violation) = &outcome.broken else { return Ok(()) };
+    let message = format!("{} breaks {}", escape_for_terminal(&scenario.name), format_violation(violation));
+    Err(CliError::new(
+        ExitKind::Failed,
+        message,
+        format!("`{replay_command_line}` prints what happened before"),
+    ))
 }
 
-/// `tidings sim replay`.
+/// Runs `tidings sim replay`.
 pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
-    let mut file = match args.what.parse() {
-        Ok(drawn) if args.seed.is_none() => swarm::generate_scenario(drawn).into(),
+    let mut scenario_file = match args.what.parse() {
+        Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario(fuzz_seed).into(),
         Ok(_) => {
-            let fact = format!("{} is a seed already", args.what);
-            return Err(CliError::new(ExitKind::Usage, fact, "leave out --seed, or name a scenario's file"));
+            let message = format!("{} is a seed already", args.what);
+            return Err(CliError::new(
+                ExitKind::Usage,
+                message,
+                "leave out --seed, or name a scenario's file",
+            ));
         }
         Err(_) => read_scenario(Path::new(&args.what))?,
     };
-    file.scenario.seed = args.seed.unwrap_or(file.scenario.seed);
-    let (outcome, trace) = file.run_with_trace();
-    let shown = |line: &&str| {
+    scenario_file.scenario.seed = args.seed.unwrap_or(scenario_file.scenario.seed);
+    let (outcome, trace) = scenario_file.run_with_trace();
+    let matches_filters = |line: &&str| {
         let mut words = line.split_whitespace();
-        let at = words.next().and_then(|at| at.parse().ok()).map(Duration::from_micros);
+        let event_time =
+            words.next().and_then(|event_time| event_time.parse().ok()).map(Duration::from_micros);
         let node = words.next().and_then(|node| node.parse::<usize>().ok());
-        let is_in_time =
-            at.is_none_or(|at| args.from.is_none_or(|from| at >= from) && args.to.is_none_or(|to| at <= to));
-        is_in_time && args.node.is_none_or(|asked| node == Some(asked))
+        let is_in_time_range = event_time.is_none_or(|event_time| {
+            args.from.is_none_or(|from| event_time >= from) && args.to.is_none_or(|to| event_time <= to)
+        });
+        is_in_time_range && args.node.is_none_or(|selected_node| node == Some(selected_node))
     };
-    let lines: Vec<&str> = trace.lines().filter(shown).collect();
-    match args.print.output {
+    let lines: Vec<&str> = trace.lines().filter(matches_filters).collect();
+    match args.output_args.output {
         OutputFormat::Table | OutputFormat::Wide => {
-            // A seed draws its scenario, which no file shows.
+            // A scenario generated from a random seed exists in no file, so it is printed here.
             if args.what.parse::<u64>().is_ok() {
-                output::print_line(&file.scenario.to_toml())?;
+                output::print_line(&scenario_file.scenario.to_toml())?;
             }
             output::print_line("          us NODE WHAT HAPPENS")?;
-            lines.iter().try_for_each(|line| output::print_line(&escape_for_terminal(line)))?;
-            let kept = || "all promises kept".to_owned();
-            output::print_line(
-                &outcome
-                    .broken
-                    .as_ref()
-                    .map_or_else(kept, |broken| format!("breaks {}", format_violation(broken))),
-            )?;
+            for line in &lines {
+                output::print_line(&escape_for_terminal(line))?;
+            }
+            let verdict = match &outcome.broken {
+                Some(violation) => format!("breaks {}", format_violation(violation)),
+                None => "all promises kept".to_owned(),
+            };
+            output::print_line(&verdict)?;
         }
         OutputFormat::Json | OutputFormat::Jsonl => {
-            let broken = outcome.broken.as_ref().map(violation_json);
-            let body = json!({ "trace_hash": format_trace_hash(outcome.trace_hash), "broken": broken, "lines": lines });
+            let violation = outcome.broken.as_ref().map(violation_json);
+            let body = json!({ "trace_hash": format_trace_hash(outcome.trace_hash), "broken": violation, "lines": lines });
             output::print_line(&body.to_string())?;
         }
     }
-    fail_on_violation(&file.scenario, &outcome, &replay_command(&args.what, args.seed))
+    fail_on_violation(&scenario_file.scenario, &outcome, &replay_command(&args.what, args.seed))
 }

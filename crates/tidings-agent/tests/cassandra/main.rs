@@ -12,62 +12,72 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cql::Connection;
-use crate::observers::{Agent, Watch, status};
-use crate::ring::Ring;
+use crate::cql::CqlConnection;
+use crate::observers::{ObservingAgent, WatchProcess, run_cassandra_status};
+use crate::ring::CassandraRing;
 
 mod cql;
 mod observers;
 mod ring;
 
-const TIMEOUT: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
 #[ignore = "starts real Cassandra nodes, which takes minutes and 1.5 GB of memory"]
-fn an_observer_leaves_no_trace() {
-    let ring = Ring::new();
+fn observers_do_not_appear_in_peer_tables_gossip_or_events() {
+    let ring = CassandraRing::new();
     for node in 1..=3 {
         ring.start(node);
     }
-    let mut clients = [1, 2, 3].map(|node| ring.cql(node));
+    let mut clients = [1, 2, 3].map(|node| ring.connect_cql(node));
     for client in &mut clients {
         let is_ready = |row: &&Value| row["rpc_ready"] == "true";
         eventually("the ring settles", 3, || {
-            client.select("rpc_ready", GOSSIP_INFO).iter().filter(is_ready).count()
+            client.select("rpc_ready", GOSSIP_INFO_TABLE).iter().filter(is_ready).count()
         });
     }
     clients[0].execute(CREATE_KEYSPACE).expect("the keyspace is created");
     for client in &mut clients {
         client.subscribe();
     }
-    let before = clients.each_mut().map(membership);
+    let initial_membership = clients.each_mut().map(query_membership);
 
-    // The second address belongs to a node, and the peers table `system.peers` has the IP address alone as its key.
-    for listen in ["127.0.0.9", "127.0.0.2"] {
+    // The second address is also a Cassandra node's. That matters because `system.peers` is keyed by IP
+    // address alone.
+    for listen_ip in ["127.0.0.9", "127.0.0.2"] {
         for signal in ["TERM", "KILL"] {
-            let watch = Watch::start(listen);
-            let agent = Agent::start(listen);
-            eventually("the agent finds the nodes", vec![1, 2, 3], || agent.dns());
+            let watch = WatchProcess::start(listen_ip);
+            let agent = ObservingAgent::start(listen_ip);
+            eventually("the agent finds the nodes", vec![1, 2, 3], || agent.nodes_in_dns());
             wait_for_gossip_rounds(&mut clients[0]);
             for client in &mut clients {
                 let result = client.execute("ALTER KEYSPACE shop WITH durable_writes = true");
-                assert_eq!(result.err(), None, "with observers at {listen}");
+                assert_eq!(result.err(), None, "with observers at {listen_ip}");
             }
-            assert_eq!(clients.each_mut().map(membership), before, "with observers at {listen}");
+            assert_eq!(
+                clients.each_mut().map(query_membership),
+                initial_membership,
+                "with observers at {listen_ip}"
+            );
 
             watch.process.stop(signal);
             agent.process.stop(signal);
             wait_for_gossip_rounds(&mut clients[0]);
-            assert_eq!(clients.each_mut().map(membership), before, "after SIG{signal} at {listen}");
+            assert_eq!(
+                clients.each_mut().map(query_membership),
+                initial_membership,
+                "after SIG{signal} at {listen_ip}"
+            );
         }
     }
     for node in 1..=3 {
-        let log = ring.log(node);
-        let is_complaint = |line: &&str| line.contains("127.0.0.9") && !line.contains(" INFO ");
-        assert_eq!(log.lines().find(is_complaint), None);
+        let log = ring.read_log(node);
+        let is_warning_about_observer = |line: &&str| line.contains("127.0.0.9") && !line.contains(" INFO ");
+        assert_eq!(log.lines().find(is_warning_about_observer), None);
     }
 
-    // A real crash shows that events do arrive, and takes as long as a late event about an observer would.
+    // A real crash proves that events do arrive. Detecting it also takes long enough for any late event about
+    // an observer to show up.
     assert_eq!(clients[2].events(), [""; 0]);
     ring.stop(&[3], "KILL");
     for client in &mut clients[..2] {
@@ -78,16 +88,16 @@ fn an_observer_leaves_no_trace() {
 
 #[test]
 #[ignore = "starts a real Cassandra node"]
-fn a_lone_node_is_not_influenced_and_explains_wrong_settings() {
-    let ring = Ring::new();
+fn status_does_not_affect_a_single_node_and_explains_wrong_settings() {
+    let ring = CassandraRing::new();
     ring.start(1);
-    let mut client = ring.cql(1);
+    let mut client = ring.connect_cql(1);
     client.execute(CREATE_KEYSPACE).expect("the keyspace is created");
     client.execute("CREATE TABLE shop.orders (id int PRIMARY KEY)").expect("the table is created");
     // In `CASSANDRA_4` mode, the node refuses an expiry after 2038 unless all its peers announce messaging version 13.
     let insert = "INSERT INTO shop.orders (id) VALUES (1) USING TTL 630720000";
     assert!(client.execute(insert).is_err());
-    assert!(status(&[]).status.success());
+    assert!(run_cassandra_status(&[]).status.success());
     assert!(client.execute(insert).is_err(), "the observer changed what the node accepts");
 
     for (args, exit_code, advice) in [
@@ -95,7 +105,7 @@ fn a_lone_node_is_not_influenced_and_explains_wrong_settings() {
         (["--partitioner", "RandomPartitioner"], 1, "give Murmur3Partitioner with --partitioner"),
         (["--advertise", "127.0.0.9"], 4, "--advertise"),
     ] {
-        let output = status(&args);
+        let output = run_cassandra_status(&args);
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(exit_code) && error.contains(advice), "{args:?}: {error}");
     }
@@ -103,50 +113,50 @@ fn a_lone_node_is_not_influenced_and_explains_wrong_settings() {
 
 #[test]
 #[ignore = "starts real Cassandra nodes, which takes minutes and 1.5 GB of memory"]
-fn status_watch_and_dns_follow_the_ring() {
-    let ring = Ring::new();
+fn status_watch_and_dns_track_ring_changes() {
+    let ring = CassandraRing::new();
     for node in 1..=3 {
         ring.start(node);
     }
-    let agent = Agent::start("127.0.0.9");
-    let assert_ring = |states: &[&str], in_dns: &[u8]| {
+    let agent = ObservingAgent::start("127.0.0.9");
+    let assert_ring = |states: &[&str], nodes_in_dns: &[u8]| {
         assert_agrees_with_nodetool(&ring, states);
-        eventually("DNS follows", in_dns.to_vec(), || agent.dns());
+        eventually("DNS follows", nodes_in_dns.to_vec(), || agent.nodes_in_dns());
     };
     assert_ring(&["UN 1", "UN 2", "UN 3"], &[1, 2, 3]);
-    let watch = Watch::start("127.0.0.9");
+    let watch = WatchProcess::start("127.0.0.9");
 
     // The observers cannot tell frozen nodes from a broken network.
     ring.signal(&[1, 2, 3], "STOP");
-    assert_eq!(watch.expect(&["disconnected"]), [""; 0]);
-    eventually("the instances become doubtful", 3, || agent.doubtful());
-    assert_eq!(agent.dns(), [1, 2, 3]);
+    assert_eq!(watch.wait_for_events(&["disconnected"]), [""; 0]);
+    eventually("the instances become doubtful", 3, || agent.doubtful_instance_count());
+    assert_eq!(agent.nodes_in_dns(), [1, 2, 3]);
     eventually("the agent warns", true, || agent.problems().concat().contains("no Cassandra node answers"));
     ring.signal(&[1, 2, 3], "CONT");
-    assert_eq!(watch.expect(&["reconnected"]), [""; 0]);
-    eventually("the agent recovers", (0, Vec::new()), || (agent.doubtful(), agent.problems()));
+    assert_eq!(watch.wait_for_events(&["reconnected"]), [""; 0]);
+    eventually("the agent recovers", (0, Vec::new()), || (agent.doubtful_instance_count(), agent.problems()));
 
     ring.stop(&[3], "KILL");
-    assert_eq!(watch.expect(&["down 3"]), [""; 0]);
+    assert_eq!(watch.wait_for_events(&["down 3"]), [""; 0]);
     assert_ring(&["UN 1", "UN 2", "DN 3"], &[1, 2]);
 
     ring.start_replacing(4, 3);
-    watch.expect(&["joined 4", "removed 3"]);
+    watch.wait_for_events(&["joined 4", "removed 3"]);
     assert_ring(&["UN 1", "UN 2", "UN 4"], &[1, 2, 4]);
-    watch.expect(&["forgotten 3"]);
+    watch.wait_for_events(&["forgotten 3"]);
 
     ring.nodetool(2, &["drain"]);
-    assert_eq!(watch.expect(&["stopped 2"]), [""; 0]);
+    assert_eq!(watch.wait_for_events(&["stopped 2"]), [""; 0]);
     assert_ring(&["UN 1", "DN 2", "UN 4"], &[1, 4]);
 
     // The whole ring stops, and node 4 does not come back.
     ring.stop(&[1, 2, 4], "KILL");
-    watch.expect(&["disconnected"]);
+    watch.wait_for_events(&["disconnected"]);
     ring.start(1);
     ring.start(2);
-    watch.expect(&["reconnected", "restarted 1", "restarted 2", "down 4"]);
+    watch.wait_for_events(&["reconnected", "restarted 1", "restarted 2", "down 4"]);
     assert_ring(&["UN 1", "UN 2", "DN 4"], &[1, 2]);
-    let report: Value = serde_json::from_slice(&status(&["-o", "json"]).stdout).expect("JSON");
+    let report: Value = serde_json::from_slice(&run_cassandra_status(&["-o", "json"]).stdout).expect("JSON");
     assert_eq!(
         report["reasons"],
         Value::from(["127.0.0.4 does not answer, and has been down since the other nodes started"])
@@ -155,66 +165,67 @@ fn status_watch_and_dns_follow_the_ring() {
     assert_eq!(agent.problems(), [""; 0]);
 
     ring.start(4);
-    assert_eq!(watch.expect(&["restarted 4"]), [""; 0]);
+    assert_eq!(watch.wait_for_events(&["restarted 4"]), [""; 0]);
     assert_ring(&["UN 1", "UN 2", "UN 4"], &[1, 2, 4]);
     ring.nodetool(4, &["decommission", "--force"]);
-    assert_eq!(watch.expect(&["leaving 4", "left 4"]), [""; 0]);
+    assert_eq!(watch.wait_for_events(&["leaving 4", "left 4"]), [""; 0]);
     assert_ring(&["UN 1", "UN 2"], &[1, 2]);
 
     ring.stop(&[1], "TERM");
-    assert_eq!(watch.expect(&["stopped 1"]), [""; 0]);
+    assert_eq!(watch.wait_for_events(&["stopped 1"]), [""; 0]);
     eventually("the agent warns", true, || {
         agent.problems().concat().contains("every Cassandra seed is down")
     });
-    assert_eq!((agent.dns(), agent.doubtful()), (vec![2], 0));
+    assert_eq!((agent.nodes_in_dns(), agent.doubtful_instance_count()), (vec![2], 0));
 }
 
 const CREATE_KEYSPACE: &str =
     "CREATE KEYSPACE shop WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
-const GOSSIP_INFO: &str = "system_views.gossip_info";
+const GOSSIP_INFO_TABLE: &str = "system_views.gossip_info";
 
-/// What a node knows about who is in the cluster: both peers tables, and its gossip endpoints.
-fn membership(client: &mut Connection) -> [Vec<Value>; 3] {
+/// Returns a node's view of the cluster's membership: both peers tables, and its gossip endpoints.
+fn query_membership(client: &mut CqlConnection) -> [Vec<Value>; 3] {
     [
         client.select("peer, host_id, tokens, rpc_address, release_version", "system.peers"),
         client.select("peer, peer_port, host_id, tokens, native_address, release_version", "system.peers_v2"),
-        client.select("address, port", GOSSIP_INFO),
+        client.select("address, port", GOSSIP_INFO_TABLE),
     ]
 }
 
-/// Waits for five gossip rounds of node 1. That is enough for three nodes to learn anything that an observer has told one.
-fn wait_for_gossip_rounds(client: &mut Connection) {
-    let mut heartbeat = || {
-        let rows = client.select("address, heartbeat", GOSSIP_INFO);
-        let own = rows.iter().find(|row| row["address"] == "127.0.0.1").expect("the node knows itself");
-        own["heartbeat"].as_i64().expect("a number")
+/// Waits for five gossip rounds of node 1, which is long enough for anything that an observer sent to one
+/// node to reach all three.
+fn wait_for_gossip_rounds(client: &mut CqlConnection) {
+    let mut read_heartbeat = || {
+        let rows = client.select("address, heartbeat", GOSSIP_INFO_TABLE);
+        let own_row = rows.iter().find(|row| row["address"] == "127.0.0.1").expect("the node knows itself");
+        own_row["heartbeat"].as_i64().expect("a number")
     };
-    let target = heartbeat() + 5;
-    eventually("the node gossips", true, || heartbeat() >= target);
+    let target_heartbeat = read_heartbeat() + 5;
+    eventually("the node gossips", true, || read_heartbeat() >= target_heartbeat);
 }
 
 /// Waits until `nodetool status` shows `states`, such as `DN 3`, and then checks that `tidings cassandra status` agrees.
 #[track_caller]
-fn assert_agrees_with_nodetool(ring: &Ring, states: &[&str]) {
+fn assert_agrees_with_nodetool(ring: &CassandraRing, states: &[&str]) {
     let mut expected = BTreeSet::new();
     eventually("nodetool shows the change", states.iter().map(ToString::to_string).collect(), || {
-        expected = rows(&ring.nodetool(1, &["status"]));
+        expected = parse_status_rows(&ring.nodetool(1, &["status"]));
         expected.iter().map(|row| format!("{} {}", row.state, row.node)).collect::<BTreeSet<_>>()
     });
-    assert_eq!(rows(&String::from_utf8_lossy(&status(&[]).stdout)), expected);
+    assert_eq!(parse_status_rows(&String::from_utf8_lossy(&run_cassandra_status(&[]).stdout)), expected);
 }
 
-/// The columns of a status table that gossip determines.
+/// One row of a `nodetool status` table, reduced to the columns that come from gossip.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Row {
+struct StatusRow {
     state: String,
     node: String,
     tokens: String,
     host_id: String,
 }
 
-fn rows(table: &str) -> BTreeSet<Row> {
-    let row = |line: &str| {
+fn parse_status_rows(table: &str) -> BTreeSet<StatusRow> {
+    let parse_row = |line: &str| {
         // The load has one word or two.
         let [state, address, .., tokens, _owns, host_id, _rack] =
             line.split_whitespace().collect::<Vec<_>>()[..]
@@ -222,23 +233,28 @@ fn rows(table: &str) -> BTreeSet<Row> {
             return None;
         };
         let node = address.strip_prefix("127.0.0.").filter(|_| state.len() == 2)?;
-        Some(Row { state: state.into(), node: node.into(), tokens: tokens.into(), host_id: host_id.into() })
+        Some(StatusRow {
+            state: state.into(),
+            node: node.into(),
+            tokens: tokens.into(),
+            host_id: host_id.into(),
+        })
     };
-    table.lines().filter_map(row).collect()
+    table.lines().filter_map(parse_row).collect()
 }
 
-/// Waits until `actual` returns `expected`.
+/// Polls `get_actual` until it returns `expected`. Panics with `description` after [`WAIT_TIMEOUT`].
 #[track_caller]
-fn eventually<T: PartialEq + Debug>(what: &str, expected: T, mut actual: impl FnMut() -> T) {
-    let deadline = Instant::now() + TIMEOUT;
+fn eventually<T: PartialEq + Debug>(description: &str, expected: T, mut get_actual: impl FnMut() -> T) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let actual = actual();
+        let actual = get_actual();
         if actual == expected {
             return;
         }
         assert!(
             Instant::now() < deadline,
-            "timed out waiting until {what}: expected {expected:?}, got {actual:?}"
+            "timed out waiting until {description}: expected {expected:?}, got {actual:?}"
         );
         sleep(Duration::from_millis(200));
     }

@@ -1,4 +1,5 @@
-//! The three ways to observe a ring: `tidings cassandra status`, `tidings cassandra watch`, and an agent.
+//! Runs the three kinds of observer that the tests use: `tidings cassandra status`,
+//! `tidings cassandra watch`, and an agent with a Cassandra seed.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -7,30 +8,34 @@ use std::sync::mpsc::{Receiver, channel};
 
 use serde_json::Value;
 
-use crate::ring::ip;
-use crate::{TIMEOUT, send_signal};
+use crate::ring::node_ip;
+use crate::{WAIT_TIMEOUT, send_signal};
 
-const SEED: &str = "127.0.0.1";
+const SEED_IP: &str = "127.0.0.1";
 
-/// The program under test. The variable `TIDINGS` selects another one, such as an earlier release.
-fn tidings(args: &[&str]) -> Command {
+/// Returns a command that runs the binary under test. The environment variable `TIDINGS` selects a different
+/// binary, such as an earlier release.
+fn tidings_command(args: &[&str]) -> Command {
     let mut command =
         Command::new(std::env::var_os("TIDINGS").unwrap_or(env!("CARGO_BIN_EXE_tidings").into()));
     command.args(args).stdin(Stdio::null());
     command
 }
 
-pub(crate) fn status(args: &[&str]) -> Output {
-    tidings(&["cassandra", "status", "--seed", SEED]).args(args).output().expect("the program runs")
+pub(crate) fn run_cassandra_status(args: &[&str]) -> Output {
+    tidings_command(&["cassandra", "status", "--seed", SEED_IP])
+        .args(args)
+        .output()
+        .expect("the program runs")
 }
 
-/// A process that prints JSON lines. It is killed when this is dropped.
-pub(crate) struct Process {
+/// A child process whose output is read as JSON lines. The process is killed on drop.
+pub(crate) struct JsonLinesProcess {
     child: Child,
     lines: Receiver<Value>,
 }
 
-impl Process {
+impl JsonLinesProcess {
     fn spawn(mut command: Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the program runs");
         let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
@@ -46,108 +51,126 @@ impl Process {
     /// Sends a signal, and waits until the process has exited.
     pub(crate) fn stop(mut self, signal: &str) {
         send_signal(self.child.id(), signal);
-        self.child.wait().expect("it is a child");
+        self.child.wait().expect("the child process can be waited for");
     }
 }
 
-impl Drop for Process {
+impl Drop for JsonLinesProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// `tidings cassandra watch`.
-pub(crate) struct Watch {
-    pub(crate) process: Process,
+/// A running `tidings cassandra watch`.
+pub(crate) struct WatchProcess {
+    pub(crate) process: JsonLinesProcess,
 }
 
-impl Watch {
-    /// Starts to watch, and waits for the end of the initial state.
-    pub(crate) fn start(listen: &str) -> Self {
-        let process = Process::spawn(tidings(&[
+impl WatchProcess {
+    /// Starts `tidings cassandra watch`, and waits until it has printed the ring's initial state.
+    pub(crate) fn start(listen_ip: &str) -> Self {
+        let process = JsonLinesProcess::spawn(tidings_command(&[
             "cassandra",
             "watch",
             "--seed",
-            SEED,
+            SEED_IP,
             "--listen",
-            listen,
+            listen_ip,
             "-o",
             "json",
         ]));
         let watch = Self { process };
-        watch.expect(&["synced"]);
+        watch.wait_for_events(&["synced"]);
         watch
     }
 
     /// Reads events until all of `expected` have occurred, in any order, and returns the others. An event is written as its
     /// type and the number of its node, such as `down 3`.
     #[track_caller]
-    pub(crate) fn expect(&self, expected: &[&str]) -> Vec<String> {
+    pub(crate) fn wait_for_events(&self, expected: &[&str]) -> Vec<String> {
         let mut missing = expected.to_vec();
-        let mut others = Vec::new();
+        let mut other_events = Vec::new();
         while !missing.is_empty() {
-            let Ok(event) = self.process.lines.recv_timeout(TIMEOUT) else {
-                panic!("watch did not report {missing:?}, only {others:?}")
+            let Ok(event) = self.process.lines.recv_timeout(WAIT_TIMEOUT) else {
+                panic!("watch did not report {missing:?}, only {other_events:?}")
             };
             let node =
                 event["node"].as_str().unwrap_or_default().replace("127.0.0.", " ").replace(":7000", "");
             let event = format!("{}{node}", event["type"].as_str().expect("a type"));
             match missing.iter().position(|expected| *expected == event) {
-                Some(index) => drop(missing.remove(index)),
-                None => others.push(event),
+                Some(index) => {
+                    missing.remove(index);
+                }
+                None => other_events.push(event),
             }
         }
-        others
+        other_events
     }
 }
 
-/// An agent that observes the ring, and serves DNS.
-pub(crate) struct Agent {
-    pub(crate) process: Process,
-    api: String,
-    dns: SocketAddr,
+/// A running agent that observes the Cassandra ring and serves its nodes over DNS.
+pub(crate) struct ObservingAgent {
+    pub(crate) process: JsonLinesProcess,
+    api_address: String,
+    dns_address: SocketAddr,
 }
 
-impl Agent {
-    pub(crate) fn start(listen: &str) -> Self {
-        let mut command =
-            tidings(&["agent", "--name", "observer", "--cassandra-seed", SEED, "--cassandra-listen", listen]);
+impl ObservingAgent {
+    pub(crate) fn start(listen_ip: &str) -> Self {
+        let mut command = tidings_command(&[
+            "agent",
+            "--name",
+            "observer",
+            "--cassandra-seed",
+            SEED_IP,
+            "--cassandra-listen",
+            listen_ip,
+        ]);
         for flag in ["--listen", "--api", "--dns"] {
             command.args([flag, "127.0.0.1:0"]);
         }
         command.env("TIDINGS_LOG", "error");
-        let process = Process::spawn(command);
-        let ready = process.lines.recv_timeout(TIMEOUT).expect("the agent starts");
-        let api = ready["api"].as_str().expect("an address").to_owned();
-        let dns = ready["dns"].as_str().expect("an address").parse().expect("an address");
-        Self { process, api, dns }
+        let process = JsonLinesProcess::spawn(command);
+        let ready_line = process.lines.recv_timeout(WAIT_TIMEOUT).expect("the agent starts");
+        let api_address = ready_line["api"].as_str().expect("an address").to_owned();
+        let dns_address = ready_line["dns"].as_str().expect("an address").parse().expect("an address");
+        Self { process, api_address, dns_address }
     }
 
-    /// The numbers of the nodes that DNS returns for the service, in order.
-    pub(crate) fn dns(&self) -> Vec<u8> {
+    /// Returns the sorted numbers of the Cassandra nodes that the agent's DNS server returns for the service.
+    pub(crate) fn nodes_in_dns(&self) -> Vec<u8> {
         let mut dig = Command::new("dig");
-        dig.args([&format!("@{}", self.dns.ip()), "-p", &self.dns.port().to_string(), "+short"]);
+        dig.args([
+            &format!("@{}", self.dns_address.ip()),
+            "-p",
+            &self.dns_address.port().to_string(),
+            "+short",
+        ]);
         let output = dig.arg("cassandra.service.tidings").output().expect("dig is installed");
-        let answer = String::from_utf8_lossy(&output.stdout).into_owned();
-        let addresses: Vec<Ipv4Addr> = answer.lines().map(|line| line.parse().expect("an address")).collect();
-        (1..=u8::MAX).filter(|node| addresses.contains(&ip(*node))).collect()
+        let dig_output = String::from_utf8_lossy(&output.stdout).into_owned();
+        let addresses: Vec<Ipv4Addr> =
+            dig_output.lines().map(|line| line.parse().expect("an address")).collect();
+        (1..=u8::MAX).filter(|node| addresses.contains(&node_ip(*node))).collect()
     }
 
-    /// How many instances are doubtful.
-    pub(crate) fn doubtful(&self) -> usize {
-        let instances = self.json(&["services", "cassandra"]);
+    /// Returns the number of Cassandra instances that the agent marks as doubtful.
+    pub(crate) fn doubtful_instance_count(&self) -> usize {
+        let instances = self.run_json_command(&["services", "cassandra"]);
         instances.as_array().expect("a list").iter().filter(|instance| instance["doubtful"] == true).count()
     }
 
-    /// The problems that `tidings status` reports.
+    /// Returns the problems that `tidings status` reports for this agent.
     pub(crate) fn problems(&self) -> Vec<String> {
-        serde_json::from_value(self.json(&["status"])["reasons"].clone()).expect("a list of sentences")
+        serde_json::from_value(self.run_json_command(&["status"])["reasons"].clone())
+            .expect("a list of sentences")
     }
 
-    fn json(&self, args: &[&str]) -> Value {
-        let output =
-            tidings(args).args(["--api", &self.api, "-o", "json"]).output().expect("the program runs");
+    fn run_json_command(&self, args: &[&str]) -> Value {
+        let output = tidings_command(args)
+            .args(["--api", &self.api_address, "-o", "json"])
+            .output()
+            .expect("the program runs");
         serde_json::from_slice(&output.stdout).expect("JSON")
     }
 }

@@ -1,4 +1,6 @@
-//! Real Cassandra nodes on loopback. Node `K` has the address 127.0.0.K.
+//! Starts and stops real Cassandra nodes on loopback, using `tests/cassandra.sh`.
+//!
+//! Nodes are identified by number, and node `K` has the address 127.0.0.K.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,49 +10,50 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tempfile::TempDir;
 
-use crate::cql::Connection;
+use crate::cql::CqlConnection;
 use crate::{eventually, send_signal};
 
 const MAX_NODES: u8 = 4;
 
-/// The nodes use Cassandra's standard ports, so only one ring can run at a time.
-static PORTS: Mutex<()> = Mutex::new(());
+/// The lock that a ring holds while it exists. The nodes use Cassandra's standard ports, so only one ring can
+/// run at a time.
+static PORTS_LOCK: Mutex<()> = Mutex::new(());
 
-pub(crate) fn ip(node: u8) -> Ipv4Addr {
+pub(crate) fn node_ip(node: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 0, node)
 }
 
-/// The nodes are killed when this is dropped.
-pub(crate) struct Ring {
+/// A cluster of real Cassandra nodes in a temporary directory. The nodes are killed on drop.
+pub(crate) struct CassandraRing {
     directory: TempDir,
-    _ports: MutexGuard<'static, ()>,
+    _ports_guard: MutexGuard<'static, ()>,
 }
 
-impl Ring {
-    /// Returns a ring without nodes.
+impl CassandraRing {
+    /// Creates a ring without nodes, after waiting for any other test's ring to be dropped.
     pub(crate) fn new() -> Self {
-        let ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
-        Self { directory: tempfile::tempdir().expect("a directory"), _ports: ports }
+        let ports_guard = PORTS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        Self { directory: tempfile::tempdir().expect("a directory"), _ports_guard: ports_guard }
     }
 
     /// Starts a node, and waits until it serves clients.
     pub(crate) fn start(&self, node: u8) {
-        self.script(&["start", &node.to_string()], "");
+        self.run_script(&["start", &node.to_string()], "");
     }
 
-    pub(crate) fn start_replacing(&self, node: u8, dead: u8) {
-        self.script(
+    pub(crate) fn start_replacing(&self, node: u8, dead_node: u8) {
+        self.run_script(
             &["start", &node.to_string()],
-            &format!("-Dcassandra.replace_address_first_boot={}", ip(dead)),
+            &format!("-Dcassandra.replace_address_first_boot={}", node_ip(dead_node)),
         );
     }
 
     pub(crate) fn nodetool(&self, node: u8, args: &[&str]) -> String {
-        self.script(&[&["tool", &node.to_string()], args].concat(), "")
+        self.run_script(&[&["tool", &node.to_string()], args].concat(), "")
     }
 
-    pub(crate) fn cql(&self, node: u8) -> Connection {
-        Connection::open(SocketAddr::from((ip(node), 9042)))
+    pub(crate) fn connect_cql(&self, node: u8) -> CqlConnection {
+        CqlConnection::open(SocketAddr::from((node_ip(node), 9042)))
     }
 
     pub(crate) fn signal(&self, nodes: &[u8], signal: &str) {
@@ -65,13 +68,15 @@ impl Ring {
         for node in nodes {
             let Some(pid) = self.pid(*node) else { continue };
             // A zombie has an empty command line.
-            let is_running = || fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
+            let is_running = || {
+                fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|command_line| !command_line.is_empty())
+            };
             eventually("the node exits", false, is_running);
             fs::remove_file(self.directory.path().join(format!("{node}/pid"))).expect("the file exists");
         }
     }
 
-    pub(crate) fn log(&self, node: u8) -> String {
+    pub(crate) fn read_log(&self, node: u8) -> String {
         fs::read_to_string(self.directory.path().join(format!("{node}/log"))).expect("the node has a log")
     }
 
@@ -79,7 +84,7 @@ impl Ring {
         fs::read_to_string(self.directory.path().join(format!("{node}/pid"))).ok()?.trim().parse().ok()
     }
 
-    fn script(&self, args: &[&str], java_options: &str) -> String {
+    fn run_script(&self, args: &[&str], java_options: &str) -> String {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cassandra.sh");
         let mut command = Command::new("bash");
         command.arg(script).arg(self.directory.path()).args(args).env("OPTIONS", java_options);
@@ -90,7 +95,7 @@ impl Ring {
     }
 }
 
-impl Drop for Ring {
+impl Drop for CassandraRing {
     fn drop(&mut self) {
         self.stop(&Vec::from_iter(1..=MAX_NODES), "KILL");
     }

@@ -1,4 +1,6 @@
-//! The measurements of a run as JSON. `null` means that something did not happen or was not measured.
+//! Converts the measurements of a simulated run to the JSON that `tidings sim run` prints.
+//!
+//! `null` means that something did not happen or was not measured.
 
 use std::time::Duration;
 
@@ -8,27 +10,30 @@ use tidings_sim::scenario::{CrashDetection, Disturbance, Measurements, RequestRe
 
 use super::summary::message_counts;
 
-pub(super) fn measurements_json(measured: &Measurements) -> Value {
-    let convergence = measured.convergence.map(
+pub(super) fn measurements_json(measurements: &Measurements) -> Value {
+    let convergence = measurements.convergence.map(
         |convergence| json!({ "after": disturbance_name(convergence.after), "took_ms": to_millis(convergence.took) }),
     );
-    let islands: Vec<Vec<_>> =
-        measured.islands.iter().map(|island| island.iter().map(|place| place.0).collect()).collect();
+    let islands: Vec<Vec<_>> = measurements
+        .islands
+        .iter()
+        .map(|island| island.iter().map(|node_index| node_index.0).collect())
+        .collect();
     json!({
         "convergence": convergence,
         "islands": islands,
-        "running": measured.running,
-        "writes": measured.writes.iter().map(write_spread_json).collect::<Vec<_>>(),
-        "requests": measured.requests.iter().map(request_result_json).collect::<Vec<_>>(),
-        "crashes": measured.crashes.iter().map(crash_detection_json).collect::<Vec<_>>(),
-        "marked_while_running": measured.marked_while_running,
-        "traffic": traffic_json(&measured.traffic),
-        "at_rest": measured.at_rest.as_ref().map(traffic_json),
+        "running": measurements.running,
+        "writes": measurements.writes.iter().map(write_spread_json).collect::<Vec<_>>(),
+        "requests": measurements.requests.iter().map(request_result_json).collect::<Vec<_>>(),
+        "crashes": measurements.crashes.iter().map(crash_detection_json).collect::<Vec<_>>(),
+        "marked_while_running": measurements.marked_while_running,
+        "traffic": traffic_json(&measurements.traffic),
+        "at_rest": measurements.at_rest.as_ref().map(traffic_json),
     })
 }
 
-fn to_millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn to_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn disturbance_name(disturbance: Disturbance) -> &'static str {
@@ -57,7 +62,7 @@ fn write_spread_json(write: &WriteSpread) -> Value {
 }
 
 fn request_result_json(request: &RequestResult) -> Value {
-    let result = request.answer.as_ref().map(|answer| match answer {
+    let result = request.answer.as_ref().map(|outcome| match outcome {
         Ok(RequestOutcome::Applied(_)) => "granted",
         Ok(RequestOutcome::Conflict(_)) => "conflict",
         Ok(RequestOutcome::NotAllowed) => "not_allowed",

@@ -1,10 +1,12 @@
-//! The result of a run in plain sentences, one per line.
+//! Summarises the result of `tidings sim run` in plain sentences, one per line.
+//!
+//! The first paragraph covers convergence, writes, change requests and crashes. The second covers traffic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_api::text::{escape_for_terminal, format_count};
-use tidings_core::{RequestOutcome as Answer, UnansweredReason};
+use tidings_core::{RequestOutcome, UnansweredReason};
 use tidings_sim::NodeIndex;
 use tidings_sim::checker::Promise;
 use tidings_sim::scenario::{
@@ -13,72 +15,77 @@ use tidings_sim::scenario::{
 
 use crate::sim::join_with_and;
 
-/// Up to this many writes, requests, crashes or islands are described one by one. More are summarised.
+/// The maximum number of writes, requests, crashes or islands (disconnected groups of nodes) that are
+/// described individually. Larger numbers are summarised.
 const MAX_ITEMS_LISTED: usize = 3;
 
-/// The first paragraph of the report: what happened to the cluster.
+/// Returns the sentences that describe what happened to the cluster, which form the report's first paragraph.
 pub(super) fn summarise_outcome(
     scenario: &Scenario,
     outcome: &Outcome,
-    measured: &Measurements,
+    measurements: &Measurements,
 ) -> Vec<String> {
-    let mut lines = vec![describe_convergence(outcome, measured)];
-    lines.extend(describe_islands(&measured.islands));
-    lines.extend(describe_writes(&measured.writes, scenario.interval));
+    let mut lines = vec![describe_convergence(outcome, measurements)];
+    lines.extend(describe_islands(&measurements.islands));
+    lines.extend(describe_writes(&measurements.writes, scenario.interval));
     // The traffic during a write only shows its cost if little else is going on.
-    if let ([write], [], []) = (&measured.writes[..], &measured.requests[..], &measured.crashes[..]) {
+    if let ([write], [], []) =
+        (&measurements.writes[..], &measurements.requests[..], &measurements.crashes[..])
+    {
         lines.extend(write.traffic.as_ref().map(describe_traffic_during_write));
     }
-    lines.extend(describe_requests(&measured.requests));
-    lines.extend(describe_crashes(&measured.crashes));
-    match measured.marked_while_running {
-        0 if measured.crashes.is_empty() => {}
+    lines.extend(describe_requests(&measurements.requests));
+    lines.extend(describe_crashes(&measurements.crashes));
+    match measurements.marked_while_running {
+        0 if measurements.crashes.is_empty() => {}
         0 => lines.push("No running node was marked as unreachable.".to_owned()),
         1 => lines.push("1 running node was marked as unreachable at some point.".to_owned()),
-        marked => lines.push(format!("{marked} running nodes were marked as unreachable at some point.")),
+        marked_count => {
+            lines.push(format!("{marked_count} running nodes were marked as unreachable at some point."));
+        }
     }
     lines
 }
 
-/// The second paragraph of the report: what the nodes sent.
-pub(super) fn summarise_traffic(measured: &Measurements) -> Vec<String> {
-    let total = &measured.traffic;
-    let targets = total.targets;
+/// Returns the sentences that describe the nodes' traffic, which form the report's second paragraph.
+pub(super) fn summarise_traffic(measurements: &Measurements) -> Vec<String> {
+    let traffic = &measurements.traffic;
+    let targets = traffic.targets;
     let mut lines = vec![
         format!(
             "Targets: Of {} rounds, {} contacted a live node, {} an unreachable node and {} a seed.",
             targets.rounds, targets.live, targets.unreachable, targets.seed
         ),
-        format!("Messages: The nodes sent {}.", format_message_counts(total)),
+        format!("Messages: The nodes sent {}.", format_message_counts(traffic)),
     ];
     lines.extend(
-        format_rates(total).map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")),
+        format_rates(traffic).map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")),
     );
-    let at_rest = measured.at_rest.as_ref().and_then(format_rates);
+    let idle_rates = measurements.at_rest.as_ref().and_then(format_rates);
     lines.extend(
-        at_rest.map(|rates| format!("At rest: Once nothing changed any more, each node sent {rates}.")),
+        idle_rates.map(|rates| format!("At rest: Once nothing changed any more, each node sent {rates}.")),
     );
     lines
 }
 
-fn describe_convergence(outcome: &Outcome, measured: &Measurements) -> String {
-    if let Some(broken) = &outcome.broken {
-        let stop = format!(
+fn describe_convergence(outcome: &Outcome, measurements: &Measurements) -> String {
+    if let Some(violation) = &outcome.broken {
+        let stop_reason = format!(
             "stopped after {} because promise {} was broken",
-            format_duration(broken.at),
-            broken.promise
+            format_duration(violation.at),
+            violation.promise
         );
-        return if matches!(broken.promise, Promise::L1 | Promise::L2 | Promise::L3) {
-            format!("The cluster did not converge. The run {stop}.")
+        return if matches!(violation.promise, Promise::L1 | Promise::L2 | Promise::L3) {
+            format!("The cluster did not converge. The run {stop_reason}.")
         } else {
-            format!("The run {stop}.")
+            format!("The run {stop_reason}.")
         };
     }
-    let cluster = format!("The cluster of {}", format_count(measured.running, "node"));
-    let Some(convergence) = measured.convergence else {
-        return match measured.running {
+    let subject = format!("The cluster of {}", format_count(measurements.running, "node"));
+    let Some(convergence) = measurements.convergence else {
+        return match measurements.running {
             0 => "No node was running at the end.".to_owned(),
-            _ => format!("{cluster} did not converge, although the network was working at the end."),
+            _ => format!("{subject} did not converge, although the network was working at the end."),
         };
     };
     let event = match convergence.after {
@@ -91,30 +98,30 @@ fn describe_convergence(outcome: &Outcome, measured: &Measurements) -> String {
         _ => "the last change",
     };
     if convergence.took.is_zero() {
-        format!("{cluster} was already in agreement right after {event}.")
+        format!("{subject} was already in agreement right after {event}.")
     } else {
-        format!("{cluster} converged {} after {event}.", format_duration(convergence.took))
+        format!("{subject} converged {} after {event}.", format_duration(convergence.took))
     }
 }
 
 fn describe_islands(islands: &[Vec<NodeIndex>]) -> Option<String> {
-    let members = |island: &Vec<NodeIndex>| {
+    let describe_members = |island: &Vec<NodeIndex>| {
         let mut names: Vec<_> =
-            island.iter().take(MAX_ITEMS_LISTED).map(|place| place.0.to_string()).collect();
+            island.iter().take(MAX_ITEMS_LISTED).map(|node_index| node_index.0.to_string()).collect();
         if island.len() > MAX_ITEMS_LISTED {
             names.push(format!("{} more", island.len() - MAX_ITEMS_LISTED));
         }
         format!("{} {}", if island.len() == 1 { "node" } else { "nodes" }, join_with_and(&names))
     };
-    let mut listed: Vec<_> = islands.iter().take(MAX_ITEMS_LISTED).map(members).collect();
+    let mut descriptions: Vec<_> = islands.iter().take(MAX_ITEMS_LISTED).map(describe_members).collect();
     if islands.len() > MAX_ITEMS_LISTED {
-        listed.push(format!("{} more", islands.len() - MAX_ITEMS_LISTED));
+        descriptions.push(format!("{} more", islands.len() - MAX_ITEMS_LISTED));
     }
     (!islands.is_empty()).then(|| {
         format!(
             "It remains split into {} islands that do not know each other: {}.",
             islands.len(),
-            listed.join("; ")
+            descriptions.join("; ")
         )
     })
 }
@@ -124,13 +131,14 @@ fn describe_writes(writes: &[WriteSpread], interval: Duration) -> Vec<String> {
     if writes.len() <= MAX_ITEMS_LISTED {
         lines.extend(writes.iter().map(|write| describe_write(write, interval)));
     } else {
-        let times: Vec<_> = writes.iter().filter_map(|write| write.took).collect();
-        let share = format!("Of {} writes, {} reached all other running nodes", writes.len(), times.len());
-        lines.push(match times.iter().max() {
+        let durations: Vec<_> = writes.iter().filter_map(|write| write.took).collect();
+        let overview =
+            format!("Of {} writes, {} reached all other running nodes", writes.len(), durations.len());
+        lines.push(match durations.iter().max() {
             Some(&slowest) => {
-                format!("{share}. The slowest took {}.", format_duration_with_intervals(slowest, interval))
+                format!("{overview}. The slowest took {}.", format_duration_with_intervals(slowest, interval))
             }
-            None => format!("{share}."),
+            None => format!("{overview}."),
         });
     }
     let by_rumor: usize = writes.iter().map(|write| write.by_rumor).sum();
@@ -154,20 +162,20 @@ fn describe_traffic_during_write(traffic: &Traffic) -> String {
 
 fn describe_write(write: &WriteSpread, interval: Duration) -> String {
     let subject = format!("Node {}'s write of \"{}\"", write.owner.0, escape_for_terminal(&write.key));
-    let reached = write.by_rumor + write.by_anti_entropy;
+    let reached_count = write.by_rumor + write.by_anti_entropy;
     match write.took {
-        Some(took) => {
+        Some(duration) => {
             format!(
                 "{subject} reached {} in {}.",
-                format_all_others(reached),
-                format_duration_with_intervals(took, interval)
+                format_all_others(reached_count),
+                format_duration_with_intervals(duration, interval)
             )
         }
         None if write.missing == 0 => format!("{subject} had no other running node to reach."),
         None => {
             format!(
-                "{subject} reached only {reached} of {}.",
-                format_count(reached + write.missing, "other node")
+                "{subject} reached only {reached_count} of {}.",
+                format_count(reached_count + write.missing, "other node")
             )
         }
     }
@@ -186,24 +194,26 @@ fn describe_requests(requests: &[RequestResult]) -> Vec<String> {
         };
         return requests.iter().map(describe).collect();
     }
-    let mut tally = BTreeMap::<_, usize>::new();
+    let mut counts_by_result = BTreeMap::<_, usize>::new();
     for request in requests {
-        *tally.entry(describe_request_result(request)).or_default() += 1;
+        *counts_by_result.entry(describe_request_result(request)).or_default() += 1;
     }
-    let describe = |(result, number): (&str, usize)| {
-        let result = if number == 1 { result.to_owned() } else { result.replacen("was ", "were ", 1) };
-        format!("{number} of {} change requests {result}.", requests.len())
+    let describe = |(result, count): (&str, usize)| {
+        let result = if count == 1 { result.to_owned() } else { result.replacen("was ", "were ", 1) };
+        format!("{count} of {} change requests {result}.", requests.len())
     };
-    tally.into_iter().map(describe).collect()
+    counts_by_result.into_iter().map(describe).collect()
 }
 
 fn describe_request_result(request: &RequestResult) -> &'static str {
     match &request.answer {
-        Some(Ok(Answer::Applied(_))) => "was granted",
-        Some(Ok(Answer::Conflict(_))) => "was refused for being based on a stale version",
-        Some(Ok(Answer::NotAllowed)) => "was refused because the owner allows no requests for the key",
-        Some(Ok(Answer::Absent)) => "was refused because the key did not exist",
-        Some(Ok(Answer::Refused(_))) => "was refused by the owner",
+        Some(Ok(RequestOutcome::Applied(_))) => "was granted",
+        Some(Ok(RequestOutcome::Conflict(_))) => "was refused for being based on a stale version",
+        Some(Ok(RequestOutcome::NotAllowed)) => {
+            "was refused because the owner allows no requests for the key"
+        }
+        Some(Ok(RequestOutcome::Absent)) => "was refused because the key did not exist",
+        Some(Ok(RequestOutcome::Refused(_))) => "was refused by the owner",
         Some(Err(UnansweredReason::Late)) => "timed out",
         Some(Err(UnansweredReason::Left)) => "was withdrawn because the requester left",
         Some(Err(UnansweredReason::Unsaved)) => "could not be saved by the requester",
@@ -215,50 +225,50 @@ fn describe_crashes(crashes: &[CrashDetection]) -> Vec<String> {
     if crashes.len() <= MAX_ITEMS_LISTED {
         return crashes.iter().map(describe_crash).collect();
     }
-    let times: Vec<_> = crashes.iter().filter_map(|crash| crash.took).collect();
-    let share = format!(
+    let durations: Vec<_> = crashes.iter().filter_map(|crash| crash.took).collect();
+    let overview = format!(
         "Of {} crashes, {} lasted long enough for all other nodes to detect",
         crashes.len(),
-        times.len()
+        durations.len()
     );
-    vec![match times.iter().max() {
-        Some(&slowest) => format!("{share}. The slowest took {}.", format_duration(slowest)),
-        None => format!("{share}."),
+    vec![match durations.iter().max() {
+        Some(&slowest) => format!("{overview}. The slowest took {}.", format_duration(slowest)),
+        None => format!("{overview}."),
     }]
 }
 
 fn describe_crash(crash: &CrashDetection) -> String {
     let subject = format!("Node {} crashed, and", crash.node.0);
     match (crash.took, crash.detected_by) {
-        (Some(took), nodes) => {
+        (Some(duration), node_count) => {
             format!(
                 "{subject} {} marked it as unreachable within {}.",
-                format_all_others(nodes),
-                format_duration(took)
+                format_all_others(node_count),
+                format_duration(duration)
             )
         }
         (None, 0) => format!("{subject} no node marked it as unreachable while it was down."),
-        (None, nodes) => {
+        (None, node_count) => {
             format!(
                 "{subject} only {} marked it as unreachable while it was down.",
-                format_count(nodes, "node")
+                format_count(node_count, "node")
             )
         }
     }
 }
 
-fn format_all_others(nodes: usize) -> String {
-    match nodes {
+fn format_all_others(node_count: usize) -> String {
+    match node_count {
         1 => "the other node".to_owned(),
         2 => "both other nodes".to_owned(),
-        _ => format!("all {nodes} other nodes"),
+        _ => format!("all {node_count} other nodes"),
     }
 }
 
-/// The datagrams by kind, under the names that PROTOCOL.md uses.
+/// Returns the number of datagrams sent of each message kind, under the names that PROTOCOL.md uses.
 pub(super) fn message_counts(traffic: &Traffic) -> [(&'static str, u64); 8] {
     let counts = traffic.counts;
-    let gossip = counts.syns + counts.acks + counts.ack2s + counts.pushes + counts.rumors + counts.asks;
+    let gossip_count = counts.syns + counts.acks + counts.ack2s + counts.pushes + counts.rumors + counts.asks;
     [
         ("PUSH", counts.pushes),
         ("PULL", traffic.pulls),
@@ -267,13 +277,13 @@ pub(super) fn message_counts(traffic: &Traffic) -> [(&'static str, u64); 8] {
         ("ACK2", counts.ack2s),
         ("RUMOR", counts.rumors),
         ("ASK", counts.asks),
-        ("other", counts.messages() - gossip),
+        ("other", counts.messages() - gossip_count),
     ]
 }
 
 fn format_message_counts(traffic: &Traffic) -> String {
-    let sent = message_counts(traffic).into_iter().filter(|(_, count)| *count > 0);
-    let kinds: Vec<_> = sent.map(|(kind, count)| format!("{count} {kind}")).collect();
+    let nonzero_counts = message_counts(traffic).into_iter().filter(|(_, count)| *count > 0);
+    let kinds: Vec<_> = nonzero_counts.map(|(kind, count)| format!("{count} {kind}")).collect();
     match traffic.counts.messages() {
         0 => "no messages".to_owned(),
         1 => format!("{} message", join_with_and(&kinds)),
@@ -287,16 +297,16 @@ fn format_rates(traffic: &Traffic) -> Option<String> {
     Some(format!("{messages:.1} messages and {bytes:.0} bytes per second"))
 }
 
-fn format_duration(time: Duration) -> String {
-    match time.as_millis() {
+fn format_duration(duration: Duration) -> String {
+    match duration.as_millis() {
         0 => "less than 1 ms".to_owned(),
         millis @ 1..1_000 => format!("{millis} ms"),
-        _ => format!("{:.1} s", time.as_secs_f64()),
+        _ => format!("{:.1} s", duration.as_secs_f64()),
     }
 }
 
-fn format_duration_with_intervals(took: Duration, interval: Duration) -> String {
-    let intervals = took.div_duration_f64(interval);
+fn format_duration_with_intervals(duration: Duration, interval: Duration) -> String {
+    let intervals = duration.div_duration_f64(interval);
     let decimals = if intervals < 1.0 { 2 } else { 1 };
-    format!("{} ({intervals:.decimals$} gossip intervals)", format_duration(took))
+    format!("{} ({intervals:.decimals$} gossip intervals)", format_duration(duration))
 }

@@ -1,11 +1,22 @@
-//! Earlier names of methods. They are hidden from the documentation, and forward to the current names.
+//! The names of earlier releases, so that existing programs keep compiling.
+//!
+//! Everything here is hidden from the documentation. The crate root re-exports the aliases, and each method
+//! forwards to its current name.
 
-use crate::*;
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
+
+use serde_json::Value;
 use tidings_services::Registration;
+
+use crate::{ApiRequest, Check, Directory, Instance, ReadRequest, RequestError, Status};
+
+pub use crate::{
+    ApiRequest as Asked, CheckKind as Kind, HttpCheckRequest as Request, ReadRequest as Question,
+    RequestError as Refusal, WatchScope as Subject, WriteRequest as Change,
+    parse_check_service_id as service_of,
+};
 
 #[doc(hidden)]
 impl Status {

@@ -23,10 +23,5 @@ pub use error::RequestError;
 pub use instance::{Instance, parse_check_service_id};
 pub use request::{ApiRequest, ReadRequest, WriteRequest};
 
-// Names from earlier releases, kept so that existing code still compiles.
 #[doc(hidden)]
-pub use {
-    ApiRequest as Asked, CheckKind as Kind, HttpCheckRequest as Request, ReadRequest as Question,
-    RequestError as Refusal, WatchScope as Subject, WriteRequest as Change,
-    parse_check_service_id as service_of,
-};
+pub use compat::*;

@@ -1,130 +1,142 @@
-//! Clusters of agents: writes spread, crashes are seen, restarts and departures are told apart.
+//! Tests clusters of several agents: replication of writes, failure detection, restarts and graceful leaves.
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, look_again, reserved};
+use crate::harness::{Agent, reserve_address, sleep_between_polls};
 
-/// Agents that all know each other; the first is the seed. The last has a data directory.
-fn cluster(agents: usize, data: &TempDir) -> Vec<Agent> {
-    let mut all = vec![Agent::start("node-1", &[])];
-    for number in 2..=agents {
-        let dir = data.path().to_str().expect("a path in UTF-8");
-        let data: &[&str] = if number == agents { &["--data-dir", dir] } else { &[] };
-        all.push(Agent::join(&format!("node-{number}"), &all[0], data));
+/// Starts `size` agents and waits until they all know each other. The first agent is the seed, and the last
+/// one uses `data_dir`.
+fn start_cluster(size: usize, data_dir: &TempDir) -> Vec<Agent> {
+    let mut agents = vec![Agent::start("node-1", &[])];
+    for number in 2..=size {
+        let dir = data_dir.path().to_str().expect("a path in UTF-8");
+        let flags: &[&str] = if number == size { &["--data-dir", dir] } else { &[] };
+        agents.push(Agent::join(&format!("node-{number}"), &agents[0], flags));
     }
-    all.iter().for_each(|agent| agent.wait_for_members(agents));
-    all
+    for agent in &agents {
+        agent.wait_for_members(size);
+    }
+    agents
 }
 
 #[test]
-fn a_write_on_one_agent_is_read_on_all() {
-    let data = TempDir::new().expect("a directory");
-    let all = cluster(5, &data);
-    all[2].ok(&["set", "service/web", "10.0.0.3:8080"]);
-    for agent in &all {
+fn write_on_one_agent_reaches_all_agents() {
+    let data_dir = TempDir::new().expect("a directory");
+    let agents = start_cluster(5, &data_dir);
+    agents[2].run_ok(&["set", "service/web", "10.0.0.3:8080"]);
+    for agent in &agents {
         agent.wait_for_key("node-3/service/web=10.0.0.3:8080");
-        assert_eq!(agent.ok(&["get", "node-3", "service/web"]), "10.0.0.3:8080");
+        assert_eq!(agent.run_ok(&["get", "node-3", "service/web"]), "10.0.0.3:8080");
     }
-    all[2].ok(&["delete", "service/web"]);
-    all[2].ok(&["set", "after", "the delete"]);
-    for agent in &all {
+    agents[2].run_ok(&["delete", "service/web"]);
+    agents[2].run_ok(&["set", "after", "the delete"]);
+    for agent in &agents {
         agent.wait_for_key("node-3/after=the delete");
-        assert_eq!(agent.run(&["get", "node-3", "service/web"]).code, Some(1));
-        agent.ok(&["wait", "--converged", "--members", "5"]);
+        assert_eq!(agent.run(&["get", "node-3", "service/web"]).exit_code, Some(1));
+        agent.run_ok(&["wait", "--converged", "--members", "5"]);
     }
-    let digests: Vec<_> = all.iter().map(|agent| agent.json(&["status"])["digest"].clone()).collect();
+    let digests: Vec<_> = agents.iter().map(|agent| agent.run_json(&["status"])["digest"].clone()).collect();
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 }
 
 #[test]
-fn a_crash_is_seen_and_a_restart_is_a_new_life_with_the_old_keys() {
-    let data = TempDir::new().expect("a directory");
-    let mut all = cluster(5, &data);
-    let victim = all.pop().expect("five agents");
-    victim.ok(&["set", "kept", "on disk"]);
-    all.iter().for_each(|agent| agent.wait_for_key("node-5/kept=on disk"));
-    let before = victim.member("node-5")["generation"].as_u64().expect("a number");
+fn crash_is_detected_and_restart_keeps_the_keys_in_a_new_generation() {
+    let data_dir = TempDir::new().expect("a directory");
+    let mut agents = start_cluster(5, &data_dir);
+    let victim = agents.pop().expect("five agents");
+    victim.run_ok(&["set", "kept", "on disk"]);
+    for agent in &agents {
+        agent.wait_for_key("node-5/kept=on disk");
+    }
+    let old_generation = victim.member("node-5")["generation"].as_u64().expect("a number");
 
     victim.signal("KILL");
     drop(victim);
-    for agent in &all {
+    for agent in &agents {
         agent.wait_for_members(4);
         let member = agent.member("node-5");
         assert_eq!(member["state"], "unreachable");
-        // It may be less than the threshold: what other nodes tell counts as well.
+        // Phi may be below the threshold, because evidence from other nodes counts as well.
         assert!(member["phi"].as_f64().expect("a number") > 0.0, "{member}");
-        assert_eq!(agent.ok(&["get", "node-5", "kept"]), "on disk");
+        assert_eq!(agent.run_ok(&["get", "node-5", "kept"]), "on disk");
     }
-    assert!(all[0].ok(&["members"]).contains("4 live · 1 unreachable · 0 departed, as seen by node-1"));
+    assert!(
+        agents[0].run_ok(&["members"]).contains("4 live · 1 unreachable · 0 departed, as seen by node-1")
+    );
 
-    let dir = data.path().to_str().expect("a path in UTF-8");
-    let back = Agent::join("node-5", &all[0], &["--data-dir", dir]);
-    assert_eq!(back.ok(&["get", "@self", "kept"]), "on disk");
-    for agent in all.iter().chain([&back]) {
+    let dir = data_dir.path().to_str().expect("a path in UTF-8");
+    let restarted_agent = Agent::join("node-5", &agents[0], &["--data-dir", dir]);
+    assert_eq!(restarted_agent.run_ok(&["get", "@self", "kept"]), "on disk");
+    for agent in agents.iter().chain([&restarted_agent]) {
         agent.wait_for_members(5);
-        assert!(agent.member("node-5")["generation"].as_u64().expect("a number") > before);
+        assert!(agent.member("node-5")["generation"].as_u64().expect("a number") > old_generation);
         agent.wait_for_key("node-5/kept=on disk");
     }
 }
 
 #[test]
-fn a_departure_is_told_apart_from_a_crash() {
-    let data = TempDir::new().expect("a directory");
-    let mut all = cluster(3, &data);
-    let mut leaver = all.pop().expect("three agents");
-    assert_eq!(leaver.json(&["leave"]), serde_json::json!({"name": "node-3", "state": "departed"}));
-    assert_eq!(leaver.ended().code(), Some(0));
-    for agent in &all {
+fn node_that_leaves_is_departed_rather_than_unreachable() {
+    let data_dir = TempDir::new().expect("a directory");
+    let mut agents = start_cluster(3, &data_dir);
+    let mut leaving_agent = agents.pop().expect("three agents");
+    assert_eq!(
+        leaving_agent.run_json(&["leave"]),
+        serde_json::json!({"name": "node-3", "state": "departed"})
+    );
+    assert_eq!(leaving_agent.wait_for_exit().code(), Some(0));
+    for agent in &agents {
         agent.wait_for_members(2);
         assert_eq!(agent.member("node-3")["state"], "departed");
-        assert_eq!(agent.json(&["status"])["departed"], 1);
+        assert_eq!(agent.run_json(&["status"])["departed"], 1);
     }
 }
 
 #[test]
-fn the_signals_of_the_shell_and_of_init_leave_politely() {
+fn sigterm_and_sigint_cause_a_graceful_leave() {
     for signal in ["TERM", "INT"] {
-        let stays = Agent::start("stays", &[]);
-        let mut goes = Agent::join("goes", &stays, &[]);
-        stays.wait_for_members(2);
-        goes.signal(signal);
-        assert_eq!(goes.ended().code(), Some(0), "SIG{signal}");
-        stays.wait_for_members(1);
-        assert_eq!(stays.member("goes")["state"], "departed", "SIG{signal}");
+        let remaining_agent = Agent::start("stays", &[]);
+        let mut leaving_agent = Agent::join("goes", &remaining_agent, &[]);
+        remaining_agent.wait_for_members(2);
+        leaving_agent.signal(signal);
+        assert_eq!(leaving_agent.wait_for_exit().code(), Some(0), "SIG{signal}");
+        remaining_agent.wait_for_members(1);
+        assert_eq!(remaining_agent.member("goes")["state"], "departed", "SIG{signal}");
     }
 }
 
-/// Terminals and supervisors signal twice. The one that might confirm the departure is gone, so that there is time for it.
+/// Terminals and supervisors often send a signal twice. The only peer that could confirm the leave is killed
+/// first, so the leave lasts long enough for further signals to arrive.
 #[test]
-fn a_second_signal_changes_nothing_and_the_log_says_if_nobody_confirmed() {
+fn repeated_signals_are_ignored_and_an_unconfirmed_leave_is_logged() {
     let dir = tempfile::tempdir().expect("a directory");
-    let log = dir.path().join("log");
-    let mut gone = Agent::start("gone", &[]);
-    let seed = gone.gossip.to_string();
-    let mut goes = Agent::start_logged("goes", &["--seed", &seed], &log);
-    goes.wait_for_members(2);
-    gone.signal("KILL");
-    gone.ended();
-    goes.signal("INT");
-    let said = |what: &str| std::fs::read_to_string(&log).expect("a log").contains(what);
-    while !said("asked to stop") {
-        look_again();
+    let log_path = dir.path().join("log");
+    let mut crashed_agent = Agent::start("gone", &[]);
+    let seed = crashed_agent.gossip_address.to_string();
+    let mut leaving_agent = Agent::start_with_log_file("goes", &["--seed", &seed], &log_path);
+    leaving_agent.wait_for_members(2);
+    crashed_agent.signal("KILL");
+    crashed_agent.wait_for_exit();
+    leaving_agent.signal("INT");
+    let log_contains = |text: &str| std::fs::read_to_string(&log_path).expect("a log").contains(text);
+    while !log_contains("asked to stop") {
+        sleep_between_polls();
     }
-    goes.signal("INT");
-    goes.signal("TERM");
-    assert_eq!(goes.ended().code(), Some(0));
-    assert!(said("nobody confirmed the departure") && said("left"));
+    leaving_agent.signal("INT");
+    leaving_agent.signal("TERM");
+    assert_eq!(leaving_agent.wait_for_exit().code(), Some(0));
+    assert!(log_contains("nobody confirmed the departure") && log_contains("left"));
 }
 
-/// Newcomers see each other at once, but are ready only after they have searched for an informed node.
+/// New nodes see each other at once, but become ready only after they have searched for a node that has
+/// already joined.
 #[test]
-fn lookups_work_once_wait_has_counted_the_nodes_of_a_cold_start() {
-    let addresses = [reserved(), reserved()].map(|address| address.to_string());
+fn agent_is_ready_once_wait_at_least_returns_after_a_cold_start() {
+    let addresses = [reserve_address(), reserve_address()].map(|address| address.to_string());
     let start = |name, listen| {
         Agent::start(name, &["--listen", listen, "--seed", &addresses[0], "--seed", &addresses[1]])
     };
-    let first = start("a", &addresses[0]);
-    let _second = start("b", &addresses[1]);
-    first.ok(&["wait", "--at-least", "2"]);
-    assert_eq!(first.http("GET", "/readyz", b"").status, 200);
+    let first_agent = start("a", &addresses[0]);
+    let _second_agent = start("b", &addresses[1]);
+    first_agent.run_ok(&["wait", "--at-least", "2"]);
+    assert_eq!(first_agent.request("GET", "/readyz", b"").status, 200);
 }

@@ -1,41 +1,43 @@
-//! The configuration of an agent: which layer counts, what is refused, what is shown.
+//! Tests the agent's configuration: the precedence of flags, environment variables and the file, the errors
+//! for invalid settings, and the output of `tidings config show`.
 
 use std::fs;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Done, fail_to_start, run, tidings};
+use crate::harness::{Agent, CommandOutput, fail_to_start, run, tidings_command};
 
-/// A configuration file, gone when dropped.
-struct File {
+/// A temporary configuration file, which is deleted on drop.
+struct ConfigFile {
     _dir: TempDir,
     path: String,
 }
 
-impl File {
+impl ConfigFile {
     fn new(text: &str) -> Self {
         let dir = TempDir::new().expect("a directory");
         let path = dir.path().join("tidings.toml").to_str().expect("a path in UTF-8").to_owned();
-        fs::write(&path, text).expect("the directory takes a file");
+        fs::write(&path, text).expect("the file is written");
         Self { _dir: dir, path }
     }
 
     /// Runs `config show` with this file.
-    fn show(&self, args: &[&str], environment: &[(&str, &str)]) -> Done {
-        show(&[&["--config", &self.path], args].concat(), environment)
+    fn show_config(&self, args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
+        show_config(&[&["--config", &self.path], args].concat(), environment)
     }
 
-    /// Where the setting in a line of this file comes from.
-    fn line(&self, line: usize) -> String {
-        format!("file {}:{line}", self.path)
+    /// Returns the origin that `config show` prints for a setting on the given line of this file.
+    fn line(&self, origin_of_line: usize) -> String {
+        format!("file {}:{origin_of_line}", self.path)
     }
 }
 
-fn show(args: &[&str], environment: &[(&str, &str)]) -> Done {
+/// Runs `tidings config show` with these arguments and environment variables.
+fn show_config(args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
     let environment = environment.iter().copied();
-    // The harness chooses what is logged, and the cluster.
-    tidings()
+    // The harness sets the log level and the cluster name, which would hide their defaults.
+    tidings_command()
         .env_remove("TIDINGS_LOG")
         .env_remove("TIDINGS_CLUSTER")
         .args(["config", "show"])
@@ -46,47 +48,54 @@ fn show(args: &[&str], environment: &[(&str, &str)]) -> Done {
         .into()
 }
 
-/// The rows of `config show -o json`, as (value, from) of a key.
-fn shown(done: &Done, key: &str) -> (Value, String) {
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    let rows: Vec<Value> = serde_json::from_str(&done.out).expect("an array");
-    let row = rows.iter().find(|row| row["key"] == key).unwrap_or_else(|| panic!("no {key} in {}", done.out));
+/// Returns the value of the setting `key`, and where it came from, in the output of `config show -o json`.
+fn value_and_origin(output: &CommandOutput, key: &str) -> (Value, String) {
+    assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+    let rows: Vec<Value> = serde_json::from_str(&output.stdout).expect("an array");
+    let row =
+        rows.iter().find(|row| row["key"] == key).unwrap_or_else(|| panic!("no {key} in {}", output.stdout));
     (row["value"].clone(), row["from"].as_str().expect("text").to_owned())
 }
 
 #[test]
-fn each_layer_overrides_the_next() {
-    let file = File::new("name = \"file\"\ninterval = \"2m\"\nseed = [\"a:1\", \"b:2\"]\nfanout = 3\n");
+fn flags_override_environment_which_overrides_file_and_defaults() {
+    let file = ConfigFile::new("name = \"file\"\ninterval = \"2m\"\nseed = [\"a:1\", \"b:2\"]\nfanout = 3\n");
     let environment =
         [("TIDINGS_INTERVAL", "1500ms"), ("TIDINGS_SEED", "c:3, d:4"), ("TIDINGS_DATA_DIR", "")];
-    let json = ["-o", "json"];
+    let json_flags = ["-o", "json"];
 
-    let all = file.show(
-        &[&json[..], &["--interval", "100ms", "--seed", "e:5", "--seed", "f:6"]].concat(),
+    let all_layers = file.show_config(
+        &[&json_flags[..], &["--interval", "100ms", "--seed", "e:5", "--seed", "f:6"]].concat(),
         &environment,
     );
-    assert_eq!(shown(&all, "interval"), (json!("100ms"), "flag --interval".to_owned()));
-    assert_eq!(shown(&all, "seed"), (json!(["e:5", "f:6"]), "flag --seed".to_owned()));
-    let no_flags = file.show(&json, &environment);
-    assert_eq!(shown(&no_flags, "interval"), (json!("1s 500ms"), "environment TIDINGS_INTERVAL".to_owned()));
-    assert_eq!(shown(&no_flags, "seed"), (json!(["c:3", "d:4"]), "environment TIDINGS_SEED".to_owned()));
+    assert_eq!(value_and_origin(&all_layers, "interval"), (json!("100ms"), "flag --interval".to_owned()));
+    assert_eq!(value_and_origin(&all_layers, "seed"), (json!(["e:5", "f:6"]), "flag --seed".to_owned()));
+    let without_flags = file.show_config(&json_flags, &environment);
     assert_eq!(
-        shown(&no_flags, "data_dir"),
+        value_and_origin(&without_flags, "interval"),
+        (json!("1s 500ms"), "environment TIDINGS_INTERVAL".to_owned())
+    );
+    assert_eq!(
+        value_and_origin(&without_flags, "seed"),
+        (json!(["c:3", "d:4"]), "environment TIDINGS_SEED".to_owned())
+    );
+    assert_eq!(
+        value_and_origin(&without_flags, "data_dir"),
         (Value::Null, "default".to_owned()),
         "an empty variable is none"
     );
-    let only_file = file.show(&json, &[]);
-    assert_eq!(shown(&only_file, "interval"), (json!("2m"), file.line(2)));
-    assert_eq!(shown(&only_file, "seed"), (json!(["a:1", "b:2"]), file.line(3)));
-    assert_eq!(shown(&only_file, "fanout"), (json!(3), file.line(4)));
-    let defaults = show(&["--name", "a", "-o", "json"], &[]);
-    assert_eq!(shown(&defaults, "interval"), (json!("1s"), "default".to_owned()));
-    assert_eq!(shown(&defaults, "seed"), (json!([]), "default".to_owned()));
+    let only_file = file.show_config(&json_flags, &[]);
+    assert_eq!(value_and_origin(&only_file, "interval"), (json!("2m"), file.line(2)));
+    assert_eq!(value_and_origin(&only_file, "seed"), (json!(["a:1", "b:2"]), file.line(3)));
+    assert_eq!(value_and_origin(&only_file, "fanout"), (json!(3), file.line(4)));
+    let defaults = show_config(&["--name", "a", "-o", "json"], &[]);
+    assert_eq!(value_and_origin(&defaults, "interval"), (json!("1s"), "default".to_owned()));
+    assert_eq!(value_and_origin(&defaults, "seed"), (json!([]), "default".to_owned()));
 }
 
 #[test]
-fn every_setting_can_be_given_by_every_layer() {
-    let values = [
+fn every_setting_can_come_from_a_flag_a_variable_or_the_file() {
+    let settings = [
         ("name", "api-1"),
         ("listen", "127.0.0.1:1"),
         ("advertise", "127.0.0.1:2"),
@@ -140,35 +149,36 @@ fn every_setting_can_be_given_by_every_layer() {
         ("allow_requests", "config/*"),
     ];
     // Seeds and neighbours exclude each other.
-    for left_out in ["seed", "neighbour"] {
-        let given: Vec<_> = values.into_iter().filter(|(key, _)| *key != left_out).collect();
-        for (layer, done) in by_each_layer(&given) {
-            assert_eq!((done.code, done.err.as_str()), (Some(0), ""));
-            let lines = done.out.lines().skip(1);
+    for omitted_key in ["seed", "neighbour"] {
+        let given_settings: Vec<_> = settings.into_iter().filter(|(key, _)| *key != omitted_key).collect();
+        for (layer, output) in show_config_via_each_layer(&given_settings) {
+            assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""));
+            let lines = output.stdout.lines().skip(1);
             let rows = lines.map(|line| line.split_whitespace().take(3).collect::<Vec<_>>());
-            // Only the file has room for services.
+            // Services can be defined only in the file.
             let rows: Vec<_> = rows.filter(|row| row[0] != "service").collect();
-            let row = |(key, value)| {
-                if key == left_out { vec![key, "-", "default"] } else { vec![key, value, layer] }
+            let expected_row = |(key, value)| {
+                if key == omitted_key { vec![key, "-", "default"] } else { vec![key, value, layer] }
             };
-            assert_eq!(rows, values.into_iter().map(row).collect::<Vec<_>>());
+            assert_eq!(rows, settings.into_iter().map(expected_row).collect::<Vec<_>>());
         }
     }
 }
 
-/// What `config show` says of settings given by flags, by variables and by a file.
-fn by_each_layer(values: &[(&str, &str)]) -> [(&'static str, Done); 3] {
+/// Runs `config show` three times, passing `settings` as flags, as variables and in a file. Returns each
+/// layer's name with its output.
+fn show_config_via_each_layer(settings: &[(&str, &str)]) -> [(&'static str, CommandOutput); 3] {
     let mut flags = vec![];
     let mut variables = vec![];
-    let mut file = String::new();
-    for &(key, value) in values {
+    let mut file_text = String::new();
+    for &(key, value) in settings {
         flags.extend([format!("--{}", key.replace('_', "-")), value.to_owned()]);
         variables.push((format!("TIDINGS_{}", key.to_uppercase()), value.to_owned()));
-        file += &match key {
+        file_text += &match key {
             "seed" | "neighbour" => format!("{key} = [\"{value}\"]\n"),
             "cassandra_seed" => format!("cassandra.seed = [\"{value}\"]\n"),
             _ if key.starts_with("cassandra_") => format!("{} = \"{value}\"\n", key.replace('_', ".")),
-            // A table goes to the end of its file.
+            // A TOML table extends to the end of the file, so this setting must come last.
             "allow_requests" => format!("[requests]\nallow = [\"{value}\"]\n"),
             "fanout" | "patience" | "max_keys" | "rumor_datagrams" | "topic_keys" | "topic_datagrams" => {
                 format!("{key} = {value}\n")
@@ -179,15 +189,15 @@ fn by_each_layer(values: &[(&str, &str)]) -> [(&'static str, Done); 3] {
     let flags: Vec<_> = flags.iter().map(String::as_str).collect();
     let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     [
-        ("flag", show(&flags, &[])),
-        ("environment", show(&[], &variables)),
-        ("file", File::new(&file).show(&[], &[])),
+        ("flag", show_config(&flags, &[])),
+        ("environment", show_config(&[], &variables)),
+        ("file", ConfigFile::new(&file_text).show_config(&[], &[])),
     ]
 }
 
 #[test]
 fn the_table_shows_where_each_value_comes_from() {
-    let done = show(&["--name", "api-1"], &[("TIDINGS_SEED", "a:1,b:2")]);
+    let output = show_config(&["--name", "api-1"], &[("TIDINGS_SEED", "a:1,b:2")]);
     expect_test::expect![[r#"
         KEY                    VALUE               FROM
         name                   api-1               flag --name
@@ -243,111 +253,148 @@ fn the_table_shows_where_each_value_comes_from() {
         log_format             text                default
         allow_requests         -                   default
     "#]]
-    .assert_eq(&done.out);
-    let lines = show(&["--name", "api-1", "-o", "jsonl"], &[]).out;
-    assert_eq!(lines.lines().next(), Some(r#"{"key":"name","value":"api-1","from":"flag --name"}"#));
-    assert_eq!(lines.lines().count(), done.out.lines().count() - 1);
+    .assert_eq(&output.stdout);
+    let jsonl = show_config(&["--name", "api-1", "-o", "jsonl"], &[]).stdout;
+    assert_eq!(jsonl.lines().next(), Some(r#"{"key":"name","value":"api-1","from":"flag --name"}"#));
+    assert_eq!(jsonl.lines().count(), output.stdout.lines().count() - 1);
 }
 
 #[test]
-fn an_agent_runs_by_its_file_and_its_environment() {
-    let file = File::new("cluster = \"blue\"\nmax_keys = 2\nmax_bytes = \"512B\"\nfanout = 99\n");
+fn agent_applies_settings_from_its_config_file() {
+    let file = ConfigFile::new("cluster = \"blue\"\nmax_keys = 2\nmax_bytes = \"512B\"\nfanout = 99\n");
     let script = "unset TIDINGS_CLUSTER; exec \"$0\" \"$@\"";
-    let agent = Agent::start_by(script, "api-1", &["--config", &file.path, "--fanout", "1"]);
-    assert_eq!(agent.fetch("/v1/status")["cluster"], "blue");
-    agent.run(&["set", "k", &"v".repeat(600)]).failed(1, "512");
-    agent.ok(&["set", "a", "1"]);
-    agent.ok(&["set", "b", "2"]);
-    agent.run(&["set", "c", "3"]).failed(1, "2 keys");
+    let agent = Agent::start_via_shell(script, "api-1", &["--config", &file.path, "--fanout", "1"]);
+    assert_eq!(agent.get_json("/v1/status")["cluster"], "blue");
+    agent.run(&["set", "k", &"v".repeat(600)]).assert_failed(1, "512");
+    agent.run_ok(&["set", "a", "1"]);
+    agent.run_ok(&["set", "b", "2"]);
+    agent.run(&["set", "c", "3"]).assert_failed(1, "2 keys");
 }
 
-/// TIDINGS_API names the agent to ask, too: one that can't be served here does not keep the file's from being served.
+/// Clients also use `TIDINGS_API` to find their agent. If the variable holds an address that this machine
+/// cannot listen on, the agent must still serve the address from its file.
 #[test]
-fn the_variable_for_clients_does_not_keep_an_agent_from_serving() {
-    let file = File::new("api = \"127.0.0.1:4\"\n");
-    let show =
-        |environment: &[(&str, &str)]| shown(&file.show(&["--name", "a", "-o", "json"], environment), "api");
-    let variable = |name: &str| format!("environment {name}");
-    assert_eq!(show(&[("TIDINGS_API", "127.0.0.1:5")]), (json!("127.0.0.1:5"), variable("TIDINGS_API")));
-    assert_eq!(show(&[("TIDINGS_API", "http://tidings.example:80")]), (json!("127.0.0.1:4"), file.line(1)));
-    let both = [("TIDINGS_API", "127.0.0.1:5"), ("TIDINGS_API_LISTEN", "127.0.0.1:6")];
-    assert_eq!(show(&both), (json!("127.0.0.1:6"), variable("TIDINGS_API_LISTEN")));
+fn remote_address_in_tidings_api_does_not_override_the_listen_address() {
+    let file = ConfigFile::new("api = \"127.0.0.1:4\"\n");
+    let api_setting = |environment: &[(&str, &str)]| {
+        value_and_origin(&file.show_config(&["--name", "a", "-o", "json"], environment), "api")
+    };
+    let origin_of_variable = |name: &str| format!("environment {name}");
+    assert_eq!(
+        api_setting(&[("TIDINGS_API", "127.0.0.1:5")]),
+        (json!("127.0.0.1:5"), origin_of_variable("TIDINGS_API"))
+    );
+    assert_eq!(
+        api_setting(&[("TIDINGS_API", "http://tidings.example:80")]),
+        (json!("127.0.0.1:4"), file.line(1))
+    );
+    let both_variables = [("TIDINGS_API", "127.0.0.1:5"), ("TIDINGS_API_LISTEN", "127.0.0.1:6")];
+    assert_eq!(
+        api_setting(&both_variables),
+        (json!("127.0.0.1:6"), origin_of_variable("TIDINGS_API_LISTEN"))
+    );
 
-    // It names one of the places that the file gives, and the others are served all the same.
-    let places = File::new("api = [\"127.0.0.1:4\", \"unix:/run/t.sock\"]\n");
-    let shown_places =
-        |api: &str| shown(&places.show(&["--name", "a", "-o", "json"], &[("TIDINGS_API", api)]), "api");
-    let both = json!(["127.0.0.1:4", "unix:/run/t.sock"]);
-    assert_eq!(shown_places("unix:/run/t.sock"), (both, places.line(1)));
-    assert_eq!(shown_places("unix:/run/u.sock"), (json!("unix:/run/u.sock"), variable("TIDINGS_API")));
+    // If the variable names one of the file's endpoints, the agent still serves all of them.
+    let two_endpoint_file = ConfigFile::new("api = [\"127.0.0.1:4\", \"unix:/run/t.sock\"]\n");
+    let api_setting_with_variable = |api: &str| {
+        value_and_origin(
+            &two_endpoint_file.show_config(&["--name", "a", "-o", "json"], &[("TIDINGS_API", api)]),
+            "api",
+        )
+    };
+    let both_endpoints = json!(["127.0.0.1:4", "unix:/run/t.sock"]);
+    assert_eq!(api_setting_with_variable("unix:/run/t.sock"), (both_endpoints, two_endpoint_file.line(1)));
+    assert_eq!(
+        api_setting_with_variable("unix:/run/u.sock"),
+        (json!("unix:/run/u.sock"), origin_of_variable("TIDINGS_API"))
+    );
 
-    let file = File::new("api = \"127.0.0.1:0\"\nlisten = \"127.0.0.1:0\"\n");
-    // An address of documentation, which no machine has.
+    let file = ConfigFile::new("api = \"127.0.0.1:0\"\nlisten = \"127.0.0.1:0\"\n");
+    // This address is reserved for documentation, so no machine has it.
     let script = "TIDINGS_API=http://192.0.2.1:80 exec \"$0\" \"$@\"";
-    let agent = Agent::start_with_file(script, "a", &file.path);
-    assert_eq!(agent.fetch("/v1/status")["name"], "a");
+    let agent = Agent::start_with_config_file(script, "a", &file.path);
+    assert_eq!(agent.get_json("/v1/status")["name"], "a");
 }
 
 #[test]
-fn what_is_logged_is_a_setting() {
-    let level = |args: &[&str], environment: &[(&str, &str)]| {
-        shown(&show(&[&["--name", "a", "-o", "json"], args].concat(), environment), "log_level").0
+fn log_level_comes_from_a_flag_or_either_variable() {
+    let log_level = |args: &[&str], environment: &[(&str, &str)]| {
+        value_and_origin(
+            &show_config(&[&["--name", "a", "-o", "json"], args].concat(), environment),
+            "log_level",
+        )
+        .0
     };
     let variables = [("TIDINGS_LOG", "warn,tidings=debug"), ("TIDINGS_LOG_LEVEL", "trace")];
-    assert_eq!(level(&[], &variables), "warn,tidings=debug");
-    assert_eq!(level(&["--log-level", "error"], &variables), "error");
-    assert_eq!(level(&[], &[("TIDINGS_LOG", ""), ("TIDINGS_LOG_LEVEL", "trace")]), "trace");
-    assert_eq!(level(&[], &[("TIDINGS_LOG", " ")]), "info");
-    for (args, variable, fact) in [
+    assert_eq!(log_level(&[], &variables), "warn,tidings=debug");
+    assert_eq!(log_level(&["--log-level", "error"], &variables), "error");
+    assert_eq!(log_level(&[], &[("TIDINGS_LOG", ""), ("TIDINGS_LOG_LEVEL", "trace")]), "trace");
+    assert_eq!(log_level(&[], &[("TIDINGS_LOG", " ")]), "info");
+    for (args, variable, expected_message) in [
         (&["--log-level", "loud"][..], "info", "log_level can't be \"loud\" (flag --log-level)"),
         (&[], "tidings=loud", "log_level can't be \"tidings=loud\" (environment TIDINGS_LOG)"),
     ] {
-        let done = show(&[&["--name", "a"], args].concat(), &[("TIDINGS_LOG", variable)]);
-        done.failed(2, fact);
-        done.failed(2, "\nfix: give a level (error, warn, info, debug, trace), or module=level\n");
+        let output = show_config(&[&["--name", "a"], args].concat(), &[("TIDINGS_LOG", variable)]);
+        output.assert_failed(2, expected_message);
+        output.assert_failed(2, "\nfix: give a level (error, warn, info, debug, trace), or module=level\n");
     }
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_the_nearest() {
-    for (key, nearest) in [("intervall", "interval"), ("data-dir", "data_dir"), ("seeds", "seed")] {
-        let file = File::new(&format!("# mine\nname = \"a\"\n{key} = \"x\"\n"));
-        for done in [file.show(&[], &[]), fail_to_start(&["--config", &file.path])] {
-            done.failed(2, &format!("{}:3 has the unknown key {key:?}", file.path));
-            done.failed(2, &format!("fix: did you mean {nearest}? `tidings config show` lists all keys"));
-            assert_eq!(done.out, "");
+fn rejects_an_unknown_key_and_suggests_the_closest_match() {
+    for (key, suggestion) in [("intervall", "interval"), ("data-dir", "data_dir"), ("seeds", "seed")] {
+        let file = ConfigFile::new(&format!("# mine\nname = \"a\"\n{key} = \"x\"\n"));
+        for output in [file.show_config(&[], &[]), fail_to_start(&["--config", &file.path])] {
+            output.assert_failed(2, &format!("{}:3 has the unknown key {key:?}", file.path));
+            output.assert_failed(
+                2,
+                &format!("fix: did you mean {suggestion}? `tidings config show` lists all keys"),
+            );
+            assert_eq!(output.stdout, "");
         }
     }
-    File::new("name = \"a\"\n[requests]\nallows = [\"*\"]\n")
-        .show(&[], &[])
-        .failed(2, ":2 has the unknown key \"requests.allows\"\nfix: did you mean requests.allow? ");
-    File::new("[agent]\nname = \"a\"\n").show(&[], &[]).failed(2, ":1 has the unknown key \"agent\"");
+    ConfigFile::new("name = \"a\"\n[requests]\nallows = [\"*\"]\n")
+        .show_config(&[], &[])
+        .assert_failed(2, ":2 has the unknown key \"requests.allows\"\nfix: did you mean requests.allow? ");
+    ConfigFile::new("[agent]\nname = \"a\"\n")
+        .show_config(&[], &[])
+        .assert_failed(2, ":1 has the unknown key \"agent\"");
 }
 
 #[test]
-fn an_unknown_variable_is_warned_about() {
-    let warned = |name| show(&["--name", "a"], &[(name, "x")]);
-    let done = warned("TIDINGS_INTERVALL");
-    assert_eq!(done.code, Some(0));
+fn warns_about_an_unknown_environment_variable() {
+    let show_with_variable = |name| show_config(&["--name", "a"], &[(name, "x")]);
+    let output = show_with_variable("TIDINGS_INTERVALL");
+    assert_eq!(output.exit_code, Some(0));
     let warning =
         "warning: TIDINGS_INTERVALL is not a setting, and has no effect; did you mean TIDINGS_INTERVAL?\n";
-    assert_eq!(done.err, warning);
-    assert_eq!(warned("TIDINGS_SERVICE_HOST").err, "", "a platform sets it, for a service of that name");
-    let known = show(&["--name", "a"], &[("TIDINGS_API", "http://127.0.0.1:1"), ("TIDINGS_LOG", "info")]);
-    assert_eq!((known.code, known.err.as_str()), (Some(0), ""));
-    let api = known.out.lines().find(|line| line.starts_with("api ")).expect("a row");
-    let cells: Vec<_> = api.split_whitespace().collect();
+    assert_eq!(output.stderr, warning);
+    assert_eq!(
+        show_with_variable("TIDINGS_SERVICE_HOST").stderr,
+        "",
+        "a platform sets it, for a service of that name"
+    );
+    let known_variables_output =
+        show_config(&["--name", "a"], &[("TIDINGS_API", "http://127.0.0.1:1"), ("TIDINGS_LOG", "info")]);
+    assert_eq!((known_variables_output.exit_code, known_variables_output.stderr.as_str()), (Some(0), ""));
+    let api_row = known_variables_output.stdout.lines().find(|line| line.starts_with("api ")).expect("a row");
+    let cells: Vec<_> = api_row.split_whitespace().collect();
     assert_eq!(cells, ["api", "127.0.0.1:1", "environment", "TIDINGS_API"]);
 }
 
 #[test]
-fn a_wrong_value_is_told_with_its_place_and_what_is_accepted() {
-    let file = File::new("name = \"a\"\n\nmax_bytes = 8_388_608\n");
-    let refused = format!("max_bytes can't be 8_388_608 ({})", file.line(3));
-    file.show(&[], &[]).failed(2, &refused);
-    file.show(&[], &[]).failed(2, "\nfix: give a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB\n");
-    assert_eq!(file.show(&["--max-bytes", "1KiB"], &[]).code, Some(0), "only what counts is read");
-    for (variable, value, fact, fix) in [
+fn invalid_value_error_names_its_origin_and_the_accepted_values() {
+    let file = ConfigFile::new("name = \"a\"\n\nmax_bytes = 8_388_608\n");
+    let expected_message = format!("max_bytes can't be 8_388_608 ({})", file.line(3));
+    file.show_config(&[], &[]).assert_failed(2, &expected_message);
+    file.show_config(&[], &[])
+        .assert_failed(2, "\nfix: give a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB\n");
+    assert_eq!(
+        file.show_config(&["--max-bytes", "1KiB"], &[]).exit_code,
+        Some(0),
+        "only what counts is read"
+    );
+    for (variable, value, expected_message, expected_fix) in [
         ("TIDINGS_INTERVAL", "5", "interval can't be \"5\"", "a duration as 500ms, 1s or 2m"),
         ("TIDINGS_FANOUT", "99", "fanout can't be \"99\"", "a number from 1 to 32"),
         ("TIDINGS_RUMORS", "loud", "rumors can't be \"loud\"", "off, ring, ring+EAGER"),
@@ -356,21 +403,22 @@ fn a_wrong_value_is_told_with_its_place_and_what_is_accepted() {
         ("TIDINGS_SEED", "a:1,b:x", "seed can't be \"b:x\"", "a list of HOST:PORT"),
         ("TIDINGS_API", "https://127.0.0.1:1", "api can't be", "an address as 127.0.0.1:8435 or http://"),
     ] {
-        let done = show(&["--name", "a"], &[(variable, value)]);
-        done.failed(2, fact);
-        done.failed(2, &format!("(environment {variable})\nfix: give {fix}"));
+        let output = show_config(&["--name", "a"], &[(variable, value)]);
+        output.assert_failed(2, expected_message);
+        output.assert_failed(2, &format!("(environment {variable})\nfix: give {expected_fix}"));
     }
-    show(&["--name", "a", "--datagram", "1MB"], &[]).failed(2, "datagram can't be \"1MB\" (flag --datagram)");
-    show(&["--name", "a", "--seed", "::1", "--seed", "::1:8434", "--seed", "[::1]"], &[]).failed(
+    show_config(&["--name", "a", "--datagram", "1MB"], &[])
+        .assert_failed(2, "datagram can't be \"1MB\" (flag --datagram)");
+    show_config(&["--name", "a", "--seed", "::1", "--seed", "::1:8434", "--seed", "[::1]"], &[]).assert_failed(
         2,
         "seed can't be \"::1\", \"::1:8434\" (flag --seed): an IPv6 address needs brackets before its port: [::1]:8434\n",
     );
 }
 
 #[test]
-fn a_wrong_service_is_told_with_its_line_and_its_own_fix() {
-    let good = "name = \"a\"\n[[service]]\nname = \"web\"\naddress = \":8080\"\n";
-    for (table, fact, fix) in [
+fn invalid_service_error_names_its_line_and_a_specific_fix() {
+    let valid_service = "name = \"a\"\n[[service]]\nname = \"web\"\naddress = \":8080\"\n";
+    for (table, expected_message, expected_fix) in [
         (
             "name = \"db\"\nport = 1\ncheck = \"htp://:1\"",
             "(db): \"htp://:1\" is no check",
@@ -387,48 +435,62 @@ fn a_wrong_service_is_told_with_its_line_and_its_own_fix() {
             "give each instance its own `id`",
         ),
     ] {
-        let file = File::new(&format!("{good}\n[[service]]\n{table}\n"));
-        let done = file.show(&[], &[]);
-        done.failed(2, &format!("{} is wrong: [[service]] number 2 {fact}\nfix: {fix}", file.line(6)));
+        let file = ConfigFile::new(&format!("{valid_service}\n[[service]]\n{table}\n"));
+        let output = file.show_config(&[], &[]);
+        output.assert_failed(
+            2,
+            &format!(
+                "{} is wrong: [[service]] number 2 {expected_message}\nfix: {expected_fix}",
+                file.line(6)
+            ),
+        );
     }
-    File::new("service = 5\n")
-        .show(&[], &[])
-        .failed(2, "services are tables\nfix: begin each with [[service]]\n");
+    ConfigFile::new("service = 5\n")
+        .show_config(&[], &[])
+        .assert_failed(2, "services are tables\nfix: begin each with [[service]]\n");
 }
 
-/// Services are short in the table, and whole in JSON.
+/// The table abbreviates services so that the `FROM` column stays readable.
 #[test]
-fn services_leave_room_for_where_they_come_from() {
-    let file = File::new(
+fn services_are_abbreviated_in_the_table_and_complete_in_json() {
+    let file = ConfigFile::new(
         "name = \"a\"\n[[service]]\nname = \"web\"\naddress = \":8080\"\n[[service]]\nname = \"db\"\naddress = \":5432\"\n",
     );
-    let table = file.show(&[], &[]).out;
+    let table = file.show_config(&[], &[]).stdout;
     let row = table.lines().find(|line| line.starts_with("service ")).expect("a row");
     let row: Vec<_> = row.split_whitespace().take(3).collect();
     assert_eq!(row, ["service", "web/8080,db/5432", "file"]);
-    assert_eq!(shown(&file.show(&["-o", "json"], &[]), "service").0[1]["address"], ":5432");
+    assert_eq!(value_and_origin(&file.show_config(&["-o", "json"], &[]), "service").0[1]["address"], ":5432");
 }
 
 #[test]
-fn a_file_that_is_none_is_refused() {
-    let file = File::new("name = \"a\"\ninterval = 1s\n");
-    file.show(&[], &[]).failed(2, &format!("{}:2 is not valid TOML: ", file.path));
-    File::new("name = \"a\"\nname = \"b\"\n").show(&[], &[]).failed(2, ":2 is not valid TOML: ");
-    show(&["--config", "/nowhere/tidings.toml"], &[]).failed(2, "/nowhere/tidings.toml can't be read");
+fn rejects_a_missing_or_malformed_config_file() {
+    let file = ConfigFile::new("name = \"a\"\ninterval = 1s\n");
+    file.show_config(&[], &[]).assert_failed(2, &format!("{}:2 is not valid TOML: ", file.path));
+    ConfigFile::new("name = \"a\"\nname = \"b\"\n")
+        .show_config(&[], &[])
+        .assert_failed(2, ":2 is not valid TOML: ");
+    show_config(&["--config", "/nowhere/tidings.toml"], &[])
+        .assert_failed(2, "/nowhere/tidings.toml can't be read");
 }
 
-/// A host whose name can't be a node's has to be given one: the other tests do.
+/// If the hostname is not a valid node name, `config show` prints no name and exits with code 2.
 #[test]
-fn the_name_is_the_hosts_by_default() {
-    let shown = run(&["config", "show"]);
-    let name = shown.out.lines().find(|line| line.starts_with("name ")).expect("a row");
-    assert!(name.ends_with("default") && name.contains(" - ") == (shown.code == Some(2)), "{}", shown.out);
+fn node_name_defaults_to_the_hostname() {
+    let output = run(&["config", "show"]);
+    let name_row = output.stdout.lines().find(|line| line.starts_with("name ")).expect("a row");
+    assert!(
+        name_row.ends_with("default") && name_row.contains(" - ") == (output.exit_code == Some(2)),
+        "{}",
+        output.stdout
+    );
 }
 
-/// Quotes, line ends, empty items and marks: Compose, Windows and templates add them.
+/// Docker Compose, Windows and templates can add quotes, carriage returns, empty list items and brackets to a
+/// value.
 #[test]
-fn values_are_taken_as_platforms_pass_them_on() {
-    let given = [
+fn strips_quotes_and_other_platform_artefacts_from_variables() {
+    let environment = [
         ("TIDINGS_NAME", "\"a\""),
         ("TIDINGS_CLUSTER", "'prod'\r"),
         ("TIDINGS_SEED", "a:1, ,b:2,"),
@@ -436,7 +498,7 @@ fn values_are_taken_as_platforms_pass_them_on() {
         ("TIDINGS_ADVERTISE", "[10.0.0.7]:8434"),
         ("HOME", "/home/ann"),
     ];
-    let done = show(&["-o", "json"], &given);
+    let output = show_config(&["-o", "json"], &environment);
     for (key, value) in [
         ("name", json!("a")),
         ("cluster", json!("prod")),
@@ -444,22 +506,22 @@ fn values_are_taken_as_platforms_pass_them_on() {
         ("data_dir", json!("/home/ann/tidings")),
         ("advertise", json!("10.0.0.7:8434")),
     ] {
-        assert_eq!(shown(&done, key).0, value, "{key}");
+        assert_eq!(value_and_origin(&output, key).0, value, "{key}");
     }
-    show(&["--name", "a", "--data-dir", ""], &[]).failed(2, "data_dir can't be \"\"");
+    show_config(&["--name", "a", "--data-dir", ""], &[]).assert_failed(2, "data_dir can't be \"\"");
 }
 
 #[test]
-fn an_address_that_nobody_can_reach_is_refused() {
-    show(&["--name", "a", "--listen", "0.0.0.0:0"], &[])
-        .failed(2, "no other node can reach this one at 0.0.0.0:0");
-    let advertised = ["--name", "a", "--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0"];
-    assert_eq!(show(&advertised, &[]).code, Some(0));
+fn rejects_an_unspecified_listen_address_without_advertise() {
+    show_config(&["--name", "a", "--listen", "0.0.0.0:0"], &[])
+        .assert_failed(2, "no other node can reach this one at 0.0.0.0:0");
+    let advertise_flags = ["--name", "a", "--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0"];
+    assert_eq!(show_config(&advertise_flags, &[]).exit_code, Some(0));
 }
 
 #[test]
-fn what_guards_the_api_is_given_as_a_whole() {
-    for (args, fact, fix) in [
+fn rejects_incomplete_tls_and_token_settings() {
+    for (args, expected_message, expected_fix) in [
         (&["--api-cert", "c"][..], "api_cert is given without api_key", "name the file with the private key"),
         (&["--api-key", "k"], "api_key is given without api_cert", "name the file with the certificate"),
         (
@@ -471,29 +533,29 @@ fn what_guards_the_api_is_given_as_a_whole() {
         (&["--api", "127.0.0.1:1", "--api", "127.0.0.1:2"], "api can't be", "give an address as"),
     ] {
         let args = [&["--name", "a"], args].concat();
-        for done in [show(&args, &[]), fail_to_start(&args)] {
-            done.failed(2, fact);
-            done.failed(2, &format!("\nfix: {fix}"));
+        for output in [show_config(&args, &[]), fail_to_start(&args)] {
+            output.assert_failed(2, expected_message);
+            output.assert_failed(2, &format!("\nfix: {expected_fix}"));
         }
     }
-    let https = ["--name", "a", "--api", "https://127.0.0.1:1", "--api-cert", "c", "--api-key", "k"];
-    assert_eq!(show(&https, &[]).code, Some(0));
+    let https_flags = ["--name", "a", "--api", "https://127.0.0.1:1", "--api-cert", "c", "--api-key", "k"];
+    assert_eq!(show_config(&https_flags, &[]).exit_code, Some(0));
     assert_eq!(
-        show(&["--name", "a"], &[("TIDINGS_API_CA", "ca.pem")]).err,
+        show_config(&["--name", "a"], &[("TIDINGS_API_CA", "ca.pem")]).stderr,
         "",
         "the variable is for other commands"
     );
 }
 
 #[test]
-fn seeds_and_neighbours_are_not_given_together() {
-    let fix =
+fn rejects_seeds_together_with_neighbours() {
+    let expected_fix =
         "fix: give neighbours alone if this node may gossip with nobody else, and seeds alone if it may\n";
-    let by_flags = ["--name", "a", "--seed", "a:1", "--neighbour", "b:2"];
-    for done in [show(&by_flags, &[]), fail_to_start(&by_flags)] {
-        done.failed(2, "a node has seeds or neighbours, and not both");
-        assert!(done.err.ends_with(fix), "{}", done.err);
+    let conflicting_flags = ["--name", "a", "--seed", "a:1", "--neighbour", "b:2"];
+    for output in [show_config(&conflicting_flags, &[]), fail_to_start(&conflicting_flags)] {
+        output.assert_failed(2, "a node has seeds or neighbours, and not both");
+        assert!(output.stderr.ends_with(expected_fix), "{}", output.stderr);
     }
-    let by_layers = show(&["--name", "a", "--seed", "a:1"], &[("TIDINGS_NEIGHBOUR", "b:2")]);
-    by_layers.failed(2, "a node has seeds or neighbours, and not both");
+    let mixed_layers_output = show_config(&["--name", "a", "--seed", "a:1"], &[("TIDINGS_NEIGHBOUR", "b:2")]);
+    mixed_layers_output.assert_failed(2, "a node has seeds or neighbours, and not both");
 }

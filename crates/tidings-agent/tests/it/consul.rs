@@ -1,4 +1,6 @@
-//! Consul's clients at an agent. `tests/consul` has tours with the real ones.
+//! Tests the agent's Consul-compatible API with plain HTTP requests.
+//!
+//! The programs in `tests/consul` exercise the same API with real Consul client libraries.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -10,311 +12,356 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Answer, http};
-use crate::outside::{after, connect, end, figure};
+use crate::harness::{Agent, HttpResponse, http_request};
+use crate::resilience::{launch_script, metric_value, open_connections, terminate};
 
 mod http_checks;
 mod lookups;
 
-const CONSUL: [&str; 2] = ["--consul", "127.0.0.1:0"];
+const CONSUL_FLAGS: [&str; 2] = ["--consul", "127.0.0.1:0"];
 
-fn ask(agent: &Agent, method: &str, path: &str, body: &Value) -> Answer {
-    let to = agent.consul.expect("it serves Consul's API");
+/// Sends a request for `/v1/{path}` to the agent's Consul API. A null `body` is sent as an empty body.
+fn consul_request(agent: &Agent, method: &str, path: &str, body: &Value) -> HttpResponse {
+    let consul_address = agent.consul_address.expect("it serves Consul's API");
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    http(to, &format!("{method} /v1/{path} HTTP/1.1"), &[&format!("Host: {to}")], body.as_bytes())
+    http_request(
+        consul_address,
+        &format!("{method} /v1/{path} HTTP/1.1"),
+        &[&format!("Host: {consul_address}")],
+        body.as_bytes(),
+    )
 }
 
 #[track_caller]
-fn put(agent: &Agent, path: &str, body: &Value) {
-    let answer = ask(agent, "PUT", path, body);
-    assert_eq!((answer.status, answer.body.as_str()), (200, ""), "{path}");
+fn consul_put(agent: &Agent, path: &str, body: &Value) {
+    let response = consul_request(agent, "PUT", path, body);
+    assert_eq!((response.status, response.body.as_str()), (200, ""), "{path}");
 }
 
 #[track_caller]
-fn get(agent: &Agent, path: &str) -> Value {
-    let answer = ask(agent, "GET", path, &Value::Null);
-    assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-    answer.json()
+fn consul_get(agent: &Agent, path: &str) -> Value {
+    let response = consul_request(agent, "GET", path, &Value::Null);
+    assert_eq!(response.status, 200, "{path}: {}", response.body);
+    response.json()
 }
 
-/// Asks until `holds`, by waiting requests as clients have them.
+/// Repeats a blocking query, as Consul clients do, until the body satisfies `condition`. Returns that body.
 #[track_caller]
-fn watch(agent: &Agent, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    let begun = Instant::now();
+fn watch_until(agent: &Agent, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    let started_at = Instant::now();
     let mut index = 0;
     loop {
-        let answer = ask(agent, "GET", &format!("{path}?index={index}&wait=10s"), &Value::Null);
-        let body = answer.json();
-        if holds(&body) {
+        let response = consul_request(agent, "GET", &format!("{path}?index={index}&wait=10s"), &Value::Null);
+        let body = response.json();
+        if condition(&body) {
             return body;
         }
-        assert!(begun.elapsed() < Duration::from_secs(30), "{path} never did what it should: {body}");
-        index = index_of(&answer);
+        assert!(started_at.elapsed() < Duration::from_secs(30), "{path} never did what it should: {body}");
+        index = consul_index(&response);
     }
 }
 
-fn index_of(answer: &Answer) -> u64 {
-    let line = answer.head.lines().find_map(|line| line.strip_prefix("x-consul-index: "));
-    line.and_then(|index| index.parse().ok()).unwrap_or_else(|| panic!("no index: {}", answer.head))
+fn consul_index(response: &HttpResponse) -> u64 {
+    let header = response.headers.lines().find_map(|header| header.strip_prefix("x-consul-index: "));
+    header.and_then(|index| index.parse().ok()).unwrap_or_else(|| panic!("no index: {}", response.headers))
 }
 
-fn len(list: &Value) -> usize {
+fn array_len(list: &Value) -> usize {
     list.as_array().map_or(0, Vec::len)
 }
 
-/// How `have` differs from `want`. That has for each field what it is: a word for a kind, `=TEXT` for a text.
-fn differs(want: &Value, have: &Value) -> Option<String> {
-    let is_so = match want {
+/// Describes the first difference between `actual` and `pattern`, or returns `None` if they match.
+///
+/// A string in the pattern names a kind of value, such as `number`, or requires an exact text if it has the
+/// form `=TEXT`.
+fn find_mismatch(pattern: &Value, actual: &Value) -> Option<String> {
+    let is_match = match pattern {
         Value::Object(fields) => {
-            let differs = |(name, want): (&String, &Value)| match have.get(name) {
+            let field_mismatch = |(name, pattern): (&String, &Value)| match actual.get(name) {
                 None => Some(format!("there is no {name}")),
-                Some(have) => differs(want, have).map(|why| format!("{name}: {why}")),
+                Some(actual) => find_mismatch(pattern, actual).map(|mismatch| format!("{name}: {mismatch}")),
             };
-            return fields.iter().find_map(differs);
+            return fields.iter().find_map(field_mismatch);
         }
-        Value::Array(want) => {
-            let Some(have) = have.as_array() else { return Some(format!("{have} is no list")) };
-            return match want.first() {
-                Some(want) if !have.is_empty() => have.iter().find_map(|one| differs(want, one)),
-                want => (want.is_some() == have.is_empty()).then(|| format!("it has {} items", have.len())),
+        Value::Array(pattern) => {
+            let Some(actual) = actual.as_array() else { return Some(format!("{actual} is no list")) };
+            return match pattern.first() {
+                Some(pattern) if !actual.is_empty() => {
+                    actual.iter().find_map(|item| find_mismatch(pattern, item))
+                }
+                pattern => {
+                    (pattern.is_some() == actual.is_empty()).then(|| format!("it has {} items", actual.len()))
+                }
             };
         }
-        Value::String(kind) => match (kind.as_str(), have) {
+        Value::String(kind) => match (kind.as_str(), actual) {
             ("any", _)
             | ("map", Value::Null | Value::Object(_))
             | ("list", Value::Array(_))
             | ("boolean", Value::Bool(_)) => true,
-            ("number", have) => have.is_u64(),
-            ("text", Value::String(have)) => !have.is_empty(),
-            ("place", Value::String(have)) => have.parse::<SocketAddr>().is_ok(),
-            ("release", Value::String(have)) => {
-                have.split('.').filter(|part| part.parse::<u32>().is_ok()).count() == 3
+            ("number", actual) => actual.is_u64(),
+            ("text", Value::String(actual)) => !actual.is_empty(),
+            ("place", Value::String(actual)) => actual.parse::<SocketAddr>().is_ok(),
+            ("release", Value::String(actual)) => {
+                actual.split('.').filter(|part| part.parse::<u32>().is_ok()).count() == 3
             }
-            (text, Value::String(have)) => text.strip_prefix('=') == Some(have),
+            (text, Value::String(actual)) => text.strip_prefix('=') == Some(actual),
             _ => false,
         },
-        Value::Null | Value::Bool(_) | Value::Number(_) => want == have,
+        Value::Null | Value::Bool(_) | Value::Number(_) => pattern == actual,
     };
-    (!is_so).then(|| format!("{have} is not {want}"))
+    (!is_match).then(|| format!("{actual} is not {pattern}"))
 }
 
 #[test]
-fn answers_have_what_clients_need() {
-    let agent = Agent::start("a", &CONSUL);
-    let text = include_str!("consul/answers.json").replace("{id}", "tour-7").replace("{name}", "tour-wire");
-    let steps: Vec<Value> = serde_json::from_str(&text).expect("it is JSON");
+fn responses_have_the_fields_that_consul_clients_need() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let steps_json =
+        include_str!("consul/answers.json").replace("{id}", "tour-7").replace("{name}", "tour-wire");
+    let steps: Vec<Value> = serde_json::from_str(&steps_json).expect("it is JSON");
     for step in &steps {
         let method = if step["put"].is_string() { "PUT" } else { "GET" };
         let path =
             step[method.to_lowercase()].as_str().and_then(|path| path.strip_prefix("/v1/")).expect("a path");
-        let answer = ask(&agent, method, path, &step["send"]);
-        let about = &step["about"];
-        assert_eq!(answer.status, step["status"], "{about}: {}", answer.body);
+        let response = consul_request(&agent, method, path, &step["send"]);
+        let description = &step["about"];
+        assert_eq!(response.status, step["status"], "{description}: {}", response.body);
         if step["index"] == true {
-            assert!(index_of(&answer) > 0 && answer.head.contains("x-consul-knownleader: true"), "{about}");
+            assert!(
+                consul_index(&response) > 0 && response.headers.contains("x-consul-knownleader: true"),
+                "{description}"
+            );
         }
         if let Some(text) = step["text"].as_str() {
-            assert!(answer.body.contains(text), "{about}: {}", answer.body);
+            assert!(response.body.contains(text), "{description}: {}", response.body);
             continue;
         }
-        let body = if answer.body.is_empty() { Value::Null } else { answer.json() };
-        if let Some(want) = step.get("body") {
-            assert_eq!(differs(want, &body), None, "{about}: {body}");
+        let body = if response.body.is_empty() { Value::Null } else { response.json() };
+        if let Some(pattern) = step.get("body") {
+            assert_eq!(find_mismatch(pattern, &body), None, "{description}: {body}");
         }
-        assert!(step["count"].is_null() || step["count"] == len(&body), "{about}: {body}");
+        assert!(step["count"].is_null() || step["count"] == array_len(&body), "{description}: {body}");
     }
 }
 
 #[test]
-fn both_see_the_same_instances_on_all_nodes() {
-    let a = Agent::start("a", &CONSUL);
-    let b = Agent::join("b", &a, &CONSUL);
-    for agent in [&a, &b] {
+fn consul_and_native_apis_share_instances_across_nodes() {
+    let agent_a = Agent::start("a", &CONSUL_FLAGS);
+    let agent_b = Agent::join("b", &agent_a, &CONSUL_FLAGS);
+    for agent in [&agent_a, &agent_b] {
         agent.wait_for_members(2);
     }
-    let user = json!({
+    let registration = json!({
         "ID": "user.rpc:1", "Name": "user.rpc", "Port": 9000, "Address": "127.0.0.1", "Tags": ["primary", "version=2"],
         "Check": {"TTL": "1m", "Status": "passing"},
     });
-    put(&a, "agent/service/register", &user);
-    a.ok(&["service", "register", "web", "--address", "127.0.0.1:8080", "--tag", "version=3"]);
+    consul_put(&agent_a, "agent/service/register", &registration);
+    agent_a.run_ok(&["service", "register", "web", "--address", "127.0.0.1:8080", "--tag", "version=3"]);
 
-    // What each of them wrote is there for the other one.
-    watch(&b, "health/service/user.rpc", |all| len(all) == 1);
-    let found = b.fetch_until("/v1/services/user-rpc?live=true", |all| len(all) == 1);
+    // An instance that was registered through one API is visible through the other.
+    watch_until(&agent_b, "health/service/user.rpc", |body| array_len(body) == 1);
+    let instances = agent_b.poll_json_until("/v1/services/user-rpc?live=true", |body| array_len(body) == 1);
     assert_eq!(
-        (&found[0]["port"], &found[0]["tags"]),
+        (&instances[0]["port"], &instances[0]["tags"]),
         (&json!(9000), &json!({"primary": "", "version": "2"}))
     );
-    let web = &watch(&b, "health/service/web", |all| len(all) == 1)[0]["Service"];
+    let web_service = &watch_until(&agent_b, "health/service/web", |body| array_len(body) == 1)[0]["Service"];
     assert_eq!(
-        (&web["ID"], &web["Tags"], &web["Port"]),
+        (&web_service["ID"], &web_service["Tags"], &web_service["Port"]),
         (&json!("web:8080"), &json!(["version=3"]), &json!(8080))
     );
 
-    // A client at the other node waits, and hears of a change here.
-    let answer = ask(&b, "GET", "health/service/user.rpc", &Value::Null);
-    let index = index_of(&answer);
-    let begun = Instant::now();
-    let told = thread::scope(|scope| {
-        let waiting = scope.spawn(|| {
-            ask(&b, "GET", &format!("health/service/user.rpc?index={index}&wait=1m"), &Value::Null)
+    // A blocking query at the other node returns when the check changes.
+    let response = consul_request(&agent_b, "GET", "health/service/user.rpc", &Value::Null);
+    let index = consul_index(&response);
+    let started_at = Instant::now();
+    let update = thread::scope(|scope| {
+        let blocking_query = scope.spawn(|| {
+            consul_request(
+                &agent_b,
+                "GET",
+                &format!("health/service/user.rpc?index={index}&wait=1m"),
+                &Value::Null,
+            )
         });
-        put(&a, "agent/check/fail/service:user.rpc:1?note=down", &Value::Null);
-        waiting.join().expect("an answer")
+        consul_put(&agent_a, "agent/check/fail/service:user.rpc:1?note=down", &Value::Null);
+        blocking_query.join().expect("an answer")
     });
-    assert!(index_of(&told) > index && begun.elapsed() < Duration::from_secs(30));
-    assert_eq!(told.json()[0]["Checks"][1]["Output"], "down");
-    assert!(a.ok(&["services", "user-rpc"]).contains("down"));
+    assert!(consul_index(&update) > index && started_at.elapsed() < Duration::from_secs(30));
+    assert_eq!(update.json()[0]["Checks"][1]["Output"], "down");
+    assert!(agent_a.run_ok(&["services", "user-rpc"]).contains("down"));
 
-    // Each can take out what the other one registered.
-    put(&a, "agent/service/maintenance/web:8080?enable=true", &Value::Null);
-    a.fetch_until("/v1/services/web", |all| all[0]["health"] == "maintenance");
-    put(&a, "agent/service/deregister/web:8080", &Value::Null);
-    assert_eq!(a.fetch("/v1/services"), a.fetch("/v1/services/user-rpc"));
-    a.ok(&["service", "deregister", "user-rpc"]);
-    watch(&b, "catalog/services", |all| *all == json!({}));
+    // Each API can deregister an instance that the other API registered.
+    consul_put(&agent_a, "agent/service/maintenance/web:8080?enable=true", &Value::Null);
+    agent_a.poll_json_until("/v1/services/web", |body| body[0]["health"] == "maintenance");
+    consul_put(&agent_a, "agent/service/deregister/web:8080", &Value::Null);
+    assert_eq!(agent_a.get_json("/v1/services"), agent_a.get_json("/v1/services/user-rpc"));
+    agent_a.run_ok(&["service", "deregister", "user-rpc"]);
+    watch_until(&agent_b, "catalog/services", |body| *body == json!({}));
     assert_eq!(
-        ask(&a, "PUT", "agent/check/pass/service:user.rpc:1", &Value::Null).status,
+        consul_request(&agent_a, "PUT", "agent/check/pass/service:user.rpc:1", &Value::Null).status,
         404,
         "its client registers again"
     );
 }
 
 #[test]
-fn an_instance_survives_a_restart_and_the_loss_of_a_node_shows() {
+fn instance_is_critical_while_its_node_is_down_and_survives_the_restart() {
     let dir = TempDir::new().expect("a directory");
     let dir = dir.path().to_str().expect("a path in UTF-8");
-    let a = Agent::start("a", &CONSUL);
-    let seed = a.gossip.to_string();
-    let flags = [&CONSUL[..], &["--seed", &seed, "--data-dir", dir]].concat();
-    let b = Agent::start("b", &flags);
+    let agent_a = Agent::start("a", &CONSUL_FLAGS);
+    let seed = agent_a.gossip_address.to_string();
+    let flags = [&CONSUL_FLAGS[..], &["--seed", &seed, "--data-dir", dir]].concat();
+    let agent_b = Agent::start("b", &flags);
     let check = json!({"CheckID": "beat", "TTL": "1h", "Status": "passing"});
-    put(
-        &b,
+    consul_put(
+        &agent_b,
         "agent/service/register",
         &json!({"Name": "Web", "Port": 80, "Meta": {"owner": "me"}, "Check": check}),
     );
-    watch(&a, "health/service/Web", |all| len(all) == 1);
-    let index = index_of(&ask(&b, "GET", "health/service/Web", &Value::Null));
-    drop(b);
-    let is = |status: &'static str| move |all: &Value| all[0]["Checks"][0]["Status"] == status;
-    watch(&a, "health/service/Web", is("critical"));
-    assert_eq!(get(&a, "health/service/Web?passing"), json!([]));
+    watch_until(&agent_a, "health/service/Web", |body| array_len(body) == 1);
+    let index = consul_index(&consul_request(&agent_b, "GET", "health/service/Web", &Value::Null));
+    drop(agent_b);
+    let has_node_status = |status: &'static str| move |body: &Value| body[0]["Checks"][0]["Status"] == status;
+    watch_until(&agent_a, "health/service/Web", has_node_status("critical"));
+    assert_eq!(consul_get(&agent_a, "health/service/Web?passing"), json!([]));
 
-    let b = Agent::start("b", &flags);
-    watch(&a, "health/service/Web", is("passing"));
-    put(&b, "agent/check/pass/beat", &Value::Null);
-    let answer = watch(&b, "health/service/Web", |all| len(all) == 1);
+    let agent_b = Agent::start("b", &flags);
+    watch_until(&agent_a, "health/service/Web", has_node_status("passing"));
+    consul_put(&agent_b, "agent/check/pass/beat", &Value::Null);
+    let instances = watch_until(&agent_b, "health/service/Web", |body| array_len(body) == 1);
     assert_eq!(
-        (&answer[0]["Service"]["Meta"]["owner"], &answer[0]["Checks"][1]["Status"]),
+        (&instances[0]["Service"]["Meta"]["owner"], &instances[0]["Checks"][1]["Status"]),
         (&json!("me"), &json!("passing"))
     );
     assert!(
-        index_of(&ask(&b, "GET", &format!("health/service/Web?index={index}&wait=1m"), &Value::Null)) > index
+        consul_index(&consul_request(
+            &agent_b,
+            "GET",
+            &format!("health/service/Web?index={index}&wait=1m"),
+            &Value::Null
+        )) > index
     );
-    end(b);
-    watch(&a, "health/service/Web", |all| len(all) == 0);
+    terminate(agent_b);
+    watch_until(&agent_a, "health/service/Web", |body| array_len(body) == 0);
 }
 
-/// A server that answers any request with a status.
-fn server(status: &Arc<AtomicU16>) -> SocketAddr {
+/// Starts an HTTP server that redirects `/old` and responds to all other requests with the current `status`.
+fn spawn_http_server(status: &Arc<AtomicU16>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let place = listener.local_addr().expect("an address");
+    let address = listener.local_addr().expect("an address");
     let status = Arc::clone(status);
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let mut request = [0; 4_096];
             let len = stream.read(&mut request).unwrap_or_default();
             let request = String::from_utf8_lossy(&request[..len]).into_owned();
-            let to = if request.starts_with("GET /old ") { "Location: /new\r\n" } else { "" };
-            let status = if to.is_empty() { status.load(Relaxed) } else { 301 };
-            // Who only connects reads nothing.
-            let _ = write!(stream, "HTTP/1.1 {status} x\r\n{to}Content-Length: 4\r\n\r\nwell");
+            let location_header = if request.starts_with("GET /old ") { "Location: /new\r\n" } else { "" };
+            let status = if location_header.is_empty() { status.load(Relaxed) } else { 301 };
+            // The write may fail, because a TCP check closes the connection without reading.
+            let _ = write!(stream, "HTTP/1.1 {status} x\r\n{location_header}Content-Length: 4\r\n\r\nwell");
         }
     });
-    place
+    address
 }
 
 #[test]
-fn checks_are_made_as_consul_makes_them() {
-    let agent = Agent::start("a", &CONSUL);
+fn http_and_tcp_checks_behave_as_in_consul() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
     let status = Arc::new(AtomicU16::new(200));
-    let place = server(&status);
+    let address = spawn_http_server(&status);
     let checks = json!([
-        {"HTTP": format!("http://{place}/old"), "Interval": "100ms"},
-        {"TCP": place.to_string(), "Interval": "100ms"},
+        {"HTTP": format!("http://{address}/old"), "Interval": "100ms"},
+        {"TCP": address.to_string(), "Interval": "100ms"},
     ]);
-    put(&agent, "agent/service/register", &json!({"Name": "web", "Port": place.port(), "Checks": checks}));
-    let is = |http: &'static str, tcp: &'static str| {
-        move |all: &Value| all[0]["Status"] == http && all[1]["Status"] == tcp
+    consul_put(
+        &agent,
+        "agent/service/register",
+        &json!({"Name": "web", "Port": address.port(), "Checks": checks}),
+    );
+    let has_statuses = |http_status: &'static str, tcp_status: &'static str| {
+        move |body: &Value| body[0]["Status"] == http_status && body[1]["Status"] == tcp_status
     };
-    let all = watch(&agent, "health/checks/web", is("passing", "passing"));
-    assert!(all[0]["Output"].as_str().is_some_and(|output| output.ends_with("Output: well")), "{all}");
+    let checks = watch_until(&agent, "health/checks/web", has_statuses("passing", "passing"));
+    assert!(checks[0]["Output"].as_str().is_some_and(|output| output.ends_with("Output: well")), "{checks}");
     status.store(429, Relaxed);
-    watch(&agent, "health/checks/web", is("warning", "passing"));
-    assert_eq!(agent.fetch("/v1/services/web")[0]["health"], "passing", "a warning is none for Tidings");
-    assert_eq!(get(&agent, "health/service/web?passing"), json!([]));
+    watch_until(&agent, "health/checks/web", has_statuses("warning", "passing"));
+    assert_eq!(agent.get_json("/v1/services/web")[0]["health"], "passing", "a warning is none for Tidings");
+    assert_eq!(consul_get(&agent, "health/service/web?passing"), json!([]));
     status.store(500, Relaxed);
-    watch(&agent, "health/checks/web", is("critical", "passing"));
-    assert_eq!(agent.fetch("/v1/services/web")[0]["health"], "failing", "once is enough");
-    assert!(agent.ok(&["status"]).contains("web web fails a check of Consul's clients"));
+    watch_until(&agent, "health/checks/web", has_statuses("critical", "passing"));
+    assert_eq!(agent.get_json("/v1/services/web")[0]["health"], "failing", "once is enough");
+    assert!(agent.run_ok(&["status"]).contains("web web fails a check of Consul's clients"));
 }
 
 #[test]
-fn an_agent_that_has_not_joined_says_so() {
-    // Nobody is there.
-    let agent = Agent::start("a", &[&CONSUL[..], &["--seed", "127.0.0.1:9"]].concat());
-    let answer = ask(&agent, "GET", "health/service/web", &Value::Null);
-    assert!(answer.status == 500 && answer.body.starts_with("No cluster leader"), "{}", answer.body);
-    assert_eq!(get(&agent, "status/leader"), json!(""));
-    put(&agent, "agent/service/register", &json!({"Name": "web", "Port": 80}));
-    assert_eq!(get(&agent, "agent/services")["web"]["Port"], 80, "its own are known");
+fn reports_no_cluster_leader_before_joining() {
+    // No agent listens at this seed address.
+    let agent = Agent::start("a", &[&CONSUL_FLAGS[..], &["--seed", "127.0.0.1:9"]].concat());
+    let response = consul_request(&agent, "GET", "health/service/web", &Value::Null);
+    assert!(response.status == 500 && response.body.starts_with("No cluster leader"), "{}", response.body);
+    assert_eq!(consul_get(&agent, "status/leader"), json!(""));
+    consul_put(&agent, "agent/service/register", &json!({"Name": "web", "Port": 80}));
+    assert_eq!(consul_get(&agent, "agent/services")["web"]["Port"], 80, "its own are known");
 }
 
 #[test]
-fn writes_need_the_token_that_the_agent_wants() {
+fn consul_writes_require_the_api_token() {
     let dir = TempDir::new().expect("a directory");
-    let file = dir.path().join("token");
-    std::fs::write(&file, "secret-of-this-test\n").expect("the directory takes a file");
-    let agent =
-        Agent::start("a", &[&CONSUL[..], &["--api-token-file", file.to_str().expect("a path")]].concat());
-    let to = agent.consul.expect("it serves Consul's API");
+    let token_file = dir.path().join("token");
+    std::fs::write(&token_file, "secret-of-this-test\n").expect("the file is written");
+    let agent = Agent::start(
+        "a",
+        &[&CONSUL_FLAGS[..], &["--api-token-file", token_file.to_str().expect("a path")]].concat(),
+    );
+    let consul_address = agent.consul_address.expect("it serves Consul's API");
     let register = |query: &str, header: &str| {
         let request = format!("PUT /v1/agent/service/register{query} HTTP/1.1");
-        http(to, &request, &[&format!("Host: {to}"), header], br#"{"Name": "web", "Port": 80}"#)
+        http_request(
+            consul_address,
+            &request,
+            &[&format!("Host: {consul_address}"), header],
+            br#"{"Name": "web", "Port": 80}"#,
+        )
     };
-    let refused = register("", "X-Consul-Token: wrong");
-    assert!(refused.status == 403 && refused.body.starts_with("Permission denied"), "{}", refused.body);
+    let denied = register("", "X-Consul-Token: wrong");
+    assert!(denied.status == 403 && denied.body.starts_with("Permission denied"), "{}", denied.body);
     for (query, header) in [
         ("", "X-Consul-Token: secret-of-this-test"),
         ("?token=secret-of-this-test", "X-Test: 1"),
         ("", "Authorization: Bearer secret-of-this-test"),
     ] {
-        let answer = register(query, header);
-        assert_eq!(answer.status, 200, "{query} {header}: {}", answer.body);
+        let response = register(query, header);
+        assert_eq!(response.status, 200, "{query} {header}: {}", response.body);
     }
-    let foreign = http(to, "GET /v1/agent/self HTTP/1.1", &["Host: consul.example"], b"");
-    assert!(foreign.status == 421 && foreign.body.contains("--api-host consul.example"), "{}", foreign.body);
+    let foreign_host_response =
+        http_request(consul_address, "GET /v1/agent/self HTTP/1.1", &["Host: consul.example"], b"");
+    assert!(
+        foreign_host_response.status == 421
+            && foreign_host_response.body.contains("--api-host consul.example"),
+        "{}",
+        foreign_host_response.body
+    );
 }
 
 #[test]
-fn those_who_wait_leave_descriptors_to_others() {
-    let agent = Agent::start_by(&after("ulimit -n 96"), "a", &CONSUL);
-    let to = agent.consul.expect("it serves Consul's API");
-    let index = index_of(&ask(&agent, "GET", "health/service/web", &Value::Null));
-    let clients = connect(to, 150, Some(&format!("/v1/health/service/web?index={index}&wait=5m")));
-    assert_eq!(crate::outside::ask(&agent, "/livez").expect("the agent answers").status, 200);
-    let open = figure(&agent, "process_open_fds");
-    assert!(open < 80.0, "{open} of 96 are in use");
+fn blocking_queries_cannot_exhaust_file_descriptors() {
+    let agent = Agent::start_via_shell(&launch_script("ulimit -n 96"), "a", &CONSUL_FLAGS);
+    let consul_address = agent.consul_address.expect("it serves Consul's API");
+    let index = consul_index(&consul_request(&agent, "GET", "health/service/web", &Value::Null));
+    let clients =
+        open_connections(consul_address, 150, Some(&format!("/v1/health/service/web?index={index}&wait=5m")));
+    assert_eq!(crate::resilience::try_get(&agent, "/livez").expect("the agent answers").status, 200);
+    let open_fds = metric_value(&agent, "process_open_fds");
+    assert!(open_fds < 80.0, "{open_fds} of 96 are in use");
     drop::<Vec<TcpStream>>(clients);
-    end(agent);
+    terminate(agent);
 }
 
 #[test]
-fn a_port_that_is_taken_is_named() {
-    let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let place = taken.local_addr().expect("an address").to_string();
-    crate::harness::fail_to_start(&["--name", "a", "--consul", &place])
-        .failed(1, "Consul's API can't be served on");
+fn startup_fails_if_the_consul_port_is_in_use() {
+    let occupying_listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = occupying_listener.local_addr().expect("an address").to_string();
+    crate::harness::fail_to_start(&["--name", "a", "--consul", &address])
+        .assert_failed(1, "Consul's API can't be served on");
 }

@@ -1,4 +1,5 @@
-//! The demo reaches what it promises, by itself.
+//! Tests that `tidings demo` completes its scripted steps without input, and that `--stay` then accepts
+//! actions over HTTP.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
@@ -7,29 +8,29 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{Agent, Answer, Done, http, run, tidings};
+use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, run, tidings_command};
 
-fn steps(done: &Done) -> Vec<Value> {
-    done.out.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
+fn parse_steps(output: &CommandOutput) -> Vec<Value> {
+    output.stdout.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
 }
 
 #[test]
-fn the_story_ends_converged() {
-    let done = run(&["demo", "--nodes", "3"]);
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    for said in
+fn demo_ends_with_a_converged_cluster() {
+    let output = run(&["demo", "--nodes", "3"]);
+    assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+    for expected_text in
         ["\n1. ", "\n4. ", "\n5. ", "converged: all 3 digests are ", "theory: ", "unreachable", " bytes, "]
     {
-        assert!(done.out.contains(said), "{said:?} in {}", done.out);
+        assert!(output.stdout.contains(expected_text), "{expected_text:?} in {}", output.stdout);
     }
-    assert!(!done.out.contains('\u{1b}'), "no live table in a pipe");
+    assert!(!output.stdout.contains('\u{1b}'), "no live table in a pipe");
 }
 
 #[test]
-fn every_step_can_be_read_by_a_program() {
-    let done = run(&["demo", "--nodes", "2", "--seed-number", "7", "-o", "jsonl"]);
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    let steps = steps(&done);
+fn demo_prints_every_step_as_json() {
+    let output = run(&["demo", "--nodes", "2", "--seed-number", "7", "-o", "jsonl"]);
+    assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+    let steps = parse_steps(&output);
     let names: Vec<_> = steps.iter().map(|step| step["step"].as_str().expect("a name")).collect();
     let expected = [
         "start",
@@ -63,43 +64,45 @@ fn every_step_can_be_read_by_a_program() {
 }
 
 #[test]
-fn the_story_ends_on_a_network_that_loses_a_quarter_of_all() {
-    let began = Instant::now();
-    let done = run(&["demo", "--loss", "0.25", "-o", "jsonl"]);
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    assert!(began.elapsed() < Duration::from_secs(40), "thirty seconds, and some for a busy machine");
-    let steps = steps(&done);
-    let (lost, sent) = steps.iter().fold((0, 0), |(lost, sent), step| {
-        let figure = |field: &str| step[field].as_u64().expect("a number");
-        // The last step of an act has its sums, and a new act begins at nothing.
-        (lost.max(figure("lost")), sent.max(figure("datagrams")))
-    });
+fn demo_completes_with_25_percent_packet_loss() {
+    let started_at = Instant::now();
+    let output = run(&["demo", "--loss", "0.25", "-o", "jsonl"]);
+    assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+    assert!(started_at.elapsed() < Duration::from_secs(40), "thirty seconds, and some for a busy machine");
+    let steps = parse_steps(&output);
+    // The counters restart at zero in each phase of the demo, so the maximum is the largest total of a phase.
+    let max_counter = |field: &str| {
+        let values = steps.iter().map(|step| step[field].as_u64().expect("a number"));
+        values.max().unwrap_or(0)
+    };
+    let lost = max_counter("lost");
+    let sent = max_counter("datagrams");
     assert!(lost > 0 && lost < sent / 2, "{lost} of {sent}");
     assert!(steps.iter().skip(10).any(|step| step["step"] == "converged"), "{steps:?}");
 }
 
 #[test]
-fn a_story_tells_what_was_lost() {
-    let done = run(&["demo", "--nodes", "2", "--loss", "0.1", "--seconds", "20"]);
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    assert!(done.out.contains("\n10% of all datagrams are lost at random."), "{}", done.out);
-    assert!(done.out.contains(" lost) and "), "{}", done.out);
-    let wide: Vec<_> = done.out.lines().filter(|line| line.chars().count() > 80).collect();
-    assert!(wide.is_empty(), "a terminal has 80 columns: {wide:?}");
+fn demo_reports_packet_loss_within_80_columns() {
+    let output = run(&["demo", "--nodes", "2", "--loss", "0.1", "--seconds", "20"]);
+    assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+    assert!(output.stdout.contains("\n10% of all datagrams are lost at random."), "{}", output.stdout);
+    assert!(output.stdout.contains(" lost) and "), "{}", output.stdout);
+    let long_lines: Vec<_> = output.stdout.lines().filter(|line| line.chars().count() > 80).collect();
+    assert!(long_lines.is_empty(), "a terminal has 80 columns: {long_lines:?}");
 }
 
 #[test]
-fn a_story_that_is_not_told_in_time_is_exit_1() {
-    let done = run(&["demo", "--loss", "0.9", "--seconds", "1", "-o", "json"]);
-    done.failed(1, ", within 1 s");
-    done.failed(1, "\nfix: run it again with fewer --nodes or more --seconds");
-    let steps: Value = serde_json::from_str(&done.out).expect("what was told so far is JSON");
+fn demo_exits_with_1_when_it_times_out() {
+    let output = run(&["demo", "--loss", "0.9", "--seconds", "1", "-o", "json"]);
+    output.assert_failed(1, ", within 1 s");
+    output.assert_failed(1, "\nfix: run it again with fewer --nodes or more --seconds");
+    let steps: Value = serde_json::from_str(&output.stdout).expect("what was told so far is JSON");
     assert_eq!(steps[0]["step"], "start");
 }
 
 #[test]
-fn figures_that_make_no_story_are_exit_2() {
-    for (args, fact) in [
+fn demo_exits_with_2_for_out_of_range_flags() {
+    for (args, expected_message) in [
         (["--nodes", "1"], "2..=1000"),
         (["--nodes", "0"], "2..=1000"),
         (["--seconds", "0"], "--seconds"),
@@ -108,16 +111,16 @@ fn figures_that_make_no_story_are_exit_2() {
         (["--loss", "NaN"], "give a share from 0 to 0.9"),
         (["--loss", "much"], "give a share from 0 to 0.9"),
     ] {
-        let done = run(&[&["demo"][..], &args].concat());
-        done.failed(2, fact);
-        assert_eq!(done.out, "", "{args:?}");
+        let output = run(&[&["demo"][..], &args].concat());
+        output.assert_failed(2, expected_message);
+        assert_eq!(output.stdout, "", "{args:?}");
     }
 }
 
-/// A demo whose cluster runs on after the story. It ends with this.
-struct Staying(Child);
+/// A `tidings demo --stay` process, which is killed on drop.
+struct RunningDemo(Child);
 
-impl Drop for Staying {
+impl Drop for RunningDemo {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -125,28 +128,33 @@ impl Drop for Staying {
 }
 
 #[test]
-fn the_page_can_do_something_to_the_cluster_once_the_story_is_over() {
-    let child = tidings().args(["demo", "--nodes", "3", "--stay"]).stdout(Stdio::piped()).spawn();
-    let mut demo = Staying(child.expect("the binary runs"));
+fn demo_api_accepts_actions_only_after_the_scripted_steps() {
+    let child = tidings_command().args(["demo", "--nodes", "3", "--stay"]).stdout(Stdio::piped()).spawn();
+    let mut demo = RunningDemo(child.expect("the binary runs"));
     let mut lines = BufReader::new(demo.0.stdout.take().expect("it is piped")).lines();
-    let mut line = |text: &str| {
-        let found = lines.by_ref().map(|line| line.expect("text")).find(|line| line.contains(text));
-        found.unwrap_or_else(|| panic!("{text:?} was not said"))
+    let mut wait_for_line = |text: &str| {
+        let matching_line = lines.by_ref().map(|line| line.expect("text")).find(|line| line.contains(text));
+        matching_line.unwrap_or_else(|| panic!("{text:?} was not said"))
     };
-    let url = line("http://");
+    let url_line = wait_for_line("http://");
     let api: SocketAddr =
-        url.split('/').nth(2).and_then(|host| host.parse().ok()).expect("an address in the line");
+        url_line.split('/').nth(2).and_then(|host| host.parse().ok()).expect("an address in the line");
     let host = format!("Host: {api}");
-    let ask = |body: &str, more: &str| -> Answer {
-        let headers = [host.as_str(), more];
-        http(api, "POST /v1/demo HTTP/1.1", &headers[..1 + usize::from(!more.is_empty())], body.as_bytes())
+    let post_action = |body: &str, extra_header: &str| -> HttpResponse {
+        let headers = [host.as_str(), extra_header];
+        http_request(
+            api,
+            "POST /v1/demo HTTP/1.1",
+            &headers[..1 + usize::from(!extra_header.is_empty())],
+            body.as_bytes(),
+        )
     };
-    let kill = r#"{"act": "kill"}"#;
-    ask(kill, "").is_problem(409, "not-now");
-    line("Now the cluster is yours");
+    let kill_action = r#"{"act": "kill"}"#;
+    post_action(kill_action, "").assert_problem(409, "not-now");
+    wait_for_line("Now the cluster is yours");
 
-    ask(kill, "Origin: http://elsewhere.example").is_problem(403, "foreign-site");
-    for (body, status, kind) in [
+    post_action(kill_action, "Origin: http://elsewhere.example").assert_problem(403, "foreign-site");
+    for (body, status, problem_type) in [
         ("kill", 400, "bad-request"),
         (r#"{"act": "burn"}"#, 400, "bad-request"),
         (r#"{"act": "kill", "node": "node-9"}"#, 404, "no-such-node"),
@@ -154,20 +162,20 @@ fn the_page_can_do_something_to_the_cluster_once_the_story_is_over() {
         (r#"{"act": "resume"}"#, 409, "not-now"),
         (r#"{"act": "lose", "share": 1.5}"#, 400, "bad-request"),
     ] {
-        ask(body, "").is_problem(status, kind);
+        post_action(body, "").assert_problem(status, problem_type);
     }
-    let done = ask(kill, "");
-    assert_eq!(done.status, 200, "{}", done.body);
-    assert_eq!(done.json()["killed"], serde_json::json!(["node-3"]));
-    line("node-3 is killed");
-    let healed = ask(r#"{"act": "heal"}"#, "").json();
-    assert_eq!(healed["killed"], serde_json::json!([]));
+    let response = post_action(kill_action, "");
+    assert_eq!(response.status, 200, "{}", response.body);
+    assert_eq!(response.json()["killed"], serde_json::json!(["node-3"]));
+    wait_for_line("node-3 is killed");
+    let state_after_heal = post_action(r#"{"act": "heal"}"#, "").json();
+    assert_eq!(state_after_heal["killed"], serde_json::json!([]));
 }
 
 #[test]
-fn an_agent_has_none_of_the_routes_of_the_demo() {
+fn ordinary_agent_does_not_serve_the_demo_routes() {
     let agent = Agent::start("api-1", &[]);
     for (method, path) in [("GET", "/v1/demo"), ("POST", "/v1/demo"), ("GET", "/v1/demo/exchanges")] {
-        agent.http(method, path, br#"{"act": "kill"}"#).is_problem(404, "no-such-route");
+        agent.request(method, path, br#"{"act": "kill"}"#).assert_problem(404, "no-such-route");
     }
 }

@@ -1,4 +1,5 @@
-//! DNS as resolvers speak it.
+//! Tests the agent's DNS server at the protocol level: source addresses, negative responses, EDNS, truncation
+//! and TCP connections.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -14,192 +15,219 @@ use tempfile::TempDir;
 
 use crate::harness::Agent;
 use crate::machines::Machines;
-use crate::outside::unknown::NOBODY;
-use crate::outside::{after, connect, end};
+use crate::resilience::before_join::SILENT_SEED_FLAGS;
+use crate::resilience::{launch_script, open_connections, terminate};
 use crate::services;
 
-/// Asks with an OPT record of this version, as a client that takes 8,192 bytes.
-pub(crate) fn ask(server: SocketAddr, name: &str, kind: Rtype, version: u8) -> Message<Vec<u8>> {
-    let mut question = MessageBuilder::new_vec().question();
-    question.push((Name::<Vec<u8>>::vec_from_str(name).expect("a name"), kind)).expect("it has room");
-    let mut question = question.additional();
-    let opt = question.opt(|opt| {
-        opt.set_udp_payload_size(8_192);
-        opt.set_version(version);
-        opt.set_dnssec_ok(true);
+/// Sends a UDP query whose OPT record has `edns_version` and offers a buffer of 8,192 bytes. Returns the
+/// response.
+pub(crate) fn query_with_edns(
+    server: SocketAddr,
+    name: &str,
+    record_type: Rtype,
+    edns_version: u8,
+) -> Message<Vec<u8>> {
+    let mut query = MessageBuilder::new_vec().question();
+    query
+        .push((Name::<Vec<u8>>::vec_from_str(name).expect("a name"), record_type))
+        .expect("the limit is not exceeded");
+    let mut query = query.additional();
+    let opt_result = query.opt(|opt_result| {
+        opt_result.set_udp_payload_size(8_192);
+        opt_result.set_version(edns_version);
+        opt_result.set_dnssec_ok(true);
         Ok(())
     });
-    opt.expect("it has room");
+    opt_result.expect("the limit is not exceeded");
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("it takes one");
-    socket.connect(server).and_then(|()| socket.send(&question.finish())).expect("it is sent");
-    let mut answer = vec![0; 8_192];
-    let len = socket.recv(&mut answer).expect("an answer");
-    answer.truncate(len);
-    Message::from_octets(answer).expect("a message")
+    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("the timeout is valid");
+    socket.connect(server).and_then(|()| socket.send(&query.finish())).expect("it is sent");
+    let mut response = vec![0; 8_192];
+    let len = socket.recv(&mut response).expect("an answer");
+    response.truncate(len);
+    Message::from_octets(response).expect("a message")
 }
 
 #[test]
-fn answers_come_from_the_address_that_was_asked() {
+fn replies_from_the_address_that_the_query_was_sent_to() {
     let agent = Agent::start("a", &["--dns", "0.0.0.0:0"]);
-    let port = agent.dns.expect("it says where").port();
-    for last in [1, 2] {
-        let server = (Ipv4Addr::new(127, 0, 0, last), port).into();
-        assert_eq!(services::dns(server, "a.node.tidings", Rtype::A).2, ["127.0.0.1"]);
+    let port = agent.dns_address.expect("the agent serves DNS").port();
+    for last_octet in [1, 2] {
+        let server = (Ipv4Addr::new(127, 0, 0, last_octet), port).into();
+        assert_eq!(services::dns_lookup(server, "a.node.tidings", Rtype::A).records, ["127.0.0.1"]);
     }
 }
 
-/// The agent is asked from another machine, at each of its addresses, and at one that only it has.
+/// Another machine queries the agent at each of its addresses, including one that is assigned only to its
+/// loopback interface.
 #[test]
 #[ignore = "needs root, ip and dig"]
-fn answers_come_from_each_address_of_a_host() {
+fn replies_from_each_address_of_a_multihomed_host() {
     let mut machines = Machines::new("dns", Duration::from_secs(60));
-    let mut ok = |at: &str, command: &str| {
-        let said = machines.run(at, command, None);
-        assert_eq!(said.code, "0", "{at}: {command}\n{}{}", said.out, said.errors);
-        said.out
+    let mut run_ok = |machine: &str, command: &str| {
+        let output = machines.run(machine, command, None);
+        assert_eq!(output.exit_code, "0", "{machine}: {command}\n{}{}", output.stdout, output.stderr);
+        output.stdout
     };
-    ok("api-1", "ip addr add 10.0.0.17/24 dev eth0; ip addr add 10.1.0.7/32 dev lo");
-    ok("api-2", "ip route add 10.1.0.7 via 10.0.0.7");
-    for (at, ips) in [("api-1", &["fd09::7", "fd09::17"][..]), ("api-2", &["fd09::8"])] {
-        ips.iter().for_each(|ip| drop(ok(at, &format!("ip addr add {ip}/64 dev eth0 nodad"))));
+    run_ok("api-1", "ip addr add 10.0.0.17/24 dev eth0; ip addr add 10.1.0.7/32 dev lo");
+    run_ok("api-2", "ip route add 10.1.0.7 via 10.0.0.7");
+    for (machine, ips) in [("api-1", &["fd09::7", "fd09::17"][..]), ("api-2", &["fd09::8"])] {
+        for ip in ips {
+            run_ok(machine, &format!("ip addr add {ip}/64 dev eth0 nodad"));
+        }
     }
-    let many =
+    let register_many =
         "for n in $(seq 90); do tidings service register many --id $n --address 10.0.1.$n:80 || exit; done";
-    let ask = |ip: &str, name: &str| format!("dig -p 8600 +tries=1 +ignore +bufsize=8192 @{ip} {name} A");
+    let dig_command =
+        |ip: &str, name: &str| format!("dig -p 8600 +tries=1 +ignore +bufsize=8192 @{ip} {name} A");
     for listen in ["0.0.0.0", "[::]"] {
-        let start = format!("tidings agent --listen 10.0.0.7 --dns {listen}:8600 >agent.log 2>&1 &");
-        ok("api-1", &format!("{start} tidings wait --ready && {many}"));
-        let v6 = if listen == "[::]" { &["fd09::7", "fd09::17"][..] } else { &[] };
-        for ip in ["10.0.0.7", "10.0.0.17", "10.1.0.7"].iter().chain(v6) {
-            let answer = ok("api-2", &ask(ip, "api-1.node.tidings"));
-            assert!(answer.contains("IN\tA\t10.0.0.7"), "{listen}, {ip}: {answer}");
-            // In its private network, datagrams may be longer than the link takes at once.
-            let answer = ok("api-2", &ask(ip, "many.service.tidings"));
-            assert_eq!(answer.contains("ANSWER: 90,"), !ip.contains(':'), "{listen}, {ip}: {answer}");
-            assert_eq!(answer.contains(" tc "), ip.contains(':'), "{listen}, {ip}: {answer}");
+        let start_command = format!("tidings agent --listen 10.0.0.7 --dns {listen}:8600 >agent.log 2>&1 &");
+        run_ok("api-1", &format!("{start_command} tidings wait --ready && {register_many}"));
+        let ipv6_addresses = if listen == "[::]" { &["fd09::7", "fd09::17"][..] } else { &[] };
+        for ip in ["10.0.0.7", "10.0.0.17", "10.1.0.7"].iter().chain(ipv6_addresses) {
+            let response = run_ok("api-2", &dig_command(ip, "api-1.node.tidings"));
+            assert!(response.contains("IN\tA\t10.0.0.7"), "{listen}, {ip}: {response}");
+            // Within a private IPv4 network, a response may exceed the link's MTU. Over IPv6 it is truncated.
+            let response = run_ok("api-2", &dig_command(ip, "many.service.tidings"));
+            assert_eq!(response.contains("ANSWER: 90,"), !ip.contains(':'), "{listen}, {ip}: {response}");
+            assert_eq!(response.contains(" tc "), ip.contains(':'), "{listen}, {ip}: {response}");
         }
         if listen == "[::]" {
-            ok("api-1", "ip link set lo mtu 1400");
-            let answer = ok("api-1", &ask("::1", "many.service.tidings"));
-            assert!(answer.contains(" tc "), "the system does not send the whole: {answer}");
+            run_ok("api-1", "ip link set lo mtu 1400");
+            let response = run_ok("api-1", &dig_command("::1", "many.service.tidings"));
+            assert!(response.contains(" tc "), "the system does not send the whole: {response}");
         }
-        ok("api-1", "tidings leave; wait");
+        run_ok("api-1", "tidings leave; wait");
     }
 }
 
 #[test]
-fn a_no_covers_only_what_is_not_there_and_does_not_last() {
+fn negative_responses_have_ttl_zero_and_nxdomain_only_for_missing_names() {
     let agent = Agent::start("db.eu", &["--dns", "127.0.0.1:0"]);
-    let server = agent.dns.expect("it says where");
+    let server = agent.dns_address.expect("the agent serves DNS");
     for (name, rcode) in [
         ("_tcp.service.tidings", Rcode::NOERROR),
         ("eu.node.tidings", Rcode::NOERROR),
         ("us.node.tidings", Rcode::NXDOMAIN),
         ("web.service.tidings", Rcode::NXDOMAIN),
     ] {
-        let answer = ask(server, name, Rtype::A, 0);
-        assert_eq!(answer.header().rcode(), rcode, "{name}");
-        let mut authority = answer.authority().expect("a section").limit_to::<Soa<_>>();
-        let record = authority.next().expect("there is one").expect("it is whole");
+        let response = query_with_edns(server, name, Rtype::A, 0);
+        assert_eq!(response.header().rcode(), rcode, "{name}");
+        let mut authority = response.authority().expect("a section").limit_to::<Soa<_>>();
+        let record = authority.next().expect("there is one").expect("the record is well formed");
         assert_eq!((record.ttl(), record.data().minimum()), (Ttl::ZERO, Ttl::ZERO), "{name}");
     }
-    let answer = ask(server, "tidings", Rtype::NS, 0);
-    let record = answer.answer().expect("a section").limit_to::<Ns<_>>().next();
-    let record = record.expect("there is one").expect("it is whole");
+    let response = query_with_edns(server, "tidings", Rtype::NS, 0);
+    let record = response.answer().expect("a section").limit_to::<Ns<_>>().next();
+    let record = record.expect("there is one").expect("the record is well formed");
     assert_eq!(record.data().nsdname().to_string(), "db.eu.node.tidings");
 }
 
 #[test]
-fn each_answer_knows_the_extensions_of_its_question() {
+fn every_response_to_an_edns_query_has_an_opt_record() {
     let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);
-    let server = agent.dns.expect("it says where");
-    for (name, version, rcode) in [
+    let server = agent.dns_address.expect("the agent serves DNS");
+    for (name, edns_version, rcode) in [
         ("a.node.tidings", 0, OptRcode::NOERROR),
         ("example.org", 0, OptRcode::REFUSED),
         ("a.node.tidings", 1, OptRcode::BADVERS),
     ] {
-        let answer = ask(server, name, Rtype::A, version);
-        let opt = answer.opt().expect("there is one");
-        assert_eq!((opt.rcode(answer.header()), opt.version(), opt.dnssec_ok()), (rcode, 0, true), "{name}");
+        let response = query_with_edns(server, name, Rtype::A, edns_version);
+        let opt = response.opt().expect("there is one");
+        assert_eq!(
+            (opt.rcode(response.header()), opt.version(), opt.dnssec_ok()),
+            (rcode, 0, true),
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn a_node_that_has_not_joined_its_cluster_denies_nothing() {
-    let start = |ready| {
-        let args = [&NOBODY[..], &["--ready-alone-after", ready, "--dns", "127.0.0.1:0"]].concat();
+fn returns_servfail_instead_of_nxdomain_before_joining() {
+    let start_agent = |ready_alone_after| {
+        let args =
+            [&SILENT_SEED_FLAGS[..], &["--ready-alone-after", ready_alone_after, "--dns", "127.0.0.1:0"]]
+                .concat();
         let agent = Agent::start("a", &args);
-        agent.ok(&["service", "register", "web", "--address", "10.0.0.7:80"]);
+        agent.run_ok(&["service", "register", "web", "--address", "10.0.0.7:80"]);
         agent
     };
-    let agent = start("never");
-    let server = agent.dns.expect("it says where");
+    let agent = start_agent("never");
+    let server = agent.dns_address.expect("the agent serves DNS");
     for name in ["web.service.tidings", "_db._tcp.service.tidings", "b.node.tidings"] {
-        assert_eq!(services::dns(server, name, Rtype::A).0, Rcode::SERVFAIL, "{name}");
+        assert_eq!(services::dns_lookup(server, name, Rtype::A).rcode, Rcode::SERVFAIL, "{name}");
     }
-    assert_eq!(services::dns(server, "a.node.tidings", Rtype::A).2, ["127.0.0.1"]);
-    // One that counts as ready answers for itself.
-    let agent = start("0s");
-    let server = agent.dns.expect("it says where");
-    assert_eq!(services::dns(server, "web.service.tidings", Rtype::A).2, ["10.0.0.7"]);
-    assert_eq!(services::dns(server, "db.service.tidings", Rtype::A).0, Rcode::SERVFAIL);
+    assert_eq!(services::dns_lookup(server, "a.node.tidings", Rtype::A).records, ["127.0.0.1"]);
+    // A node that is ready without having joined returns its own instances.
+    let agent = start_agent("0s");
+    let server = agent.dns_address.expect("the agent serves DNS");
+    assert_eq!(services::dns_lookup(server, "web.service.tidings", Rtype::A).records, ["10.0.0.7"]);
+    assert_eq!(services::dns_lookup(server, "db.service.tidings", Rtype::A).rcode, Rcode::SERVFAIL);
 }
 
-/// Some clients take the part that fits for the whole. On one machine, nothing has to be cut off.
+/// Some clients mistake a truncated response for a complete one, and over loopback there is no need to
+/// truncate.
 #[test]
-fn a_client_on_this_machine_gets_all_that_it_takes() {
+fn loopback_client_gets_untruncated_responses_up_to_its_buffer_size() {
     let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);
     for id in 0..90 {
         let instance = format!(r#"{{"address": "10.0.1.{id}:80"}}"#);
-        assert_eq!(agent.http("PUT", &format!("/v1/services/many/{id}"), instance.as_bytes()).status, 200);
+        assert_eq!(agent.request("PUT", &format!("/v1/services/many/{id}"), instance.as_bytes()).status, 200);
     }
-    let answer = ask(agent.dns.expect("it says where"), "many.service.tidings", Rtype::A, 0);
-    assert_eq!((answer.header().tc(), answer.header_counts().ancount()), (false, 90));
+    let response = query_with_edns(
+        agent.dns_address.expect("the agent serves DNS"),
+        "many.service.tidings",
+        Rtype::A,
+        0,
+    );
+    assert_eq!((response.header().tc(), response.header_counts().ancount()), (false, 90));
 }
 
-/// Leaves the agent, whose number is in the file `process`, without descriptors.
-fn take_descriptors(process: &Path) {
-    let process = fs::read_to_string(process).expect("it is written");
-    let taken = Command::new("prlimit").args(["--nofile=3", "--pid", process.trim()]).status();
-    assert!(taken.expect("it is there").success());
+/// Lowers the file descriptor limit of the process in `pid_file`, so that it can open no more files.
+fn revoke_file_descriptors(pid_file: &Path) {
+    let pid = fs::read_to_string(pid_file).expect("it is written");
+    let status = Command::new("prlimit").args(["--nofile=3", "--pid", pid.trim()]).status();
+    assert!(status.expect("it is there").success());
 }
 
 #[test]
-fn connections_that_can_not_be_taken_hold_up_no_datagrams() {
+fn failing_tcp_accepts_do_not_delay_udp_queries() {
     let dir = TempDir::new().expect("a directory");
-    let process = dir.path().join("process");
-    let agent =
-        Agent::start_by(&after(&format!("echo $$ >{}", process.display())), "a", &["--dns", "127.0.0.1:0"]);
-    let server = agent.dns.expect("it says where");
-    take_descriptors(&process);
-    let _waiting = connect(server, 1, None);
-    let begun = Instant::now();
+    let pid_file = dir.path().join("process");
+    let agent = Agent::start_via_shell(
+        &launch_script(&format!("echo $$ >{}", pid_file.display())),
+        "a",
+        &["--dns", "127.0.0.1:0"],
+    );
+    let server = agent.dns_address.expect("the agent serves DNS");
+    revoke_file_descriptors(&pid_file);
+    let _pending_connection = open_connections(server, 1, None);
+    let started_at = Instant::now();
     for _ in 0..50 {
-        assert_eq!(services::dns(server, "web.service.tidings", Rtype::A).0, Rcode::NXDOMAIN);
+        assert_eq!(services::dns_lookup(server, "web.service.tidings", Rtype::A).rcode, Rcode::NXDOMAIN);
     }
-    assert!(begun.elapsed() < Duration::from_secs(5), "fifty answers took {:?}", begun.elapsed());
-    end(agent);
+    assert!(started_at.elapsed() < Duration::from_secs(5), "fifty answers took {:?}", started_at.elapsed());
+    terminate(agent);
 }
 
-/// The number of records in the answer to a question for the address of the node `a`.
-fn ask_over_tcp(mut stream: &TcpStream) -> u16 {
-    let mut question = MessageBuilder::new_stream_vec().question();
+/// Queries the A record of the node `a` over `stream`, and returns the number of answer records.
+fn count_answers_over_tcp(mut stream: &TcpStream) -> u16 {
+    let mut query = MessageBuilder::new_stream_vec().question();
     let name = Name::<Vec<u8>>::vec_from_str("a.node.tidings").expect("a name");
-    question.push((name, Rtype::A)).expect("it has room");
-    stream.write_all(question.finish().as_stream_slice()).expect("the agent reads");
+    query.push((name, Rtype::A)).expect("the limit is not exceeded");
+    stream.write_all(query.finish().as_stream_slice()).expect("the agent reads");
     let mut len = [0; 2];
     stream.read_exact(&mut len).expect("the agent answers");
-    let mut answer = vec![0; u16::from_be_bytes(len).into()];
-    stream.read_exact(&mut answer).expect("a whole answer");
-    Message::from_octets(answer).expect("a message").header_counts().ancount()
+    let mut response = vec![0; u16::from_be_bytes(len).into()];
+    stream.read_exact(&mut response).expect("a whole answer");
+    Message::from_octets(response).expect("a message").header_counts().ancount()
 }
 
 #[test]
-fn the_longest_idle_connection_gives_way_to_a_new_one() {
-    let agent = Agent::start_by(&after("ulimit -n 1024"), "a", &["--dns", "127.0.0.1:0"]);
-    let connections = connect(agent.dns.expect("it says where"), 65, None);
-    assert_eq!(ask_over_tcp(&connections[64]), 1);
+fn closes_the_longest_idle_tcp_connection_at_the_limit() {
+    let agent = Agent::start_via_shell(&launch_script("ulimit -n 1024"), "a", &["--dns", "127.0.0.1:0"]);
+    let connections = open_connections(agent.dns_address.expect("the agent serves DNS"), 65, None);
+    assert_eq!(count_answers_over_tcp(&connections[64]), 1);
     assert_eq!((&connections[0]).read(&mut [0]).ok(), Some(0), "the oldest one is closed");
-    assert_eq!(ask_over_tcp(&connections[1]), 1);
+    assert_eq!(count_answers_over_tcp(&connections[1]), 1);
 }

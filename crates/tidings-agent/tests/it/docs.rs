@@ -1,14 +1,16 @@
-//! Runs the examples of the README and of `docs/`, page by page, and compares what they print with what stands there:
-//! `cargo test -p tidings-agent --test it -- --ignored docs`. Rust is compiled by the crate `manual`.
+//! Runs the examples of the README and of `docs/`, page by page, and compares their output with the output
+//! that the page shows. The crate `tidings-manual` compiles the Rust examples.
+//!
+//! Run with `cargo test -p tidings-agent --test it -- --ignored docs`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use crate::doc_examples::{self, ConsoleCommand, Example};
 use crate::machines::{MACHINES, Machines};
-use crate::pages::{self, Command, Example};
 
-/// What does not run here, by how it begins, and why. It is parsed, as JavaScript is, which needs a browser.
-const PARSED: [(&str, &str); 8] = [
+/// The prefixes of commands that cannot run in this test, each with the reason. Only their syntax is checked.
+const SYNTAX_CHECKED_COMMANDS: [(&str, &str); 8] = [
     ("cargo ", "builds the project"),
     ("ssh ", "needs a server of SSH"),
     ("systemctl ", "needs systemd"),
@@ -19,31 +21,32 @@ const PARSED: [(&str, &str); 8] = [
     ("openapi-python-client ", "is a program of others"),
 ];
 
-/// Starts an agent alone.
-const ALONE: &str = "tidings agent >agent.log 2>&1 & tidings wait --at-least 1";
-/// Starts one of three agents that know each other.
-const START: &str =
+/// The shell command that starts an agent without seeds.
+const START_SINGLE_AGENT: &str = "tidings agent >agent.log 2>&1 & tidings wait --at-least 1";
+/// The shell command that starts one agent of a three-node cluster.
+const START_CLUSTER_AGENT: &str =
     "tidings agent --seed 10.0.0.7 --seed 10.0.0.8 --seed 10.0.0.9 --allow-requests '*' >agent.log 2>&1 &";
-/// Waits for the other two.
-const MEET: &str = "tidings wait --at-least 3 --converged";
-/// Starts a web server at port 8080.
-const WEB: &str = "mkdir site; echo fine >site/health; hostname >site/index.html
+/// The shell command that waits until the three-node cluster has converged.
+const WAIT_FOR_CLUSTER: &str = "tidings wait --at-least 3 --converged";
+/// The shell command that starts a web server on port 8080.
+const START_WEB_SERVER: &str = "mkdir site; echo fine >site/health; hostname >site/index.html
     python3 -m http.server --directory site 8080 >web.log 2>&1 &
     curl -s --retry 9 --retry-connrefused http://127.0.0.1:8080/";
-/// Provides the scenario files that a reader has in a checkout.
-const SCENARIOS: &str = concat!("cp -r '", env!("CARGO_MANIFEST_DIR"), "/../../scenarios' .");
+/// The shell command that provides the scenario files, which a reader has in a checkout.
+const COPY_SCENARIOS: &str = concat!("cp -r '", env!("CARGO_MANIFEST_DIR"), "/../../scenarios' .");
 
-/// What a page takes for granted: the page, the beginning of the command before which it is done (the first one if that is
-/// empty), the machines, and what is typed there.
-const GIVEN: &[(&str, &str, &[&str], &str)] = &[
-    ("docs/command-line.md", "", &MACHINES, START),
-    ("docs/command-line.md", "", &MACHINES, MEET),
+/// The setup that pages assume without showing it, as `(page, command prefix, machines, script)`.
+///
+/// The script runs on those machines just before the page's first command that starts with the prefix.
+const SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
+    ("docs/command-line.md", "", &MACHINES, START_CLUSTER_AGENT),
+    ("docs/command-line.md", "", &MACHINES, WAIT_FOR_CLUSTER),
     ("docs/command-line.md", "tidings wait", &["api-1"], "tidings set service/web 10.0.0.7:8080"),
     ("docs/configuration.md", "", &["api-1"], "echo 'cluster = \"shop\"' >tidings.toml"),
-    ("docs/how-gossip-works.md", "", &["api-1"], SCENARIOS),
-    ("docs/http.md", "", &["api-1"], ALONE),
-    ("docs/messages.md", "", &["api-1"], ALONE),
-    // The subscriber that was just started is there.
+    ("docs/how-gossip-works.md", "", &["api-1"], COPY_SCENARIOS),
+    ("docs/http.md", "", &["api-1"], START_SINGLE_AGENT),
+    ("docs/messages.md", "", &["api-1"], START_SINGLE_AGENT),
+    // The subscriber that the page has just started must be running before the query is sent.
     (
         "docs/messages.md",
         "tidings query load",
@@ -58,7 +61,7 @@ const GIVEN: &[(&str, &str, &[&str], &str)] = &[
          until tidings status | grep 'no seed has answered'; do :; done",
     ),
     ("docs/operations.md", "tidings doctor", &["api-1"], "tidings leave; wait"),
-    ("docs/operations.md", "tidings doctor", &["api-2", "api-3"], START),
+    ("docs/operations.md", "tidings doctor", &["api-2", "api-3"], START_CLUSTER_AGENT),
     ("docs/operations.md", "tidings doctor", &["api-2", "api-3"], "tidings wait --at-least 2"),
     (
         "docs/operations.md",
@@ -67,8 +70,8 @@ const GIVEN: &[(&str, &str, &[&str], &str)] = &[
         "nft 'table ip way { chain i { type filter hook input priority 0; iifname eth0 meta l4proto udp drop; }; }'",
     ),
     ("docs/operations.md", "tidings status --check", &["api-2"], "nft 'delete table ip way'"),
-    ("docs/operations.md", "tidings status --check", &["api-1"], START),
-    ("docs/operations.md", "tidings status --check", &["api-1"], MEET),
+    ("docs/operations.md", "tidings status --check", &["api-1"], START_CLUSTER_AGENT),
+    ("docs/operations.md", "tidings status --check", &["api-1"], WAIT_FOR_CLUSTER),
     ("docs/security.md", "tidings agent --api-token-file", &["api-1"], "tidings leave; wait"),
     (
         "docs/security.md",
@@ -83,14 +86,14 @@ const GIVEN: &[(&str, &str, &[&str], &str)] = &[
         "tidings agent --listen 127.0.0.1:8436 --api unix:/run/tidings/api.sock >agent.log 2>&1 &
          tidings wait --at-least 1 --api unix:/run/tidings/api.sock",
     ),
-    ("docs/services.md", "", &MACHINES, START),
-    ("docs/services.md", "", &MACHINES, MEET),
-    ("docs/services.md", "", &["api-1"], WEB),
-    ("docs/simulator.md", "", &["api-1"], SCENARIOS),
+    ("docs/services.md", "", &MACHINES, START_CLUSTER_AGENT),
+    ("docs/services.md", "", &MACHINES, WAIT_FOR_CLUSTER),
+    ("docs/services.md", "", &["api-1"], START_WEB_SERVER),
+    ("docs/simulator.md", "", &["api-1"], COPY_SCENARIOS),
 ];
 
-/// What a page invents, and the command that says what it is here.
-const INVENTED: [(&str, &str); 2] = [
+/// The made-up values in the pages, each with a shell expression that yields the real value in this test.
+const PLACEHOLDERS: [(&str, &str); 2] = [
     ("1f007390", "$(tidings keyring list | awk 'END { print $4 }')"),
     (
         "1795493770604:7",
@@ -98,14 +101,14 @@ const INVENTED: [(&str, &str); 2] = [
     ),
 ];
 
-/// The programs in Python, each by a part of it, with the command that runs it and what that prints.
-const PROGRAMS: [(&str, &str, &str); 5] = [
+/// The Python examples, as `(text that identifies the example, command that runs it, expected output)`.
+const PYTHON_PROGRAMS: [(&str, &str, &str); 5] = [
     (
         "ttl:15s",
         "python3 program.py >program.log 2>&1 & tidings wait --service web",
         "1 live instance of web, after 395 ms",
     ),
-    // Only parsed: it needs the client that another program makes.
+    // This example is only compiled, because it needs a generated client.
     ("tidings_client", "python3 -m py_compile program.py", ""),
     ("print(live(", "python3 program.py", "['127.0.0.1:8080']"),
     ("lease/report", "head -n 1 < <(python3 -u program.py)", "it is my job"),
@@ -116,29 +119,47 @@ const PROGRAMS: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// Words that stand for each other in what a command prints: by chance it is this one or that one.
-const EITHER: [(&str, &[&str]); 2] =
+/// Commands whose output varies at random, each with the words that count as equal in that output.
+const INTERCHANGEABLE_WORDS: [(&str, &[&str]); 2] =
     [("tidings trace", &["api-2", "api-3", "rumor", "round"]), ("$(tidings pick", &["api-2", "api-3"])];
 
-/// What `command` printed, without what differs from run to run: numbers that are measured, and the widths of columns.
-fn without_chance(command: &str, text: &str) -> String {
-    let names = ["10.0.0.7", "10.0.0.8", "10.0.0.9", "127.0.0.1", "api-1", "api-2", "api-3"];
-    let counted = [" live", " unreachable", " departed", " instance", " answer"];
-    let mut out = String::new();
+/// Returns `text`, the output of `command`, without the parts that vary between runs: measured numbers,
+/// column widths and the [`INTERCHANGEABLE_WORDS`].
+fn normalise_output(command: &str, text: &str) -> String {
+    let fixed_names = ["10.0.0.7", "10.0.0.8", "10.0.0.9", "127.0.0.1", "api-1", "api-2", "api-3"];
+    let exact_count_suffixes = [" live", " unreachable", " departed", " instance", " answer"];
+    let mut normalised = String::new();
     let mut rest = text.trim_end();
-    while let Some(c) = rest.chars().next() {
-        let name = names.iter().find(|name| rest.starts_with(**name)).map_or(0, |name| name.len());
-        let is_part = |c: char| c.is_ascii_digit() || c == '.';
-        let number = if c.is_ascii_digit() { rest.find(|c| !is_part(c)).unwrap_or(rest.len()) } else { 0 };
-        let (token, after) = rest.split_at(if name > 0 { name } else { number.max(c.len_utf8()) });
-        let is_measured = name == 0 && number > 0 && !counted.iter().any(|what| after.starts_with(what));
-        if c != ' ' || !out.ends_with([' ', '\n']) {
-            out.push_str(if is_measured { "N" } else { token });
+    while let Some(next_char) = rest.chars().next() {
+        let name_len = fixed_names
+            .iter()
+            .find(|name_len| rest.starts_with(**name_len))
+            .map_or(0, |name_len| name_len.len());
+        let is_number_char = |c: char| c.is_ascii_digit() || c == '.';
+        let number_len = if next_char.is_ascii_digit() {
+            rest.find(|c| !is_number_char(c)).unwrap_or(rest.len())
+        } else {
+            0
+        };
+        let (token, remainder) =
+            rest.split_at(if name_len > 0 { name_len } else { number_len.max(next_char.len_utf8()) });
+        let is_measured = name_len == 0
+            && number_len > 0
+            && !exact_count_suffixes.iter().any(|suffix| remainder.starts_with(suffix));
+        if next_char != ' ' || !normalised.ends_with([' ', '\n']) {
+            normalised.push_str(if is_measured { "N" } else { token });
         }
-        rest = after;
+        rest = remainder;
     }
-    let words = EITHER.iter().filter(|either| command.contains(either.0)).flat_map(|either| either.1);
-    words.fold(out.replace(" \n", "\n"), |out, word| out.replace(word, "?"))
+    normalised = normalised.replace(" \n", "\n");
+    for (command_part, words) in INTERCHANGEABLE_WORDS {
+        if command.contains(command_part) {
+            for word in words {
+                normalised = normalised.replace(word, "?");
+            }
+        }
+    }
+    normalised
 }
 
 /// Returns whether `quoted` is an exact excerpt of `output`. A line of three dots stands for omitted lines.
@@ -150,34 +171,54 @@ fn is_excerpt(quoted: &[&str], output: &[&str]) -> bool {
     }
 }
 
-/// How many lines to read of a command that goes on until it is interrupted, if it is one.
-fn lines(Command { text, output }: &Command) -> Option<usize> {
-    let runs_on = text.starts_with("tidings agent") && !text.ends_with('&') || text.ends_with("--watch");
-    runs_on.then(|| output.lines().count().max(1))
+/// Returns how many output lines to read from a command that runs until it is interrupted, or `None` if the
+/// command exits by itself.
+fn lines_to_read(ConsoleCommand { text, output }: &ConsoleCommand) -> Option<usize> {
+    let runs_until_interrupted =
+        text.starts_with("tidings agent") && !text.ends_with('&') || text.ends_with("--watch");
+    runs_until_interrupted.then(|| output.lines().count().max(1))
 }
 
-/// Runs a command at a machine, and says what is wrong with it. Where no output stands below it, it has to succeed.
-fn run(machines: &mut Machines, machine: &str, command: &Command, is_shown: bool) -> Option<String> {
-    let Command { text, output } = command;
-    let is_parsed = PARSED.iter().any(|(begin, _)| text.starts_with(begin));
-    let here = INVENTED.iter().fold(text.clone(), |text, (what, here)| text.replace(what, here));
-    let typed = if is_parsed { format!("bash -nc '{}'", text.replace('\'', "'\\''")) } else { here };
-    let said = machines.run(machine, &typed, lines(command));
-    let is_right = if output.is_empty() || is_parsed || !is_shown {
-        said.code == "0"
+/// Runs a documented command on `machine`. Returns a transcript if the result differs from the page, and
+/// `None` otherwise.
+///
+/// If the page shows no output for the command, the command only has to succeed.
+fn check_command(
+    machines: &mut Machines,
+    machine: &str,
+    command: &ConsoleCommand,
+    is_output_shown: bool,
+) -> Option<String> {
+    let ConsoleCommand { text, output } = command;
+    let is_syntax_checked = SYNTAX_CHECKED_COMMANDS.iter().any(|(prefix, _)| text.starts_with(prefix));
+    let command_line = if is_syntax_checked {
+        format!("bash -nc '{}'", text.replace('\'', "'\\''"))
+    } else {
+        PLACEHOLDERS.iter().fold(text.clone(), |text, (placeholder, value)| text.replace(placeholder, value))
+    };
+    let result = machines.run(machine, &command_line, lines_to_read(command));
+    let is_as_documented = if output.is_empty() || is_syntax_checked || !is_output_shown {
+        result.exit_code == "0"
     } else if text.starts_with("tidings sim ") {
         // The simulator is deterministic, so the numbers have to match as well.
-        said.code == "0" && is_excerpt(&Vec::from_iter(output.lines()), &Vec::from_iter(said.out.lines()))
+        result.exit_code == "0"
+            && is_excerpt(&Vec::from_iter(output.lines()), &Vec::from_iter(result.stdout.lines()))
     } else {
-        without_chance(text, &said.out) == without_chance(text, output)
+        normalise_output(text, &result.stdout) == normalise_output(text, output)
     };
-    (!is_right).then(|| format!("{machine}$ {text}\n{}{}exit code {}\n", said.out, said.errors, said.code))
+    (!is_as_documented).then(|| {
+        format!("{machine}$ {text}\n{}{}exit code {}\n", result.stdout, result.stderr, result.exit_code)
+    })
 }
 
-/// The commands of an example. One that is a file is given to a command that reads it.
-fn commands(machines: &Machines, Example { kind, text, .. }: &Example) -> Vec<Command> {
-    let (file, command, output) = match kind.as_str() {
-        "console" => return pages::commands(text),
+/// Returns the commands that test an example. An example that shows a file is written to all machines, and
+/// tested by a command that reads the file.
+fn commands_for_example(
+    machines: &Machines,
+    Example { language: kind, text, .. }: &Example,
+) -> Vec<ConsoleCommand> {
+    let (file_name, command, output) = match kind.as_str() {
+        "console" => return doc_examples::parse_commands(text),
         "toml" if text.contains("[package]") => {
             toml::from_str::<toml::Table>(text).unwrap_or_else(|error| panic!("{error}\n{text}"));
             return Vec::new();
@@ -186,117 +227,130 @@ fn commands(machines: &Machines, Example { kind, text, .. }: &Example) -> Vec<Co
         "toml" => ("tidings.toml", "tidings config show --config tidings.toml", ""),
         "yaml" => ("prometheus.yaml", "promtool check config --syntax-only prometheus.yaml", ""),
         "json" => ("example.json", "python3 -m json.tool example.json", ""),
+        // JavaScript examples need a browser, so only their syntax is checked.
         "js" => ("page.js", "node --check page.js", ""),
         "haproxy" => ("haproxy.cfg", "haproxy -c -f haproxy.cfg", ""),
         "python" => {
-            let program = PROGRAMS.iter().find(|program| text.contains(program.0));
+            let program = PYTHON_PROGRAMS.iter().find(|(marker, ..)| text.contains(marker));
             let (_, command, output) = program.unwrap_or_else(|| panic!("how does this run?\n{text}"));
             ("program.py", *command, *output)
         }
-        // `tools/resolvers.rs` runs what these configure.
+        // `tools/resolvers.rs` tests these configuration files.
         "ini" | "conf" | "corefile" => return Vec::new(),
-        _ if pages::is_rust(kind) => return Vec::new(),
+        _ if doc_examples::is_rust(kind) => return Vec::new(),
         _ => panic!("how do examples in {kind:?} run?\n{text}"),
     };
     for machine in MACHINES {
-        machines.write(machine, file, text);
+        machines.write_file(machine, file_name, text);
     }
-    vec![Command { text: command.to_owned(), output: output.to_owned() }]
+    vec![ConsoleCommand { text: command.to_owned(), output: output.to_owned() }]
 }
 
-/// Goes through a page.
-fn play(page: &str) {
+/// Runs all examples of `page` in order, and panics if any of them differs from the page.
+fn check_page(page: &str) {
     let mut machines = Machines::new(page.rsplit('/').next().unwrap(), Duration::from_secs(60));
-    let mut wrong = String::new();
-    let mut given: Vec<_> = GIVEN.iter().filter(|given| given.0 == page).collect();
-    for example in pages::examples(&pages::read(page)) {
-        for command in commands(&machines, &example) {
-            given.retain(|(_, before, at, script)| {
-                let is_now = command.text.starts_with(before);
-                for machine in at.iter().filter(|_| is_now) {
-                    let said = machines.run(machine, script, None);
-                    assert_eq!(said.code, "0", "{machine}: {script}\n{}{}", said.out, said.errors);
+    let mut mismatches = String::new();
+    let mut pending_setup: Vec<_> =
+        SETUP_STEPS.iter().filter(|(setup_page, ..)| *setup_page == page).collect();
+    for example in doc_examples::parse_examples(&doc_examples::read_page(page)) {
+        for command in commands_for_example(&machines, &example) {
+            pending_setup.retain(|(_, prefix, setup_machines, script)| {
+                if !command.text.starts_with(prefix) {
+                    return true;
                 }
-                !is_now
+                for machine in *setup_machines {
+                    let result = machines.run(machine, script, None);
+                    assert_eq!(
+                        result.exit_code, "0",
+                        "{machine}: {script}\n{}{}",
+                        result.stdout, result.stderr
+                    );
+                }
+                false
             });
-            for (number, machine) in example.machines.iter().enumerate() {
+            for (index, machine) in example.machines.iter().enumerate() {
                 // The page shows what the first machine prints.
-                if let Some(what) = run(&mut machines, machine, &command, number == 0) {
-                    writeln!(wrong, "{what}").unwrap();
+                if let Some(mismatch) = check_command(&mut machines, machine, &command, index == 0) {
+                    writeln!(mismatches, "{mismatch}").unwrap();
                 }
             }
         }
     }
-    assert!(given.is_empty(), "{page} has no such commands any more: {given:?}");
-    assert!(wrong.is_empty(), "{page} does not say what this prints:\n\n{wrong}");
+    assert!(pending_setup.is_empty(), "{page} has no such commands any more: {pending_setup:?}");
+    assert!(mismatches.is_empty(), "{page} does not say what this prints:\n\n{mismatches}");
 }
 
-macro_rules! play {
+/// Defines one test for each page, and the list of those pages.
+macro_rules! page_tests {
     ($($name:ident $page:literal)*) => {
-        /// The pages with examples.
-        const PAGES: &[&str] = &[$($page),*];
+        /// The pages whose examples are run by a test.
+const TESTED_PAGES: &[&str] = &[$($page),*];
 
         $(#[test]
         #[ignore = "needs root, ip and nft"]
         fn $name() {
-            play($page);
+                check_page($page);
         })*
     };
 }
 
-play! {
-    readme "README.md"
-    command_line "docs/command-line.md"
-    configuration "docs/configuration.md"
-    figures "docs/figures.md"
-    getting_started "docs/getting-started.md"
-    how_gossip_works "docs/how-gossip-works.md"
-    http "docs/http.md"
-    messages "docs/messages.md"
-    operations "docs/operations.md"
-    page "docs/page.md"
-    security "docs/security.md"
-    services "docs/services.md"
-    simulator "docs/simulator.md"
+page_tests! {
+    readme_examples_work "README.md"
+    command_line_examples_work "docs/command-line.md"
+    configuration_examples_work "docs/configuration.md"
+    figures_examples_work "docs/figures.md"
+    getting_started_examples_work "docs/getting-started.md"
+    gossip_introduction_examples_work "docs/how-gossip-works.md"
+    http_examples_work "docs/http.md"
+    messages_examples_work "docs/messages.md"
+    operations_examples_work "docs/operations.md"
+    web_page_examples_work "docs/page.md"
+    security_examples_work "docs/security.md"
+    services_examples_work "docs/services.md"
+    simulator_examples_work "docs/simulator.md"
 }
 
 #[test]
-fn no_page_is_left_out_and_no_exception_is_left_over() {
+fn every_page_with_examples_is_tested_and_every_exception_is_used() {
     let mut examples = Vec::new();
-    for page in pages::all() {
-        let mut own = pages::examples(&pages::read(&page));
-        own.retain(|example| !pages::is_rust(&example.kind));
-        assert_eq!(PAGES.contains(&&*page), !own.is_empty(), "{page}");
-        examples.extend(own);
+    for page in doc_examples::all_pages() {
+        let mut page_examples = doc_examples::parse_examples(&doc_examples::read_page(&page));
+        page_examples.retain(|example| !doc_examples::is_rust(&example.language));
+        assert_eq!(TESTED_PAGES.contains(&&*page), !page_examples.is_empty(), "{page}");
+        examples.extend(page_examples);
     }
-    let consoles = examples.iter().filter(|example| example.kind == "console");
-    let commands: Vec<_> = consoles.flat_map(|example| pages::commands(&example.text)).collect();
-    for (begin, why) in PARSED {
-        assert!(commands.iter().any(|command| command.text.starts_with(begin)), "{begin}: {why}");
+    let console_examples = examples.iter().filter(|example| example.language == "console");
+    let commands: Vec<_> =
+        console_examples.flat_map(|example| doc_examples::parse_commands(&example.text)).collect();
+    for (prefix, reason) in SYNTAX_CHECKED_COMMANDS {
+        assert!(commands.iter().any(|command| command.text.starts_with(prefix)), "{prefix}: {reason}");
     }
-    let parts = INVENTED.iter().map(|one| one.0).chain(EITHER.iter().map(|one| one.0));
-    for part in parts.chain(PROGRAMS.iter().map(|one| one.0)) {
-        assert!(examples.iter().any(|example| example.text.contains(part)), "{part}");
+    let placeholders = PLACEHOLDERS.map(|(placeholder, _)| placeholder);
+    let command_parts = INTERCHANGEABLE_WORDS.map(|(command_part, _)| command_part);
+    let program_markers = PYTHON_PROGRAMS.map(|(marker, ..)| marker);
+    for marker in placeholders.into_iter().chain(command_parts).chain(program_markers) {
+        assert!(examples.iter().any(|example| example.text.contains(marker)), "{marker}");
     }
 }
 
 #[test]
-fn only_what_is_measured_may_differ() {
-    let same = |command, one, other| without_chance(command, one) == without_chance(command, other);
-    assert!(same(
+fn normalisation_hides_only_values_that_vary_between_runs() {
+    let is_equivalent =
+        |command, left, right| normalise_output(command, left) == normalise_output(command, right);
+    assert!(is_equivalent(
         "",
         "live  api-1  0.1  12\n2 live, after 9 ms",
         "live  api-1  10.0     7  \n2 live, after 1.5 ms\n"
     ));
-    assert!(!same("", "2 live, after 9 ms", "3 live, after 9 ms"));
-    assert!(!same("", "api-2 at 10.0.0.8:8080", "api-3 at 10.0.0.8:8080"));
-    assert!(!same("", "api-2 at 10.0.0.8:8080", "api-2 at 10.0.0.9:8080"));
-    assert!(same("curl $(tidings pick web)", "api-2", "api-3"));
-    assert!(!same("curl $(tidings pick web)", "api-2", "api-1"));
+    assert!(!is_equivalent("", "2 live, after 9 ms", "3 live, after 9 ms"));
+    assert!(!is_equivalent("", "api-2 at 10.0.0.8:8080", "api-3 at 10.0.0.8:8080"));
+    assert!(!is_equivalent("", "api-2 at 10.0.0.8:8080", "api-2 at 10.0.0.9:8080"));
+    assert!(is_equivalent("curl $(tidings pick web)", "api-2", "api-3"));
+    assert!(!is_equivalent("curl $(tidings pick web)", "api-2", "api-1"));
 }
 
 #[test]
-fn an_excerpt_omits_lines_only_where_it_says_so() {
+fn excerpt_may_omit_lines_only_at_an_ellipsis() {
     let output = ["a", "b", "c"];
     assert!(is_excerpt(&["a", "b", "c"], &output));
     assert!(is_excerpt(&["a", "..."], &output));
@@ -307,11 +361,15 @@ fn an_excerpt_omits_lines_only_where_it_says_so() {
 }
 
 #[test]
-fn every_command_of_the_introduction_to_gossip_really_runs() {
-    let examples = pages::examples(&pages::read("docs/how-gossip-works.md"));
-    let commands: Vec<_> = examples.iter().flat_map(|example| pages::commands(&example.text)).collect();
+fn no_command_of_the_gossip_introduction_is_only_syntax_checked() {
+    let examples = doc_examples::parse_examples(&doc_examples::read_page("docs/how-gossip-works.md"));
+    let commands: Vec<_> =
+        examples.iter().flat_map(|example| doc_examples::parse_commands(&example.text)).collect();
     assert!(!commands.is_empty());
-    for Command { text, .. } in commands {
-        assert!(!PARSED.iter().any(|(begin, _)| text.starts_with(begin)), "{text} is only parsed");
+    for ConsoleCommand { text, .. } in commands {
+        assert!(
+            !SYNTAX_CHECKED_COMMANDS.iter().any(|(prefix, _)| text.starts_with(prefix)),
+            "{text} is only parsed"
+        );
     }
 }

@@ -1,135 +1,150 @@
-//! Instances that are taken out of service before they end, and that are back by themselves.
+//! Tests draining: an instance is taken out of service before its process stops, and returns to service
+//! automatically when a new process replaces it.
 
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, look_again, reserved};
+use crate::harness::{Agent, reserve_address, sleep_between_polls};
 
 mod crash;
 
-/// Serves something: whoever knows its port can connect. Programs that other tests start have a copy of a former socket until
-/// they run.
-fn serve(at: SocketAddr) -> (TcpListener, SocketAddr) {
-    let begun = Instant::now();
+/// Binds a listener that stands in for a service's process, and returns it with its address.
+///
+/// Binding is retried, because a child process that another test has forked holds a copy of an earlier
+/// listener until it calls `exec`.
+fn listen_on(address: SocketAddr) -> (TcpListener, SocketAddr) {
+    let started_at = Instant::now();
     loop {
-        match TcpListener::bind(at) {
-            Ok(listener) => return (listener, at),
-            Err(error) => assert!(begun.elapsed() < Duration::from_secs(10), "the port is not free: {error}"),
+        match TcpListener::bind(address) {
+            Ok(listener) => return (listener, address),
+            Err(error) => {
+                assert!(started_at.elapsed() < Duration::from_secs(10), "the port is not free: {error}");
+            }
         }
-        look_again();
+        sleep_between_polls();
     }
 }
 
-fn register(agent: &Agent, address: SocketAddr, more: &[&str]) {
+fn register_web(agent: &Agent, address: SocketAddr, extra_args: &[&str]) {
     let address = address.to_string();
-    agent.ok(&[&["service", "register", "web", "--id", "1", "--address", &address], more].concat());
+    agent.run_ok(&[&["service", "register", "web", "--id", "1", "--address", &address], extra_args].concat());
 }
 
-fn health(all: &Value) -> (&str, Option<&str>) {
-    (all[0]["health"].as_str().unwrap_or("none"), all[0]["reason"].as_str())
+/// Returns the `health` and `reason` fields of the first instance in a lookup response.
+fn health_and_reason(instances: &Value) -> (&str, Option<&str>) {
+    (instances[0]["health"].as_str().unwrap_or("none"), instances[0]["reason"].as_str())
 }
 
-const OUT: (&str, Option<&str>) = ("maintenance", Some("it was drained"));
-const IN: (&str, Option<&str>) = ("passing", None);
+const DRAINED: (&str, Option<&str>) = ("maintenance", Some("it was drained"));
+const IN_SERVICE: (&str, Option<&str>) = ("passing", None);
 
 #[test]
-fn no_agent_names_a_drained_instance_until_its_process_is_another_one() {
-    let one = Agent::start("one", &[]);
-    let others = ["two", "three"].map(|name| Agent::join(name, &one, &[]));
-    let (process, address) = serve(reserved());
-    register(&one, address, &[]);
-    for agent in &others {
+fn no_agent_returns_a_drained_instance_until_its_process_is_replaced() {
+    let owner = Agent::start("one", &[]);
+    let peers = ["two", "three"].map(|name| Agent::join(name, &owner, &[]));
+    let (listener, address) = listen_on(reserve_address());
+    register_web(&owner, address, &[]);
+    for agent in &peers {
         agent.wait_for_members(3);
-        agent.fetch_until("/v1/services/web", |all| health(all) == IN);
+        agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE);
     }
-    let said = one.ok(&["service", "drain", "web"]);
-    assert!(said.starts_with("web 1 of one is drained: all 2 other live nodes know it after "), "{said}");
-    for agent in others.iter().chain([&one]) {
-        assert_eq!(health(&agent.fetch("/v1/services/web")), OUT, "{}", agent.name);
-        agent.http("GET", "/v1/services/web/pick", b"").is_problem(503, "none-live");
+    let stdout = owner.run_ok(&["service", "drain", "web"]);
+    assert!(stdout.starts_with("web 1 of one is drained: all 2 other live nodes know it after "), "{stdout}");
+    for agent in peers.iter().chain([&owner]) {
+        assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), DRAINED, "{}", agent.name);
+        agent.request("GET", "/v1/services/web/pick", b"").assert_problem(503, "none-live");
     }
-    // The process may send heartbeats until it ends, and some send back what an answer shows.
-    register(&one, address, &[]);
-    let shown = one.http("GET", "/v1/services/web/1", b"").body;
-    assert_eq!(one.http("PUT", "/v1/services/web/1", shown.as_bytes()).json()["reason"], "it was drained");
-    drop(process);
-    let _again = serve(address);
-    others[0].fetch_until("/v1/services/web", |all| health(all) == IN);
+    // The old process may keep sending heartbeats, and some clients send back the body that they received.
+    // Neither may end the drain.
+    register_web(&owner, address, &[]);
+    let instance_body = owner.request("GET", "/v1/services/web/1", b"").body;
+    assert_eq!(
+        owner.request("PUT", "/v1/services/web/1", instance_body.as_bytes()).json()["reason"],
+        "it was drained"
+    );
+    drop(listener);
+    let _new_listener = listen_on(address);
+    peers[0].poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE);
 
-    one.ok(&["service", "drain", "web"]);
-    one.ok(&["service", "maintenance", "web", "off"]);
-    assert_eq!(health(&one.fetch("/v1/services/web")), IN);
-    one.ok(&["service", "drain", "web"]);
-    one.ok(&["service", "deregister", "web"]);
-    register(&one, address, &[]);
-    assert_eq!(health(&one.fetch("/v1/services/web")), IN);
+    owner.run_ok(&["service", "drain", "web"]);
+    owner.run_ok(&["service", "maintenance", "web", "off"]);
+    assert_eq!(health_and_reason(&owner.get_json("/v1/services/web")), IN_SERVICE);
+    owner.run_ok(&["service", "drain", "web"]);
+    owner.run_ok(&["service", "deregister", "web"]);
+    register_web(&owner, address, &[]);
+    assert_eq!(health_and_reason(&owner.get_json("/v1/services/web")), IN_SERVICE);
 }
 
-/// An instance on another machine has no socket here.
+/// The agent cannot see the socket of an instance on another machine, so it relies on the heartbeats.
 #[test]
-fn an_instance_is_back_once_its_heartbeat_was_missed_and_comes_again() {
+fn drain_ends_when_ttl_heartbeats_stop_and_then_resume() {
     let agent = Agent::start("a", &[]);
-    let elsewhere = anywhere_else();
-    register(&agent, elsewhere, &["--check", "ttl:1h"]);
-    agent.ok(&["service", "drain", "web"]);
-    agent.ok(&["service", "renew", "web"]);
-    assert_eq!(health(&agent.fetch("/v1/services/web")), OUT);
-    // From here on, a heartbeat may be missed at any moment. Only the answer to one shows what it did.
-    let told = |body: &str| json!([agent.http("PUT", "/v1/services/web/1", body.as_bytes()).json()]);
-    let brief = json!({ "address": elsewhere.to_string(), "check": "ttl:200ms" });
-    assert_eq!(health(&told(&brief.to_string())), OUT);
-    agent.fetch_until("/v1/services/web", |all| health(all).0 == "failing");
-    assert_eq!(health(&told("")), IN);
+    let instance_address = remote_address();
+    register_web(&agent, instance_address, &["--check", "ttl:1h"]);
+    agent.run_ok(&["service", "drain", "web"]);
+    agent.run_ok(&["service", "renew", "web"]);
+    assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), DRAINED);
+    // From here on, the TTL may expire at any moment, so only the response to a heartbeat shows that
+    // heartbeat's effect.
+    let put_instance =
+        |body: &str| json!([agent.request("PUT", "/v1/services/web/1", body.as_bytes()).json()]);
+    let short_ttl_definition = json!({ "address": instance_address.to_string(), "check": "ttl:200ms" });
+    assert_eq!(health_and_reason(&put_instance(&short_ttl_definition.to_string())), DRAINED);
+    agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances).0 == "failing");
+    assert_eq!(health_and_reason(&put_instance("")), IN_SERVICE);
 }
 
 #[test]
-fn a_drain_survives_a_restart_of_the_agent_and_a_departure_drains_until_then() {
+fn drain_survives_an_agent_restart_and_other_instances_return() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--data-dir", dir.path().to_str().expect("UTF-8")];
     let mut agent = Agent::start("a", &flags);
-    let (first, address) = serve(reserved());
-    let (_second, other) = serve(reserved());
-    register(&agent, address, &[]);
-    agent.ok(&["service", "register", "db", "--address", &other.to_string()]);
-    agent.ok(&["service", "drain", "web"]);
+    let (web_listener, address) = listen_on(reserve_address());
+    let (_db_listener, db_address) = listen_on(reserve_address());
+    register_web(&agent, address, &[]);
+    agent.run_ok(&["service", "register", "db", "--address", &db_address.to_string()]);
+    agent.run_ok(&["service", "drain", "web"]);
     let restart = |agent: &mut Agent| {
         agent.signal("TERM");
-        assert!(agent.ended().success());
+        assert!(agent.wait_for_exit().success());
         *agent = Agent::start("a", &flags);
     };
     restart(&mut agent);
-    assert_eq!(health(&agent.fetch("/v1/services/web")), OUT);
-    assert_eq!(health(&agent.fetch("/v1/services/db")), IN, "only its agent was away");
-    // This time, the instance is replaced while no agent looks.
+    assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), DRAINED);
+    assert_eq!(health_and_reason(&agent.get_json("/v1/services/db")), IN_SERVICE, "only its agent was away");
+    // This time, the instance's process is replaced while no agent is running.
     agent.signal("TERM");
-    assert!(agent.ended().success());
-    drop(first);
-    let _again = serve(address);
+    assert!(agent.wait_for_exit().success());
+    drop(web_listener);
+    let _new_listener = listen_on(address);
     let agent = Agent::start("a", &flags);
-    agent.fetch_until("/v1/services/web", |all| health(all) == IN);
+    agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE);
 }
 
 #[test]
-fn an_agent_that_does_not_answer_is_named() {
-    // However busy the machine is, the one that is stopped stays live for the others.
-    let patient = ["--interval", "10s"];
-    let one = Agent::start("one", &patient);
-    let others = ["two", "three"].map(|name| Agent::join(name, &one, &patient));
-    one.wait_for_members(3);
-    register(&one, anywhere_else(), &[]);
-    others[1].signal("STOP");
-    let done = one.run(&["service", "drain", "web", "--timeout", "500ms"]);
-    others[1].signal("CONT");
-    assert_eq!(done.code, Some(4), "{}{}", done.out, done.err);
-    assert!(done.err.contains("1 node did not answer within 500ms: three"), "{}", done.err);
-    assert!(done.out.contains("1 of 2 other live nodes say that they know it"), "{}", done.out);
-    one.run(&["service", "drain", "no"]).failed(1, "no service no is registered");
-    one.run(&["service", "drain", "web", "--id", "7"]).failed(1, "has not registered web with the ID 7");
-    one.http("POST", "/v1/services/web/1/drain?wait=2h", b"").is_problem(400, "bad-request");
+fn drain_lists_the_nodes_that_did_not_confirm_it() {
+    // The long interval keeps the stopped node live for its peers, however busy the machine is.
+    let slow_gossip_flags = ["--interval", "10s"];
+    let owner = Agent::start("one", &slow_gossip_flags);
+    let peers = ["two", "three"].map(|name| Agent::join(name, &owner, &slow_gossip_flags));
+    owner.wait_for_members(3);
+    register_web(&owner, remote_address(), &[]);
+    peers[1].signal("STOP");
+    let output = owner.run(&["service", "drain", "web", "--timeout", "500ms"]);
+    peers[1].signal("CONT");
+    assert_eq!(output.exit_code, Some(4), "{}{}", output.stdout, output.stderr);
+    assert!(output.stderr.contains("1 node did not answer within 500ms: three"), "{}", output.stderr);
+    assert!(output.stdout.contains("1 of 2 other live nodes say that they know it"), "{}", output.stdout);
+    owner.run(&["service", "drain", "no"]).assert_failed(1, "no service no is registered");
+    owner
+        .run(&["service", "drain", "web", "--id", "7"])
+        .assert_failed(1, "has not registered web with the ID 7");
+    owner.request("POST", "/v1/services/web/1/drain?wait=2h", b"").assert_problem(400, "bad-request");
 }
 
-fn anywhere_else() -> SocketAddr {
+/// Returns an address that is reserved for documentation, and therefore not on this machine.
+fn remote_address() -> SocketAddr {
     ([192, 0, 2, 1], 80).into()
 }

@@ -1,56 +1,58 @@
-//! What goes wrong is told with the fact, the fix, and the right exit code.
+//! Tests that failing commands state the problem, suggest a fix, and exit with the right code.
 
 use std::io::Write as _;
 use std::net::{TcpListener, UdpSocket};
 use std::process::Stdio;
 
-use crate::harness::{Agent, Done, fail_to_start, run, tidings};
+use crate::harness::{Agent, CommandOutput, fail_to_start, run, tidings_command};
 
 #[test]
-fn agents_of_different_clusters_say_so() {
-    let blue = Agent::start("blue-1", &["--cluster", "blue"]);
-    let red = Agent::join("red-1", &blue, &["--cluster", "red"]);
-    let status = blue.fetch_until("/v1/status", |status| {
+fn status_warns_about_messages_from_another_cluster() {
+    let blue_agent = Agent::start("blue-1", &["--cluster", "blue"]);
+    let red_agent = Agent::join("red-1", &blue_agent, &["--cluster", "red"]);
+    let status = blue_agent.poll_json_until("/v1/status", |status| {
         status["dropped"]["cluster"].as_u64() > Some(0) && status["warnings"] != serde_json::json!([])
     });
-    assert_eq!((&status["live"], &red.fetch("/v1/status")["live"]), (&1.into(), &1.into()));
-    let table = blue.ok(&["status"]);
+    assert_eq!((&status["live"], &red_agent.get_json("/v1/status")["live"]), (&1.into(), &1.into()));
+    let table = blue_agent.run_ok(&["status"]);
     assert!(table.starts_with("1 problem:\n  ! "), "{table}");
     assert!(table.lines().nth(1).is_some_and(|warning| warning.contains("cluster")), "{table}");
 }
 
 #[test]
-fn a_gossip_port_that_is_taken_stops_the_start() {
-    let holder = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    let taken = holder.local_addr().expect("an address").to_string();
-    let done = fail_to_start(&["--name", "late", "--listen", &taken]);
-    done.failed(1, &format!("cannot listen for gossip on {taken}"));
-    assert!(done.err.contains("another port"), "{}", done.err);
-    assert_eq!(done.out, "");
+fn startup_fails_if_the_gossip_port_is_in_use() {
+    let occupying_socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let occupied_address = occupying_socket.local_addr().expect("an address").to_string();
+    let output = fail_to_start(&["--name", "late", "--listen", &occupied_address]);
+    output.assert_failed(1, &format!("cannot listen for gossip on {occupied_address}"));
+    assert!(output.stderr.contains("another port"), "{}", output.stderr);
+    assert_eq!(output.stdout, "");
 }
 
 #[test]
-fn an_api_port_that_is_taken_stops_the_start() {
-    let holder = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let taken = holder.local_addr().expect("an address").to_string();
-    let done = fail_to_start(&["--name", "late", "--api", &taken]);
-    done.failed(1, &format!("the API can't be served on {taken}"));
-    assert_eq!(done.out, "");
+fn startup_fails_if_the_api_port_is_in_use() {
+    let occupying_socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let occupied_address = occupying_socket.local_addr().expect("an address").to_string();
+    let output = fail_to_start(&["--name", "late", "--api", &occupied_address]);
+    output.assert_failed(1, &format!("the API can't be served on {occupied_address}"));
+    assert_eq!(output.stdout, "");
 }
 
 #[test]
-fn wrong_usage_of_agent_is_exit_2() {
-    fail_to_start(&["--name", "not a name"]).failed(2, "name");
-    fail_to_start(&["--name", "a", "--listen", "0.0.0.0:0"]).failed(2, "0.0.0.0");
-    fail_to_start(&["--name", "a", "--seed", "no port"]).failed(2, "no port");
-    fail_to_start(&["--name", "a", "--interval", "soon"]).failed(2, "soon");
-    fail_to_start(&["--name", &"x".repeat(69)]).failed(2, "it has 69 characters, and at most 64 are allowed");
-    fail_to_start(&["--name", "a", "--listen", "::1:8434"]).failed(2, "brackets before its port: [::1]:8434");
+fn invalid_agent_flags_exit_with_2() {
+    fail_to_start(&["--name", "not a name"]).assert_failed(2, "name");
+    fail_to_start(&["--name", "a", "--listen", "0.0.0.0:0"]).assert_failed(2, "0.0.0.0");
+    fail_to_start(&["--name", "a", "--seed", "no port"]).assert_failed(2, "no port");
+    fail_to_start(&["--name", "a", "--interval", "soon"]).assert_failed(2, "soon");
+    fail_to_start(&["--name", &"x".repeat(69)])
+        .assert_failed(2, "it has 69 characters, and at most 64 are allowed");
+    fail_to_start(&["--name", "a", "--listen", "::1:8434"])
+        .assert_failed(2, "brackets before its port: [::1]:8434");
 }
 
 #[test]
-fn wrong_usage_is_exit_2() {
-    for (args, fact) in [
+fn usage_errors_exit_with_2() {
+    for (args, expected_message) in [
         (&["members", "--api", "ftp://127.0.0.1:1"][..], "ftp:// is not supported"),
         (&["members", "--api", "8435"], "neither HOST:PORT, nor an http:// or https:// URL"),
         (&["wait"], "required"),
@@ -61,15 +63,15 @@ fn wrong_usage_is_exit_2() {
         (&["demo", "--nodes", "1001"], "2..=1000"),
         (&["gossip"], "gossip"),
     ] {
-        run(args).failed(2, fact);
+        run(args).assert_failed(2, expected_message);
     }
 }
 
 #[test]
-fn an_agent_that_is_not_there_is_exit_3() {
-    // A port that was free a moment ago, and that nobody here listens on.
+fn commands_exit_with_3_if_no_agent_listens() {
+    // Binding and closing a port yields an address at which nothing listens.
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let nobody = listener.local_addr().expect("an address").to_string();
+    let unused_address = listener.local_addr().expect("an address").to_string();
     drop(listener);
     for command in [
         &["members"][..],
@@ -81,60 +83,63 @@ fn an_agent_that_is_not_there_is_exit_3() {
         &["leave"],
         &["wait", "--members", "1", "--timeout", "100ms"],
     ] {
-        run(&[command, &["--api", &nobody]].concat())
-            .failed(3, &format!("no agent answers at http://{nobody}"));
+        run(&[command, &["--api", &unused_address]].concat())
+            .assert_failed(3, &format!("no agent answers at http://{unused_address}"));
     }
 }
 
 #[test]
-fn an_answer_that_does_not_come_in_time_is_exit_4() {
-    // Accepts connections in its backlog, and never answers.
-    let mute = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let mute = mute.local_addr().map(|address| (mute, address.to_string())).expect("an address");
-    run(&["wait", "--members", "1", "--timeout", "300ms", "--api", &mute.1]).failed(4, "did not answer");
+fn response_timeout_exits_with_4() {
+    // The kernel accepts connections into this listener's backlog, and nothing ever responds.
+    let mute_listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = mute_listener.local_addr().expect("an address").to_string();
+    run(&["wait", "--members", "1", "--timeout", "300ms", "--api", &address])
+        .assert_failed(4, "did not answer");
 }
 
 #[test]
-fn what_does_not_hold_in_time_is_exit_4_with_the_figures() {
+fn wait_timeout_exits_with_4_and_lists_the_unmet_conditions() {
     let agent = Agent::start("api-1", &[]);
-    agent.ok(&["set", "k", "old"]);
-    let wait = ["wait", "--members", "2", "--key", "api-1/k=new", "--key", "api-1/x=1", "--timeout", "200ms"];
-    let done = agent.run(&wait);
-    done.failed(4, "timed out after 200ms: 1 live (asked: 2 live)");
-    done.failed(4, "api-1/k = old (asked: api-1/k = new)");
-    done.failed(4, "api-1/x does not exist (asked: api-1/x = 1)");
-    assert_eq!(done.out, "");
+    agent.run_ok(&["set", "k", "old"]);
+    let wait_args =
+        ["wait", "--members", "2", "--key", "api-1/k=new", "--key", "api-1/x=1", "--timeout", "200ms"];
+    let output = agent.run(&wait_args);
+    output.assert_failed(4, "timed out after 200ms: 1 live (asked: 2 live)");
+    output.assert_failed(4, "api-1/k = old (asked: api-1/k = new)");
+    output.assert_failed(4, "api-1/x does not exist (asked: api-1/x = 1)");
+    assert_eq!(output.stdout, "");
 }
 
 #[test]
-fn refused_writes_are_exit_1() {
+fn rejected_writes_exit_with_1() {
     let agent = Agent::start("api-1", &[]);
-    agent.run(&["set", "", "v"]).failed(1, "the key is empty");
-    agent.run(&["set", &"k".repeat(257), "v"]).failed(1, "257");
-    agent.run(&["set", "a\nb", "v"]).failed(1, "control character");
-    agent.run(&["set", "tidings/departed", "v"]).failed(1, "tidings/");
-    agent.run(&["set", "k", &"v".repeat(65_537)]).failed(1, "65536");
-    agent.run(&["delete", "never-set"]).failed(1, "never-set");
-    set_from_stdin(&agent, &vec![b'v'; 1 << 20]).failed(1, "more than 65536 bytes");
-    set_from_stdin(&agent, &vec![b'v'; 900]).ok();
+    agent.run(&["set", "", "v"]).assert_failed(1, "the key is empty");
+    agent.run(&["set", &"k".repeat(257), "v"]).assert_failed(1, "257");
+    agent.run(&["set", "a\nb", "v"]).assert_failed(1, "control character");
+    agent.run(&["set", "tidings/departed", "v"]).assert_failed(1, "tidings/");
+    agent.run(&["set", "k", &"v".repeat(65_537)]).assert_failed(1, "65536");
+    agent.run(&["delete", "never-set"]).assert_failed(1, "never-set");
+    set_from_stdin(&agent, &vec![b'v'; 1 << 20]).assert_failed(1, "more than 65536 bytes");
+    set_from_stdin(&agent, &vec![b'v'; 900]).assert_succeeded();
 }
 
 #[test]
-fn what_is_not_there_is_exit_1() {
+fn unknown_key_or_node_exits_with_1() {
     let agent = Agent::start("api-1", &[]);
-    agent.run(&["get", "@self", "nix"]).failed(1, "api-1 has no key \"nix\"");
-    agent.run(&["get", "nix"]).failed(1, "fix: see what there is with `tidings state api-1`");
-    agent.run(&["get", "nobody", "k"]).failed(1, "no node \"nobody\" is known");
-    agent.run(&["state", "nobody"]).failed(1, "no node \"nobody\" is known");
+    agent.run(&["get", "@self", "nix"]).assert_failed(1, "api-1 has no key \"nix\"");
+    agent.run(&["get", "nix"]).assert_failed(1, "fix: see what there is with `tidings state api-1`");
+    agent.run(&["get", "nobody", "k"]).assert_failed(1, "no node \"nobody\" is known");
+    agent.run(&["state", "nobody"]).assert_failed(1, "no node \"nobody\" is known");
 }
 
-/// Whatever is misspelt: the error names what was meant, and the command that lists all.
+/// For a misspelt key, node or service, the error suggests the likely name and the command that lists all
+/// names.
 #[test]
-fn errors_name_the_nearest_name_that_there_is() {
+fn errors_suggest_the_closest_existing_name() {
     let agent = Agent::start("node-7.eu.example.org", &[]);
-    agent.ok(&["set", "color", "green"]);
-    agent.ok(&["service", "register", "web", "--address", ":8080"]);
-    for (command, fix) in [
+    agent.run_ok(&["set", "color", "green"]);
+    agent.run_ok(&["service", "register", "web", "--address", ":8080"]);
+    for (command, expected_fix) in [
         (&["get", "colour"][..], "did you mean color? `tidings state node-7.eu.example.org` lists all"),
         (&["delete", "colour"], "did you mean color? "),
         (
@@ -145,46 +150,46 @@ fn errors_name_the_nearest_name_that_there_is() {
         (&["pick", "wbe"], "did you mean web? `tidings services` lists all"),
         (&["views", "node-7.eu.example.com"], "did you mean node-7.eu.example.org? "),
     ] {
-        agent.run(command).failed(1, fix);
+        agent.run(command).assert_failed(1, expected_fix);
     }
-    let said = agent.ok(&["services", "wbe"]);
-    assert_eq!(said, "no service wbe is registered: did you mean web?\n");
-    assert_eq!(agent.ok(&["services", "wbe", "-o", "json"]), "[]\n");
+    let stdout = agent.run_ok(&["services", "wbe"]);
+    assert_eq!(stdout, "no service wbe is registered: did you mean web?\n");
+    assert_eq!(agent.run_ok(&["services", "wbe", "-o", "json"]), "[]\n");
 }
 
-/// Only commands that read take a name without its domain.
+/// Commands that change something require the full node name.
 #[test]
-fn a_name_without_its_domain_is_enough_to_read() {
+fn read_commands_accept_a_node_name_without_its_domain() {
     let agent = Agent::start("node-7.eu.example.org", &[]);
-    agent.ok(&["set", "color", "green"]);
-    assert_eq!(agent.ok(&["get", "node-7", "color"]), "green");
-    assert!(agent.ok(&["state", "node-7.eu"]).contains("color"));
-    agent.ok(&["why", "node-7"]);
-    assert!(agent.ok(&["views", "node-7"]).ends_with("as seen by node-7.eu.example.org\n"));
+    agent.run_ok(&["set", "color", "green"]);
+    assert_eq!(agent.run_ok(&["get", "node-7", "color"]), "green");
+    assert!(agent.run_ok(&["state", "node-7.eu"]).contains("color"));
+    agent.run_ok(&["why", "node-7"]);
+    assert!(agent.run_ok(&["views", "node-7"]).ends_with("as seen by node-7.eu.example.org\n"));
 }
 
 #[test]
-fn a_second_departure_finds_no_agent() {
+fn second_leave_fails_because_the_agent_has_exited() {
     let mut agent = Agent::start("api-1", &[]);
-    assert_eq!(agent.ok(&["leave"]), "api-1 has left the cluster\n");
-    assert_eq!(agent.ended().code(), Some(0));
-    agent.run(&["leave"]).failed(3, "no agent answers");
+    assert_eq!(agent.run_ok(&["leave"]), "api-1 has left the cluster\n");
+    assert_eq!(agent.wait_for_exit().code(), Some(0));
+    agent.run(&["leave"]).assert_failed(3, "no agent answers");
 }
 
-fn set_from_stdin(agent: &Agent, value: &[u8]) -> Done {
-    let mut set = tidings();
-    set.args(["set", "big", "-", "--api", &agent.api.to_string()]);
-    let mut set =
-        set.stdin(Stdio::piped()).stderr(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
-    // It stops reading once it knows that the value is too large.
-    let _ = set.stdin.take().expect("stdin is piped").write_all(value);
-    set.wait_with_output().expect("it ends").into()
+fn set_from_stdin(agent: &Agent, value: &[u8]) -> CommandOutput {
+    let mut command = tidings_command();
+    command.args(["set", "big", "-", "--api", &agent.api_address.to_string()]);
+    let mut child =
+        command.stdin(Stdio::piped()).stderr(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
+    // The write may fail, because the command stops reading once the value is too large.
+    let _ = child.stdin.take().expect("stdin is piped").write_all(value);
+    child.wait_with_output().expect("it ends").into()
 }
 
-impl Done {
-    /// Checks that the command succeeded.
+impl CommandOutput {
+    /// Asserts that the command exited with code 0.
     #[track_caller]
-    fn ok(&self) {
-        assert_eq!(self.code, Some(0), "{}", self.err);
+    fn assert_succeeded(&self) {
+        assert_eq!(self.exit_code, Some(0), "{}", self.stderr);
     }
 }

@@ -1,4 +1,4 @@
-//! What happens, as programs read it from `/v1/events` and people from `tidings watch`.
+//! Tests the server-sent event stream at `/v1/events`, and `tidings watch`, which prints that stream.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -8,57 +8,61 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, run, tidings};
+use crate::harness::{Agent, run, tidings_command};
 
-/// A reader of events. It passes over those that have a name. It holds the agent to what Firefox and Safari need:
-/// they forget an id that comes without data.
-pub(crate) struct Events {
+/// A client for a stream of server-sent events.
+///
+/// It panics if an ID arrives without data, because Firefox and Safari ignore such an ID.
+pub(crate) struct EventStream {
     stream: BufReader<TcpStream>,
-    /// The last id that came.
-    pub(crate) id: String,
+    /// The most recent event ID that was received, or an empty string before the first one.
+    pub(crate) last_event_id: String,
 }
 
-impl Events {
-    /// Begins to read; after the id `after`, if there is one.
-    pub(crate) fn of(agent: &Agent, query: &str, after: Option<&str>) -> Self {
-        Self::at(agent.api, query, after)
+impl EventStream {
+    /// Opens the agent's `/v1/events` stream, resuming after `last_event_id` if one is given.
+    pub(crate) fn open(agent: &Agent, query: &str, last_event_id: Option<&str>) -> Self {
+        Self::open_at(agent.api_address, query, last_event_id)
     }
 
-    /// Begins to read at an address, behind which an agent may be.
-    pub(crate) fn at(address: SocketAddr, query: &str, after: Option<&str>) -> Self {
-        Self::by(address, &format!("/v1/events{query}"), after)
+    /// Opens the `/v1/events` stream at `address`, which may be that of a proxy in front of an agent.
+    pub(crate) fn open_at(address: SocketAddr, query: &str, last_event_id: Option<&str>) -> Self {
+        Self::open_route(address, &format!("/v1/events{query}"), last_event_id)
     }
 
-    /// Begins to read what the route `path` tells.
-    pub(crate) fn by(address: SocketAddr, path: &str, after: Option<&str>) -> Self {
-        let mut stream = BufReader::new(ask(address, path, after));
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            assert_ne!(stream.read_line(&mut head).expect("the agent answers"), 0, "{head}");
+    /// Opens the event stream of the route `path`.
+    pub(crate) fn open_route(address: SocketAddr, path: &str, last_event_id: Option<&str>) -> Self {
+        let mut stream = BufReader::new(request_stream(address, path, last_event_id));
+        let mut headers = String::new();
+        while !headers.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut headers).expect("the agent answers"), 0, "{headers}");
         }
-        let head = head.to_lowercase();
-        assert!(head.contains(" 200 ") && head.contains("content-type: text/event-stream\r\n"), "{head}");
-        Self { stream, id: String::new() }
+        let headers = headers.to_lowercase();
+        assert!(
+            headers.contains(" 200 ") && headers.contains("content-type: text/event-stream\r\n"),
+            "{headers}"
+        );
+        Self { stream, last_event_id: String::new() }
     }
 
-    /// The next event; `None` at the end.
-    pub(crate) fn next(&mut self) -> Option<Value> {
+    /// Returns the next unnamed event as JSON, skipping named events. Returns `None` when the stream ends.
+    pub(crate) fn next_event(&mut self) -> Option<Value> {
         loop {
-            let (name, data) = self.block()?;
+            let (name, data) = self.next_block()?;
             if name.is_empty() {
                 return Some(serde_json::from_str(&data).expect("JSON"));
             }
         }
     }
 
-    /// The name and the data of the next block that has data; `None` at the end.
-    fn block(&mut self) -> Option<(String, String)> {
+    /// Returns the event name and the data of the next block that has data, or `None` when the stream ends.
+    fn next_block(&mut self) -> Option<(String, String)> {
         let mut name = String::new();
         let mut id = None;
         let mut data = None;
         loop {
             let mut line = String::new();
-            if self.stream.read_line(&mut line).expect("something comes in time") == 0 {
+            if self.stream.read_line(&mut line).expect("a line arrives in time") == 0 {
                 return None;
             }
             let line = line.trim_end_matches('\n');
@@ -70,7 +74,9 @@ impl Events {
                 "data" => data = Some(value.to_owned()),
                 "" if line.is_empty() => {
                     if let Some(data) = data.take() {
-                        self.id = id.unwrap_or(std::mem::take(&mut self.id));
+                        if let Some(id) = id {
+                            self.last_event_id = id;
+                        }
                         return Some((name, data));
                     }
                     assert_eq!(id, None, "an id came without data");
@@ -81,29 +87,29 @@ impl Events {
         }
     }
 
-    /// So many events, in brief.
-    fn several(&mut self, number: usize) -> Vec<String> {
-        (0..number).map(|_| brief(&self.next().expect("an event"))).collect()
+    /// Reads `count` events, and returns a one-line summary of each.
+    fn next_summaries(&mut self, count: usize) -> Vec<String> {
+        (0..count).map(|_| summarise(&self.next_event().expect("an event"))).collect()
     }
 }
 
-/// What an ordinary client makes of the stream: it takes an id with the event that has it, as Firefox, Safari and the package
-/// `eventsource` do, and keeps a map of the keys.
+/// A typical client that mirrors the agent's keys in a map. Like Firefox, Safari and the `eventsource`
+/// package, it records an ID only together with an event.
 #[derive(Default)]
-struct Client {
-    id: Option<String>,
+struct MirroringClient {
+    last_event_id: Option<String>,
     keys: BTreeMap<String, String>,
 }
 
-impl Client {
-    /// Reads until the event `last`; `None`: until the state is whole.
-    fn read(&mut self, agent: &Agent, last: &str) {
-        let mut events = Events::of(agent, "", self.id.as_deref());
-        events.id.clear();
+impl MirroringClient {
+    /// Connects, resuming from the last ID, and applies events up to the one whose summary is `last_summary`.
+    fn read_until(&mut self, agent: &Agent, last_summary: &str) {
+        let mut events = EventStream::open(agent, "", self.last_event_id.as_deref());
+        events.last_event_id.clear();
         loop {
-            let event = events.next().expect("an event");
-            if !events.id.is_empty() {
-                self.id = Some(std::mem::take(&mut events.id));
+            let event = events.next_event().expect("an event");
+            if !events.last_event_id.is_empty() {
+                self.last_event_id = Some(std::mem::take(&mut events.last_event_id));
             }
             let key = event["key"].as_str().unwrap_or_default().to_owned();
             match event["type"].as_str().expect("text") {
@@ -112,7 +118,7 @@ impl Client {
                 "deleted" => drop(self.keys.remove(&key)),
                 _ => {}
             }
-            if brief(&event) == last {
+            if summarise(&event) == last_summary {
                 return;
             }
         }
@@ -123,56 +129,59 @@ impl Client {
     }
 }
 
-/// Asks for events. HTTP/1.0 gives them as they are, without lengths in between.
-fn ask(address: SocketAddr, path: &str, after: Option<&str>) -> TcpStream {
+/// Sends the request for an event stream. It uses HTTP/1.0, so that the response has no chunked encoding.
+fn request_stream(address: SocketAddr, path: &str, last_event_id: Option<&str>) -> TcpStream {
     let mut stream = TcpStream::connect(address).expect("the agent listens");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
-    let after = after.map_or(String::new(), |id| format!("Last-Event-ID: {id}\r\n"));
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n{after}\r\n");
+    let resume_header = last_event_id.map_or(String::new(), |id| format!("Last-Event-ID: {id}\r\n"));
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n{resume_header}\r\n");
     stream.write_all(request.as_bytes()).expect("the agent reads");
     stream
 }
 
-fn brief(event: &Value) -> String {
-    let text = |field: &str| event[field].as_str().unwrap_or_default().to_owned();
-    format!("{} {} {} {}", text("type"), text("node"), text("key"), text("value")).trim_end().to_owned()
+/// Formats an event as `TYPE NODE KEY VALUE`.
+fn summarise(event: &Value) -> String {
+    let field_text = |field: &str| event[field].as_str().unwrap_or_default().to_owned();
+    format!("{} {} {} {}", field_text("type"), field_text("node"), field_text("key"), field_text("value"))
+        .trim_end()
+        .to_owned()
 }
 
-fn put(agent: &Agent, key: &str, value: &str) {
-    let answer = agent.http("PUT", &format!("/v1/kv/@self/{key}"), value.as_bytes());
-    assert_eq!(answer.status, 200, "{}", answer.body);
+fn put_key(agent: &Agent, key: &str, value: &str) {
+    let response = agent.request("PUT", &format!("/v1/kv/@self/{key}"), value.as_bytes());
+    assert_eq!(response.status, 200, "{}", response.body);
 }
 
-/// `tidings watch`, killed when dropped.
-struct Watch {
+/// A running `tidings watch` process, which is killed on drop.
+struct WatchProcess {
     child: Child,
-    out: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
 }
 
-impl Watch {
+impl WatchProcess {
     fn start(agent: &Agent, args: &[&str]) -> Self {
-        let mut command = tidings();
-        command.arg("watch").args(args).args(["--api", &agent.api.to_string()]);
+        let mut command = tidings_command();
+        command.arg("watch").args(args).args(["--api", &agent.api_address.to_string()]);
         let mut child =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-        let out = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        Self { child, out }
+        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
+        Self { child, stdout }
     }
 
-    fn line(&mut self) -> String {
+    fn next_line(&mut self) -> String {
         let mut line = String::new();
-        self.out.read_line(&mut line).expect("a line");
+        self.stdout.read_line(&mut line).expect("a line");
         line.trim_end().to_owned()
     }
 
-    /// The next event of JSON, in brief.
-    fn brief(&mut self) -> String {
-        let line = self.line();
-        brief(&serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:?}")))
+    /// Parses the next output line as a JSON event, and returns its summary.
+    fn next_summary(&mut self) -> String {
+        let line = self.next_line();
+        summarise(&serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:?}")))
     }
 }
 
-impl Drop for Watch {
+impl Drop for WatchProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -180,342 +189,369 @@ impl Drop for Watch {
 }
 
 #[test]
-fn what_is_so_comes_first_and_then_what_changes() {
+fn stream_starts_with_a_snapshot_followed_by_changes() {
     let agent = Agent::start("api-1", &[]);
-    put(&agent, "color", "green");
-    agent.http("PUT", "/v1/kv/@self/bytes", b"\xff\0");
-    let mut events = Events::of(&agent, "", None);
-    let state: Vec<_> = (0..5).map(|_| events.next().expect("an event")).collect();
-    let types: Vec<_> = state.iter().map(|event| event["type"].as_str().expect("text")).collect();
+    put_key(&agent, "color", "green");
+    agent.request("PUT", "/v1/kv/@self/bytes", b"\xff\0");
+    let mut events = EventStream::open(&agent, "", None);
+    let snapshot: Vec<_> = (0..5).map(|_| events.next_event().expect("an event")).collect();
+    let types: Vec<_> = snapshot.iter().map(|event| event["type"].as_str().expect("text")).collect();
     assert_eq!(types, ["joined", "live", "set", "set", "synced"]);
-    assert_eq!(state[2]["value_base64"], "/wA=");
-    assert_eq!((&state[3]["value"], &state[3]["node"]), (&json!("green"), &json!("api-1")));
-    assert!(state.iter().all(|event| event["seq"] == state[0]["seq"]), "{state:?}");
-    put(&agent, "color", "blue");
-    assert_eq!(agent.http("DELETE", "/v1/kv/@self/color", b"").status, 200);
-    let set = events.next().expect("an event");
-    let deleted = events.next().expect("an event");
-    assert_eq!(brief(&set), "set api-1 color blue");
-    assert_eq!(brief(&deleted), "deleted api-1 color");
-    assert_eq!(set["seq"].as_u64(), state[0]["seq"].as_u64().map(|seq| seq + 1));
-    assert_eq!(set["generation"], agent.fetch("/v1/status")["generation"]);
-    assert!(set["at"].as_str().is_some_and(|at| at.ends_with('Z') && at.len() == 24), "{set}");
-    assert!(deleted["version"].is_u64() && deleted.get("value").is_none(), "{deleted}");
+    assert_eq!(snapshot[2]["value_base64"], "/wA=");
+    assert_eq!((&snapshot[3]["value"], &snapshot[3]["node"]), (&json!("green"), &json!("api-1")));
+    assert!(snapshot.iter().all(|event| event["seq"] == snapshot[0]["seq"]), "{snapshot:?}");
+    put_key(&agent, "color", "blue");
+    assert_eq!(agent.request("DELETE", "/v1/kv/@self/color", b"").status, 200);
+    let set_event = events.next_event().expect("an event");
+    let deleted_event = events.next_event().expect("an event");
+    assert_eq!(summarise(&set_event), "set api-1 color blue");
+    assert_eq!(summarise(&deleted_event), "deleted api-1 color");
+    assert_eq!(set_event["seq"].as_u64(), snapshot[0]["seq"].as_u64().map(|seq| seq + 1));
+    assert_eq!(set_event["generation"], agent.get_json("/v1/status")["generation"]);
+    assert!(
+        set_event["at"].as_str().is_some_and(|timestamp| timestamp.ends_with('Z') && timestamp.len() == 24),
+        "{set_event}"
+    );
+    assert!(deleted_event["version"].is_u64() && deleted_event.get("value").is_none(), "{deleted_event}");
 }
 
 #[test]
-fn what_becomes_of_other_nodes_is_told() {
-    let first = Agent::start("api-1", &[]);
-    let mut events = Events::of(&first, "?prefix=none/", None);
-    let mut second = Agent::join("api-2", &first, &[]);
-    let told = ["joined api-1", "live api-1", "synced api-1", "joined api-2", "live api-2"];
-    assert_eq!(events.several(5), told);
-    put(&second, "color", "green");
-    second.signal("TERM");
-    assert!(second.ended().success());
-    assert_eq!(events.several(1), ["departed api-2"]);
+fn stream_reports_membership_changes() {
+    let first_agent = Agent::start("api-1", &[]);
+    let mut events = EventStream::open(&first_agent, "?prefix=none/", None);
+    let mut second_agent = Agent::join("api-2", &first_agent, &[]);
+    let expected = ["joined api-1", "live api-1", "synced api-1", "joined api-2", "live api-2"];
+    assert_eq!(events.next_summaries(5), expected);
+    put_key(&second_agent, "color", "green");
+    second_agent.signal("TERM");
+    assert!(second_agent.wait_for_exit().success());
+    assert_eq!(events.next_summaries(1), ["departed api-2"]);
 }
 
 #[test]
-fn only_keys_with_the_prefix_are_told() {
+fn prefix_filters_the_key_events() {
     let agent = Agent::start("api-1", &[]);
-    put(&agent, "a/1", "x");
-    put(&agent, "b/1", "x");
-    let mut events = Events::of(&agent, "?prefix=a%2F", None);
-    put(&agent, "b/2", "y");
-    put(&agent, "a/2", "y");
-    let told = ["joined api-1", "live api-1", "set api-1 a/1 x", "synced api-1", "set api-1 a/2 y"];
-    assert_eq!(events.several(5), told);
-    agent.http("GET", "/v1/events?prefix=a&prefix=b", b"").is_problem(400, "bad-request");
+    put_key(&agent, "a/1", "x");
+    put_key(&agent, "b/1", "x");
+    let mut events = EventStream::open(&agent, "?prefix=a%2F", None);
+    put_key(&agent, "b/2", "y");
+    put_key(&agent, "a/2", "y");
+    let expected = ["joined api-1", "live api-1", "set api-1 a/1 x", "synced api-1", "set api-1 a/2 y"];
+    assert_eq!(events.next_summaries(5), expected);
+    agent.request("GET", "/v1/events?prefix=a&prefix=b", b"").assert_problem(400, "bad-request");
 }
 
 #[test]
-fn a_reader_goes_on_where_it_was_without_loss_or_repetition() {
+fn resumed_stream_neither_loses_nor_repeats_events() {
     let agent = Agent::start("api-1", &[]);
-    let mut events = Events::of(&agent, "", None);
-    put(&agent, "count", "0");
-    assert_eq!(events.several(4), ["joined api-1", "live api-1", "synced api-1", "set api-1 count 0"]);
+    let mut events = EventStream::open(&agent, "", None);
+    put_key(&agent, "count", "0");
+    assert_eq!(events.next_summaries(4), ["joined api-1", "live api-1", "synced api-1", "set api-1 count 0"]);
     for number in 1..=20 {
-        put(&agent, "count", &number.to_string());
-        put(&agent, "other", &number.to_string());
-        let mut again = Events::of(&agent, "?prefix=count", Some(&events.id));
-        assert_eq!(again.several(1), [format!("set api-1 count {number}")]);
-        events = again;
+        put_key(&agent, "count", &number.to_string());
+        put_key(&agent, "other", &number.to_string());
+        let mut resumed = EventStream::open(&agent, "?prefix=count", Some(&events.last_event_id));
+        assert_eq!(resumed.next_summaries(1), [format!("set api-1 count {number}")]);
+        events = resumed;
     }
 }
 
 #[test]
-fn a_reader_that_was_away_for_too_long_is_told_of_the_gap_and_of_what_is_so() {
+fn resuming_too_late_yields_a_gap_and_a_snapshot() {
     let agent = Agent::start("api-1", &[]);
-    let mut events = Events::of(&agent, "", None);
-    put(&agent, "count", "first");
-    events.several(4);
-    let mut there = BufReader::new(TcpStream::connect(agent.api).expect("the agent listens"));
+    let mut events = EventStream::open(&agent, "", None);
+    put_key(&agent, "count", "first");
+    events.next_summaries(4);
+    let mut connection = BufReader::new(TcpStream::connect(agent.api_address).expect("the agent listens"));
     for number in 0..4_097 {
         let text = number.to_string();
-        let head = format!("PUT /v1/kv/@self/count HTTP/1.1\r\nHost: {}\r\n", agent.api);
-        let request = format!("{head}Content-Length: {}\r\n\r\n{text}", text.len());
-        there.get_mut().write_all(request.as_bytes()).expect("the agent reads");
-        read_answer(&mut there);
+        let request_head = format!("PUT /v1/kv/@self/count HTTP/1.1\r\nHost: {}\r\n", agent.api_address);
+        let request = format!("{request_head}Content-Length: {}\r\n\r\n{text}", text.len());
+        connection.get_mut().write_all(request.as_bytes()).expect("the agent reads");
+        read_response_body(&mut connection);
     }
-    let mut again = Events::of(&agent, "", Some(&events.id));
-    let gap = again.next().expect("an event");
+    let mut resumed = EventStream::open(&agent, "", Some(&events.last_event_id));
+    let gap = resumed.next_event().expect("an event");
     assert_eq!((&gap["type"], &gap["missed"], &gap["node"]), (&json!("gap"), &json!(4_097), &json!("api-1")));
-    let state = ["joined api-1", "live api-1", "set api-1 count 4096", "synced api-1"];
-    assert_eq!(again.several(4), state);
-    put(&agent, "count", "last");
-    assert_eq!(again.several(1), ["set api-1 count last"]);
+    let expected_snapshot = ["joined api-1", "live api-1", "set api-1 count 4096", "synced api-1"];
+    assert_eq!(resumed.next_summaries(4), expected_snapshot);
+    put_key(&agent, "count", "last");
+    assert_eq!(resumed.next_summaries(1), ["set api-1 count last"]);
 }
 
 #[test]
-fn a_client_that_takes_ids_with_events_alone_keeps_its_map_up_to_date() {
+fn client_that_reads_ids_only_from_events_stays_consistent() {
     let agent = Agent::start("api-1", &[]);
     for key in ["a", "b", "c"] {
-        put(&agent, key, "1");
+        put_key(&agent, key, "1");
     }
-    let mut client = Client::default();
-    client.read(&agent, "set api-1 b 1");
+    let mut client = MirroringClient::default();
+    client.read_until(&agent, "set api-1 b 1");
     assert!(client.keys().contains(&"b"), "the connection broke off in the middle of the state");
-    assert_eq!(agent.http("DELETE", "/v1/kv/@self/a", b"").status, 200);
-    client.read(&agent, "synced api-1");
+    assert_eq!(agent.request("DELETE", "/v1/kv/@self/a", b"").status, 200);
+    client.read_until(&agent, "synced api-1");
     assert_eq!(client.keys(), ["b", "c"]);
-    assert_eq!(agent.http("DELETE", "/v1/kv/@self/b", b"").status, 200);
-    put(&agent, "d", "1");
-    client.read(&agent, "set api-1 d 1");
+    assert_eq!(agent.request("DELETE", "/v1/kv/@self/b", b"").status, 200);
+    put_key(&agent, "d", "1");
+    client.read_until(&agent, "set api-1 d 1");
     assert_eq!(client.keys(), ["c", "d"]);
 }
 
-/// The browser's connection may break off before the first change or message.
+/// A browser's connection may break before the first change or message, so each stream must send an ID at
+/// once.
 #[test]
-fn whoever_connects_again_has_missed_nothing_on_any_stream() {
+fn every_stream_route_can_be_resumed_from_its_first_id() {
     let agent = Agent::start("api-1", &[]);
-    let description = agent.fetch("/openapi.json");
-    let paths = description["paths"].as_object().expect("a map").iter();
+    let openapi = agent.get_json("/openapi.json");
+    let paths = openapi["paths"].as_object().expect("a map").iter();
     let is_stream =
-        |about: &Value| about["get"]["responses"]["200"]["content"]["text/event-stream"].is_object();
-    let streams: Vec<_> =
-        paths.filter(|(_, about)| is_stream(about)).map(|(path, _)| path.as_str()).collect();
-    assert!(streams.contains(&"/v1/events") && streams.contains(&"/v1/topics/{topic}"), "{streams:?}");
-    for stream in streams {
-        let path = stream.replace("{topic}", "news");
-        let mut events = Events::by(agent.api, &path, None);
-        events.block().expect("it tells its place at once");
-        let id = std::mem::take(&mut events.id);
+        |path_item: &Value| path_item["get"]["responses"]["200"]["content"]["text/event-stream"].is_object();
+    let stream_routes: Vec<_> =
+        paths.filter(|(_, path_item)| is_stream(path_item)).map(|(path, _)| path.as_str()).collect();
+    assert!(
+        stream_routes.contains(&"/v1/events") && stream_routes.contains(&"/v1/topics/{topic}"),
+        "{stream_routes:?}"
+    );
+    for route in stream_routes {
+        let path = route.replace("{topic}", "news");
+        let mut events = EventStream::open_route(agent.api_address, &path, None);
+        events.next_block().expect("the stream sends an ID at once");
+        let id = std::mem::take(&mut events.last_event_id);
         drop(events);
-        match stream {
-            "/v1/events" => put(&agent, "color", "missed"),
-            "/v1/topics/{topic}" => drop(agent.ok(&["publish", "news", "missed"])),
-            _ => panic!("write here how something happens on {stream}"),
+        match route {
+            "/v1/events" => put_key(&agent, "color", "missed"),
+            "/v1/topics/{topic}" => drop(agent.run_ok(&["publish", "news", "missed"])),
+            _ => panic!("write here how something happens on {route}"),
         }
-        let mut again = Events::by(agent.api, &path, Some(&id));
-        while again.next().expect("an event")["value"] != "missed" {}
+        let mut resumed = EventStream::open_route(agent.api_address, &path, Some(&id));
+        while resumed.next_event().expect("an event")["value"] != "missed" {}
     }
 }
 
-/// Otherwise it would get the whole state again once these are no longer kept.
+/// Without a newer ID, a reader would get a gap and a full snapshot once the agent has discarded the filtered
+/// events.
 #[test]
-fn a_reader_to_whom_nothing_is_told_learns_its_place() {
+fn stream_advances_the_id_past_filtered_events() {
     let agent = Agent::start("api-1", &[]);
-    let mut events = Events::of(&agent, "?prefix=none/", None);
-    events.several(3);
-    let synced = events.id.clone();
-    put(&agent, "color", "green");
-    assert_eq!(events.block(), Some(("here".to_owned(), String::new())));
-    assert_ne!(events.id, synced);
-    assert_eq!(Events::of(&agent, "", Some(&synced)).several(1), ["set api-1 color green"]);
-    put(&agent, "color", "blue");
-    assert_eq!(Events::of(&agent, "", Some(&events.id)).several(1), ["set api-1 color blue"]);
+    let mut events = EventStream::open(&agent, "?prefix=none/", None);
+    events.next_summaries(3);
+    let synced_id = events.last_event_id.clone();
+    put_key(&agent, "color", "green");
+    assert_eq!(events.next_block(), Some(("here".to_owned(), String::new())));
+    assert_ne!(events.last_event_id, synced_id);
+    assert_eq!(EventStream::open(&agent, "", Some(&synced_id)).next_summaries(1), ["set api-1 color green"]);
+    put_key(&agent, "color", "blue");
+    assert_eq!(
+        EventStream::open(&agent, "", Some(&events.last_event_id)).next_summaries(1),
+        ["set api-1 color blue"]
+    );
 }
 
 #[test]
-fn a_key_that_is_set_to_what_it_shows_is_told_as_no_change() {
+fn rewriting_the_same_value_is_marked_as_unchanged() {
     let agent = Agent::start("api-1", &[]);
-    put(&agent, "lease", "7");
-    let mut all = Watch::start(&agent, &["-o", "jsonl"]);
-    let mut changes = Watch::start(&agent, &["-o", "jsonl", "--changes"]);
-    for watch in [&mut all, &mut changes] {
-        while watch.brief() != "synced api-1" {}
+    put_key(&agent, "lease", "7");
+    let mut all_watch = WatchProcess::start(&agent, &["-o", "jsonl"]);
+    let mut changes_watch = WatchProcess::start(&agent, &["-o", "jsonl", "--changes"]);
+    for watch in [&mut all_watch, &mut changes_watch] {
+        while watch.next_summary() != "synced api-1" {}
     }
     for value in ["7", "8", "8", "7"] {
-        put(&agent, "lease", value);
+        put_key(&agent, "lease", value);
     }
-    let told = |watch: &mut Watch, number: usize| -> Vec<_> {
-        let events = (0..number).map(|_| serde_json::from_str::<Value>(&watch.line()).expect("JSON"));
+    let read_changes = |watch: &mut WatchProcess, count: usize| -> Vec<_> {
+        let events = (0..count).map(|_| serde_json::from_str::<Value>(&watch.next_line()).expect("JSON"));
         events.map(|event| (event["value"].clone(), event["changed"].clone())).collect()
     };
-    let as_before = json!(false);
-    let is_new = Value::Null;
-    let expected = [("7", &as_before), ("8", &is_new), ("8", &as_before), ("7", &is_new)];
-    assert_eq!(told(&mut all, 4), expected.map(|(value, changed)| (json!(value), changed.clone())));
-    assert_eq!(told(&mut changes, 2), ["8", "7"].map(|value| (json!(value), Value::Null)));
+    let unchanged = json!(false);
+    let changed_marker = Value::Null;
+    let expected = [("7", &unchanged), ("8", &changed_marker), ("8", &unchanged), ("7", &changed_marker)];
+    assert_eq!(
+        read_changes(&mut all_watch, 4),
+        expected.map(|(value, changed)| (json!(value), changed.clone()))
+    );
+    assert_eq!(read_changes(&mut changes_watch, 2), ["8", "7"].map(|value| (json!(value), Value::Null)));
 }
 
-/// Reads an answer that has a length, and leaves the connection open.
-pub(crate) fn read_answer(there: &mut BufReader<TcpStream>) -> Vec<u8> {
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        assert_ne!(there.read_line(&mut head).expect("the agent answers"), 0, "{head}");
+/// Reads a 200 response that has a `Content-Length`, and returns its body. The connection stays open.
+pub(crate) fn read_response_body(connection: &mut BufReader<TcpStream>) -> Vec<u8> {
+    let mut headers = String::new();
+    while !headers.ends_with("\r\n\r\n") {
+        assert_ne!(connection.read_line(&mut headers).expect("the agent answers"), 0, "{headers}");
     }
-    let head = head.to_lowercase();
-    assert!(head.starts_with("http/1.1 200 "), "{head}");
-    let len = head.lines().find_map(|line| line.strip_prefix("content-length: ")).expect("a length");
-    let mut body = vec![0; len.parse().expect("a number")];
-    there.read_exact(&mut body).expect("a body");
+    let headers = headers.to_lowercase();
+    assert!(headers.starts_with("http/1.1 200 "), "{headers}");
+    let content_length =
+        headers.lines().find_map(|line| line.strip_prefix("content-length: ")).expect("a length");
+    let mut body = vec![0; content_length.parse().expect("a number")];
+    connection.read_exact(&mut body).expect("a body");
     body
 }
 
 #[test]
-fn an_id_that_this_agent_did_not_give_is_a_gap() {
+fn unknown_last_event_id_yields_a_gap() {
     let agent = Agent::start("api-1", &[]);
-    let mut events = Events::of(&agent, "", None);
-    put(&agent, "color", "green");
-    events.several(4);
-    let (start, _) = events.id.split_once('-').expect("a start and a number");
-    for id in ["", "1", "7f-2", "x", "-1", &format!("{start}-x"), &format!("{start}-999999")] {
-        let told = Events::of(&agent, "", Some(id)).several(5);
-        let state = ["gap api-1", "joined api-1", "live api-1", "set api-1 color green", "synced api-1"];
-        assert_eq!(told, state, "{id:?}");
+    let mut events = EventStream::open(&agent, "", None);
+    put_key(&agent, "color", "green");
+    events.next_summaries(4);
+    let (id_prefix, _) = events.last_event_id.split_once('-').expect("a start and a number");
+    for id in ["", "1", "7f-2", "x", "-1", &format!("{id_prefix}-x"), &format!("{id_prefix}-999999")] {
+        let summaries = EventStream::open(&agent, "", Some(id)).next_summaries(5);
+        let expected_snapshot =
+            ["gap api-1", "joined api-1", "live api-1", "set api-1 color green", "synced api-1"];
+        assert_eq!(summaries, expected_snapshot, "{id:?}");
     }
 }
 
-/// Its map would be empty otherwise, whenever an agent starts anew.
+/// Otherwise, every restart of the agent would make a resuming client replace its state with a nearly empty
+/// snapshot.
 #[test]
-fn a_reader_keeps_what_it_has_until_the_agent_has_come_to_its_cluster() {
-    let silent = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    let seed = silent.local_addr().expect("it has one").to_string();
+fn gap_is_delayed_until_the_agent_has_joined() {
+    let silent_seed = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let seed = silent_seed.local_addr().expect("it has one").to_string();
     let ann = Agent::start("ann", &["--seed", &seed, "--ready-alone-after", "never"]);
-    let state = ["joined ann", "live ann", "synced ann"];
-    assert_eq!(Events::of(&ann, "", None).several(3), state, "a new reader has nothing to lose");
-    let mut ahead = Events::of(&ann, "", Some("of-before-7"));
+    let expected_snapshot = ["joined ann", "live ann", "synced ann"];
+    assert_eq!(
+        EventStream::open(&ann, "", None).next_summaries(3),
+        expected_snapshot,
+        "a new reader has nothing to lose"
+    );
+    let mut resumed = EventStream::open(&ann, "", Some("of-before-7"));
     let _bob = Agent::join("bob", &ann, &[]);
-    let told: Vec<_> = std::iter::from_fn(|| Some(brief(&ahead.next()?)))
+    let summaries: Vec<_> = std::iter::from_fn(|| Some(summarise(&resumed.next_event()?)))
         .take_while(|event| event != "synced ann")
         .collect();
-    assert_eq!(told[0], "gap ann");
-    assert!(told.contains(&"live bob".to_owned()), "{told:?}");
+    assert_eq!(summaries[0], "gap ann");
+    assert!(summaries.contains(&"live bob".to_owned()), "{summaries:?}");
 }
 
 #[test]
-fn the_streams_end_with_the_agent() {
+fn streams_end_when_the_agent_exits() {
     let mut agent = Agent::start("api-1", &[]);
-    let mut events = Events::of(&agent, "", None);
-    events.several(3);
+    let mut events = EventStream::open(&agent, "", None);
+    events.next_summaries(3);
     agent.signal("TERM");
-    assert!(agent.ended().success());
-    while events.next().is_some() {}
+    assert!(agent.wait_for_exit().success());
+    while events.next_event().is_some() {}
 }
 
 #[test]
-fn five_hundred_readers_that_do_not_read_delay_nobody() {
-    let first = Agent::start("api-1", &[]);
-    let second = Agent::join("api-2", &first, &[]);
-    first.wait_for_members(2);
-    let stuck: Vec<_> = (0..500).map(|_| ask(first.api, "", None)).collect();
-    let large = "x".repeat(60_000);
+fn five_hundred_stalled_readers_do_not_delay_gossip() {
+    let first_agent = Agent::start("api-1", &[]);
+    let second_agent = Agent::join("api-2", &first_agent, &[]);
+    first_agent.wait_for_members(2);
+    let stalled_readers: Vec<_> =
+        (0..500).map(|_| request_stream(first_agent.api_address, "", None)).collect();
+    let large_value = "x".repeat(60_000);
     for number in 0..100 {
-        put(&first, &format!("large/{}", number % 10), &large);
+        put_key(&first_agent, &format!("large/{}", number % 10), &large_value);
     }
     let rounds = |body: &Value| body["rounds"].as_u64().expect("a number");
-    let before = rounds(&first.fetch("/v1/status"));
-    first.fetch_until("/v1/status", |status| rounds(status) >= before + 20);
-    put(&first, "small", "arrives");
-    second.wait_for_key("api-1/small=arrives");
-    put(&second, "small", "returns");
-    first.wait_for_key("api-2/small=returns");
-    drop(stuck);
+    let rounds_before = rounds(&first_agent.get_json("/v1/status"));
+    first_agent.poll_json_until("/v1/status", |status| rounds(status) >= rounds_before + 20);
+    put_key(&first_agent, "small", "arrives");
+    second_agent.wait_for_key("api-1/small=arrives");
+    put_key(&second_agent, "small", "returns");
+    first_agent.wait_for_key("api-2/small=returns");
+    drop(stalled_readers);
 }
 
-/// With 64 open files there is room for 32 readers. The 33rd is told so, and everybody else is served.
+/// A limit of 64 file descriptors allows 32 readers. The 33rd gets status 503, and other requests are still
+/// served.
 #[test]
-fn readers_do_not_take_the_places_of_others() {
-    let agent = Agent::start_by("ulimit -n 64; exec \"$0\" \"$@\"", "api-1", &[]);
-    let readers: Vec<_> = (0..32).map(|_| Events::of(&agent, "", None)).collect();
-    let refused = agent.http("GET", "/v1/events", b"");
-    refused.is_problem(503, "crowded");
-    assert!(refused.head.contains("\r\nretry-after: "), "{}", refused.head);
-    assert_eq!(agent.http("GET", "/livez", b"").status, 200);
-    assert!(agent.ok(&["status"]).starts_with("all is well\n"));
-    assert!(agent.http("GET", "/metrics", b"").body.contains("\ntidings_event_readers 32\n"));
+fn event_readers_cannot_exhaust_file_descriptors() {
+    let agent = Agent::start_via_shell("ulimit -n 64; exec \"$0\" \"$@\"", "api-1", &[]);
+    let readers: Vec<_> = (0..32).map(|_| EventStream::open(&agent, "", None)).collect();
+    let rejection = agent.request("GET", "/v1/events", b"");
+    rejection.assert_problem(503, "crowded");
+    assert!(rejection.headers.contains("\r\nretry-after: "), "{}", rejection.headers);
+    assert_eq!(agent.request("GET", "/livez", b"").status, 200);
+    assert!(agent.run_ok(&["status"]).starts_with("all is well\n"));
+    assert!(agent.request("GET", "/metrics", b"").body.contains("\ntidings_event_readers 32\n"));
     drop(readers);
-    // Also when all files are open, and connections wait: they get their turn.
-    let mut waiting: Vec<_> =
-        (0..100).map(|_| TcpStream::connect(agent.api).expect("the system takes it")).collect();
-    let last = waiting.pop().expect("there are many");
-    drop(waiting);
-    last.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
-    (&last).write_all(b"GET /livez HTTP/1.0\r\n\r\n").expect("the agent reads");
-    let mut answer = String::new();
-    (&last).read_to_string(&mut answer).expect("the agent answers");
-    assert!(answer.starts_with("HTTP/1.0 200 "), "{answer}");
+    // Connections that arrive while all descriptors are in use are served later.
+    let mut pending_connections: Vec<_> = (0..100)
+        .map(|_| TcpStream::connect(agent.api_address).expect("the kernel accepts the connection"))
+        .collect();
+    let last_connection = pending_connections.pop().expect("there are many");
+    drop(pending_connections);
+    last_connection.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
+    (&last_connection).write_all(b"GET /livez HTTP/1.0\r\n\r\n").expect("the agent reads");
+    let mut response = String::new();
+    (&last_connection).read_to_string(&mut response).expect("the agent answers");
+    assert!(response.starts_with("HTTP/1.0 200 "), "{response}");
 }
 
 #[test]
 fn watch_prints_a_line_for_each_event() {
     let agent = Agent::start("api-1", &[]);
-    put(&agent, "a/color", "two\nlines");
-    let mut watch = Watch::start(&agent, &["a/"]);
-    let rest = |line: String| line.split_once("Z  ").expect("a time").1.to_owned();
-    assert_eq!(watch.line(), "now:");
-    assert_eq!(rest(watch.line()), "live         api-1");
-    assert_eq!(watch.line().trim_start(), "key          api-1  a/color  two\\nlines");
-    assert_eq!(watch.line(), "changes:");
-    put(&agent, "b/color", "blue");
-    assert_eq!(agent.http("DELETE", "/v1/kv/@self/a/color", b"").status, 200);
-    assert_eq!(rest(watch.line()), "deleted      api-1  a/color");
+    put_key(&agent, "a/color", "two\nlines");
+    let mut watch = WatchProcess::start(&agent, &["a/"]);
+    let strip_timestamp = |line: String| line.split_once("Z  ").expect("a time").1.to_owned();
+    assert_eq!(watch.next_line(), "now:");
+    assert_eq!(strip_timestamp(watch.next_line()), "live         api-1");
+    assert_eq!(watch.next_line().trim_start(), "key          api-1  a/color  two\\nlines");
+    assert_eq!(watch.next_line(), "changes:");
+    put_key(&agent, "b/color", "blue");
+    assert_eq!(agent.request("DELETE", "/v1/kv/@self/a/color", b"").status, 200);
+    assert_eq!(strip_timestamp(watch.next_line()), "deleted      api-1  a/color");
 }
 
 #[test]
-fn watch_prints_the_json_of_the_route() {
+fn watch_prints_the_same_json_as_the_event_stream() {
     let agent = Agent::start("api-1", &[]);
     for format in ["json", "jsonl"] {
-        let mut watch = Watch::start(&agent, &["-o", format]);
-        assert_eq!([(); 3].map(|()| watch.brief()), ["joined api-1", "live api-1", "synced api-1"]);
-        let mut events = Events::of(&agent, "", None);
-        events.several(3);
-        put(&agent, "color", format);
-        let line: Value = serde_json::from_str(&watch.line()).expect("JSON");
-        assert_eq!(Some(line), events.next());
-        assert_eq!(agent.http("DELETE", "/v1/kv/@self/color", b"").status, 200);
-        assert_eq!(watch.brief(), "deleted api-1 color");
+        let mut watch = WatchProcess::start(&agent, &["-o", format]);
+        assert_eq!([(); 3].map(|()| watch.next_summary()), ["joined api-1", "live api-1", "synced api-1"]);
+        let mut events = EventStream::open(&agent, "", None);
+        events.next_summaries(3);
+        put_key(&agent, "color", format);
+        let line: Value = serde_json::from_str(&watch.next_line()).expect("JSON");
+        assert_eq!(Some(line), events.next_event());
+        assert_eq!(agent.request("DELETE", "/v1/kv/@self/color", b"").status, 200);
+        assert_eq!(watch.next_summary(), "deleted api-1 color");
     }
 }
 
 #[test]
-fn watch_ends_quietly_when_nobody_reads() {
+fn watch_exits_quietly_on_a_broken_pipe() {
     let agent = Agent::start("api-1", &[]);
-    let mut watch = Watch::start(&agent, &[]);
-    watch.line();
-    let mut child = tidings();
-    child.args(["watch", "--api", &agent.api.to_string()]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = child.spawn().expect("the binary runs");
+    let mut watch = WatchProcess::start(&agent, &[]);
+    watch.next_line();
+    let mut command = tidings_command();
+    command
+        .args(["watch", "--api", &agent.api_address.to_string()])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command.spawn().expect("the binary runs");
     drop(child.stdout.take());
-    let done = child.wait_with_output().expect("the command ends");
-    assert_eq!((done.status.code(), String::from_utf8_lossy(&done.stderr).as_ref()), (Some(0), ""));
+    let output = child.wait_with_output().expect("the command ends");
+    assert_eq!((output.status.code(), String::from_utf8_lossy(&output.stderr).as_ref()), (Some(0), ""));
 }
 
 #[test]
-fn watch_goes_on_when_the_agent_comes_back() {
+fn watch_reconnects_after_the_agent_restarts() {
     let mut agent = Agent::start("api-1", &[]);
-    let api = agent.api.to_string();
-    let mut watch = Watch::start(&agent, &["-o", "jsonl"]);
-    assert_eq!([(); 3].map(|()| watch.brief()), ["joined api-1", "live api-1", "synced api-1"]);
+    let api = agent.api_address.to_string();
+    let mut watch = WatchProcess::start(&agent, &["-o", "jsonl"]);
+    assert_eq!([(); 3].map(|()| watch.next_summary()), ["joined api-1", "live api-1", "synced api-1"]);
     agent.signal("KILL");
-    agent.ended();
-    let again = Agent::start_at("api-1", &api);
-    let state = ["gap api-1", "joined api-1", "live api-1", "synced api-1"];
-    assert_eq!([(); 4].map(|()| watch.brief()), state);
-    put(&again, "color", "green");
-    assert_eq!(watch.brief(), "set api-1 color green");
+    agent.wait_for_exit();
+    let restarted_agent = Agent::start_with_api("api-1", &api);
+    let expected_snapshot = ["gap api-1", "joined api-1", "live api-1", "synced api-1"];
+    assert_eq!([(); 4].map(|()| watch.next_summary()), expected_snapshot);
+    put_key(&restarted_agent, "color", "green");
+    assert_eq!(watch.next_summary(), "set api-1 color green");
 }
 
 #[test]
-fn watch_fails_with_3_where_no_agent_is_or_stays() {
+fn watch_exits_with_3_if_the_agent_is_absent_or_does_not_return() {
     let mut agent = Agent::start("api-1", &[]);
-    let mut watch = Watch::start(&agent, &[]);
-    watch.line();
-    let api = agent.api.to_string();
+    let mut watch = WatchProcess::start(&agent, &[]);
+    watch.next_line();
+    let api = agent.api_address.to_string();
     agent.signal("KILL");
-    agent.ended();
-    run(&["watch", "--api", &api]).failed(3, "no agent answers");
+    agent.wait_for_exit();
+    run(&["watch", "--api", &api]).assert_failed(3, "no agent answers");
     assert_eq!(watch.child.wait().expect("the command ends").code(), Some(3));
 }

@@ -1,4 +1,7 @@
-//! Agents that end with their test, commands against them, and a small HTTP client.
+//! The test harness: starts agent processes, runs `tidings` commands against them, and sends HTTP requests.
+//!
+//! Agents listen on loopback and are killed when their handle is dropped. Each test gets its own cluster
+//! name, so tests can run in parallel.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -10,50 +13,53 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// An agent, killed when dropped.
+/// A running `tidings agent` process, which is killed when this handle is dropped.
 pub(crate) struct Agent {
     child: Child,
     pub(crate) name: String,
-    pub(crate) gossip: SocketAddr,
-    /// Where it serves HTTP. Port 0 if that is on a Unix socket alone.
-    pub(crate) api: SocketAddr,
-    /// The same as commands take it.
-    pub(crate) place: String,
-    /// Where it answers DNS, if it does.
-    pub(crate) dns: Option<SocketAddr>,
-    /// Where it serves Consul's API, if it does.
-    pub(crate) consul: Option<SocketAddr>,
+    pub(crate) gossip_address: SocketAddr,
+    /// The TCP address of the HTTP API. The port is 0 if the API is served only on a Unix socket.
+    pub(crate) api_address: SocketAddr,
+    /// The API's endpoint in the form that `--api` accepts: `IP:PORT` or `unix:PATH`.
+    pub(crate) api_endpoint: String,
+    /// The address of the DNS server, or `None` if the agent does not serve DNS.
+    pub(crate) dns_address: Option<SocketAddr>,
+    /// The address of the Consul-compatible API, or `None` if the agent does not serve that API.
+    pub(crate) consul_address: Option<SocketAddr>,
 }
 
-/// What a command did.
-pub(crate) struct Done {
-    pub(crate) code: Option<i32>,
-    pub(crate) out: String,
-    pub(crate) err: String,
+/// The exit code and output of a finished command.
+pub(crate) struct CommandOutput {
+    /// The exit code, or `None` if a signal killed the command.
+    pub(crate) exit_code: Option<i32>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
 }
 
-/// An answer over HTTP.
-pub(crate) struct Answer {
+/// A complete HTTP response.
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
-    /// The header lines, in lower case.
-    pub(crate) head: String,
+    /// The status line and the header lines, in lower case. Each line ends with CRLF.
+    pub(crate) headers: String,
     pub(crate) body: String,
 }
 
-/// A `tidings` command that takes nothing from this environment. An agent is in this test's own cluster.
-pub(crate) fn tidings() -> Command {
-    let mut command = with_usual_signals(env!("CARGO_BIN_EXE_tidings"));
-    let ours = |name: &str| name.starts_with("TIDINGS_");
-    for (name, _) in std::env::vars().filter(|(name, _)| ours(name)) {
+/// Returns a `tidings` command that inherits no `TIDINGS_` variables and uses this test's cluster name.
+pub(crate) fn tidings_command() -> Command {
+    let mut command = command_with_default_signals(env!("CARGO_BIN_EXE_tidings"));
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDINGS_")) {
         command.env_remove(name);
     }
-    with_own(&mut command);
+    apply_test_defaults(&mut command);
     command
 }
 
-/// A command that does not ignore the signals that this process ignores, as one does in the background or under `nohup`.
-fn with_usual_signals(program: &str) -> Command {
-    if bits("self", "SigIgn") & 0b11 == 0 {
+/// Returns a command that runs `program` with the default handling of SIGHUP and SIGINT.
+///
+/// The test process ignores these signals if it runs in the background or under `nohup`, and a child would
+/// inherit that.
+fn command_with_default_signals(program: &str) -> Command {
+    if read_signal_mask("self", "SigIgn") & 0b11 == 0 {
         return Command::new(program);
     }
     let mut command = Command::new("env");
@@ -61,77 +67,84 @@ fn with_usual_signals(program: &str) -> Command {
     command
 }
 
-/// Gives a command what all have here: no input, few lines of log, and a cluster for each test. An agent may meet another
-/// test's at a port that is used again, and they ignore each other then.
-fn with_own(command: &mut Command) {
-    // Each test has a thread; with one thread for all of them, one test's agents are gone when the next one starts.
+/// Closes the command's stdin, limits its log to warnings, and gives it a cluster name that is unique to this
+/// test.
+///
+/// The cluster name makes agents of different tests ignore each other when they meet at a reused port.
+fn apply_test_defaults(command: &mut Command) {
+    // Each test has its own thread. With `--test-threads=1` they may share one, but then a test's agents are
+    // gone before the next test starts.
     let cluster = format!("test {} {:?}", std::process::id(), std::thread::current().id());
     command.env("TIDINGS_CLUSTER", cluster).env("TIDINGS_LOG", "warn").stdin(Stdio::null());
 }
 
-/// What the system does with the signals to a process: a bit for each; none where it does not tell.
-fn bits(process: &str, kind: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let bits = status.lines().find_map(|line| line.strip_prefix(kind));
-    bits.map_or(0, |bits| u64::from_str_radix(bits.trim_start_matches(':').trim(), 16).expect("bits"))
+/// Returns a signal mask, such as `SigIgn`, from `/proc/PID/status`. Returns 0 on systems without that file.
+fn read_signal_mask(pid: &str, field: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let hex_mask = status.lines().find_map(|line| line.strip_prefix(field));
+    hex_mask.map_or(0, |hex_mask| {
+        u64::from_str_radix(hex_mask.trim_start_matches(':').trim(), 16).expect("a hexadecimal mask")
+    })
 }
 
-/// Runs a `tidings` command to its end.
-pub(crate) fn run(args: &[&str]) -> Done {
-    tidings().args(args).output().expect("the binary runs").into()
+/// Runs a `tidings` command and waits for it to exit.
+pub(crate) fn run(args: &[&str]) -> CommandOutput {
+    tidings_command().args(args).output().expect("the binary runs").into()
 }
 
-/// The flags that every agent here has: fast gossip, free ports.
-const FAST: [&str; 6] = ["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0", "--interval", "100ms"];
+/// The flags that an agent gets unless the test overrides them: free loopback ports and a short gossip
+/// interval.
+const DEFAULT_AGENT_FLAGS: [&str; 6] =
+    ["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0", "--interval", "100ms"];
 
-/// `args`, and before them what they lack of [`FAST`].
-fn with_fast<'a>(args: &[&'a str]) -> Vec<&'a str> {
-    let missing = FAST.chunks(2).filter(|flag| !args.contains(&flag[0]));
-    missing.flatten().chain(args).copied().collect()
+/// Returns `args`, preceded by each of the [`DEFAULT_AGENT_FLAGS`] that `args` does not set.
+fn with_default_flags<'a>(args: &[&'a str]) -> Vec<&'a str> {
+    let missing_flags = DEFAULT_AGENT_FLAGS.chunks(2).filter(|flag| !args.contains(&flag[0]));
+    missing_flags.flatten().chain(args).copied().collect()
 }
 
-/// Tries to start an agent that can't.
-pub(crate) fn fail_to_start(args: &[&str]) -> Done {
-    run(&[&["agent"][..], &with_fast(args)].concat())
+/// Runs an agent that is expected to exit during startup, and returns its output.
+pub(crate) fn fail_to_start(args: &[&str]) -> CommandOutput {
+    run(&[&["agent"][..], &with_default_flags(args)].concat())
 }
 
 impl Agent {
-    /// Starts an agent, and returns when it is ready.
+    /// Starts an agent and waits until it has printed its ready line.
     pub(crate) fn start(name: &str, args: &[&str]) -> Self {
-        Self::begin(tidings(), name, args)
+        Self::spawn_with_default_flags(tidings_command(), name, args)
     }
 
-    /// Starts an agent that writes all that happens to it, and its last words, into the file `log`.
-    pub(crate) fn start_logged(name: &str, args: &[&str], log: &Path) -> Self {
-        let log = File::create(log).expect("the directory takes a file");
-        let mut command = tidings();
-        command.env("TIDINGS_LOG", "tidings=debug").stderr(log);
-        Self::begin(command, name, args)
+    /// Starts an agent that writes its stderr, including the debug log and any final error, to `log_path`.
+    pub(crate) fn start_with_log_file(name: &str, args: &[&str], log_path: &Path) -> Self {
+        let log_file = File::create(log_path).expect("the file is written");
+        let mut command = tidings_command();
+        command.env("TIDINGS_LOG", "tidings=debug").stderr(log_file);
+        Self::spawn_with_default_flags(command, name, args)
     }
 
-    /// Starts an agent that serves HTTP at `api`.
-    pub(crate) fn start_at(name: &str, api: &str) -> Self {
-        let mut command = tidings();
+    /// Starts an agent that serves HTTP at `api` and gossips at the default interval.
+    pub(crate) fn start_with_api(name: &str, api: &str) -> Self {
+        let mut command = tidings_command();
         command.args(["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api]);
         Self::spawn(name, command)
     }
 
-    fn begin(mut command: Command, name: &str, args: &[&str]) -> Self {
-        command.args(["agent", "--name", name]).args(with_fast(args));
+    fn spawn_with_default_flags(mut command: Command, name: &str, args: &[&str]) -> Self {
+        command.args(["agent", "--name", name]).args(with_default_flags(args));
         Self::spawn(name, command)
     }
 
-    /// Starts an agent by a script of the shell, which ends with `exec "$0" "$@"`.
-    pub(crate) fn start_by(script: &str, name: &str, args: &[&str]) -> Self {
-        let mut command = with_usual_signals("sh");
+    /// Starts an agent through a shell script, which must end with `exec "$0" "$@"`.
+    pub(crate) fn start_via_shell(script: &str, name: &str, args: &[&str]) -> Self {
+        let mut command = command_with_default_signals("sh");
         command.args(["-c", script, env!("CARGO_BIN_EXE_tidings")]);
-        with_own(&mut command);
-        Self::begin(command, name, args)
+        apply_test_defaults(&mut command);
+        Self::spawn_with_default_flags(command, name, args)
     }
 
-    /// Starts an agent by a script of the shell, with what a file says and nothing else but the test's cluster.
-    pub(crate) fn start_with_file(script: &str, name: &str, file: &str) -> Self {
-        let mut command = with_usual_signals("sh");
+    /// Starts an agent through a shell script with a configuration file, without the [`DEFAULT_AGENT_FLAGS`].
+    pub(crate) fn start_with_config_file(script: &str, name: &str, config_path: &str) -> Self {
+        let mut command = command_with_default_signals("sh");
         command.args([
             "-c",
             script,
@@ -140,147 +153,169 @@ impl Agent {
             "--name",
             name,
             "--config",
-            file,
+            config_path,
         ]);
-        with_own(&mut command);
+        apply_test_defaults(&mut command);
         Self::spawn(name, command)
     }
 
+    /// Spawns `command` and reads the agent's addresses from the JSON ready line on its stdout.
     fn spawn(name: &str, mut command: Command) -> Self {
         command.stdout(Stdio::piped());
         let mut child = command.spawn().expect("the binary runs");
-        let mut line = String::new();
+        let mut ready_line = String::new();
         let stdout = child.stdout.as_mut().expect("stdout is piped");
-        BufReader::new(stdout).read_line(&mut line).expect("the agent says something");
-        let ready: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("no ready line: {line:?}"));
+        BufReader::new(stdout).read_line(&mut ready_line).expect("the agent writes a message");
+        let ready: Value =
+            serde_json::from_str(&ready_line).unwrap_or_else(|_| panic!("no ready line: {ready_line:?}"));
         assert_eq!(ready["ready"], true);
         assert_eq!(ready["name"], name);
-        let address = |field: &str| ready[field].as_str().expect(field).parse().expect("an address");
+        let parse_address = |field: &str| ready[field].as_str().expect(field).parse().expect("an address");
         let [dns, consul] = ["dns", "consul"]
-            .map(|field| ready[field].as_str().map(|place| place.parse().expect("an address")));
-        let place = ready["api"].as_str().expect("a place").to_owned();
-        let api = if place.starts_with("unix:") { ([127, 0, 0, 1], 0).into() } else { address("api") };
-        Self { child, name: name.to_owned(), gossip: address("gossip"), api, place, dns, consul }
+            .map(|field| ready[field].as_str().map(|address| address.parse().expect("an address")));
+        let api_endpoint = ready["api"].as_str().expect("an API endpoint").to_owned();
+        let api =
+            if api_endpoint.starts_with("unix:") { ([127, 0, 0, 1], 0).into() } else { parse_address("api") };
+        Self {
+            child,
+            name: name.to_owned(),
+            gossip_address: parse_address("gossip"),
+            api_address: api,
+            api_endpoint,
+            dns_address: dns,
+            consul_address: consul,
+        }
     }
 
-    /// Starts an agent that knows `seed`.
+    /// Starts an agent with `seed` as its seed node.
     pub(crate) fn join(name: &str, seed: &Self, args: &[&str]) -> Self {
-        let seed = seed.gossip.to_string();
+        let seed = seed.gossip_address.to_string();
         Self::start(name, &[&["--seed", &seed], args].concat())
     }
 
-    /// Runs a command against this agent.
-    pub(crate) fn run(&self, args: &[&str]) -> Done {
-        tidings().args(args).args(["--api", &self.place]).output().expect("the binary runs").into()
+    /// Runs a `tidings` command against this agent's API.
+    pub(crate) fn run(&self, args: &[&str]) -> CommandOutput {
+        tidings_command()
+            .args(args)
+            .args(["--api", &self.api_endpoint])
+            .output()
+            .expect("the binary runs")
+            .into()
     }
 
-    /// Runs a command that must succeed; what it printed.
-    pub(crate) fn ok(&self, args: &[&str]) -> String {
-        let done = self.run(args);
-        assert_eq!(done.code, Some(0), "{args:?} of {}: {}", self.name, done.err);
-        done.out
+    /// Runs a command against this agent, asserts that it succeeds, and returns its stdout.
+    pub(crate) fn run_ok(&self, args: &[&str]) -> String {
+        let output = self.run(args);
+        assert_eq!(output.exit_code, Some(0), "{args:?} of {}: {}", self.name, output.stderr);
+        output.stdout
     }
 
-    /// Runs a command that must succeed; the JSON that it printed.
-    pub(crate) fn json(&self, args: &[&str]) -> Value {
-        let out = self.ok(&[args, &["-o", "json"]].concat());
-        serde_json::from_str(&out).unwrap_or_else(|error| panic!("{args:?}: {error}: {out}"))
+    /// Runs a command against this agent with `-o json`, asserts that it succeeds, and parses its stdout.
+    pub(crate) fn run_json(&self, args: &[&str]) -> Value {
+        let stdout = self.run_ok(&[args, &["-o", "json"]].concat());
+        serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{args:?}: {error}: {stdout}"))
     }
 
-    /// The member `name`, as this agent sees it.
+    /// Returns the entry for the node `name` in this agent's member list.
     pub(crate) fn member(&self, name: &str) -> Value {
-        let members = self.json(&["members"]);
+        let members = self.run_json(&["members"]);
         let mut members = members.as_array().expect("an array").iter();
         members.find(|member| member["name"] == name).unwrap_or_else(|| panic!("no member {name}")).clone()
     }
 
-    /// Waits until `--key` holds here.
+    /// Waits until this agent has a key, given as `OWNER/KEY` or `OWNER/KEY=VALUE`.
     pub(crate) fn wait_for_key(&self, key: &str) {
-        self.ok(&["wait", "--key", key]);
+        self.run_ok(&["wait", "--key", key]);
     }
 
-    /// Waits until so many are live here.
-    pub(crate) fn wait_for_members(&self, members: usize) {
-        self.ok(&["wait", "--members", &members.to_string()]);
+    /// Waits until this agent counts exactly `count` live members.
+    pub(crate) fn wait_for_members(&self, count: usize) {
+        self.run_ok(&["wait", "--members", &count.to_string()]);
     }
 
-    /// Sends a signal by its name.
-    pub(crate) fn signal(&self, signal: &str) {
+    /// Sends the agent a signal, given by its name, for example `HUP`.
+    pub(crate) fn signal(&self, send_signal: &str) {
         let pid = self.child.id().to_string();
-        let status = Command::new("kill").args(["-s", signal, &pid]).status().expect("kill runs");
+        let status = Command::new("kill").args(["-s", send_signal, &pid]).status().expect("kill runs");
         assert!(status.success());
     }
 
-    /// Sets how many files the agent may open from now on. Returns how many it might before.
+    /// Sets the running agent's soft limit on file descriptors, and returns the previous limit.
     #[cfg(target_os = "linux")]
-    pub(crate) fn allow_files(&self, most: u64) -> u64 {
+    pub(crate) fn set_open_file_limit(&self, max_files: u64) -> u64 {
         use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
-        let limit = Rlimit { current: Some(most), ..getrlimit(Resource::Nofile) };
-        let before = prlimit(Some(Pid::from_child(&self.child)), Resource::Nofile, limit);
-        before.expect("the agent runs").current.expect("there is a limit")
+        let limit = Rlimit { current: Some(max_files), ..getrlimit(Resource::Nofile) };
+        let previous_limit = prlimit(Some(Pid::from_child(&self.child)), Resource::Nofile, limit);
+        previous_limit.expect("the agent runs").current.expect("there is a limit")
     }
 
-    /// What the system does with signals to this agent: a bit for each.
-    pub(crate) fn signals(&self, kind: &str) -> u64 {
-        bits(&self.child.id().to_string(), kind)
+    /// Returns one of the agent's signal masks from `/proc`, for example `SigIgn`.
+    pub(crate) fn signal_mask(&self, field: &str) -> u64 {
+        read_signal_mask(&self.child.id().to_string(), field)
     }
 
-    /// Waits until the agent has ended by itself.
-    pub(crate) fn ended(&mut self) -> ExitStatus {
+    /// Waits up to a minute for the agent to exit, and returns its exit status.
+    pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             if let Some(status) = self.child.try_wait().expect("the agent is a child") {
                 return status;
             }
             assert!(Instant::now() < deadline, "{} goes on", self.name);
-            look_again();
+            sleep_between_polls();
         }
     }
 
-    /// Asks over HTTP.
-    pub(crate) fn http(&self, method: &str, path: &str, body: &[u8]) -> Answer {
-        let host = format!("Host: {}", self.api);
-        http(self.api, &format!("{method} {path} HTTP/1.1"), &[&host], body)
+    /// Sends an HTTP request to this agent's API and returns the response.
+    pub(crate) fn request(&self, method: &str, path: &str, body: &[u8]) -> HttpResponse {
+        let host = format!("Host: {}", self.api_address);
+        http_request(self.api_address, &format!("{method} {path} HTTP/1.1"), &[&host], body)
     }
 
-    /// The JSON of a route.
-    pub(crate) fn fetch(&self, path: &str) -> Value {
-        let answer = self.http("GET", path, b"");
-        assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-        answer.json()
+    /// Sends a GET request for `path`, asserts status 200, and parses the body as JSON.
+    pub(crate) fn get_json(&self, path: &str) -> Value {
+        let response = self.request("GET", path, b"");
+        assert_eq!(response.status, 200, "{path}: {}", response.body);
+        response.json()
     }
 
-    /// Looks at a route until `holds`.
-    pub(crate) fn fetch_until(&self, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    /// Polls `path` until its JSON body satisfies `condition`, and returns that body. Panics after 20
+    /// seconds.
+    pub(crate) fn poll_json_until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
-            let body = self.fetch(path);
-            if holds(&body) {
+            let body = self.get_json(path);
+            if condition(&body) {
                 return body;
             }
             assert!(Instant::now() < deadline, "{path} of {} never did what it should: {body}", self.name);
-            look_again();
+            sleep_between_polls();
         }
     }
 }
 
-/// What is in `file`, once `texts` are.
-pub(crate) fn logged(file: &Path, texts: &[&str]) -> String {
+/// Waits until the log file contains all `expected_texts`, and returns the whole log. Panics after 20
+/// seconds.
+pub(crate) fn wait_for_log(log_path: &Path, expected_texts: &[&str]) -> String {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let log = std::fs::read_to_string(file).expect("there is a log");
-        let Some(missing) = texts.iter().find(|text| !log.contains(**text)) else { return log };
+        let log = std::fs::read_to_string(log_path).expect("there is a log");
+        let Some(missing) = expected_texts.iter().find(|text| !log.contains(**text)) else { return log };
         assert!(Instant::now() < deadline, "{missing:?} is not in the log: {log}");
-        look_again();
+        sleep_between_polls();
     }
 }
 
-/// An address for those who come later. The system gives its port to nobody by itself, so that it stays free until then.
-pub(crate) fn reserved() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
+/// Returns a free loopback address for a process that starts later.
+///
+/// The port is below the ephemeral range, so the kernel will not assign it to another socket in the meantime.
+pub(crate) fn reserve_address() -> SocketAddr {
+    static NEXT_PORT_OFFSET: AtomicU32 = AtomicU32::new(0);
     loop {
-        let place = std::process::id().wrapping_mul(101).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = 20_000 + u16::try_from(place % 10_000).expect("it is small");
+        let offset = std::process::id()
+            .wrapping_mul(101)
+            .wrapping_add(NEXT_PORT_OFFSET.fetch_add(1, Ordering::Relaxed));
+        let port = 20_000 + u16::try_from(offset % 10_000).expect("the offset is below 10,000");
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         if UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok() {
             return address;
@@ -288,49 +323,58 @@ pub(crate) fn reserved() -> SocketAddr {
     }
 }
 
-/// Whoever looks again and again leaves the processor to what it waits for.
-pub(crate) fn look_again() {
+/// Sleeps briefly, so that a polling loop leaves the CPU to the process that it waits for.
+pub(crate) fn sleep_between_polls() {
     std::thread::sleep(Duration::from_millis(10));
 }
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The agent may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl From<Output> for Done {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        Self { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+        let to_text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        Self {
+            exit_code: output.status.code(),
+            stdout: to_text(&output.stdout),
+            stderr: to_text(&output.stderr),
+        }
     }
 }
 
-impl Done {
-    /// Checks that the command failed with `code`, and that it said the fact and the fix.
+impl CommandOutput {
+    /// Asserts that the command exited with `exit_code`, and printed an error with `expected_message` and a
+    /// `fix:` line.
     #[track_caller]
-    pub(crate) fn failed(&self, code: i32, fact: &str) {
-        assert_eq!(self.code, Some(code), "{}", self.err);
-        assert!(self.err.starts_with("error: ") || self.err.contains("\nerror: "), "{}", self.err);
-        assert!(self.err.contains(fact), "{:?} does not say {fact:?}", self.err);
-        // Wrong usage is told by the parser of flags, in its own form.
-        assert!(code == 2 || self.err.contains("\nfix: "), "{}", self.err);
+    pub(crate) fn assert_failed(&self, exit_code: i32, expected_message: &str) {
+        assert_eq!(self.exit_code, Some(exit_code), "{}", self.stderr);
+        assert!(self.stderr.starts_with("error: ") || self.stderr.contains("\nerror: "), "{}", self.stderr);
+        assert!(
+            self.stderr.contains(expected_message),
+            "{:?} does not say {expected_message:?}",
+            self.stderr
+        );
+        // Usage errors (exit code 2) may come from clap, which prints no `fix:` line.
+        assert!(exit_code == 2 || self.stderr.contains("\nfix: "), "{}", self.stderr);
     }
 }
 
-impl Answer {
-    /// The body as JSON.
+impl HttpResponse {
+    /// Parses the body as JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.body))
     }
 
-    /// Checks that it is a problem of `kind`.
+    /// Asserts that this is an `application/problem+json` response with the given status and problem type.
     #[track_caller]
-    pub(crate) fn is_problem(&self, status: u16, kind: &str) {
+    pub(crate) fn assert_problem(&self, status: u16, kind: &str) {
         assert_eq!(self.status, status, "{}", self.body);
-        assert!(self.head.contains("content-type: application/problem+json\r\n"), "{}", self.head);
+        assert!(self.headers.contains("content-type: application/problem+json\r\n"), "{}", self.headers);
         let body = self.json();
         assert_eq!(body["type"], format!("urn:tidings:problem:{kind}"));
         assert_eq!(body["status"], status);
@@ -340,20 +384,26 @@ impl Answer {
     }
 }
 
-/// Sends one request as it is written here, and reads the answer to its end.
-pub(crate) fn http(to: SocketAddr, request: &str, headers: &[&str], body: &[u8]) -> Answer {
-    let mut stream = TcpStream::connect(to).expect("the agent listens");
-    let mut text = format!("{request}\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
+/// Sends one HTTP request on a new connection, and reads the response until the server closes the connection.
+pub(crate) fn http_request(
+    server: SocketAddr,
+    request_line: &str,
+    headers: &[&str],
+    body: &[u8],
+) -> HttpResponse {
+    let mut stream = TcpStream::connect(server).expect("the agent listens");
+    let mut request_head =
+        format!("{request_line}\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
     for header in headers {
-        text.push_str(header);
-        text.push_str("\r\n");
+        request_head.push_str(header);
+        request_head.push_str("\r\n");
     }
-    text.push_str("\r\n");
-    stream.write_all(text.as_bytes()).and_then(|()| stream.write_all(body)).expect("the agent reads");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("the agent answers");
-    let answer = String::from_utf8(answer).expect("an answer is text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+    request_head.push_str("\r\n");
+    stream.write_all(request_head.as_bytes()).and_then(|()| stream.write_all(body)).expect("the agent reads");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("the agent answers");
+    let response = String::from_utf8(response).expect("an answer is text");
+    let (head, body) = response.split_once("\r\n\r\n").expect("headers and a body");
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-    Answer { status, head: format!("{}\r\n", head.to_lowercase()), body: body.to_owned() }
+    HttpResponse { status, headers: format!("{}\r\n", head.to_lowercase()), body: body.to_owned() }
 }

@@ -1,4 +1,4 @@
-//! Agents that encrypt what goes between them, and the keys of a running cluster.
+//! Tests gossip encryption, and the management of keys in a running cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,250 +7,277 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, fail_to_start, logged, run};
+use crate::harness::{Agent, fail_to_start, run, wait_for_log};
 
-/// Writes a key file for each agent, as each has its own.
-fn key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
+/// Writes a key file that only its owner may read, and returns its path. Each agent needs its own file.
+fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
     let path = dir.path().join(name);
-    fs::write(&path, keys.join("\n")).expect("the directory takes a file");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
+    fs::write(&path, keys.join("\n")).expect("the file is written");
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("the test owns the file");
     path.to_str().expect("a path in UTF-8").to_owned()
 }
 
-fn new_key() -> String {
-    let done = run(&["keyring", "generate"]);
-    assert_eq!(done.code, Some(0), "{}", done.err);
-    done.out.trim().to_owned()
+fn generate_key() -> String {
+    let output = run(&["keyring", "generate"]);
+    assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+    output.stdout.trim().to_owned()
 }
 
-/// Ends the writer, also if a check fails.
-struct Ends<'a>(&'a AtomicBool);
+/// A guard that sets a flag on drop. It stops the writer thread even if an assertion fails.
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
 }
 
-/// The fingerprints of the first and of the second key of an agent.
-fn keys(agent: &Agent, of: &str) -> Vec<String> {
-    let all = agent.json(&["keyring", "list"]);
-    let all = all.as_array().expect("an array");
-    let of = all.iter().find(|holder| holder["node"] == of).expect("the node is there");
-    let keys = of["keys"].as_array().expect("an array").iter();
+/// Returns the fingerprints of the keys of `node`, as known to `agent`. The first one is the key that `node`
+/// encrypts with.
+fn key_fingerprints(agent: &Agent, node: &str) -> Vec<String> {
+    let keyrings = agent.run_json(&["keyring", "list"]);
+    let keyrings = keyrings.as_array().expect("an array");
+    let keyring = keyrings.iter().find(|keyring| keyring["node"] == node).expect("the node is there");
+    let keys = keyring["keys"].as_array().expect("an array").iter();
     keys.map(|key| key.as_str().expect("a text").to_owned()).collect()
 }
 
-/// Waits until `agent` has heard of all others that what `holds` says of their keys is so. Under load that takes some rounds.
-fn wait_for_keys(agent: &Agent, holds: impl Fn(&[Value]) -> bool) {
-    agent.fetch_until("/v1/keyring", |all| {
-        let all = all.as_array().expect("an array").iter();
-        all.map(|holder| holder["keys"].as_array().expect("an array")).all(|keys| holds(keys))
+/// Waits until `agent` knows that every node's key fingerprints satisfy `condition`. Under load, that takes
+/// several rounds.
+fn wait_for_all_keyrings(agent: &Agent, condition: impl Fn(&[Value]) -> bool) {
+    agent.poll_json_until("/v1/keyring", |keyrings| {
+        let keyrings = keyrings.as_array().expect("an array").iter();
+        keyrings.map(|keyring| keyring["keys"].as_array().expect("an array")).all(|keys| condition(keys))
     });
 }
 
-/// Ten agents write all the time, while their key is replaced by another one. Nothing is lost, and nobody is taken for gone.
+/// Ten agents write continuously while their key is replaced. No write may be lost, and no node may be
+/// declared unreachable.
 #[test]
-fn keys_are_rotated_under_load() {
+fn key_rotation_under_load_loses_no_writes_and_no_members() {
     let dir = TempDir::new().expect("a directory");
-    let old = new_key();
-    let new = new_key();
-    // The writer takes much of the processor, so that an agent may have to wait for it for long.
-    let slow = ["--interval", "1s", "--key-file"];
-    let first = Agent::start("api-0", &[&slow[..], &[&key_file(&dir, "api-0", &[&old])]].concat());
-    let mut agents = vec![first];
+    let old_key = generate_key();
+    let new_key = generate_key();
+    // The writer uses much of the CPU, so a short interval could make a starved agent look unreachable.
+    let slow_gossip_flags = ["--interval", "1s", "--key-file"];
+    let first_agent = Agent::start(
+        "api-0",
+        &[&slow_gossip_flags[..], &[&write_key_file(&dir, "api-0", &[&old_key])]].concat(),
+    );
+    let mut agents = vec![first_agent];
     for number in 1..10 {
         let name = format!("api-{number}");
-        let file = key_file(&dir, &name, &[&old]);
-        agents.push(Agent::join(&name, &agents[0], &[&slow[..], &[&file]].concat()));
+        let key_file = write_key_file(&dir, &name, &[&old_key]);
+        agents.push(Agent::join(&name, &agents[0], &[&slow_gossip_flags[..], &[&key_file]].concat()));
     }
-    agents.iter().for_each(|agent| agent.wait_for_members(10));
-    assert_eq!(agents[3].json(&["status"])["encrypted"], true);
-    let new_file = key_file(&dir, "new", &[&new]);
+    for agent in &agents {
+        agent.wait_for_members(10);
+    }
+    assert_eq!(agents[3].run_json(&["status"])["encrypted"], true);
+    let new_key_file = write_key_file(&dir, "new", &[&new_key]);
 
-    let is_over = AtomicBool::new(false);
-    let written: u32 = std::thread::scope(|scope| {
-        let ends = Ends(&is_over);
+    let should_stop = AtomicBool::new(false);
+    let write_count: u32 = std::thread::scope(|scope| {
+        let stop_writer = SetOnDrop(&should_stop);
         let writer = scope.spawn(|| {
-            let mut written = 0;
-            while !is_over.load(Ordering::SeqCst) {
-                written += 1;
+            let mut write_count = 0;
+            while !should_stop.load(Ordering::SeqCst) {
+                write_count += 1;
                 for agent in &agents {
-                    let answer = agent.http("PUT", "/v1/kv/@self/count", written.to_string().as_bytes());
-                    assert_eq!(answer.status, 200, "{}", answer.body);
+                    let response =
+                        agent.request("PUT", "/v1/kv/@self/count", write_count.to_string().as_bytes());
+                    assert_eq!(response.status, 200, "{}", response.body);
                 }
             }
-            written
+            write_count
         });
-        let before = keys(&agents[0], "api-7");
-        assert_eq!(before.len(), 1);
-        agents[2].ok(&["keyring", "install", &new_file]);
-        wait_for_keys(&agents[4], |keys| keys.len() == 2);
-        agents[4].run(&["keyring", "remove", &before[0]]).failed(1, "this would lock out api-0, api-1");
-        wait_for_keys(&agents[6], |keys| keys.len() == 2);
-        agents[6].ok(&["keyring", "use", &new_file]);
-        wait_for_keys(&agents[8], |keys| keys[0] != before[0].as_str());
-        agents[8].ok(&["keyring", "remove", &before[0]]);
-        drop(ends);
+        let old_fingerprints = key_fingerprints(&agents[0], "api-7");
+        assert_eq!(old_fingerprints.len(), 1);
+        agents[2].run_ok(&["keyring", "install", &new_key_file]);
+        wait_for_all_keyrings(&agents[4], |keys| keys.len() == 2);
+        agents[4]
+            .run(&["keyring", "remove", &old_fingerprints[0]])
+            .assert_failed(1, "this would lock out api-0, api-1");
+        wait_for_all_keyrings(&agents[6], |keys| keys.len() == 2);
+        agents[6].run_ok(&["keyring", "use", &new_key_file]);
+        wait_for_all_keyrings(&agents[8], |keys| keys[0] != old_fingerprints[0].as_str());
+        agents[8].run_ok(&["keyring", "remove", &old_fingerprints[0]]);
+        drop(stop_writer);
         writer.join().expect("it wrote")
     });
     for agent in &agents {
         for owner in &agents {
-            agent.wait_for_key(&format!("{}/count={written}", owner.name));
+            agent.wait_for_key(&format!("{}/count={write_count}", owner.name));
         }
-        let status = agent.json(&["status"]);
+        let status = agent.run_json(&["status"]);
         assert_eq!((&status["live"], &status["ok"]), (&Value::from(10), &Value::from(true)), "{status}");
-        let figures = agent.http("GET", "/metrics", b"").body;
+        let metrics = agent.request("GET", "/metrics", b"").body;
         for cause in ["silence", "unanswered attempts"] {
-            let none = format!("tidings_convictions_total{{cause=\"{cause}\"}} 0");
-            assert!(figures.lines().any(|line| line == none), "{}: {figures}", agent.name);
+            let zero_convictions = format!("tidings_convictions_total{{cause=\"{cause}\"}} 0");
+            assert!(metrics.lines().any(|line| line == zero_convictions), "{}: {metrics}", agent.name);
         }
-        let saved = fs::read_to_string(dir.path().join(&agent.name)).expect("a key file");
-        assert!(saved.contains(&new) && !saved.contains(&old));
+        let saved_keys = fs::read_to_string(dir.path().join(&agent.name)).expect("a key file");
+        assert!(saved_keys.contains(&new_key) && !saved_keys.contains(&old_key));
     }
 }
 
-/// A running cluster begins to encrypt: first all accept both, and then they demand it.
+/// Encryption is enabled in two steps: nodes first accept both encrypted and plaintext messages, and then
+/// require encryption.
 #[test]
-fn encryption_is_switched_on_in_a_running_cluster() {
+fn encryption_can_be_enabled_in_a_running_cluster() {
     let dir = TempDir::new().expect("a directory");
-    let keys = key_file(&dir, "keys", &[&new_key()]);
-    let plain = Agent::start("plain", &[]);
-    let config = dir.path().join("agent.toml");
-    let write = |encryption: &str| {
-        let text = format!("key_file = \"{keys}\"\nencryption = \"{encryption}\"\n");
-        fs::write(&config, text).expect("the directory takes a file");
+    let key_file = write_key_file(&dir, "keys", &[&generate_key()]);
+    let plaintext_agent = Agent::start("plain", &[]);
+    let config_path = dir.path().join("agent.toml");
+    let write_config = |encryption: &str| {
+        let text = format!("key_file = \"{key_file}\"\nencryption = \"{encryption}\"\n");
+        fs::write(&config_path, text).expect("the file is written");
     };
-    write("Accept");
-    let log = dir.path().join("log");
-    let seed = plain.gossip.to_string();
-    let path = config.to_str().expect("a path");
-    let both = Agent::start_logged("both", &["--config", path, "--seed", &seed], &log);
-    [&plain, &both].iter().for_each(|agent| agent.wait_for_members(2));
-    let status = both.json(&["status"]);
+    write_config("Accept");
+    let log_path = dir.path().join("log");
+    let seed = plaintext_agent.gossip_address.to_string();
+    let path = config_path.to_str().expect("a path");
+    let accepting_agent = Agent::start_with_log_file("both", &["--config", path, "--seed", &seed], &log_path);
+    for agent in [&plaintext_agent, &accepting_agent] {
+        agent.wait_for_members(2);
+    }
+    let status = accepting_agent.run_json(&["status"]);
     assert_eq!(
         (&status["encrypted"], &status["unencrypted"][0]),
         (&Value::from(false), &Value::from("plain"))
     );
-    assert!(both.ok(&["status"]).contains("without encryption: plain"));
+    assert!(accepting_agent.run_ok(&["status"]).contains("without encryption: plain"));
 
-    write("on");
-    both.signal("HUP");
-    logged(&log, &["this would lock out plain"]);
-    assert_eq!(both.json(&["status"])["encrypted"], false);
-    plain.ok(&["leave"]);
-    both.ok(&["wait", "--members", "1"]);
-    both.signal("HUP");
-    logged(&log, &["encryption changed"]);
-    assert_eq!(both.json(&["status"])["encrypted"], true);
+    write_config("on");
+    accepting_agent.signal("HUP");
+    wait_for_log(&log_path, &["this would lock out plain"]);
+    assert_eq!(accepting_agent.run_json(&["status"])["encrypted"], false);
+    plaintext_agent.run_ok(&["leave"]);
+    accepting_agent.run_ok(&["wait", "--members", "1"]);
+    accepting_agent.signal("HUP");
+    wait_for_log(&log_path, &["encryption changed"]);
+    assert_eq!(accepting_agent.run_json(&["status"])["encrypted"], true);
 }
 
 #[test]
-fn what_is_wrong_with_keys_is_said_without_them() {
+fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
     let dir = TempDir::new().expect("a directory");
-    let wrong = key_file(&dir, "wrong", &["not a key at all"]);
-    let failed = fail_to_start(&["--key-file", &wrong]);
-    failed.failed(1, "line 1 has no key: it is not base64");
-    fail_to_start(&["--key-file", "/no/such/file"]).failed(1, "cannot use the key file /no/such/file");
+    let invalid_key_file = write_key_file(&dir, "wrong", &["not a key at all"]);
+    let output = fail_to_start(&["--key-file", &invalid_key_file]);
+    output.assert_failed(1, "line 1 has no key: it is not base64");
+    fail_to_start(&["--key-file", "/no/such/file"]).assert_failed(1, "cannot use the key file /no/such/file");
 
-    let plain = Agent::start("plain", &[]);
-    let key = key_file(&dir, "key", &[&new_key()]);
-    plain.run(&["keyring", "install", &key]).failed(1, "this node has no keys");
-    plain.run(&["keyring", "install", &wrong]).failed(1, "this node has no keys");
-    plain.run(&["keyring", "use", "no-such-file"]).failed(2, "no-such-file can't be used");
+    let plaintext_agent = Agent::start("plain", &[]);
+    let key_file = write_key_file(&dir, "key", &[&generate_key()]);
+    plaintext_agent.run(&["keyring", "install", &key_file]).assert_failed(1, "this node has no keys");
+    plaintext_agent.run(&["keyring", "install", &invalid_key_file]).assert_failed(1, "this node has no keys");
+    plaintext_agent.run(&["keyring", "use", "no-such-file"]).assert_failed(2, "no-such-file can't be used");
 
-    // Other machines could use this API without a token. So it changes no keys.
-    let open = Agent::start("open", &["--api", "0.0.0.0:0", "--key-file", &key]);
-    let place = format!("127.0.0.1:{}", open.api.port());
-    run(&["keyring", "install", &key, "--api", &place]).failed(1, "so it changes no keys");
-    let listed = run(&["keyring", "list", "--api", &place]);
-    assert_eq!(listed.code, Some(0), "{}", listed.err);
-    assert!(!listed.out.contains(fs::read_to_string(&key).expect("a key").trim()));
+    // Other machines could use this API without a token, so it refuses to change keys.
+    let exposed_agent = Agent::start("open", &["--api", "0.0.0.0:0", "--key-file", &key_file]);
+    let api = format!("127.0.0.1:{}", exposed_agent.api_address.port());
+    run(&["keyring", "install", &key_file, "--api", &api]).assert_failed(1, "so it changes no keys");
+    let list_output = run(&["keyring", "list", "--api", &api]);
+    assert_eq!(list_output.exit_code, Some(0), "{}", list_output.stderr);
+    assert!(!list_output.stdout.contains(fs::read_to_string(&key_file).expect("a key").trim()));
 }
 
-/// A node that can't write its key file is named, and takes the key all the same. Once it can, a change is saved there too.
+/// A node that cannot write its key file is reported, but still uses the new key. It saves the next change
+/// once the file is writable again.
 #[test]
-fn a_node_that_cannot_save_its_keys_is_named() {
+fn reports_a_node_that_cannot_save_its_keys() {
     let dir = TempDir::new().expect("a directory");
-    let old = new_key();
-    let new = new_key();
-    let first = Agent::start("first", &["--key-file", &key_file(&dir, "first", &[&old])]);
-    let file = key_file(&dir, "stuck", &[&old]);
-    let stuck = Agent::join("stuck", &first, &["--key-file", &file]);
-    first.wait_for_members(2);
-    // Something else is where the agent writes the file anew. That stops root as well.
-    let in_the_way = dir.path().join("stuck.new");
-    fs::create_dir(&in_the_way).expect("the directory takes another");
-    let new_file = key_file(&dir, "new", &[&new]);
-    let done = first.run(&["keyring", "install", &new_file]);
-    done.failed(1, "the keys are changed, and these nodes can't save them: stuck\n");
-    assert!(first.ok(&["keyring", "list"]).ends_with("\nnot saved: stuck\n"));
-    assert!(stuck.ok(&["status"]).contains("the key file can't be written"));
-    assert_eq!(keys(&first, "stuck").len(), 2);
-    assert!(!fs::read_to_string(&file).expect("a key file").contains(&new));
+    let old_key = generate_key();
+    let new_key = generate_key();
+    let first_agent = Agent::start("first", &["--key-file", &write_key_file(&dir, "first", &[&old_key])]);
+    let key_file = write_key_file(&dir, "stuck", &[&old_key]);
+    let stuck_agent = Agent::join("stuck", &first_agent, &["--key-file", &key_file]);
+    first_agent.wait_for_members(2);
+    // A directory blocks the path of the temporary key file. Unlike file permissions, this also works as
+    // root.
+    let obstacle = dir.path().join("stuck.new");
+    fs::create_dir(&obstacle).expect("the directory is created");
+    let new_key_file = write_key_file(&dir, "new", &[&new_key]);
+    let output = first_agent.run(&["keyring", "install", &new_key_file]);
+    output.assert_failed(1, "the keys are changed, and these nodes can't save them: stuck\n");
+    assert!(first_agent.run_ok(&["keyring", "list"]).ends_with("\nnot saved: stuck\n"));
+    assert!(stuck_agent.run_ok(&["status"]).contains("the key file can't be written"));
+    assert_eq!(key_fingerprints(&first_agent, "stuck").len(), 2);
+    assert!(!fs::read_to_string(&key_file).expect("a key file").contains(&new_key));
 
-    fs::remove_dir(&in_the_way).expect("it is empty");
-    first.ok(&["keyring", "install", &new_file]);
-    first.ok(&["keyring", "use", &new_file]);
-    assert!(fs::read_to_string(&file).expect("a key file").contains(&new));
-    assert!(!stuck.ok(&["status"]).contains("the key file"));
+    fs::remove_dir(&obstacle).expect("it is empty");
+    first_agent.run_ok(&["keyring", "install", &new_key_file]);
+    first_agent.run_ok(&["keyring", "use", &new_key_file]);
+    assert!(fs::read_to_string(&key_file).expect("a key file").contains(&new_key));
+    assert!(!stuck_agent.run_ok(&["status"]).contains("the key file"));
 }
 
-/// The keys change while a node is away. When it comes back, its own status says which key it lacks, as does that of a node
-/// without any.
+/// The keys change while a node is down. After its return, its status names the key that it lacks, as does
+/// the status of a node without any keys.
 #[test]
-fn a_node_that_was_away_finds_which_key_it_lacks() {
+fn node_that_missed_a_rotation_reports_the_key_it_lacks() {
     let dir = TempDir::new().expect("a directory");
-    let old = new_key();
-    let stays = Agent::start("stays", &["--key-file", &key_file(&dir, "stays", &[&old])]);
-    let file = key_file(&dir, "away", &[&old]);
-    let away = Agent::join("away", &stays, &["--key-file", &file]);
-    stays.wait_for_members(2);
-    drop(away);
-    stays.wait_for_members(1);
-    let new_file = key_file(&dir, "new", &[&new_key()]);
-    let before = keys(&stays, "stays").remove(0);
-    stays.ok(&["keyring", "install", &new_file]);
-    stays.run(&["keyring", "use", &new_file]).failed(1, "this would lock out away");
-    stays.ok(&["keyring", "use", &new_file, "--force"]);
-    stays.ok(&["keyring", "remove", &before, "--force"]);
-    let used = keys(&stays, "stays").remove(0);
+    let old_key = generate_key();
+    let remaining_agent = Agent::start("stays", &["--key-file", &write_key_file(&dir, "stays", &[&old_key])]);
+    let key_file = write_key_file(&dir, "away", &[&old_key]);
+    let absent_agent = Agent::join("away", &remaining_agent, &["--key-file", &key_file]);
+    remaining_agent.wait_for_members(2);
+    drop(absent_agent);
+    remaining_agent.wait_for_members(1);
+    let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
+    let old_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
+    remaining_agent.run_ok(&["keyring", "install", &new_key_file]);
+    remaining_agent.run(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out away");
+    remaining_agent.run_ok(&["keyring", "use", &new_key_file, "--force"]);
+    remaining_agent.run_ok(&["keyring", "remove", &old_fingerprint, "--force"]);
+    let active_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
 
-    let back = Agent::join("away", &stays, &["--key-file", &file]);
-    let plain = Agent::join("plain", &stays, &[]);
-    for (agent, text) in [
-        (&back, format!("other nodes use a key that this node does not have ({used}; here: {before})")),
-        (&plain, format!("this node has no key: give it their key file (key: {used})")),
+    let returned_agent = Agent::join("away", &remaining_agent, &["--key-file", &key_file]);
+    let plaintext_agent = Agent::join("plain", &remaining_agent, &[]);
+    for (agent, expected_warning) in [
+        (
+            &returned_agent,
+            format!(
+                "other nodes use a key that this node does not have ({active_fingerprint}; here: {old_fingerprint})"
+            ),
+        ),
+        (
+            &plaintext_agent,
+            format!("this node has no key: give it their key file (key: {active_fingerprint})"),
+        ),
     ] {
-        let says = |warning: &Value| warning.as_str().is_some_and(|warning| warning.contains(&text));
-        agent.fetch_until("/v1/status", |status| {
-            status["warnings"].as_array().is_some_and(|warnings| warnings.iter().any(says))
+        let is_expected =
+            |warning: &Value| warning.as_str().is_some_and(|warning| warning.contains(&expected_warning));
+        agent.poll_json_until("/v1/status", |status| {
+            status["warnings"].as_array().is_some_and(|warnings| warnings.iter().any(is_expected))
         });
     }
-    assert_eq!(stays.json(&["status"])["live"], 1);
+    assert_eq!(remaining_agent.run_json(&["status"])["live"], 1);
 }
 
-/// An agent leaves the cluster whenever its machine reboots.
+/// An agent leaves the cluster whenever its machine reboots, so a departed node is likely to return.
 #[test]
-fn a_new_key_does_not_lock_out_an_agent_that_stopped_in_order() {
+fn key_rotation_does_not_lock_out_a_departed_node() {
     let dir = TempDir::new().expect("a directory");
-    let old = new_key();
-    let first = Agent::start("api-1", &["--key-file", &key_file(&dir, "api-1", &[&old])]);
-    let second_file = key_file(&dir, "api-2", &[&old]);
-    let mut second = Agent::join("api-2", &first, &["--key-file", &second_file]);
-    first.wait_for_members(2);
-    second.signal("TERM");
-    second.ended();
-    first.fetch_until("/v1/status", |status| status["live"] == 1);
+    let old_key = generate_key();
+    let first_agent = Agent::start("api-1", &["--key-file", &write_key_file(&dir, "api-1", &[&old_key])]);
+    let second_key_file = write_key_file(&dir, "api-2", &[&old_key]);
+    let mut second_agent = Agent::join("api-2", &first_agent, &["--key-file", &second_key_file]);
+    first_agent.wait_for_members(2);
+    second_agent.signal("TERM");
+    second_agent.wait_for_exit();
+    first_agent.poll_json_until("/v1/status", |status| status["live"] == 1);
 
-    let new_file = key_file(&dir, "new", &[&new_key()]);
-    first.ok(&["keyring", "install", &new_file]);
-    first.run(&["keyring", "use", &new_file]).failed(1, "this would lock out api-2");
-    let new = keys(&first, "api-1").pop().expect("the new key");
-    first.http("PUT", &format!("/v1/keyring/{new}"), b"").is_problem(409, "locked-out");
+    let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
+    first_agent.run_ok(&["keyring", "install", &new_key_file]);
+    first_agent.run(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out api-2");
+    let new_fingerprint = key_fingerprints(&first_agent, "api-1").pop().expect("the new key");
+    first_agent
+        .request("PUT", &format!("/v1/keyring/{new_fingerprint}"), b"")
+        .assert_problem(409, "locked-out");
 
-    let second = Agent::join("api-2", &first, &["--key-file", &second_file]);
-    wait_for_keys(&first, |keys| keys.len() == 2);
-    first.ok(&["keyring", "use", &new_file]);
-    assert_eq!(keys(&second, "api-2")[0], new);
+    let second_agent = Agent::join("api-2", &first_agent, &["--key-file", &second_key_file]);
+    wait_for_all_keyrings(&first_agent, |keys| keys.len() == 2);
+    first_agent.run_ok(&["keyring", "use", &new_key_file]);
+    assert_eq!(key_fingerprints(&second_agent, "api-2")[0], new_fingerprint);
 }

@@ -1,41 +1,42 @@
-//! The log, as whoever looks into it the next morning finds it.
+//! Tests that the log records membership changes, as text and as JSON.
 
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, logged};
+use crate::harness::{Agent, wait_for_log};
 
 #[test]
-fn the_log_tells_what_became_of_each_node() {
+fn logs_each_membership_change() {
     let dir = TempDir::new().expect("a directory");
-    let log = dir.path().join("log");
-    let agent = Agent::start_logged("api-1", &[], &log);
-    let left = Agent::join("api-2", &agent, &[]);
+    let log_path = dir.path().join("log");
+    let agent = Agent::start_with_log_file("api-1", &[], &log_path);
+    let departed = Agent::join("api-2", &agent, &[]);
     let crashed = Agent::join("api-3", &agent, &[]);
     agent.wait_for_members(3);
-    left.ok(&["leave"]);
+    departed.run_ok(&["leave"]);
     drop(crashed);
     agent.wait_for_members(1);
-    let _again = Agent::join("api-3", &agent, &[]);
-    let lines = [
+    let _restarted = Agent::join("api-3", &agent, &[]);
+    let expected_lines = [
         "a node is live node=api-2",
         "a node has left node=api-2",
         "a node is unreachable node=api-3 phi=",
         "a node is live again node=api-3 away_s=",
     ];
-    let told = logged(&log, &lines);
-    assert_eq!(told.matches("a node is unreachable").count(), 1, "{told}");
+    let log = wait_for_log(&log_path, &expected_lines);
+    assert_eq!(log.matches("a node is unreachable").count(), 1, "{log}");
 }
 
 #[test]
-fn each_line_can_be_an_object() {
+fn json_log_format_writes_one_object_per_line() {
     let dir = TempDir::new().expect("a directory");
-    let log = dir.path().join("log");
-    let script = format!("TIDINGS_LOG=info exec \"$0\" \"$@\" 2>{}", log.display());
-    let agent = Agent::start_by(&script, "api-1", &["--log-format", "json"]);
-    let _other = Agent::join("api-2", &agent, &[]);
-    let told = logged(&log, &["a node is live"]);
-    let lines = told.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    let live = lines.filter(|line| line["message"] == "a node is live").map(|line| line["node"].clone());
-    assert_eq!(live.collect::<Vec<_>>(), ["api-2"]);
+    let log_path = dir.path().join("log");
+    let script = format!("TIDINGS_LOG=info exec \"$0\" \"$@\" 2>{}", log_path.display());
+    let agent = Agent::start_via_shell(&script, "api-1", &["--log-format", "json"]);
+    let _peer = Agent::join("api-2", &agent, &[]);
+    let log = wait_for_log(&log_path, &["a node is live"]);
+    let records = log.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    let live_nodes =
+        records.filter(|record| record["message"] == "a node is live").map(|record| record["node"].clone());
+    assert_eq!(live_nodes.collect::<Vec<_>>(), ["api-2"]);
 }

@@ -1,52 +1,55 @@
-//! The binary as its users meet it: real agents on loopback, the command line, HTTP.
+//! Integration tests that use the `tidings` binary as its users do, through the command line, HTTP and DNS.
+//!
+//! Most tests start real agents on loopback with `harness`. Tests that need root or other programs are marked
+//! `#[ignore]`.
 
-mod access;
-mod churn;
+mod access_control;
 mod cluster;
 mod commands;
+mod compatibility;
+mod completions;
 mod config;
 #[cfg(feature = "consul")]
 mod consul;
+mod crashed_nodes;
+mod degraded_node;
 mod demo;
+mod diagnostics;
 mod dns;
+mod doc_examples;
 mod docs;
 mod doctor;
 mod drain;
-mod entry;
+mod durability;
 mod errors;
 mod events;
-mod explain;
-mod face;
 mod harness;
 mod hosts;
 mod http;
-mod insight;
+mod instance_selection;
+mod invalid_datagrams;
+mod key_reads;
 mod keyring;
-mod kills;
-mod links;
+mod large_state;
 mod logs;
 mod machines;
 mod metrics;
-mod names;
-mod noise;
+mod node_names;
 mod openapi;
-mod outside;
-mod pages;
-mod present;
 mod removal;
 mod requests;
-mod routing;
+mod resilience;
 mod services;
 mod signals;
 #[cfg(feature = "sim")]
 mod sim;
-mod size;
+#[cfg(feature = "sim")]
+mod sim_scenarios;
 mod supervisor;
 mod suspicion;
-#[cfg(feature = "sim")]
-mod swarm;
 mod timeline;
 mod tools;
 mod topics;
+mod topology;
 mod traces;
 mod ui;

@@ -1,25 +1,26 @@
-//! Asking the owner: through a node that both see, on terms, and across a restart.
+//! Tests requests, with which one node asks another to change one of its keys: through an intermediate node,
+//! with preconditions, and across a restart of the owner.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
 
 use serde_json::Value;
 
-use crate::events::Events;
-use crate::harness::{Agent, Answer, Done, http, tidings};
+use crate::events::EventStream;
+use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, tidings_command};
 
-/// Who asks, who stands between, and who owns: the first and the last gossip with the one in the middle alone.
-struct Line {
+/// Three agents in a line. The requester and the owner gossip only with the agent in the middle.
+struct LineTopology {
     requester: Agent,
     middle: Agent,
     owner: Agent,
 }
 
-impl Line {
-    fn start(owner: &[&str]) -> Self {
+impl LineTopology {
+    fn start(owner_args: &[&str]) -> Self {
         let middle = Agent::start("middle", &[]);
-        let requester = Agent::start("requester", &["--neighbour", &middle.gossip.to_string()]);
-        let owner = start_owner(&middle, owner);
+        let requester = Agent::start("requester", &["--neighbour", &middle.gossip_address.to_string()]);
+        let owner = start_owner(&middle, owner_args);
         for agent in [&requester, &middle, &owner] {
             agent.wait_for_members(3);
         }
@@ -28,151 +29,157 @@ impl Line {
 }
 
 fn start_owner(middle: &Agent, args: &[&str]) -> Agent {
-    let neighbour = middle.gossip.to_string();
-    let allowed = ["--neighbour", &neighbour, "--allow-requests", "config/*", "--allow-requests", "mode"];
-    Agent::start("owner", &[&allowed[..], args].concat())
+    let neighbour = middle.gossip_address.to_string();
+    let base_args = ["--neighbour", &neighbour, "--allow-requests", "config/*", "--allow-requests", "mode"];
+    Agent::start("owner", &[&base_args[..], args].concat())
 }
 
-/// Asks over HTTP, with the header If-Match.
-fn on_terms(agent: &Agent, method: &str, path: &str, tag: &str) -> Answer {
-    let host = format!("Host: {}", agent.api);
-    let terms = format!("If-Match: {tag}");
-    http(agent.api, &format!("{method} {path} HTTP/1.1"), &[&host, &terms], b"by terms")
+/// Sends an HTTP request with `etag` in its `If-Match` header.
+fn request_if_match(agent: &Agent, method: &str, path: &str, etag: &str) -> HttpResponse {
+    let host = format!("Host: {}", agent.api_address);
+    let condition = format!("If-Match: {etag}");
+    http_request(agent.api_address, &format!("{method} {path} HTTP/1.1"), &[&host, &condition], b"by terms")
 }
 
-/// The entity tag of a key.
-fn tag(agent: &Agent, path: &str) -> String {
-    let answer = agent.http("GET", path, b"");
-    let line = answer.head.lines().find_map(|line| line.strip_prefix("etag: "));
-    line.unwrap_or_else(|| panic!("no tag in {}", answer.head)).to_owned()
+/// Returns the current ETag of the key at `path`.
+fn fetch_etag(agent: &Agent, path: &str) -> String {
+    let response = agent.request("GET", path, b"");
+    let etag = response.headers.lines().find_map(|etag| etag.strip_prefix("etag: "));
+    etag.unwrap_or_else(|| panic!("no tag in {}", response.headers)).to_owned()
 }
 
 #[test]
-fn a_request_goes_through_the_node_that_both_see() {
-    let Line { requester, middle, owner } = Line::start(&[]);
-    let said = requester.ok(&["set", "config/color", "green", "--owner", "owner"]);
-    assert!(said.starts_with("set config/color of owner: version "), "{said}");
-    assert_eq!(owner.ok(&["get", "@self", "config/color"]), "green");
-    assert_eq!(requester.ok(&["get", "owner", "config/color"]), "green", "it comes with the answer");
+fn request_reaches_the_owner_through_an_intermediate_node() {
+    let LineTopology { requester, middle, owner } = LineTopology::start(&[]);
+    let stdout = requester.run_ok(&["set", "config/color", "green", "--owner", "owner"]);
+    assert!(stdout.starts_with("set config/color of owner: version "), "{stdout}");
+    assert_eq!(owner.run_ok(&["get", "@self", "config/color"]), "green");
+    assert_eq!(requester.run_ok(&["get", "owner", "config/color"]), "green", "it comes with the answer");
     middle.wait_for_key("owner/config/color=green");
-    let written = requester.json(&["set", "mode", "fast", "--owner", "owner"]);
-    let shown = owner.json(&["get", "owner", "mode"]);
+    let write_result = requester.run_json(&["set", "mode", "fast", "--owner", "owner"]);
+    let entry = owner.run_json(&["get", "owner", "mode"]);
     for field in ["owner", "key", "version", "generation"] {
-        assert_eq!(written[field], shown[field], "{field}");
+        assert_eq!(write_result[field], entry[field], "{field}");
     }
-    let said = requester.ok(&["delete", "mode", "--owner", "owner"]);
-    assert!(said.starts_with("deleted mode of owner: version "), "{said}");
-    owner.run(&["get", "@self", "mode"]).failed(1, "has no key");
+    let stdout = requester.run_ok(&["delete", "mode", "--owner", "owner"]);
+    assert!(stdout.starts_with("deleted mode of owner: version "), "{stdout}");
+    owner.run(&["get", "@self", "mode"]).assert_failed(1, "has no key");
 }
 
 #[test]
-fn a_refusal_is_exit_1_and_403_with_the_reason() {
-    let Line { requester, middle: _between, owner } = Line::start(&[]);
-    let refused = requester.run(&["set", "secret", "x", "--owner", "owner"]);
-    refused.failed(1, "owner does not allow other nodes to change \"secret\"");
-    requester.http("PUT", "/v1/kv/owner/secret", b"x").is_problem(403, "refused");
-    requester.http("DELETE", "/v1/kv/owner/config/none", b"").is_problem(404, "no-such-key");
-    requester.http("PUT", "/v1/kv/nobody/k", b"x").is_problem(404, "no-such-node");
-    requester.http("PUT", "/v1/kv/no%20name/k", b"x").is_problem(404, "no-such-node");
-    requester.http("PUT", "/v1/kv/owner/tidings/x", b"x").is_problem(400, "bad-key");
-    requester.http("PUT", "/v1/kv/owner/config/a?wait=soon", b"x").is_problem(400, "bad-request");
-    // Nobody said that the requester grants anything.
+fn refused_request_gives_exit_code_1_or_status_403() {
+    let LineTopology { requester, middle: _middle, owner } = LineTopology::start(&[]);
+    let output = requester.run(&["set", "secret", "x", "--owner", "owner"]);
+    output.assert_failed(1, "owner does not allow other nodes to change \"secret\"");
+    requester.request("PUT", "/v1/kv/owner/secret", b"x").assert_problem(403, "refused");
+    requester.request("DELETE", "/v1/kv/owner/config/none", b"").assert_problem(404, "no-such-key");
+    requester.request("PUT", "/v1/kv/nobody/k", b"x").assert_problem(404, "no-such-node");
+    requester.request("PUT", "/v1/kv/no%20name/k", b"x").assert_problem(404, "no-such-node");
+    requester.request("PUT", "/v1/kv/owner/tidings/x", b"x").assert_problem(400, "bad-key");
+    requester.request("PUT", "/v1/kv/owner/config/a?wait=soon", b"x").assert_problem(400, "bad-request");
+    // The requester was started without `--allow-requests`, so it refuses all requests.
     owner
         .run(&["set", "config/color", "red", "--owner", "requester"])
-        .failed(1, "requester does not allow other nodes to change");
+        .assert_failed(1, "requester does not allow other nodes to change");
 }
 
 #[test]
-fn whoever_expects_another_write_is_told_which_there_is() {
-    let Line { requester, middle: _between, owner } = Line::start(&[]);
-    for (agent, path, name) in
+fn conditional_write_with_a_stale_etag_reports_the_current_version() {
+    let LineTopology { requester, middle: _middle, owner } = LineTopology::start(&[]);
+    for (agent, path, owner_name) in
         [(&requester, "/v1/kv/owner/config/color", "owner"), (&owner, "/v1/kv/@self/config/own", "owner")]
     {
-        agent.http("PUT", path, b"first");
-        let first = tag(agent, path);
-        assert_eq!(on_terms(agent, "PUT", path, &first).status, 200);
-        let second = tag(agent, path);
+        agent.request("PUT", path, b"first");
+        let first_etag = fetch_etag(agent, path);
+        assert_eq!(request_if_match(agent, "PUT", path, &first_etag).status, 200);
+        let second_etag = fetch_etag(agent, path);
         for method in ["PUT", "DELETE"] {
-            let answer = on_terms(agent, method, path, &first);
-            answer.is_problem(412, "conflict");
-            let detail = answer.json()["detail"].as_str().expect("text").to_owned();
-            let expected = format!("of {name} is at {}, and not", second.trim_matches('"'));
+            let response = request_if_match(agent, method, path, &first_etag);
+            response.assert_problem(412, "conflict");
+            let detail = response.json()["detail"].as_str().expect("text").to_owned();
+            let expected = format!("of {owner_name} is at {}, and not", second_etag.trim_matches('"'));
             assert!(detail.contains(&expected), "{detail}");
         }
-        let stale = first.trim_matches('"');
+        let stale_version = first_etag.trim_matches('"');
         let key = path.rsplit_once("/config/").map(|(_, key)| format!("config/{key}")).expect("a key");
         agent
-            .run(&["set", &key, "x", "--owner", name, "--if-version", stale])
-            .failed(1, "not at the version");
-        agent.ok(&["delete", &key, "--owner", name, "--if-version", second.trim_matches('"')]);
-        on_terms(agent, "PUT", path, &second).is_problem(412, "conflict");
-        on_terms(agent, "PUT", path, "nonsense").is_problem(412, "conflict");
+            .run(&["set", &key, "x", "--owner", owner_name, "--if-version", stale_version])
+            .assert_failed(1, "not at the version");
+        agent.run_ok(&["delete", &key, "--owner", owner_name, "--if-version", second_etag.trim_matches('"')]);
+        request_if_match(agent, "PUT", path, &second_etag).assert_problem(412, "conflict");
+        request_if_match(agent, "PUT", path, "nonsense").assert_problem(412, "conflict");
     }
 }
 
 #[test]
-fn whoever_holds_a_lease_keeps_it_while_its_owner_restarts() {
+fn etag_from_before_the_owners_restart_still_matches() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--data-dir", dir.path().to_str().expect("UTF-8")];
     let path = "/v1/kv/@self/lease";
     let mut owner = Agent::start("owner", &flags);
-    owner.http("PUT", &format!("{path}?ttl=1h"), b"mine");
-    let held = tag(&owner, path);
+    owner.request("PUT", &format!("{path}?ttl=1h"), b"mine");
+    let lease_etag = fetch_etag(&owner, path);
     owner.signal("KILL");
-    owner.ended();
+    owner.wait_for_exit();
     let owner = Agent::start("owner", &flags);
-    assert_ne!(tag(&owner, path), held, "it is another life");
-    assert_eq!(on_terms(&owner, "PUT", path, &held).status, 200);
-    on_terms(&owner, "PUT", path, &held).is_problem(412, "conflict");
+    assert_ne!(fetch_etag(&owner, path), lease_etag, "it is another life");
+    assert_eq!(request_if_match(&owner, "PUT", path, &lease_etag).status, 200);
+    request_if_match(&owner, "PUT", path, &lease_etag).assert_problem(412, "conflict");
 }
 
-/// As RFC 9110 has it: any, one of several, and none of those that are known already.
+/// `If-Match` and `If-None-Match` follow RFC 9110: `*` and lists are accepted, and a weak ETag never
+/// satisfies `If-Match`.
 #[test]
-fn conditions_may_name_any_write_or_several() {
+fn preconditions_support_wildcards_and_etag_lists() {
     let agent = Agent::start("api-1", &[]);
     let path = "/v1/kv/@self/k";
-    on_terms(&agent, "PUT", path, "*").is_problem(412, "conflict");
-    agent.http("PUT", path, b"v");
-    assert_eq!(on_terms(&agent, "PUT", path, "*").status, 200);
-    let now = tag(&agent, path);
-    on_terms(&agent, "PUT", path, &format!("W/{now}")).is_problem(412, "conflict");
-    assert_eq!(on_terms(&agent, "PUT", path, &format!("\"other\", {now}")).status, 200);
-    let host = format!("Host: {}", agent.api);
-    let known = format!("If-None-Match: {}", tag(&agent, path));
-    let answer = http(agent.api, &format!("GET {path} HTTP/1.1"), &[&host, &known], b"");
-    assert_eq!((answer.status, answer.body.as_str()), (304, ""));
-    agent.http("PUT", path, b"w");
-    assert_eq!(http(agent.api, &format!("GET {path} HTTP/1.1"), &[&host, &known], b"").status, 200);
-    assert_eq!(on_terms(&agent, "DELETE", path, "*").status, 200);
+    request_if_match(&agent, "PUT", path, "*").assert_problem(412, "conflict");
+    agent.request("PUT", path, b"v");
+    assert_eq!(request_if_match(&agent, "PUT", path, "*").status, 200);
+    let current_etag = fetch_etag(&agent, path);
+    request_if_match(&agent, "PUT", path, &format!("W/{current_etag}")).assert_problem(412, "conflict");
+    assert_eq!(request_if_match(&agent, "PUT", path, &format!("\"other\", {current_etag}")).status, 200);
+    let host = format!("Host: {}", agent.api_address);
+    let if_none_match = format!("If-None-Match: {}", fetch_etag(&agent, path));
+    let response =
+        http_request(agent.api_address, &format!("GET {path} HTTP/1.1"), &[&host, &if_none_match], b"");
+    assert_eq!((response.status, response.body.as_str()), (304, ""));
+    agent.request("PUT", path, b"w");
+    assert_eq!(
+        http_request(agent.api_address, &format!("GET {path} HTTP/1.1"), &[&host, &if_none_match], b"")
+            .status,
+        200
+    );
+    assert_eq!(request_if_match(&agent, "DELETE", path, "*").status, 200);
 }
 
 #[test]
-fn no_answer_in_time_is_exit_4_and_504() {
-    let Line { requester, middle: _between, owner } = Line::start(&[]);
+fn request_timeout_gives_exit_code_4_or_status_504() {
+    let LineTopology { requester, middle: _middle, owner } = LineTopology::start(&[]);
     owner.signal("STOP");
-    let done = requester.run(&["set", "config/color", "red", "--owner", "owner", "--wait", "300ms"]);
-    done.failed(
+    let output = requester.run(&["set", "config/color", "red", "--owner", "owner", "--wait", "300ms"]);
+    output.assert_failed(
         4,
         "no answer of owner came within 300 ms: the request is withdrawn, and may still be granted",
     );
-    requester.http("PUT", "/v1/kv/owner/config/color?wait=100ms", b"red").is_problem(504, "no-answer");
+    requester.request("PUT", "/v1/kv/owner/config/color?wait=100ms", b"red").assert_problem(504, "no-answer");
     owner.signal("CONT");
-    requester.ok(&["set", "config/color", "green", "--owner", "owner"]);
+    requester.run_ok(&["set", "config/color", "green", "--owner", "owner"]);
     requester.wait_for_key("owner/config/color=green");
 }
 
-/// The owner stands still while it is asked, is killed, and starts again with what is on its disk: the request is granted then,
-/// the requester is told in which version, and nobody ever sees it granted once more.
+/// The owner is paused when the request is made, and is then killed and restarted from its data directory. It
+/// must grant the request exactly once, and the requester must learn the resulting version.
 #[test]
-fn an_owner_that_is_killed_half_way_grants_once() {
+fn owner_killed_before_granting_grants_exactly_once_after_its_restart() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
-    let Line { requester, middle, owner } = Line::start(&["--data-dir", path]);
-    let mut seen = Events::of(&middle, "?prefix=config/", None);
+    let LineTopology { requester, middle, owner } = LineTopology::start(&["--data-dir", path]);
+    let mut events = EventStream::open(&middle, "?prefix=config/", None);
     owner.signal("STOP");
-    let asking = Asking::begin(&requester, "green");
-    middle.fetch_until("/v1/members", |members| {
-        // The request is on its way once its entry is in the middle.
+    let request = PendingRequest::spawn(&requester, "green");
+    middle.poll_json_until("/v1/members", |members| {
+        // The request is in transit once its key has reached the middle node.
         let version = |name: &str| {
             let member = members.as_array().expect("an array").iter().find(|member| member["name"] == name);
             member.expect(name)["max_version"].as_u64()
@@ -181,50 +188,53 @@ fn an_owner_that_is_killed_half_way_grants_once() {
     });
     drop(owner);
     let owner = start_owner(&middle, &["--data-dir", path]);
-    let told = asking.granted();
-    let shown = owner.json(&["get", "@self", "config/color"]);
-    assert_eq!((&told["version"], &told["generation"]), (&shown["version"], &shown["generation"]));
-    owner.ok(&["set", "config/color", "black"]);
-    let owner = restart(owner, &middle, dir.path());
+    let write_result = request.wait_for_grant();
+    let entry = owner.run_json(&["get", "@self", "config/color"]);
+    assert_eq!(
+        (&write_result["version"], &write_result["generation"]),
+        (&entry["version"], &entry["generation"])
+    );
+    owner.run_ok(&["set", "config/color", "black"]);
+    let owner = restart_owner(owner, &middle, dir.path());
     middle.wait_for_members(3);
     requester.wait_for_key("owner/config/color=black");
-    assert_eq!(owner.ok(&["get", "@self", "config/color"]), "black");
-    owner.ok(&["set", "config/end", ""]);
-    assert_eq!(values_until_the_end(&mut seen), ["green", "black"]);
+    assert_eq!(owner.run_ok(&["get", "@self", "config/color"]), "black");
+    owner.run_ok(&["set", "config/end", ""]);
+    assert_eq!(collect_color_changes(&mut events), ["green", "black"]);
 }
 
-/// The owner is killed at the moment at which it shows the change, whether its answer is on its way by then or not: what was
-/// granted is on its disk with the answer, which is told by its next life, and nothing is granted again.
+/// The owner is killed as soon as the change is visible, possibly before its response was sent. The response
+/// is saved together with the change, so the next incarnation sends it without granting the request again.
 #[test]
-fn an_owner_that_is_killed_just_after_it_granted_answers_in_its_next_life() {
+fn owner_killed_after_granting_responds_after_its_restart() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
-    let Line { requester, middle, mut owner } = Line::start(&["--data-dir", path]);
-    let mut before = Vec::new();
+    let LineTopology { requester, middle, mut owner } = LineTopology::start(&["--data-dir", path]);
+    let mut versions = Vec::new();
     for color in ["red", "green", "blue"] {
-        let asking = Asking::begin(&requester, color);
+        let request = PendingRequest::spawn(&requester, color);
         owner.wait_for_key(&format!("owner/config/color={color}"));
-        let version = owner.json(&["get", "@self", "config/color"])["version"].clone();
-        owner = restart(owner, &middle, dir.path());
-        assert_eq!(asking.granted()["version"], version, "{color}");
-        let shown = owner.json(&["get", "@self", "config/color"]);
-        assert_eq!((&shown["version"], &shown["value"]), (&version, &color.into()));
-        before.push(version.as_u64().expect("a number"));
+        let version = owner.run_json(&["get", "@self", "config/color"])["version"].clone();
+        owner = restart_owner(owner, &middle, dir.path());
+        assert_eq!(request.wait_for_grant()["version"], version, "{color}");
+        let entry = owner.run_json(&["get", "@self", "config/color"]);
+        assert_eq!((&entry["version"], &entry["value"]), (&version, &color.into()));
+        versions.push(version.as_u64().expect("a number"));
     }
-    assert!(before.is_sorted_by(|one, next| one < next), "{before:?}");
+    assert!(versions.is_sorted_by(|version, next_version| version < next_version), "{versions:?}");
 }
 
-fn restart(owner: Agent, middle: &Agent, dir: &Path) -> Agent {
+fn restart_owner(owner: Agent, middle: &Agent, dir: &Path) -> Agent {
     drop(owner);
     start_owner(middle, &["--data-dir", dir.to_str().expect("a path in UTF-8")])
 }
 
-/// The values of config/color, as they followed each other until config/end came. A state that is told anew, as with a new
-/// life, is no change.
-fn values_until_the_end(events: &mut Events) -> Vec<String> {
+/// Returns the successive values of `config/color` until `config/end` is set. A repeated value, such as one
+/// that a new incarnation announces again, counts once.
+fn collect_color_changes(events: &mut EventStream) -> Vec<String> {
     let mut values: Vec<String> = Vec::new();
     loop {
-        let event = events.next().expect("an event");
+        let event = events.next_event().expect("an event");
         let value = event["value"].as_str().unwrap_or_default().to_owned();
         match event["key"].as_str() {
             Some("config/end") => return values,
@@ -234,21 +244,24 @@ fn values_until_the_end(events: &mut Events) -> Vec<String> {
     }
 }
 
-/// A command that waits for an owner.
-struct Asking(Child);
+/// A running `tidings set --owner` command that waits for the owner's response.
+struct PendingRequest(Child);
 
-impl Asking {
-    fn begin(requester: &Agent, value: &str) -> Self {
-        let mut command = tidings();
+impl PendingRequest {
+    fn spawn(requester: &Agent, value: &str) -> Self {
+        let mut command = tidings_command();
         command.args(["set", "config/color", value, "--owner", "owner", "--wait", "30s", "-o", "json"]);
-        command.args(["--api", &requester.api.to_string()]).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .args(["--api", &requester.api_address.to_string()])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         Self(command.spawn().expect("the binary runs"))
     }
 
-    /// What the owner's answer says, which grants it.
-    fn granted(self) -> Value {
-        let done: Done = self.0.wait_with_output().expect("it is a child").into();
-        assert_eq!(done.code, Some(0), "{}", done.err);
-        serde_json::from_str(&done.out).expect("JSON")
+    /// Waits for the command, asserts that the owner granted the request, and returns the JSON result.
+    fn wait_for_grant(self) -> Value {
+        let output: CommandOutput = self.0.wait_with_output().expect("it is a child").into();
+        assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+        serde_json::from_str(&output.stdout).expect("JSON")
     }
 }

@@ -1,4 +1,5 @@
-//! Services: registered, checked, found over HTTP, DNS and on the command line, and there again after a restart.
+//! Tests service discovery: registration, health checks, lookups over HTTP, DNS and the command line, and
+//! persistence across a restart.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -12,52 +13,55 @@ use domain::base::{Message, MessageBuilder};
 use domain::rdata::{A, Srv};
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, Answer, http, logged};
+use crate::harness::{Agent, HttpResponse, http_request, wait_for_log};
 
 #[cfg(feature = "consul")]
 mod consul;
 mod restart;
 
-/// A web server that is well or not. It ends with the test.
-struct Web {
+/// A web server that responds with status 200 or 500, depending on `is_healthy`. It runs until the test
+/// process exits.
+struct WebServer {
     address: SocketAddr,
-    is_well: Arc<AtomicBool>,
+    is_healthy: Arc<AtomicBool>,
 }
 
-impl Web {
+impl WebServer {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("an address");
-        let is_well = Arc::new(AtomicBool::new(true));
-        let well = Arc::clone(&is_well);
+        let is_healthy = Arc::new(AtomicBool::new(true));
+        let server_is_healthy = Arc::clone(&is_healthy);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let mut head = [0; 1_024];
-                let _ = stream.read(&mut head);
-                let status = if well.load(Ordering::SeqCst) { "200 OK" } else { "500 Broken" };
+                let mut request = [0; 1_024];
+                let _ = stream.read(&mut request);
+                let status = if server_is_healthy.load(Ordering::SeqCst) { "200 OK" } else { "500 Broken" };
                 let _ =
                     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok");
             }
         });
-        Self { address, is_well }
+        Self { address, is_healthy }
     }
 }
 
-/// The nodes that have live instances of `web`, as an agent sees it.
-fn live(all: &Value) -> Vec<&str> {
-    let all = all.as_array().expect("an array").iter();
-    all.filter(|one| one["live"] == true).map(|one| one["node"].as_str().expect("a name")).collect()
+/// Returns the node names of the live instances in a lookup response.
+fn live_nodes(instances: &Value) -> Vec<&str> {
+    let instances = instances.as_array().expect("an array").iter();
+    instances
+        .filter(|instance| instance["live"] == true)
+        .map(|instance| instance["node"].as_str().expect("a name"))
+        .collect()
 }
 
-/// Whoever is not well, or gone, is listed as live nowhere.
 #[test]
-fn only_instances_that_can_serve_are_live() {
-    let web = Web::start();
-    let one = Agent::start("one", &[]);
-    let other = Agent::join("other", &one, &[]);
+fn failing_maintenance_and_unreachable_instances_are_not_live() {
+    let web = WebServer::start();
+    let first_agent = Agent::start("one", &[]);
+    let second_agent = Agent::join("other", &first_agent, &[]);
     let check = format!("http://:{}/health", web.address.port());
     let address = format!(":{}", web.address.port());
-    let register = [
+    let register_args = [
         "service",
         "register",
         "Web",
@@ -70,8 +74,8 @@ fn only_instances_that_can_serve_are_live() {
         "--every",
         "100ms",
     ];
-    assert!(one.ok(&register).starts_with("web 1 of one at 127.0.0.1:"));
-    other.ok(&[
+    assert!(first_agent.run_ok(&register_args).starts_with("web 1 of one at 127.0.0.1:"));
+    second_agent.run_ok(&[
         "service",
         "register",
         "web",
@@ -82,203 +86,221 @@ fn only_instances_that_can_serve_are_live() {
         "--weight",
         "3",
     ]);
-    for agent in [&one, &other] {
-        agent.fetch_until("/v1/services/web", |all| live(all) == ["one", "other"]);
+    for agent in [&first_agent, &second_agent] {
+        agent.poll_json_until("/v1/services/web", |instances| live_nodes(instances) == ["one", "other"]);
     }
-    let mut shown = one.fetch("/v1/services/web?tag=version=2");
-    let since = shown[0].as_object_mut().and_then(|shown| shown.remove("since"));
+    let mut tagged_instances = first_agent.get_json("/v1/services/web?tag=version=2");
+    let since = tagged_instances[0].as_object_mut().and_then(|instance| instance.remove("since"));
     assert!(since.is_some_and(|since| since.is_string()), "it was registered after the agent started");
     let expected = json!([{
         "service": "web", "id": "80", "node": "other", "address": "10.0.0.7", "port": 80, "tags": {"version": "2"},
         "weight": 3, "zone": null, "health": "passing", "checked": false, "live": true,
     }]);
-    assert_eq!(shown, expected);
+    assert_eq!(tagged_instances, expected);
 
-    web.is_well.store(false, Ordering::SeqCst);
-    other.fetch_until("/v1/services/web", |all| live(all) == ["other"]);
-    let error = one.fetch("/v1/services/web/1")["error"].clone();
+    web.is_healthy.store(false, Ordering::SeqCst);
+    second_agent.poll_json_until("/v1/services/web", |instances| live_nodes(instances) == ["other"]);
+    let error = first_agent.get_json("/v1/services/web/1")["error"].clone();
     assert!(error.as_str().is_some_and(|error| error.contains("status 500")), "{error}");
-    web.is_well.store(true, Ordering::SeqCst);
-    other.fetch_until("/v1/services/web", |all| live(all) == ["one", "other"]);
+    web.is_healthy.store(true, Ordering::SeqCst);
+    second_agent.poll_json_until("/v1/services/web", |instances| live_nodes(instances) == ["one", "other"]);
 
-    assert!(one.ok(&["service", "maintenance", "web", "on"]).contains("is maintenance"));
-    other.fetch_until("/v1/services/web", |all| live(all) == ["other"]);
-    assert!(one.ok(&["service", "maintenance", "web", "off"]).contains("is passing"));
-    other.fetch_until("/v1/services/web?live=true", |all| live(all) == ["one", "other"]);
-    drop(one);
-    other.fetch_until("/v1/services/web", |all| live(all) == ["other"]);
-    assert!(other.ok(&["service", "deregister", "web"]).contains("deregistered web 80 of other"));
-    assert_eq!(live(&other.fetch("/v1/services/web?live=true")), Vec::<&str>::new());
+    assert!(first_agent.run_ok(&["service", "maintenance", "web", "on"]).contains("is maintenance"));
+    second_agent.poll_json_until("/v1/services/web", |instances| live_nodes(instances) == ["other"]);
+    assert!(first_agent.run_ok(&["service", "maintenance", "web", "off"]).contains("is passing"));
+    second_agent
+        .poll_json_until("/v1/services/web?live=true", |instances| live_nodes(instances) == ["one", "other"]);
+    drop(first_agent);
+    second_agent.poll_json_until("/v1/services/web", |instances| live_nodes(instances) == ["other"]);
+    assert!(second_agent.run_ok(&["service", "deregister", "web"]).contains("deregistered web 80 of other"));
+    assert_eq!(live_nodes(&second_agent.get_json("/v1/services/web?live=true")), Vec::<&str>::new());
 }
 
 #[test]
-fn what_says_nothing_new_writes_nothing() {
+fn unchanged_registration_or_similar_load_causes_no_write() {
     let agent = Agent::start("a", &[]);
     let body = br#"{"address": ":80", "tags": ["a=b"]}"#;
-    let put = |path: &str, body: &[u8]| {
-        let answer = agent.http("PUT", path, body);
-        assert_eq!(answer.status, 200, "{}", answer.body);
+    let put_and_get_version = |path: &str, body: &[u8]| {
+        let response = agent.request("PUT", path, body);
+        assert_eq!(response.status, 200, "{}", response.body);
         agent.member("a")["max_version"].clone()
     };
-    let version = put("/v1/services/web/1", body);
-    assert_eq!(put("/v1/services/WEB/1", body), version);
-    let shown = agent.http("GET", "/v1/services/web/1", b"").body;
-    assert_eq!(put("/v1/services/web/1", shown.as_bytes()), version, "what is shown can be sent back");
-    let loaded = put("/v1/services/web/1/load", b"8");
-    assert_ne!(loaded, version);
-    assert_eq!(put("/v1/services/web/1/load", b"9"), loaded, "a steady load costs nothing");
-    agent.ok(&["set", "service/web", "10.0.0.7:80"]);
-    agent.ok(&["set", "service/web/note", "other keys are left alone"]);
-    assert_eq!(agent.fetch("/v1/services").as_array().map(Vec::len), Some(1));
+    let version = put_and_get_version("/v1/services/web/1", body);
+    assert_eq!(put_and_get_version("/v1/services/WEB/1", body), version);
+    let instance_body = agent.request("GET", "/v1/services/web/1", b"").body;
+    assert_eq!(
+        put_and_get_version("/v1/services/web/1", instance_body.as_bytes()),
+        version,
+        "what is shown can be sent back"
+    );
+    let version_with_load = put_and_get_version("/v1/services/web/1/load", b"8");
+    assert_ne!(version_with_load, version);
+    assert_eq!(
+        put_and_get_version("/v1/services/web/1/load", b"9"),
+        version_with_load,
+        "a steady load costs nothing"
+    );
+    agent.run_ok(&["set", "service/web", "10.0.0.7:80"]);
+    agent.run_ok(&["set", "service/web/note", "other keys are left alone"]);
+    assert_eq!(agent.get_json("/v1/services").as_array().map(Vec::len), Some(1));
 }
 
-/// Asks for the instances of `web`, unless they are those of this entity tag for as long as `wait`.
-fn ask(agent: &Agent, tag: &str, wait: &str) -> Answer {
-    let host = format!("Host: {}", agent.api);
-    let tag = format!("If-None-Match: {tag}");
-    http(agent.api, &format!("GET /v1/services/web?wait={wait} HTTP/1.1"), &[&host, &tag], b"")
+/// Looks up the instances of `web`, and blocks for up to `wait` while their ETag is still `etag`.
+fn blocking_lookup(agent: &Agent, etag: &str, wait: &str) -> HttpResponse {
+    let host = format!("Host: {}", agent.api_address);
+    let condition = format!("If-None-Match: {etag}");
+    http_request(
+        agent.api_address,
+        &format!("GET /v1/services/web?wait={wait} HTTP/1.1"),
+        &[&host, &condition],
+        b"",
+    )
 }
 
-fn tag_of(answer: &Answer) -> String {
-    let line = answer.head.lines().find_map(|line| line.strip_prefix("etag: "));
-    line.expect("a tag").to_owned()
+fn response_etag(response: &HttpResponse) -> String {
+    let etag = response.headers.lines().find_map(|etag| etag.strip_prefix("etag: "));
+    etag.expect("a tag").to_owned()
 }
 
 #[test]
-fn whoever_waits_is_told_of_a_change() {
+fn blocking_lookup_returns_when_the_instances_change() {
     let agent = Agent::start("a", &[]);
-    let empty = ask(&agent, "\"another\"", "30s");
-    assert_eq!((empty.status, empty.body.as_str()), (200, "[]"));
-    let tag = tag_of(&empty);
-    assert_eq!(ask(&agent, &tag, "0s").status, 304);
+    let empty_response = blocking_lookup(&agent, "\"another\"", "30s");
+    assert_eq!((empty_response.status, empty_response.body.as_str()), (200, "[]"));
+    let etag = response_etag(&empty_response);
+    assert_eq!(blocking_lookup(&agent, &etag, "0s").status, 304);
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| ask(&agent, &tag, "30s"));
-        agent.ok(&["service", "register", "web", "--address", ":80"]);
-        let changed = waiting.join().expect("it does not panic");
-        assert_eq!((changed.status, changed.json()[0]["id"].as_str()), (200, Some("80")));
-        assert_ne!(tag_of(&changed), tag);
+        let blocking_query = scope.spawn(|| blocking_lookup(&agent, &etag, "30s"));
+        agent.run_ok(&["service", "register", "web", "--address", ":80"]);
+        let changed_response = blocking_query.join().expect("it does not panic");
+        assert_eq!((changed_response.status, changed_response.json()[0]["id"].as_str()), (200, Some("80")));
+        assert_ne!(response_etag(&changed_response), etag);
     });
 }
 
 #[test]
-fn whoever_waits_is_told_that_the_agent_leaves() {
+fn blocking_lookup_returns_503_when_the_agent_leaves() {
     let mut agent = Agent::start("a", &[]);
-    let tag = tag_of(&ask(&agent, "\"another\"", "0s"));
+    let etag = response_etag(&blocking_lookup(&agent, "\"another\"", "0s"));
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| ask(&agent, &tag, "1h"));
+        let blocking_query = scope.spawn(|| blocking_lookup(&agent, &etag, "1h"));
         let deadline = Instant::now() + Duration::from_secs(20);
-        while !agent.http("GET", "/metrics", b"").body.contains("\ntidings_event_readers 1\n") {
+        while !agent.request("GET", "/metrics", b"").body.contains("\ntidings_event_readers 1\n") {
             assert!(Instant::now() < deadline, "the request does not wait");
         }
         agent.signal("TERM");
-        waiting.join().expect("it does not panic").is_problem(503, "leaving");
+        blocking_query.join().expect("it does not panic").assert_problem(503, "leaving");
     });
-    assert!(agent.ended().success());
+    assert!(agent.wait_for_exit().success());
 }
 
-/// What was registered, and what was in maintenance, is so after a restart. A heartbeat stays valid.
+/// Registrations and maintenance mode survive a restart, and a TTL heartbeat stays valid.
 #[test]
 fn services_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let data = dir.path().join("data");
-    let file = dir.path().join("tidings.toml");
-    let services = |ids: &str| {
+    let data_dir = dir.path().join("data");
+    let config_path = dir.path().join("tidings.toml");
+    let write_services = |ids: &str| {
         let tables = ids
             .chars()
             .map(|id| format!("[[service]]\nname = \"of-file\"\nid = \"{id}\"\naddress = \":{id}\"\n"));
-        std::fs::write(&file, tables.collect::<String>()).expect("the directory takes a file");
+        std::fs::write(&config_path, tables.collect::<String>()).expect("the file is written");
     };
-    services("12");
-    let flags = ["--data-dir", data.to_str().expect("UTF-8"), "--config", file.to_str().expect("UTF-8")];
-    let health = |agent: &Agent| {
-        let all = agent.fetch("/v1/services");
-        let all = all.as_array().expect("an array").iter();
-        let row = |one: &Value| format!("{} {}", one["id"], one["health"]).replace('"', "");
-        all.map(row).collect::<Vec<_>>()
+    write_services("12");
+    let flags =
+        ["--data-dir", data_dir.to_str().expect("UTF-8"), "--config", config_path.to_str().expect("UTF-8")];
+    let ids_and_health = |agent: &Agent| {
+        let instances = agent.get_json("/v1/services");
+        let instances = instances.as_array().expect("an array").iter();
+        let format_row =
+            |instance: &Value| format!("{} {}", instance["id"], instance["health"]).replace('"', "");
+        instances.map(format_row).collect::<Vec<_>>()
     };
     let mut agent = Agent::start("a", &flags);
-    agent.ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:1h"]);
-    agent.ok(&["service", "register", "web", "--address", ":4"]);
-    agent.ok(&["service", "maintenance", "web", "--id", "4", "on"]);
-    agent.ok(&["service", "maintenance", "of-file", "--id", "1", "on"]);
-    let before = ["1 maintenance", "2 passing", "3 passing", "4 maintenance"];
-    assert_eq!(health(&agent), before);
+    agent.run_ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:1h"]);
+    agent.run_ok(&["service", "register", "web", "--address", ":4"]);
+    agent.run_ok(&["service", "maintenance", "web", "--id", "4", "on"]);
+    agent.run_ok(&["service", "maintenance", "of-file", "--id", "1", "on"]);
+    let expected_health = ["1 maintenance", "2 passing", "3 passing", "4 maintenance"];
+    assert_eq!(ids_and_health(&agent), expected_health);
     agent.signal("KILL");
-    agent.ended();
-    services("1");
+    agent.wait_for_exit();
+    write_services("1");
     let agent = Agent::start("a", &flags);
-    assert_eq!(health(&agent), ["1 maintenance", "3 passing", "4 maintenance"]);
+    assert_eq!(ids_and_health(&agent), ["1 maintenance", "3 passing", "4 maintenance"]);
     assert_eq!(
-        agent.http("PUT", "/v1/services/web/3", b"").json()["health"],
+        agent.request("PUT", "/v1/services/web/3", b"").json()["health"],
         "passing",
         "a heartbeat is enough"
     );
-    services("15");
+    write_services("15");
     agent.signal("HUP");
-    agent.fetch_until("/v1/services/of-file", |all| all.as_array().map(Vec::len) == Some(2));
+    agent.poll_json_until("/v1/services/of-file", |instances| instances.as_array().map(Vec::len) == Some(2));
 }
 
 #[test]
-fn a_heartbeat_may_say_that_the_instance_fails() {
+fn ttl_heartbeat_can_report_a_failure() {
     let agent = Agent::start("a", &[]);
-    let beat = |body: &str| agent.http("PUT", "/v1/services/web/1", body.as_bytes()).json();
-    let failing = beat(r#"{"address": ":1", "check": "ttl:1h", "health": "failing"}"#);
+    let send_heartbeat = |body: &str| agent.request("PUT", "/v1/services/web/1", body.as_bytes()).json();
+    let failing = send_heartbeat(r#"{"address": ":1", "check": "ttl:1h", "health": "failing"}"#);
     assert_eq!((failing["health"].as_str(), failing["live"].as_bool()), (Some("failing"), Some(false)));
     assert_eq!(failing["reason"], "reported as failing");
-    assert_eq!(beat("")["health"], "failing", "it says the same again");
-    assert_eq!(beat(r#"{"address": ":1", "check": "ttl:1h"}"#)["health"], "passing");
+    assert_eq!(send_heartbeat("")["health"], "failing", "it says the same again");
+    assert_eq!(send_heartbeat(r#"{"address": ":1", "check": "ttl:1h"}"#)["health"], "passing");
 }
 
 #[test]
-fn what_fails_for_too_long_is_deregistered() {
+fn failing_instance_is_deregistered_after_remove_after() {
     let agent = Agent::start("a", &[]);
     let body = br#"{"address": ":1", "check": "ttl:100ms", "remove_after": "200ms"}"#;
-    let registered = agent.http("PUT", "/v1/services/web/1", body).json();
+    let registered = agent.request("PUT", "/v1/services/web/1", body).json();
     assert_eq!(
         (registered["health"].as_str(), &registered["remove_after"]),
         (Some("passing"), &json!("200ms"))
     );
-    agent.ok(&["service", "register", "web", "--address", ":2", "--check", "ttl:100ms"]);
-    // The first one may be gone before the second one fails.
-    let left = agent.fetch_until("/v1/services", |all| all.get(1).is_none() && all[0]["health"] == "failing");
-    assert_eq!(left[0]["id"], "2");
-    let renewed = agent.http("PUT", "/v1/services/web/1", b"");
-    renewed.is_problem(404, "no-such-service");
+    agent.run_ok(&["service", "register", "web", "--address", ":2", "--check", "ttl:100ms"]);
+    // The first instance may be removed before the second one fails.
+    let remaining = agent.poll_json_until("/v1/services", |instances| {
+        instances.get(1).is_none() && instances[0]["health"] == "failing"
+    });
+    assert_eq!(remaining[0]["id"], "2");
+    let renewed = agent.request("PUT", "/v1/services/web/1", b"");
+    renewed.assert_problem(404, "no-such-service");
     assert!(renewed.body.contains("register it first, with a body"), "{}", renewed.body);
 }
 
 #[test]
-fn a_choice_may_be_among_some_instances() {
+fn pick_can_filter_by_tag_and_node() {
     let agent = Agent::start("a", &[]);
     for version in ["1", "2"] {
         let address = format!(":{version}");
         let tag = format!("version={version}");
-        agent.ok(&["service", "register", "web", "--address", &address, "--tag", &tag]);
+        agent.run_ok(&["service", "register", "web", "--address", &address, "--tag", &tag]);
     }
     for _ in 0..4 {
-        assert!(agent.ok(&["pick", "web", "--tag", "version=2"]).ends_with(":2\n"));
+        assert!(agent.run_ok(&["pick", "web", "--tag", "version=2"]).ends_with(":2\n"));
     }
-    agent.http("GET", "/v1/services/web/pick?tag=version=3", b"").is_problem(503, "none-live");
-    agent.http("GET", "/v1/services/web/pick?node=b", b"").is_problem(503, "none-live");
-    assert_eq!(agent.fetch("/v1/services/web/pick?node=@self&tag=version=1")["id"], "1");
-    agent.ok(&["service", "maintenance", "web", "--id", "1", "on"]);
-    let left = agent.fetch("/v1/services/web?live");
-    assert_eq!((left[0]["id"].as_str(), left.get(1)), (Some("2"), None), "the word alone says yes");
+    agent.request("GET", "/v1/services/web/pick?tag=version=3", b"").assert_problem(503, "none-live");
+    agent.request("GET", "/v1/services/web/pick?node=b", b"").assert_problem(503, "none-live");
+    assert_eq!(agent.get_json("/v1/services/web/pick?node=@self&tag=version=1")["id"], "1");
+    agent.run_ok(&["service", "maintenance", "web", "--id", "1", "on"]);
+    let remaining = agent.get_json("/v1/services/web?live");
+    assert_eq!((remaining[0]["id"].as_str(), remaining.get(1)), (Some("2"), None), "the word alone says yes");
 }
 
 #[test]
-fn a_missed_heartbeat_is_a_failure() {
+fn instance_fails_when_its_ttl_expires() {
     let agent = Agent::start("a", &[]);
-    agent.ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:200ms"]);
-    agent.fetch_until("/v1/services/web", |all| all[0]["health"] == "failing");
-    let again = agent.ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:200ms"]);
-    assert!(again.contains("is passing; its check is ttl:200ms"), "{again}");
+    agent.run_ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:200ms"]);
+    agent.poll_json_until("/v1/services/web", |instances| instances[0]["health"] == "failing");
+    let stdout = agent.run_ok(&["service", "register", "web", "--address", ":3", "--check", "ttl:200ms"]);
+    assert!(stdout.contains("is passing; its check is ttl:200ms"), "{stdout}");
 }
 
 #[test]
-fn what_is_no_service_is_refused_with_the_cause() {
+fn invalid_service_requests_are_rejected_with_the_cause() {
     let agent = Agent::start("a", &[]);
-    for (path, body, kind, cause) in [
+    for (path, body, problem_type, expected_text) in [
         ("/v1/services/a_b/1", r#"{"port": 1}"#, "bad-service", "a-z"),
         ("/v1/services/web/1", r#"{"port": 1, "check": "cmd:true"}"#, "bad-service", "own file"),
         ("/v1/services/web/1", r#"{"port": 0}"#, "bad-service", "no port"),
@@ -289,116 +311,146 @@ fn what_is_no_service_is_refused_with_the_cause() {
         ("/v1/services/web/pick", r#"{"port": 1}"#, "bad-service", "stands for a choice"),
         ("/v1/services/web/1/load", "7", "no-such-service", "not registered"),
     ] {
-        let answer = agent.http("PUT", path, body.as_bytes());
-        answer.is_problem(if kind == "bad-service" { 400 } else { 404 }, kind);
-        assert!(answer.body.contains(cause), "{path} {body}: {}", answer.body);
+        let response = agent.request("PUT", path, body.as_bytes());
+        response.assert_problem(if problem_type == "bad-service" { 400 } else { 404 }, problem_type);
+        assert!(response.body.contains(expected_text), "{path} {body}: {}", response.body);
     }
-    agent.http("GET", "/v1/services/web/pick", b"").is_problem(404, "no-such-service");
-    agent.http("GET", "/v1/services?tags=a", b"").is_problem(400, "bad-request");
+    agent.request("GET", "/v1/services/web/pick", b"").assert_problem(404, "no-such-service");
+    agent.request("GET", "/v1/services?tags=a", b"").assert_problem(400, "bad-request");
     agent
         .run(&["service", "register", "web", "--address", ":1", "--check", "cmd:true"])
-        .failed(1, "own file");
-    for (address, fact) in [
+        .assert_failed(1, "own file");
+    for (address, expected_message) in [
         (":99999", "\"99999\" is no port\nfix: give 1 to 65535\n"),
         ("http://127.0.0.1:80/", "an address has no scheme\nfix: give 127.0.0.1:80\n"),
         ("[::1]", "the address [::1] has no port\nfix: give 10.0.0.7:8080, "),
         ("::1:80", "the address ::1:80 has no port\nfix: give [::1]:80, with brackets\n"),
     ] {
-        agent.run(&["service", "register", "web", "--id", "1", "--address", address]).failed(2, fact);
+        agent
+            .run(&["service", "register", "web", "--id", "1", "--address", address])
+            .assert_failed(2, expected_message);
     }
-    let tag = agent.run(&["service", "register", "web", "--address", ":1", "--tag", "a"]);
-    tag.failed(1, "the tag \"a\" is not KEY=VALUE\nfix: give it as version=2\n");
+    let invalid_tag_output = agent.run(&["service", "register", "web", "--address", ":1", "--tag", "a"]);
+    invalid_tag_output.assert_failed(1, "the tag \"a\" is not KEY=VALUE\nfix: give it as version=2\n");
     agent
         .run(&["wait", "--service", "no pe"])
-        .failed(1, "can't have ' '\nfix: use 1 to 63 of a-z, 0-9 and -\n");
-    agent.run(&["service", "deregister", "web"]).failed(1, "no service web is registered");
-    agent.run(&["pick", "web"]).failed(1, "no service web is registered");
-    agent.run(&["route", "a", "--service", "web"]).failed(1, "no service web is registered");
-    agent.run(&["wait", "--service", "web", "--timeout", "0s"]).failed(4, "0 live instances of web");
+        .assert_failed(1, "can't have ' '\nfix: use 1 to 63 of a-z, 0-9 and -\n");
+    agent.run(&["service", "deregister", "web"]).assert_failed(1, "no service web is registered");
+    agent.run(&["pick", "web"]).assert_failed(1, "no service web is registered");
+    agent.run(&["route", "a", "--service", "web"]).assert_failed(1, "no service web is registered");
+    agent.run(&["wait", "--service", "web", "--timeout", "0s"]).assert_failed(4, "0 live instances of web");
 }
 
-/// Any agent says the same owners, and takes instances in turn.
 #[test]
-fn agents_agree_on_owners_and_choose_instances() {
-    let one = Agent::start("one", &["--zone", "a"]);
-    let others = ["two", "three"].map(|name| Agent::join(name, &one, &["--zone", "b"]));
-    for agent in others.iter().chain([&one]) {
+fn agents_route_keys_identically_and_round_robin_covers_all_instances() {
+    let first_agent = Agent::start("one", &["--zone", "a"]);
+    let peers = ["two", "three"].map(|name| Agent::join(name, &first_agent, &["--zone", "b"]));
+    for agent in peers.iter().chain([&first_agent]) {
         agent.wait_for_members(3);
-        agent.ok(&["service", "register", "web", "--address", ":80"]);
+        agent.run_ok(&["service", "register", "web", "--address", ":80"]);
     }
-    for agent in others.iter().chain([&one]) {
-        agent.fetch_until("/v1/services/web?live=true", |all| all.as_array().map(Vec::len) == Some(3));
+    for agent in peers.iter().chain([&first_agent]) {
+        agent.poll_json_until("/v1/services/web?live=true", |instances| {
+            instances.as_array().map(Vec::len) == Some(3)
+        });
     }
     for key in ["user/7", "a%20b", "é"] {
-        let owners = one.fetch(&format!("/v1/route/{key}?n=2"));
-        let names: Vec<_> = (0..2).map(|place| owners[place]["name"].clone()).collect();
+        let owners = first_agent.get_json(&format!("/v1/route/{key}?n=2"));
+        let names: Vec<_> = (0..2).map(|index| owners[index]["name"].clone()).collect();
         assert!(names.contains(&json!("one")), "copies are in both zones: {owners}");
-        let shown: Value = others[0].json(&["route", &key.replace("%20", " "), "-n", "2"]);
-        assert_eq!(shown, owners);
-        let instances = one.fetch(&format!("/v1/route/{key}?n=1&service=web"));
+        let command_output: Value = peers[0].run_json(&["route", &key.replace("%20", " "), "-n", "2"]);
+        assert_eq!(command_output, owners);
+        let instances = first_agent.get_json(&format!("/v1/route/{key}?n=1&service=web"));
         assert_eq!(instances[0]["id"], "80");
     }
     let picked: std::collections::BTreeSet<_> = (0..9)
-        .map(|_| one.json(&["pick", "web", "--by", "round-robin", "--zone", "any"])["node"].to_string())
+        .map(|_| {
+            first_agent.run_json(&["pick", "web", "--by", "round-robin", "--zone", "any"])["node"].to_string()
+        })
         .collect();
     assert_eq!(picked.len(), 3);
 }
 
-/// Asks the agent over DNS: the status, whether the answer was cut, and the records.
-pub(crate) fn dns(server: SocketAddr, name: &str, kind: Rtype) -> (Rcode, bool, Vec<String>) {
-    let mut question = MessageBuilder::new_vec().question();
-    question.push((Name::<Vec<u8>>::vec_from_str(name).expect("a name"), kind)).expect("it has room");
+/// The parts of a DNS response that tests check.
+#[derive(Debug, PartialEq)]
+pub(crate) struct DnsResponse {
+    pub(crate) rcode: Rcode,
+    pub(crate) is_truncated: bool,
+    /// The data of the answer records, as text.
+    pub(crate) records: Vec<String>,
+}
+
+impl DnsResponse {
+    /// Returns an untruncated response that has `rcode` and no answer records.
+    pub(crate) fn empty(rcode: Rcode) -> Self {
+        Self { rcode, is_truncated: false, records: Vec::new() }
+    }
+}
+
+/// Sends a DNS query over UDP, without EDNS, and returns the response.
+pub(crate) fn dns_lookup(server: SocketAddr, name: &str, record_type: Rtype) -> DnsResponse {
+    let mut query = MessageBuilder::new_vec().question();
+    query
+        .push((Name::<Vec<u8>>::vec_from_str(name).expect("a name"), record_type))
+        .expect("the limit is not exceeded");
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("it takes one");
-    // As resolvers do, it takes nothing from other addresses.
-    socket.connect(server).and_then(|()| socket.send(&question.finish())).expect("it is sent");
-    let mut answer = [0; 2_000];
-    let len = socket.recv(&mut answer).expect("an answer");
-    let answer = Message::from_octets(&answer[..len]).expect("a message");
-    let records = answer.answer().expect("a section").flatten();
-    let text = |record: domain::base::ParsedRecord<'_, _>| {
-        let address = record.to_record::<A>().ok().flatten().map(|a| a.data().to_string());
+    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("the timeout is valid");
+    // Like a real resolver, the connected socket accepts a response only from the queried address.
+    socket.connect(server).and_then(|()| socket.send(&query.finish())).expect("it is sent");
+    let mut buffer = [0; 2_000];
+    let len = socket.recv(&mut buffer).expect("an answer");
+    let response = Message::from_octets(&buffer[..len]).expect("a message");
+    let records = response.answer().expect("a section").flatten();
+    let format_record = |record: domain::base::ParsedRecord<'_, _>| {
+        let address = record.to_record::<A>().ok().flatten().map(|record| record.data().to_string());
         address
             .or_else(|| Some(record.to_record::<Srv<_>>().ok()??.data().to_string()))
             .expect("it is of a known kind")
     };
-    (answer.header().rcode(), answer.header().tc(), records.map(text).collect())
+    DnsResponse {
+        rcode: response.header().rcode(),
+        is_truncated: response.header().tc(),
+        records: records.map(format_record).collect(),
+    }
 }
 
 #[test]
 fn services_and_nodes_are_found_by_dns() {
     let agent = Agent::start("one.example", &["--dns", "127.0.0.1:0"]);
-    let server = agent.dns.expect("it says where");
-    assert_eq!(dns(server, "web.service.tidings", Rtype::A), (Rcode::NXDOMAIN, false, vec![]));
-    agent.ok(&["service", "register", "web", "--address", "10.0.0.7:80", "--weight", "3"]);
+    let dns_server = agent.dns_address.expect("the agent serves DNS");
+    assert_eq!(dns_lookup(dns_server, "web.service.tidings", Rtype::A), DnsResponse::empty(Rcode::NXDOMAIN));
+    agent.run_ok(&["service", "register", "web", "--address", "10.0.0.7:80", "--weight", "3"]);
     assert_eq!(
-        dns(server, "Web.Service.Tidings", Rtype::A),
-        (Rcode::NOERROR, false, vec!["10.0.0.7".to_owned()])
+        dns_lookup(dns_server, "Web.Service.Tidings", Rtype::A),
+        DnsResponse { rcode: Rcode::NOERROR, is_truncated: false, records: vec!["10.0.0.7".to_owned()] }
     );
-    let (_, _, records) = dns(server, "web.service.tidings", Rtype::SRV);
+    let DnsResponse { records, .. } = dns_lookup(dns_server, "web.service.tidings", Rtype::SRV);
     assert_eq!(records, ["1 3 80 0a000007.addr.tidings"]);
-    assert_eq!(dns(server, "0a000007.addr.tidings", Rtype::A).2, ["10.0.0.7"]);
-    assert_eq!(dns(server, "one.example.node.tidings", Rtype::A).2, ["127.0.0.1"]);
-    assert_eq!(dns(server, "web.service.tidings", Rtype::AAAA), (Rcode::NOERROR, false, vec![]));
-    assert_eq!(dns(server, "example.org", Rtype::A), (Rcode::REFUSED, false, vec![]));
-    agent.ok(&["service", "maintenance", "web", "on"]);
-    assert_eq!(dns(server, "web.service.tidings", Rtype::A), (Rcode::NOERROR, false, vec![]));
+    assert_eq!(dns_lookup(dns_server, "0a000007.addr.tidings", Rtype::A).records, ["10.0.0.7"]);
+    assert_eq!(dns_lookup(dns_server, "one.example.node.tidings", Rtype::A).records, ["127.0.0.1"]);
+    assert_eq!(
+        dns_lookup(dns_server, "web.service.tidings", Rtype::AAAA),
+        DnsResponse::empty(Rcode::NOERROR)
+    );
+    assert_eq!(dns_lookup(dns_server, "example.org", Rtype::A), DnsResponse::empty(Rcode::REFUSED));
+    agent.run_ok(&["service", "maintenance", "web", "on"]);
+    assert_eq!(dns_lookup(dns_server, "web.service.tidings", Rtype::A), DnsResponse::empty(Rcode::NOERROR));
     for id in 0..60 {
-        agent.http(
+        agent.request(
             "PUT",
             &format!("/v1/services/many/{id}"),
             format!(r#"{{"address": "10.0.1.{id}:80"}}"#).as_bytes(),
         );
     }
-    let (_, is_cut, records) = dns(server, "many.service.tidings", Rtype::A);
-    assert!(is_cut && (20..60).contains(&records.len()), "{} fit 512 bytes", records.len());
+    let DnsResponse { is_truncated, records, .. } = dns_lookup(dns_server, "many.service.tidings", Rtype::A);
+    assert!(is_truncated && (20..60).contains(&records.len()), "{} fit 512 bytes", records.len());
 }
 
 #[test]
 fn prometheus_finds_instances_and_agents() {
     let agent = Agent::start("one", &["--zone", "a"]);
-    assert_eq!(agent.fetch("/v1/sd/prometheus"), json!([]), "nobody else reaches its API");
-    agent.ok(&["service", "register", "web", "--address", "10.0.0.7:80", "--tag", "a-b=c"]);
+    assert_eq!(agent.get_json("/v1/sd/prometheus"), json!([]), "nobody else reaches its API");
+    agent.run_ok(&["service", "register", "web", "--address", "10.0.0.7:80", "--tag", "a-b=c"]);
     let expected = json!([{
         "targets": ["10.0.0.7:80"],
         "labels": {
@@ -407,92 +459,101 @@ fn prometheus_finds_instances_and_agents() {
             "__meta_tidings_zone": "a",
         },
     }]);
-    assert_eq!(agent.fetch("/v1/sd/prometheus?service=Web"), expected);
-    assert_eq!(agent.fetch("/v1/sd/prometheus?service=db"), json!([]));
-    agent.http("GET", "/v1/sd/prometheus?service=a_b", b"").is_problem(400, "bad-request");
+    assert_eq!(agent.get_json("/v1/sd/prometheus?service=Web"), expected);
+    assert_eq!(agent.get_json("/v1/sd/prometheus?service=db"), json!([]));
+    agent.request("GET", "/v1/sd/prometheus?service=a_b", b"").assert_problem(400, "bad-request");
 }
 
-/// A command of the agent's file is ended with all that it started, if it takes too long.
+/// A check command that takes too long is killed together with its child processes.
 #[test]
-fn commands_of_the_file_are_checks() {
+fn command_checks_from_the_config_file_run_and_are_killed_on_timeout() {
     let dir = tempfile::tempdir().expect("a directory");
-    let file = dir.path().join("tidings.toml");
-    let ready = dir.path().join("ready");
-    // Nothing else on this machine sleeps for just so long.
-    let mark = format!("300.{}", std::process::id());
+    let config_path = dir.path().join("tidings.toml");
+    let ready_file = dir.path().join("ready");
+    // The unique duration lets `pgrep` find this test's `sleep` processes.
+    let unique_duration = format!("300.{}", std::process::id());
     let text = format!(
         "[[service]]\nname = \"job\"\nport = 1\ncheck = \"cmd:test -f {}\"\nevery = \"100ms\"\n\
-         [[service]]\nname = \"slow\"\nport = 2\ncheck = \"cmd:sleep {mark} & wait\"\nevery = \"100ms\"\n\
+         [[service]]\nname = \"slow\"\nport = 2\ncheck = \"cmd:sleep {unique_duration} & wait\"\nevery = \"100ms\"\n\
          [[service]]\nname = \"full\"\nport = 3\ncheck = \"cmd:echo the disk is full >&2; exit 3\"\n",
-        ready.display()
+        ready_file.display()
     );
-    std::fs::write(&file, text).expect("the directory takes a file");
-    let mut agent = Agent::start("a", &["--config", file.to_str().expect("UTF-8")]);
-    agent.fetch_until("/v1/services/job/1", |one| {
-        one["error"].as_str().is_some_and(|why| why.contains("exit status: 1"))
+    std::fs::write(&config_path, text).expect("the file is written");
+    let mut agent = Agent::start("a", &["--config", config_path.to_str().expect("UTF-8")]);
+    agent.poll_json_until("/v1/services/job/1", |instance| {
+        instance["error"].as_str().is_some_and(|error| error.contains("exit status: 1"))
     });
-    std::fs::write(&ready, "").expect("the directory takes a file");
-    agent.fetch_until("/v1/services/job/1", |one| one["live"] == true);
-    agent.fetch_until("/v1/services/slow/2", |one| {
-        one["error"].as_str().is_some_and(|why| why.contains("no result within"))
+    std::fs::write(&ready_file, "").expect("the file is written");
+    agent.poll_json_until("/v1/services/job/1", |instance| instance["live"] == true);
+    agent.poll_json_until("/v1/services/slow/2", |instance| {
+        instance["error"].as_str().is_some_and(|error| error.contains("no result within"))
     });
-    agent.fetch_until("/v1/services/full/3", |one| {
-        one["error"] == "its command ended with exit status: 3 (the disk is full)"
-            && one["reason"] == "its command ended with exit status: 3"
+    agent.poll_json_until("/v1/services/full/3", |instance| {
+        instance["error"] == "its command ended with exit status: 3 (the disk is full)"
+            && instance["reason"] == "its command ended with exit status: 3"
     });
     agent.signal("TERM");
-    agent.ended();
-    let left = std::process::Command::new("pgrep").args(["-f", &mark]).output().expect("pgrep runs");
-    assert_eq!(String::from_utf8_lossy(&left.stdout), "", "commands end with the agent");
+    agent.wait_for_exit();
+    let leftover_processes =
+        std::process::Command::new("pgrep").args(["-f", &unique_duration]).output().expect("pgrep runs");
+    assert_eq!(String::from_utf8_lossy(&leftover_processes.stdout), "", "commands end with the agent");
 }
 
-/// SIGHUP takes what changed of an instance, and is no heartbeat.
+/// A reload applies the changed fields of an instance, but does not count as a TTL heartbeat.
 #[test]
-fn the_file_can_change() {
+fn sighup_applies_changes_to_configured_services() {
     let dir = tempfile::tempdir().expect("a directory");
-    let file = dir.path().join("tidings.toml");
-    let write = |weight: u16| {
+    let config_path = dir.path().join("tidings.toml");
+    let write_config = |weight: u16| {
         let text = format!(
             "[[service]]\nname = \"web\"\naddress = \"localhost:80\"\nweight = {weight}\ncheck = \"ttl:1h\"\n"
         );
-        std::fs::write(&file, text).expect("the directory takes a file");
+        std::fs::write(&config_path, text).expect("the file is written");
     };
-    write(1);
-    let agent = Agent::start("a", &["--config", file.to_str().expect("UTF-8")]);
-    let shown = agent.fetch("/v1/services");
-    assert_eq!((shown[0]["health"].as_str(), shown[0]["weight"].as_u64()), (Some("failing"), Some(1)));
-    assert_eq!(shown[0]["reason"], "it was not checked yet");
-    write(7);
+    write_config(1);
+    let agent = Agent::start("a", &["--config", config_path.to_str().expect("UTF-8")]);
+    let instances = agent.get_json("/v1/services");
+    assert_eq!(
+        (instances[0]["health"].as_str(), instances[0]["weight"].as_u64()),
+        (Some("failing"), Some(1))
+    );
+    assert_eq!(instances[0]["reason"], "it was not checked yet");
+    write_config(7);
     agent.signal("HUP");
-    agent.fetch_until("/v1/services", |all| all[0]["weight"] == 7);
-    assert_eq!(agent.fetch("/v1/services")[0]["health"], "failing");
-    assert!(agent.ok(&["service", "renew", "web"]).contains("is passing"));
+    agent.poll_json_until("/v1/services", |instances| instances[0]["weight"] == 7);
+    assert_eq!(agent.get_json("/v1/services")[0]["health"], "failing");
+    assert!(agent.run_ok(&["service", "renew", "web"]).contains("is passing"));
 }
 
-/// After SIGHUP as after a restart, an instance is there as the file has it.
+/// After SIGHUP, as after a restart, the file's definition of an instance overrides changes that were made
+/// over the API.
 #[test]
-fn the_file_counts_again_when_it_is_read() {
+fn sighup_restores_configured_services_that_were_changed_over_the_api() {
     let dir = tempfile::tempdir().expect("a directory");
-    let file = dir.path().join("tidings.toml");
-    let log = dir.path().join("log");
+    let config_path = dir.path().join("tidings.toml");
+    let log_path = dir.path().join("log");
     let text = "[[service]]\nname = \"web\"\nport = 1\nweight = 7\n[[service]]\nname = \"web\"\nport = 2\n";
-    std::fs::write(&file, text).expect("the directory takes a file");
-    let agent = Agent::start_logged("a", &["--config", file.to_str().expect("UTF-8")], &log);
-    // An instance that was gone meanwhile has its health since then.
-    let without_since = |all: &Value| {
-        let mut all = all.clone();
-        let instances = all.as_array_mut().expect("an array").iter_mut().filter_map(Value::as_object_mut);
-        instances.for_each(|one| drop(one.remove("since")));
-        all
+    std::fs::write(&config_path, text).expect("the file is written");
+    let agent =
+        Agent::start_with_log_file("a", &["--config", config_path.to_str().expect("UTF-8")], &log_path);
+    // The `since` field is ignored, because it changes when an instance is deregistered and restored.
+    let without_since = |instances: &Value| {
+        let mut instances = instances.clone();
+        for instance in
+            instances.as_array_mut().expect("an array").iter_mut().filter_map(Value::as_object_mut)
+        {
+            instance.remove("since");
+        }
+        instances
     };
-    let before = without_since(&agent.fetch("/v1/services"));
-    agent.ok(&["service", "register", "web", "--address", ":1"]);
-    agent.ok(&["service", "deregister", "web", "--id", "2"]);
-    assert_ne!(without_since(&agent.fetch("/v1/services")), before);
+    let configured_instances = without_since(&agent.get_json("/v1/services"));
+    agent.run_ok(&["service", "register", "web", "--address", ":1"]);
+    agent.run_ok(&["service", "deregister", "web", "--id", "2"]);
+    assert_ne!(without_since(&agent.get_json("/v1/services")), configured_instances);
     agent.signal("HUP");
-    agent.fetch_until("/v1/services", |all| without_since(all) == before);
-    logged(&log, &["the configuration was read again: service changed"]);
+    agent.poll_json_until("/v1/services", |instances| without_since(instances) == configured_instances);
+    wait_for_log(&log_path, &["the configuration was read again: service changed"]);
     agent.signal("HUP");
-    logged(&log, &["the configuration was read again: nothing changed"]);
-    assert_eq!(without_since(&agent.fetch("/v1/services")), before);
+    wait_for_log(&log_path, &["the configuration was read again: nothing changed"]);
+    assert_eq!(without_since(&agent.get_json("/v1/services")), configured_instances);
 }

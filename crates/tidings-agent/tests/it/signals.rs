@@ -1,4 +1,4 @@
-//! The signals that supervisors, shells and operators send.
+//! Tests how the agent handles the signals that supervisors, shells and operators send.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -6,123 +6,134 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, http, logged, tidings};
+use crate::harness::{Agent, http_request, tidings_command, wait_for_log};
 
-/// Starts an agent by a file alone, which logs into another.
-fn start(name: &str, file: &Path, log: &Path) -> Agent {
-    let script = format!("unset TIDINGS_LOG; exec \"$0\" \"$@\" 2>{}", log.display());
-    Agent::start_with_file(&script, name, file.to_str().expect("a path in UTF-8"))
+/// Starts an agent that is configured only by `config_path`, including its log level, and that logs to
+/// `log_path`.
+fn start_from_config(name: &str, config_path: &Path, log_path: &Path) -> Agent {
+    let script = format!("unset TIDINGS_LOG; exec \"$0\" \"$@\" 2>{}", log_path.display());
+    Agent::start_with_config_file(&script, name, config_path.to_str().expect("a path in UTF-8"))
 }
 
 #[test]
-fn a_hangup_has_the_agent_read_its_configuration_again() {
+fn sighup_reloads_the_configuration() {
     let dir = TempDir::new().expect("a directory");
-    let file = dir.path().join("tidings.toml");
-    let log = dir.path().join("log");
-    let base = "listen = \"127.0.0.1:0\"\napi = \"127.0.0.1:0\"\n";
-    let write = |text: &str| fs::write(&file, format!("{base}{text}")).expect("the directory takes a file");
-    write("interval = \"100ms\"");
+    let config_path = dir.path().join("tidings.toml");
+    let log_path = dir.path().join("log");
+    let base_config = "listen = \"127.0.0.1:0\"\napi = \"127.0.0.1:0\"\n";
+    let write_config =
+        |text: &str| fs::write(&config_path, format!("{base_config}{text}")).expect("the file is written");
+    write_config("interval = \"100ms\"");
     let seed = Agent::start("seed", &[]);
-    let agent = start("api-1", &file, &log);
-    agent.ok(&["set", "kept", "yes"]);
+    let agent = start_from_config("api-1", &config_path, &log_path);
+    agent.run_ok(&["set", "kept", "yes"]);
 
-    write(&format!(
+    write_config(&format!(
         "interval = \"1s\"\nseed = [\"{}\"]\nlog_level = \"debug\"\n[requests]\nallow = [\"*\"]",
-        seed.gossip
+        seed.gossip_address
     ));
     agent.signal("HUP");
     seed.wait_for_members(2);
-    seed.ok(&["set", "color", "green", "--owner", "api-1"]);
-    assert_eq!(seed.ok(&["get", "api-1", "kept"]), "yes", "the node went on");
-    let changed = "the configuration was read again: seed, log_level, allow_requests changed";
-    logged(&log, &[changed, "restart the agent to apply the changes of interval", " DEBUG "]);
+    seed.run_ok(&["set", "color", "green", "--owner", "api-1"]);
+    assert_eq!(seed.run_ok(&["get", "api-1", "kept"]), "yes", "the node went on");
+    let reload_message = "the configuration was read again: seed, log_level, allow_requests changed";
+    wait_for_log(
+        &log_path,
+        &[reload_message, "restart the agent to apply the changes of interval", " DEBUG "],
+    );
 
-    write("interval = 5");
+    write_config("interval = 5");
     agent.signal("HUP");
-    logged(
-        &log,
+    wait_for_log(
+        &log_path,
         &["the configuration is not valid, and the agent keeps its former one: interval can't be 5"],
     );
-    assert_eq!(agent.ok(&["get", "@self", "kept"]), "yes");
+    assert_eq!(agent.run_ok(&["get", "@self", "kept"]), "yes");
 }
 
 #[test]
-fn signals_of_other_daemons_change_nothing() {
+fn sigusr1_sigusr2_and_sigpipe_do_not_stop_the_agent() {
     let agent = Agent::start("api-1", &[]);
     for signal in ["USR1", "USR2", "PIPE"] {
         agent.signal(signal);
-        agent.ok(&["status"]);
+        agent.run_ok(&["status"]);
     }
 }
 
-/// A shell has what it starts in the background ignore SIGINT, and `nohup` SIGHUP: they are for others.
+/// A shell makes background jobs ignore SIGINT, and `nohup` makes them ignore SIGHUP, because those signals
+/// are meant for other processes.
 #[test]
-fn what_was_ignored_at_the_start_stays_so() {
-    let hangup = 1;
-    let interrupt = 1 << 1;
-    let terminate = 1 << 14;
-    let mut agent = Agent::start_by("trap '' INT HUP; exec \"$0\" \"$@\"", "api-1", &[]);
-    let ignored = agent.signals("SigIgn");
-    let taken = agent.signals("SigCgt");
-    assert_eq!((ignored & (hangup | interrupt), taken & (hangup | interrupt)), (hangup | interrupt, 0));
-    assert_eq!(taken & terminate, terminate);
-    let usual = Agent::start("api-2", &[]);
-    assert_eq!(usual.signals("SigCgt") & (hangup | interrupt), hangup | interrupt);
+fn signals_ignored_at_startup_stay_ignored() {
+    let sighup_bit = 1;
+    let sigint_bit = 1 << 1;
+    let sigterm_bit = 1 << 14;
+    let mut agent = Agent::start_via_shell("trap '' INT HUP; exec \"$0\" \"$@\"", "api-1", &[]);
+    let ignored = agent.signal_mask("SigIgn");
+    let caught = agent.signal_mask("SigCgt");
+    assert_eq!(
+        (ignored & (sighup_bit | sigint_bit), caught & (sighup_bit | sigint_bit)),
+        (sighup_bit | sigint_bit, 0)
+    );
+    assert_eq!(caught & sigterm_bit, sigterm_bit);
+    let default_agent = Agent::start("api-2", &[]);
+    assert_eq!(default_agent.signal_mask("SigCgt") & (sighup_bit | sigint_bit), sighup_bit | sigint_bit);
     agent.signal("TERM");
-    assert!(agent.ended().success());
+    assert!(agent.wait_for_exit().success());
 }
 
 const TOKEN: &str = "the-first-token-of-this-test";
 
 /// Starts an agent whose reload is stuck reading the token file, as on a hung mount, until the returned file is closed.
-fn with_hung_reload(tokens: &Path, log: &Path) -> (Agent, File) {
-    fs::write(tokens, TOKEN).expect("the directory takes a file");
-    let agent = Agent::start_logged("a", &["--api-token-file", tokens.to_str().expect("text")], log);
-    fs::remove_file(tokens).expect("it is there");
-    assert!(Command::new("mkfifo").arg(tokens).status().expect("mkfifo runs").success());
+fn start_with_hung_reload(token_file: &Path, log_path: &Path) -> (Agent, File) {
+    fs::write(token_file, TOKEN).expect("the file is written");
+    let agent =
+        Agent::start_with_log_file("a", &["--api-token-file", token_file.to_str().expect("text")], log_path);
+    fs::remove_file(token_file).expect("it is there");
+    assert!(Command::new("mkfifo").arg(token_file).status().expect("mkfifo runs").success());
     agent.signal("HUP");
     // Opening a FIFO returns once the agent has opened the other end.
-    (agent, File::options().write(true).open(tokens).expect("the agent opens it"))
+    (agent, File::options().write(true).open(token_file).expect("the agent opens it"))
 }
 
 #[test]
-fn a_token_file_that_hangs_does_not_keep_the_agent_from_ending() {
-    for is_by_signal in [true, false] {
+fn hung_token_reload_does_not_block_shutdown() {
+    for should_use_signal in [true, false] {
         let dir = TempDir::new().expect("a directory");
-        let (mut agent, _hung) = with_hung_reload(&dir.path().join("tokens"), &dir.path().join("log"));
-        if is_by_signal {
+        let (mut agent, _fifo_writer) =
+            start_with_hung_reload(&dir.path().join("tokens"), &dir.path().join("log"));
+        if should_use_signal {
             agent.signal("TERM");
         } else {
             let headers = ["Host: localhost", &format!("Authorization: Bearer {TOKEN}")];
-            assert_eq!(http(agent.api, "POST /v1/leave HTTP/1.1", &headers, b"").status, 200);
+            assert_eq!(http_request(agent.api_address, "POST /v1/leave HTTP/1.1", &headers, b"").status, 200);
         }
-        assert!(agent.ended().success());
+        assert!(agent.wait_for_exit().success());
     }
 }
 
 #[test]
-fn a_hangup_during_a_reload_is_not_lost() {
+fn sighup_during_a_reload_is_not_lost() {
     let dir = TempDir::new().expect("a directory");
-    let tokens = dir.path().join("tokens");
-    let log = dir.path().join("log");
-    let (agent, hung) = with_hung_reload(&tokens, &log);
-    fs::remove_file(&tokens).expect("it is there");
-    fs::write(&tokens, "the-second-token-of-this-test").expect("the directory takes a file");
+    let token_file = dir.path().join("tokens");
+    let log_path = dir.path().join("log");
+    let (agent, fifo_writer) = start_with_hung_reload(&token_file, &log_path);
+    fs::remove_file(&token_file).expect("it is there");
+    fs::write(&token_file, "the-second-token-of-this-test").expect("the file is written");
     agent.signal("HUP");
-    agent.ok(&["status"]);
-    drop(hung);
-    logged(&log, &["the configuration was read again: api_token_file changed"]);
+    agent.run_ok(&["status"]);
+    drop(fifo_writer);
+    wait_for_log(&log_path, &["the configuration was read again: api_token_file changed"]);
 }
 
 #[test]
-fn a_token_file_that_hangs_at_the_start_does_not_keep_the_agent_from_ending() {
+fn hung_token_file_at_startup_does_not_block_shutdown() {
     let dir = TempDir::new().expect("a directory");
-    let tokens = dir.path().join("tokens");
-    assert!(Command::new("mkfifo").arg(&tokens).status().expect("mkfifo runs").success());
-    let mut command = tidings();
+    let token_file = dir.path().join("tokens");
+    assert!(Command::new("mkfifo").arg(&token_file).status().expect("mkfifo runs").success());
+    let mut command = tidings_command();
     command.args(["agent", "--name", "a", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
-    let mut agent = command.arg("--api-token-file").arg(&tokens).spawn().expect("the binary runs");
-    let _hung = File::options().write(true).open(&tokens).expect("the agent opens it");
+    let mut agent = command.arg("--api-token-file").arg(&token_file).spawn().expect("the binary runs");
+    let _fifo_writer = File::options().write(true).open(&token_file).expect("the agent opens it");
     assert!(Command::new("kill").arg(agent.id().to_string()).status().expect("kill runs").success());
     assert!(agent.wait().expect("it is a child").success());
 }

@@ -1,4 +1,5 @@
-//! The laboratory: rows for programs, tables and reports for people.
+//! Tests `tidings sim lab`, which runs experiments and reports them as JSON rows, as a table, or as HTML and
+//! Markdown.
 
 mod reports;
 
@@ -6,31 +7,32 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Done, run, tidings};
+use crate::harness::{CommandOutput, run, tidings_command};
 
-fn rows(done: &Done) -> Vec<Value> {
-    serde_json::from_str(&done.out).expect("an array of rows")
+fn parse_rows(output: &CommandOutput) -> Vec<Value> {
+    serde_json::from_str(&output.stdout).expect("an array of rows")
 }
 
 #[test]
-fn the_lab_prints_rows_for_programs_and_writes_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let asked = "sim lab spread --mode push-pull,push --nodes 100 --runs 100 --seed-number 2 -o json";
-    let args = asked.split(' ');
-    let done: Done = tidings().args(args).current_dir(&folder).output().expect("the binary runs").into();
-    assert_eq!((done.code, done.err.as_str()), (Some(0), ""), "{}", done.out);
-    assert_eq!(fs::read_dir(&folder).expect("a folder").count(), 0);
-    let rows = rows(&done);
-    let rounds = rows.iter().find(|row| row["params"]["metric"] == "rounds").expect("a mean");
+fn lab_with_json_output_prints_rows_and_writes_no_files() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let command_line = "sim lab spread --mode push-pull,push --nodes 100 --runs 100 --seed-number 2 -o json";
+    let args = command_line.split(' ');
+    let output: CommandOutput =
+        tidings_command().args(args).current_dir(&dir).output().expect("the binary runs").into();
+    assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""), "{}", output.stdout);
+    assert_eq!(fs::read_dir(&dir).expect("a folder").count(), 0);
+    let rows = parse_rows(&output);
+    let rounds_row = rows.iter().find(|row| row["params"]["metric"] == "rounds").expect("a mean");
     let params = json!({
         "mode": "push-pull", "nodes": 100, "fanout": 1, "loss": 0.0, "timing": "sync", "metric": "rounds",
     });
-    assert_eq!((&rounds["experiment"], &rounds["params"]), (&json!("spread"), &params));
-    let measured = rounds["measured"].as_f64().expect("a number");
+    assert_eq!((&rounds_row["experiment"], &rounds_row["params"]), (&json!("spread"), &params));
+    let measured = rounds_row["measured"].as_f64().expect("a number");
     assert!((6.33..6.73).contains(&measured), "{measured}");
-    assert_eq!((&rounds["expected"], &rounds["ok"]), (&json!(6.53), &json!(true)));
+    assert_eq!((&rounds_row["expected"], &rounds_row["ok"]), (&json!(6.53), &json!(true)));
     for field in ["low", "high"] {
-        assert!(rounds[field].is_f64(), "{field} in {rounds}");
+        assert!(rounds_row[field].is_f64(), "{field} in {rounds_row}");
     }
     for timing in ["sync", "event", "event-0.1T", "protocol"] {
         assert!(rows.iter().any(|row| row["params"]["timing"] == timing), "{timing}");
@@ -39,39 +41,45 @@ fn the_lab_prints_rows_for_programs_and_writes_nothing() {
 
 #[test]
 fn the_same_seed_gives_the_same_rows() {
-    let lab = |seed| run(&["sim", "lab", "heal", "--runs", "1", "-o", "jsonl", "--seed-number", seed]).out;
-    let seven = lab("7");
-    assert_eq!(seven, lab("7"));
-    assert_ne!(seven, lab("8"));
-    assert!(seven.lines().all(|row| serde_json::from_str::<Value>(row).is_ok()));
+    let run_lab =
+        |seed| run(&["sim", "lab", "heal", "--runs", "1", "-o", "jsonl", "--seed-number", seed]).stdout;
+    let seed_7_rows = run_lab("7");
+    assert_eq!(seed_7_rows, run_lab("7"));
+    assert_ne!(seed_7_rows, run_lab("8"));
+    assert!(seed_7_rows.lines().all(|row| serde_json::from_str::<Value>(row).is_ok()));
 }
 
 #[test]
-fn people_get_a_table_a_report_and_a_book() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn lab_prints_a_table_and_writes_html_and_markdown_reports() {
+    let dir = tempfile::tempdir().expect("a folder");
     let args = ["sim", "lab", "spread", "--nodes", "50", "--runs", "100", "--docs", "docs/lab.md"];
-    let done: Done = tidings().args(args).current_dir(&folder).output().expect("the binary runs").into();
-    assert_eq!(done.code, Some(0), "{}{}", done.out, done.err);
-    assert!(done.out.contains("measured  expected  accepted") && done.out.contains("all ok"), "{}", done.out);
-    assert!(done.out.contains("report: tidings-lab/spread.html"), "{}", done.out);
-    let read = |path: &str| fs::read_to_string(folder.path().join(path)).expect("it was written");
-    assert!(read("tidings-lab/spread.html").contains("<svg"));
-    assert!(read("tidings-lab/spread-2.svg").starts_with("<svg"));
-    let page = read("docs/lab.md");
+    let output: CommandOutput =
+        tidings_command().args(args).current_dir(&dir).output().expect("the binary runs").into();
+    assert_eq!(output.exit_code, Some(0), "{}{}", output.stdout, output.stderr);
+    assert!(
+        output.stdout.contains("measured  expected  accepted") && output.stdout.contains("all ok"),
+        "{}",
+        output.stdout
+    );
+    assert!(output.stdout.contains("report: tidings-lab/spread.html"), "{}", output.stdout);
+    let read_file = |path: &str| fs::read_to_string(dir.path().join(path)).expect("it was written");
+    assert!(read_file("tidings-lab/spread.html").contains("<svg"));
+    assert!(read_file("tidings-lab/spread-2.svg").starts_with("<svg"));
+    let page = read_file("docs/lab.md");
     assert!(
         page.contains("| nodes | push | pull | push-pull |") && page.contains("](lab/spread-1.svg)"),
         "{page}"
     );
     assert!(!page.contains("a crash"), "nothing of what was not measured: {page}");
-    assert!(read("docs/lab/spread-1.svg").starts_with("<svg"));
+    assert!(read_file("docs/lab/spread-1.svg").starts_with("<svg"));
 }
 
 #[test]
-fn what_is_out_of_its_range_is_exit_1() {
-    // One run is not the mean of many: at least one of all those rows is off.
-    let done = run(&["sim", "lab", "rumors", "--runs", "1", "-o", "json"]);
-    done.failed(1, " are outside of the accepted range");
-    let rows = rows(&done);
+fn result_outside_the_accepted_range_exits_with_1() {
+    // The accepted ranges are for the mean of many runs, so a single run misses at least one of them.
+    let output = run(&["sim", "lab", "rumors", "--runs", "1", "-o", "json"]);
+    output.assert_failed(1, " are outside of the accepted range");
+    let rows = parse_rows(&output);
     assert!(rows.iter().any(|row| row["ok"] == false));
     let metrics = ["residue", "traffic", "t_ave", "t_last"];
     for (table, k) in (1..=5).flat_map(|k| [(1, k), (2, k)]).chain([(3, 1), (3, 2), (3, 3)]) {
@@ -83,8 +91,8 @@ fn what_is_out_of_its_range_is_exit_1() {
 }
 
 #[test]
-fn figures_that_make_no_experiment_are_exit_2() {
-    for (args, fact) in [
+fn invalid_experiment_parameters_exit_with_2() {
+    for (args, expected_message) in [
         (
             &["gossip"][..],
             "spread, scale, rumors, mongering, messages, broadcast, staleness, flow, digest, detect, detection, sick-links, heal, join, balancing, all",
@@ -99,17 +107,17 @@ fn figures_that_make_no_experiment_are_exit_2() {
         (&["spread", "--runs", "0"], "--runs"),
         (&["spread", "--no-report", "--out", "x"], "cannot be used with"),
     ] {
-        let done = run(&[&["sim", "lab"][..], args].concat());
-        done.failed(2, fact);
-        assert_eq!(done.out, "", "{args:?}");
+        let output = run(&[&["sim", "lab"][..], args].concat());
+        output.assert_failed(2, expected_message);
+        assert_eq!(output.stdout, "", "{args:?}");
     }
 }
 
 #[test]
-fn a_report_that_cannot_be_written_is_told_before_anything_is_measured() {
+fn unwritable_report_directory_fails_before_the_experiment_runs() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let out = file.path().join("folder");
-    let done = run(&["sim", "lab", "spread", "--out", out.to_str().expect("a proper path")]);
-    done.failed(1, " can't be written: ");
-    assert_eq!(done.out, "");
+    let out_dir = file.path().join("folder");
+    let output = run(&["sim", "lab", "spread", "--out", out_dir.to_str().expect("a proper path")]);
+    output.assert_failed(1, " can't be written: ");
+    assert_eq!(output.stdout, "");
 }

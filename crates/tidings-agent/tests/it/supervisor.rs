@@ -1,4 +1,4 @@
-//! What the agent tells a supervisor as systemd.
+//! Tests the `sd_notify` messages that the agent sends to a supervisor such as systemd.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
@@ -6,22 +6,25 @@ use std::time::Duration;
 use crate::harness::Agent;
 
 #[test]
-fn a_supervisor_is_asked_for_time_until_the_node_is_ready() {
+fn extends_the_startup_timeout_until_ready_and_then_pings_the_watchdog() {
     let dir = tempfile::tempdir().expect("a directory");
-    let socket = dir.path().join("notify");
-    let heard = UnixDatagram::bind(&socket).expect("the directory takes a socket");
-    heard.set_read_timeout(Some(Duration::from_secs(20))).expect("a time");
-    let hear = || {
+    let socket_path = dir.path().join("notify");
+    let notify_socket = UnixDatagram::bind(&socket_path).expect("the socket is bound");
+    notify_socket.set_read_timeout(Some(Duration::from_secs(20))).expect("a time");
+    let next_notification = || {
         let mut bytes = [0; 256];
-        let len = heard.recv(&mut bytes).expect("the agent says something");
+        let len = notify_socket.recv(&mut bytes).expect("the agent writes a message");
         String::from_utf8_lossy(&bytes[..len]).into_owned()
     };
-    // Nobody answers at this seed until the other agent knows of this one.
-    let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port is free");
-    let seed = silent.local_addr().expect("it is bound").to_string();
-    let script = format!("NOTIFY_SOCKET={} WATCHDOG_USEC=300000 exec \"$0\" \"$@\"", socket.display());
-    let waiting = Agent::start_by(&script, "api-1", &["--seed", &seed, "--ready-alone-after", "never"]);
-    assert_eq!(hear(), "EXTEND_TIMEOUT_USEC=60000000\n");
-    let _other = Agent::join("api-2", &waiting, &[]);
-    assert_eq!([hear(), hear(), hear()], ["READY=1\n", "WATCHDOG=1\n", "WATCHDOG=1\n"]);
+    // This seed never responds, so the agent is not ready until the second agent contacts it.
+    let silent_seed = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port is free");
+    let seed = silent_seed.local_addr().expect("it is bound").to_string();
+    let script = format!("NOTIFY_SOCKET={} WATCHDOG_USEC=300000 exec \"$0\" \"$@\"", socket_path.display());
+    let agent = Agent::start_via_shell(&script, "api-1", &["--seed", &seed, "--ready-alone-after", "never"]);
+    assert_eq!(next_notification(), "EXTEND_TIMEOUT_USEC=60000000\n");
+    let _peer = Agent::join("api-2", &agent, &[]);
+    assert_eq!(
+        [next_notification(), next_notification(), next_notification()],
+        ["READY=1\n", "WATCHDOG=1\n", "WATCHDOG=1\n"]
+    );
 }

@@ -1,4 +1,5 @@
-//! What agents believe of each other: why, and not for their own stalls.
+//! Tests failure detection between real agents: the evidence that they show for a suspicion, and that an
+//! agent does not blame its peers for its own pause.
 
 use std::fs;
 
@@ -8,68 +9,81 @@ use tempfile::TempDir;
 use crate::harness::Agent;
 
 #[test]
-fn the_state_of_a_node_tells_what_phi_is_made_of() {
+fn state_shows_the_components_of_phi_and_the_accusers() {
     let witness = Agent::start("witness", &[]);
-    let all = [Agent::join("a", &witness, &[]), Agent::join("b", &witness, &[])];
-    for agent in [&witness, &all[0], &all[1]] {
+    let peers = [Agent::join("a", &witness, &[]), Agent::join("b", &witness, &[])];
+    for agent in [&witness, &peers[0], &peers[1]] {
         agent.wait_for_members(3);
     }
-    assert_eq!(witness.fetch("/v1/kv?owner=witness")[0]["suspected"], Value::Null, "nobody suspects itself");
-    let calm = witness.json(&["state", "b"])[0]["suspected"].clone();
-    assert!(calm["quiet_ms"].is_u64() && calm["phi"].is_number(), "{calm}");
-    let healthy = witness.ok(&["state", "b", "-o", "wide"]);
-    assert!(healthy.contains("  PHI  THRESHOLD\nb  ") && !healthy.contains("SUSPECTED"), "{healthy}");
+    assert_eq!(
+        witness.get_json("/v1/kv?owner=witness")[0]["suspected"],
+        Value::Null,
+        "nobody suspects itself"
+    );
+    let initial_suspicion = witness.run_json(&["state", "b"])[0]["suspected"].clone();
+    assert!(
+        initial_suspicion["quiet_ms"].is_u64() && initial_suspicion["phi"].is_number(),
+        "{initial_suspicion}"
+    );
+    let wide_table = witness.run_ok(&["state", "b", "-o", "wide"]);
+    assert!(
+        wide_table.contains("  PHI  THRESHOLD\nb  ") && !wide_table.contains("SUSPECTED"),
+        "{wide_table}"
+    );
 
-    let [a, b] = all;
-    b.signal("KILL");
-    drop(b);
-    let of_b = |nodes: &Value| nodes[0]["suspected"].clone();
-    let accusers = |nodes: &Value| of_b(nodes)["accusers"].as_array().expect("an array").clone();
-    let accused = witness.fetch_until("/v1/kv?owner=b", |nodes| !accusers(nodes).is_empty());
-    for accuser in accusers(&accused) {
-        assert!(["witness", "a"].contains(&accuser["name"].as_str().expect("a name")), "{accused}");
-        assert!(accuser["failed"].as_u64() > Some(0), "{accused}");
+    let [survivor, victim] = peers;
+    victim.signal("KILL");
+    drop(victim);
+    let suspicion_of = |nodes: &Value| nodes[0]["suspected"].clone();
+    let accusers = |nodes: &Value| suspicion_of(nodes)["accusers"].as_array().expect("an array").clone();
+    let accused_state = witness.poll_json_until("/v1/kv?owner=b", |nodes| !accusers(nodes).is_empty());
+    for accuser in accusers(&accused_state) {
+        assert!(["witness", "a"].contains(&accuser["name"].as_str().expect("a name")), "{accused_state}");
+        assert!(accuser["failed"].as_u64() > Some(0), "{accused_state}");
     }
-    witness.fetch_until("/v1/members/b", |b| b["state"] == "unreachable");
-    let suspected = of_b(&witness.json(&["state", "b"]));
-    let figure = |field: &str| suspected[field].as_f64().expect("a number");
-    assert!(figure("phi") >= 8.0 && figure("threshold") >= 8.0, "{suspected}");
-    assert!((figure("phi") - figure("silence").max(figure("attempts"))).abs() < 1e-9, "{suspected}");
-    assert!(figure("quiet_ms") >= 200.0, "longer than the patience: {suspected}");
-    let table = witness.ok(&["state"]);
+    witness.poll_json_until("/v1/members/b", |member| member["state"] == "unreachable");
+    let suspicion = suspicion_of(&witness.run_json(&["state", "b"]));
+    let number = |field: &str| suspicion[field].as_f64().expect("a number");
+    assert!(number("phi") >= 8.0 && number("threshold") >= 8.0, "{suspicion}");
+    assert!((number("phi") - number("silence").max(number("attempts"))).abs() < 1e-9, "{suspicion}");
+    assert!(number("quiet_ms") >= 200.0, "longer than the patience: {suspicion}");
+    let table = witness.run_ok(&["state"]);
     assert!(table.contains("\nNODE  LAST CONTACT  FAILED PROBES  ") && table.contains("\nb  "), "{table}");
-    assert!(a.ok(&["state", "witness", "-o", "wide"]).contains("\nwitness  "), "a wide table has all");
+    assert!(
+        survivor.run_ok(&["state", "witness", "-o", "wide"]).contains("\nwitness  "),
+        "a wide table has all"
+    );
 }
 
-/// What it did not hear while it was stopped is nobody's fault.
+/// The silence that an agent observes while it is paused by SIGSTOP is no evidence against its peers.
 #[test]
-fn an_agent_that_was_stopped_convicts_nobody_once_it_goes_on() {
+fn paused_agent_declares_no_peer_unreachable_after_it_resumes() {
     let dir = TempDir::new().expect("a directory");
-    let log = |name: &str| dir.path().join(name);
-    let judge = Agent::start_logged("judge", &[], &log("judge"));
-    let seed = judge.gossip.to_string();
-    let other = Agent::join("other", &judge, &[]);
-    let stopped = Agent::start_logged("stopped", &["--seed", &seed], &log("stopped"));
-    for agent in [&judge, &other, &stopped] {
+    let log_path = |name: &str| dir.path().join(name);
+    let observer = Agent::start_with_log_file("judge", &[], &log_path("judge"));
+    let seed = observer.gossip_address.to_string();
+    let peer = Agent::join("other", &observer, &[]);
+    let stopped = Agent::start_with_log_file("stopped", &["--seed", &seed], &log_path("stopped"));
+    for agent in [&observer, &peer, &stopped] {
         agent.wait_for_members(3);
     }
     let rounds = |status: &Value| status["rounds"].as_u64().expect("a number");
     stopped.signal("STOP");
-    judge.wait_for_members(2);
-    assert_eq!(judge.member("stopped")["state"], "unreachable");
-    // For so long that the silence alone would convict everybody.
-    let convicted = rounds(&judge.fetch("/v1/status"));
-    judge.fetch_until("/v1/status", |status| rounds(status) >= convicted + 30);
+    observer.wait_for_members(2);
+    assert_eq!(observer.member("stopped")["state"], "unreachable");
+    // The pause lasts long enough that silence alone would make the paused agent convict all its peers.
+    let rounds_at_verdict = rounds(&observer.get_json("/v1/status"));
+    observer.poll_json_until("/v1/status", |status| rounds(status) >= rounds_at_verdict + 30);
     stopped.signal("CONT");
-    let first = rounds(&stopped.fetch("/v1/status"));
-    stopped.fetch_until("/v1/status", |status| {
+    let rounds_at_resume = rounds(&stopped.get_json("/v1/status"));
+    stopped.poll_json_until("/v1/status", |status| {
         assert_eq!((&status["live"], &status["unreachable"]), (&json!(3), &json!(0)));
-        rounds(status) >= first + 10
+        rounds(status) >= rounds_at_resume + 10
     });
-    judge.wait_for_members(3);
-    // What happened between two looks is in the log.
-    let happened = |name: &str| fs::read_to_string(log(name)).expect("the agent wrote it");
-    assert!(happened("judge").contains("kind=Unreachable"), "{}", happened("judge"));
-    assert!(happened("stopped").contains("kind=Live"), "{}", happened("stopped"));
-    assert!(!happened("stopped").contains("kind=Unreachable"), "{}", happened("stopped"));
+    observer.wait_for_members(3);
+    // The log also reveals any state change between two polls.
+    let read_log = |name: &str| fs::read_to_string(log_path(name)).expect("the agent wrote it");
+    assert!(read_log("judge").contains("kind=Unreachable"), "{}", read_log("judge"));
+    assert!(read_log("stopped").contains("kind=Live"), "{}", read_log("stopped"));
+    assert!(!read_log("stopped").contains("kind=Unreachable"), "{}", read_log("stopped"));
 }

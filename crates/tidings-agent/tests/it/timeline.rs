@@ -1,4 +1,5 @@
-//! What changed lately, and what agents know of each other: the last contact, the seeds, the checks.
+//! Tests the timeline of recent changes, and other time-related details in the API: the last contact with a
+//! member, the responses of seeds, and the latest check results.
 
 use std::net::UdpSocket;
 
@@ -8,134 +9,154 @@ use tidings::services::Registration;
 
 use crate::harness::Agent;
 
-/// The fields `names` of the changes in a timeline for which `holds`.
-fn changes(timeline: &Value, names: &[&str], holds: impl Fn(&Value) -> bool) -> Vec<Vec<Value>> {
-    let all = timeline["changes"].as_array().expect("an array").iter().filter(|change| holds(change));
-    all.map(|change| names.iter().map(|name| change[*name].clone()).collect()).collect()
+/// Returns the given `fields` of each change in `timeline` that satisfies `condition`.
+fn select_changes(timeline: &Value, fields: &[&str], condition: impl Fn(&Value) -> bool) -> Vec<Vec<Value>> {
+    let matching =
+        timeline["changes"].as_array().expect("an array").iter().filter(|change| condition(change));
+    matching.map(|change| fields.iter().map(|field| change[*field].clone()).collect()).collect()
 }
 
 #[test]
-fn a_timeline_has_nodes_instances_and_writes() {
+fn timeline_lists_node_changes_instance_changes_and_write_counts() {
     let ann = Agent::start("ann", &[]);
     let bob = Agent::join("bob", &ann, &[]);
     ann.wait_for_members(2);
-    let pay = |timeline: &Value| {
-        changes(timeline, &["health", "was", "checked", "node"], |one| one["service"] == "pay")
+    let pay_changes = |timeline: &Value| {
+        select_changes(timeline, &["health", "was", "checked", "node"], |change| change["service"] == "pay")
     };
-    bob.ok(&["service", "register", "pay", "--address", ":80", "--zone", "a", "--tag", "b=c"]);
-    let timeline = ann.fetch_until("/v1/timeline", |timeline| pay(timeline).len() == 1);
-    assert_eq!(pay(&timeline), [[json!("passing"), Value::Null, json!(false), json!("bob")]]);
-    let named = changes(&timeline, &["id", "zone", "tags"], |one| one["service"] == "pay");
-    assert_eq!(named, [[json!("80"), json!("a"), json!({"b": "c"})]]);
-    let seen = ann.fetch("/v1/services/pay")[0]["since"].clone();
-    assert_eq!(seen, timeline["changes"].as_array().and_then(|all| all.last()).expect("a change")["at"]);
-    bob.ok(&["service", "maintenance", "pay", "on"]);
-    ann.fetch_until("/v1/timeline", |timeline| pay(timeline).len() == 2);
-    bob.ok(&["service", "deregister", "pay"]);
-    ann.fetch_until("/v1/timeline", |timeline| pay(timeline).len() == 3);
+    bob.run_ok(&["service", "register", "pay", "--address", ":80", "--zone", "a", "--tag", "b=c"]);
+    let timeline = ann.poll_json_until("/v1/timeline", |timeline| pay_changes(timeline).len() == 1);
+    assert_eq!(pay_changes(&timeline), [[json!("passing"), Value::Null, json!(false), json!("bob")]]);
+    let identities = select_changes(&timeline, &["id", "zone", "tags"], |change| change["service"] == "pay");
+    assert_eq!(identities, [[json!("80"), json!("a"), json!({"b": "c"})]]);
+    let since = ann.get_json("/v1/services/pay")[0]["since"].clone();
+    assert_eq!(
+        since,
+        timeline["changes"].as_array().and_then(|changes| changes.last()).expect("a change")["at"]
+    );
+    bob.run_ok(&["service", "maintenance", "pay", "on"]);
+    ann.poll_json_until("/v1/timeline", |timeline| pay_changes(timeline).len() == 2);
+    bob.run_ok(&["service", "deregister", "pay"]);
+    ann.poll_json_until("/v1/timeline", |timeline| pay_changes(timeline).len() == 3);
     drop(bob);
-    let of_bob = |timeline: &Value| changes(timeline, &["state", "was"], |one| one["state"].is_string());
-    let timeline = ann.fetch_until("/v1/timeline?since=2h", |timeline| of_bob(timeline).len() > 1);
-    let healths = pay(&timeline).into_iter().map(|change| change[0].clone()).collect::<Vec<_>>();
+    let state_changes =
+        |timeline: &Value| select_changes(timeline, &["state", "was"], |change| change["state"].is_string());
+    let timeline = ann.poll_json_until("/v1/timeline?since=2h", |timeline| state_changes(timeline).len() > 1);
+    let healths = pay_changes(&timeline).into_iter().map(|change| change[0].clone()).collect::<Vec<_>>();
     assert_eq!(healths, ["passing", "maintenance", "deregistered"]);
-    assert_eq!(of_bob(&timeline)[0], [json!("joined"), Value::Null]);
-    assert_eq!(of_bob(&timeline).last().expect("two")[0], "unreachable");
+    assert_eq!(state_changes(&timeline)[0], [json!("joined"), Value::Null]);
+    assert_eq!(state_changes(&timeline).last().expect("two")[0], "unreachable");
     let counts = &timeline["counts"];
     assert_eq!((&timeline["omitted"], &counts["every_ms"]), (&json!(0), &json!(300_000)));
-    let last = counts["values"].as_array().and_then(|all| all.last()).expect("a count");
-    assert!(last["writes"].as_u64() >= Some(3), "{last}");
-    assert_eq!((&last["live"], &last["unreachable"]), (&json!(1), &json!(1)));
-    let shown = ann.ok(&["timeline", "--since", "5m"]);
-    assert!(shown.contains("bob   pay 80    passing, without a check\n"), "{shown}");
-    assert!(shown.contains("  unreachable: ") && shown.contains(" changes; "), "{shown}");
-    for wrong in ["soon", "25h", "0s", ""] {
-        ann.http("GET", &format!("/v1/timeline?since={wrong}"), b"").is_problem(400, "bad-request");
+    let latest_counts = counts["values"].as_array().and_then(|values| values.last()).expect("a count");
+    assert!(latest_counts["writes"].as_u64() >= Some(3), "{latest_counts}");
+    assert_eq!((&latest_counts["live"], &latest_counts["unreachable"]), (&json!(1), &json!(1)));
+    let table = ann.run_ok(&["timeline", "--since", "5m"]);
+    assert!(table.contains("bob   pay 80    passing, without a check\n"), "{table}");
+    assert!(table.contains("  unreachable: ") && table.contains(" changes; "), "{table}");
+    for invalid_since in ["soon", "25h", "0s", ""] {
+        ann.request("GET", &format!("/v1/timeline?since={invalid_since}"), b"")
+            .assert_problem(400, "bad-request");
     }
-    ann.run(&["timeline", "--since", "25h"]).failed(1, "since can't be \"1day 1h\"");
+    ann.run(&["timeline", "--since", "25h"]).assert_failed(1, "since can't be \"1day 1h\"");
 }
 
-/// What was there before an agent started did not change when it learned of it.
 #[test]
-fn what_was_there_before_is_no_change() {
+fn timeline_omits_state_that_existed_before_the_agent_joined() {
     let ann = Agent::start("ann", &[]);
-    ann.ok(&["service", "register", "pay", "--address", ":80"]);
-    ann.ok(&["set", "color", "green"]);
+    ann.run_ok(&["service", "register", "pay", "--address", ":80"]);
+    ann.run_ok(&["set", "color", "green"]);
     let bob = Agent::join("bob", &ann, &[]);
-    bob.ok(&["wait", "--key", "ann/color"]);
-    let pay = bob.fetch_until("/v1/services/pay", |all| all[0].is_object());
-    assert_eq!((&pay[0]["checked"], &pay[0]["since"]), (&json!(false), &Value::Null));
-    assert_eq!(bob.fetch("/v1/timeline")["changes"], json!([]));
-    ann.ok(&["service", "maintenance", "pay", "on"]);
-    bob.fetch_until("/v1/services/pay", |all| all[0]["since"].is_string());
+    bob.run_ok(&["wait", "--key", "ann/color"]);
+    let instances = bob.poll_json_until("/v1/services/pay", |instances| instances[0].is_object());
+    assert_eq!((&instances[0]["checked"], &instances[0]["since"]), (&json!(false), &Value::Null));
+    assert_eq!(bob.get_json("/v1/timeline")["changes"], json!([]));
+    ann.run_ok(&["service", "maintenance", "pay", "on"]);
+    bob.poll_json_until("/v1/services/pay", |instances| instances[0]["since"].is_string());
 }
 
 #[test]
-fn a_member_says_when_the_last_contact_was_and_since_when_it_is_suspected() {
+fn member_shows_its_last_contact_and_since_when_it_is_suspected() {
     let ann = Agent::start("ann", &[]);
     let bob = Agent::join("bob", &ann, &[]);
     ann.wait_for_members(2);
-    let known = ann.fetch("/v1/members/bob");
-    assert!(known["last_contact_ms"].is_u64() && known["suspected_since"].is_null(), "{known}");
-    assert!(known["api"].is_null(), "others can't ask at a loopback address: {known}");
-    let own = ann.fetch("/v1/members/@self");
-    assert_eq!((&own["api"], &own["last_contact_ms"]), (&json!(ann.api.to_string()), &Value::Null));
-    let fields = |member: &Value| member.as_object().expect("an object").keys().cloned().collect::<Vec<_>>();
-    assert_eq!(fields(&ann.member("ann")), fields(&own), "the list has the same fields");
-    // A node that is gone again soon after it came back stays live for longer.
+    let peer_member = ann.get_json("/v1/members/bob");
+    assert!(
+        peer_member["last_contact_ms"].is_u64() && peer_member["suspected_since"].is_null(),
+        "{peer_member}"
+    );
+    assert!(peer_member["api"].is_null(), "others can't ask at a loopback address: {peer_member}");
+    let own_member = ann.get_json("/v1/members/@self");
+    assert_eq!(
+        (&own_member["api"], &own_member["last_contact_ms"]),
+        (&json!(ann.api_address.to_string()), &Value::Null)
+    );
+    let field_names =
+        |member: &Value| member.as_object().expect("an object").keys().cloned().collect::<Vec<_>>();
+    assert_eq!(field_names(&ann.member("ann")), field_names(&own_member), "the list has the same fields");
+    // A node that fails again soon after it has recovered stays suspected for longer, which leaves time to
+    // observe that state.
     bob.signal("STOP");
-    ann.fetch_until("/v1/members/bob", |bob| bob["state"] == "unreachable");
+    ann.poll_json_until("/v1/members/bob", |member| member["state"] == "unreachable");
     bob.signal("CONT");
-    ann.fetch_until("/v1/members/bob", |bob| bob["answers"] == true);
+    ann.poll_json_until("/v1/members/bob", |member| member["answers"] == true);
     bob.signal("STOP");
-    let suspected = ann.fetch_until("/v1/members/bob", |bob| bob["suspected_since"].is_string());
+    let suspected = ann.poll_json_until("/v1/members/bob", |member| member["suspected_since"].is_string());
     assert_eq!((&suspected["state"], &suspected["answers"]), (&json!("live"), &json!(false)));
     bob.signal("CONT");
-    ann.fetch_until("/v1/members/bob", |bob| bob["answers"] == true && bob["suspected_since"].is_null());
+    ann.poll_json_until("/v1/members/bob", |member| {
+        member["answers"] == true && member["suspected_since"].is_null()
+    });
 }
 
 #[test]
-fn the_status_has_the_seeds_and_whether_they_answer() {
-    let silent = UdpSocket::bind("127.0.0.1:0").expect("a port is free");
-    let silent = silent.local_addr().expect("it is bound").to_string();
+fn status_lists_the_seeds_and_whether_they_respond() {
+    let silent_socket = UdpSocket::bind("127.0.0.1:0").expect("a port is free");
+    let silent_seed = silent_socket.local_addr().expect("it is bound").to_string();
     let ann = Agent::start("ann", &[]);
-    let seeds = format!("{silent},{}", ann.gossip);
+    let seeds = format!("{silent_seed},{}", ann.gossip_address);
     let bob = Agent::start("bob", &["--seed", &seeds]);
-    let both = bob.fetch_until("/v1/status", |status| {
+    let status = bob.poll_json_until("/v1/status", |status| {
         status["seeds"][0]["attempts"].as_u64() > Some(0) && status["seeds"][1]["answered_at"].is_string()
     });
-    let seed = &both["seeds"][0];
-    assert_eq!((&seed["address"], &seed["source"]), (&json!(silent), &json!("the flag --seed")));
+    let seed = &status["seeds"][0];
+    assert_eq!((&seed["address"], &seed["source"]), (&json!(silent_seed), &json!("the flag --seed")));
     assert!(seed["answered_at"].is_null(), "{seed}");
-    let table = bob.ok(&["status", "--verbose"]);
-    assert!(table.contains(&format!("{silent}: never answered, ")), "{table}");
-    assert_eq!(ann.fetch("/v1/status")["seeds"], json!([]));
+    let table = bob.run_ok(&["status", "--verbose"]);
+    assert!(table.contains(&format!("{silent_seed}: never answered, ")), "{table}");
+    assert_eq!(ann.get_json("/v1/status")["seeds"], json!([]));
 }
 
 #[test]
-fn the_last_checks_are_asked_from_the_nodes_of_the_instances() {
+fn check_results_are_fetched_from_the_nodes_that_run_the_checks() {
     let ann = Agent::start("ann", &[]);
     let bob = Agent::join("bob", &ann, &[]);
     let cid = Agent::join("cid", &ann, &[]);
-    // A port that nobody listens on any more.
-    let port =
-        std::net::TcpListener::bind("127.0.0.1:0").and_then(|one| one.local_addr()).expect("a port").port();
+    // Binding and closing a port yields one at which nothing listens.
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .and_then(|listener| listener.local_addr())
+        .expect("a port")
+        .port();
     let check = format!("tcp://:{port}");
-    bob.ok(&["service", "register", "pay", "--address", ":80", "--check", &check, "--every", "100ms"]);
-    cid.ok(&["service", "register", "pay", "--address", ":80"]);
-    let cluster = ann.fetch("/v1/status")["cluster"].as_str().expect("text").to_owned();
+    bob.run_ok(&["service", "register", "pay", "--address", ":80", "--check", &check, "--every", "100ms"]);
+    cid.run_ok(&["service", "register", "pay", "--address", ":80"]);
+    let cluster = ann.get_json("/v1/status")["cluster"].as_str().expect("text").to_owned();
     let runtime = tokio::runtime::Runtime::new().expect("threads");
-    let library = runtime.block_on(async {
-        let node =
-            Node::builder("lib").cluster(cluster).listen(([127, 0, 0, 1], 0)).seeds([ann.gossip.to_string()]);
-        let node = node.start().await.expect("it starts");
-        node.register("pay", "80", &Registration::new(80)).await.expect("it has room");
+    let library_node = runtime.block_on(async {
+        let builder = Node::builder("lib")
+            .cluster(cluster)
+            .listen(([127, 0, 0, 1], 0))
+            .seeds([ann.gossip_address.to_string()]);
+        let node = builder.start().await.expect("it starts");
+        node.register("pay", "80", &Registration::new(80)).await.expect("the limit is not exceeded");
         node
     });
     let path = "/v1/services/pay?checks=true";
-    let state = |all: &Value, nth: usize| all[nth]["check"]["state"].clone();
-    let all =
-        ann.fetch_until(path, |all| all[0]["check"]["failures"].as_u64() > Some(2) && all[2].is_object());
-    let check = &all[0]["check"];
+    let check_state = |instances: &Value, index: usize| instances[index]["check"]["state"].clone();
+    let instances = ann.poll_json_until(path, |instances| {
+        instances[0]["check"]["failures"].as_u64() > Some(2) && instances[2].is_object()
+    });
+    let check = &instances[0]["check"];
     assert_eq!(
         (&check["state"], &check["passed"], &check["every_ms"]),
         (&json!("answered"), &json!(false), &json!(100))
@@ -146,31 +167,32 @@ fn the_last_checks_are_asked_from_the_nodes_of_the_instances() {
         "{check}"
     );
     assert!(check["at"].is_string() && check["took_ms"].is_u64(), "{check}");
-    assert_eq!((state(&all, 1), state(&all, 2)), (json!("none"), json!("older")));
-    let table = ann.ok(&["services", "pay", "--checks"]);
+    assert_eq!((check_state(&instances, 1), check_state(&instances, 2)), (json!("none"), json!("older")));
+    let table = ann.run_ok(&["services", "pay", "--checks"]);
     assert!(
         table.contains("in a row") && table.contains("no check") && table.contains("its node can't say"),
         "{table}"
     );
-    assert!(bob.fetch("/v1/services/pay")[0]["check"].is_null(), "only who asks for checks gets them");
+    assert!(bob.get_json("/v1/services/pay")[0]["check"].is_null(), "only who asks for checks gets them");
     bob.signal("STOP");
-    ann.fetch_until(path, |all| state(all, 0) == "silent");
+    ann.poll_json_until(path, |instances| check_state(instances, 0) == "silent");
     for path in
         ["/v1/services?checks=true", "/v1/services/pay?checks=true&wait=1s", "/v1/services/pay?checks=some"]
     {
-        ann.http("GET", path, b"").is_problem(400, "bad-request");
+        ann.request("GET", path, b"").assert_problem(400, "bad-request");
     }
-    runtime.block_on(library.stop());
+    runtime.block_on(library_node.stop());
 }
 
 #[test]
-fn a_key_says_when_the_agent_learned_of_it() {
+fn entry_shows_when_the_agent_received_it() {
     let ann = Agent::start("ann", &[]);
-    ann.ok(&["set", "color", "green"]);
-    let first = ann.fetch_until("/v1/kv/ann/color", |key| key["at"].is_string())["at"].clone();
-    ann.ok(&["set", "color", "red"]);
-    let second = ann.fetch_until("/v1/kv/ann/color", |key| key["at"].is_string() && key["at"] != first);
-    assert!(second["at"].as_str() > first.as_str(), "{second}");
-    let all = ann.fetch_until("/v1/kv", |all| all[0]["entries"][0]["at"].is_string());
-    assert_eq!(all[0]["entries"][0]["at"], second["at"]);
+    ann.run_ok(&["set", "color", "green"]);
+    let first_time = ann.poll_json_until("/v1/kv/ann/color", |entry| entry["at"].is_string())["at"].clone();
+    ann.run_ok(&["set", "color", "red"]);
+    let second_entry =
+        ann.poll_json_until("/v1/kv/ann/color", |entry| entry["at"].is_string() && entry["at"] != first_time);
+    assert!(second_entry["at"].as_str() > first_time.as_str(), "{second_entry}");
+    let nodes = ann.poll_json_until("/v1/kv", |nodes| nodes[0]["entries"][0]["at"].is_string());
+    assert_eq!(nodes[0]["entries"][0]["at"], second_entry["at"]);
 }

@@ -1,44 +1,46 @@
-//! The page at `/`, and how it is served.
+//! Tests how the agent serves its web page at `/`.
 
 use std::fs;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, http};
+use crate::harness::{Agent, http_request};
 
-/// The addresses of the files that the page names.
-fn named(page: &str) -> Vec<&str> {
-    let addresses = page.split('"').skip(1).step_by(2);
-    addresses.filter(|address| address.starts_with("ui/")).collect()
+/// Returns the paths of the scripts, styles and other assets that the HTML `page` references.
+fn asset_paths(page: &str) -> Vec<&str> {
+    let attribute_values = page.split('"').skip(1).step_by(2);
+    attribute_values.filter(|value| value.starts_with("ui/")).collect()
 }
 
 #[test]
-fn a_page_is_served_with_its_files() {
+fn serves_the_page_and_its_assets_with_security_and_cache_headers() {
     let agent = Agent::start("api-1", &[]);
-    let page = agent.http("GET", "/", b"");
+    let page = agent.request("GET", "/", b"");
     assert_eq!(page.status, 200, "{}", page.body);
-    for line in [
+    for expected_header in [
         "content-type: text/html; charset=utf-8\r\n",
         "cache-control: no-store\r\n",
         "x-content-type-options: nosniff\r\n",
         "content-security-policy: default-src 'none'; script-src 'self'; ",
         "frame-ancestors 'none'",
     ] {
-        assert!(page.head.contains(line), "{line} is not in {}", page.head);
+        assert!(page.headers.contains(expected_header), "{expected_header} is not in {}", page.headers);
     }
-    let files = named(&page.body);
-    assert!(files.len() >= 3, "{}", page.body);
-    for file in files {
-        let answer = agent.http("GET", &format!("/{file}"), b"");
-        assert_eq!(answer.status, 200, "{file}");
+    let assets = asset_paths(&page.body);
+    assert!(assets.len() >= 3, "{}", page.body);
+    for asset in assets {
+        let response = agent.request("GET", &format!("/{asset}"), b"");
+        assert_eq!(response.status, 200, "{asset}");
         assert!(
-            answer.head.contains("cache-control: public, max-age=31536000, immutable\r\n"),
+            response.headers.contains("cache-control: public, max-age=31536000, immutable\r\n"),
             "{}",
-            answer.head
+            response.headers
         );
-        assert!(answer.head.contains("x-content-type-options: nosniff\r\n"), "{}", answer.head);
-        let (_, name) = file["ui/".len()..].split_once('/').expect("a hash, and a name");
-        agent.http("GET", &format!("/ui/0123456789abcdef/{name}"), b"").is_problem(404, "no-such-route");
+        assert!(response.headers.contains("x-content-type-options: nosniff\r\n"), "{}", response.headers);
+        let (_, name) = asset["ui/".len()..].split_once('/').expect("a hash, and a name");
+        agent
+            .request("GET", &format!("/ui/0123456789abcdef/{name}"), b"")
+            .assert_problem(404, "no-such-route");
     }
 }
 
@@ -46,24 +48,24 @@ fn a_page_is_served_with_its_files() {
 fn the_page_can_be_switched_off() {
     let agent = Agent::start("api-1", &["--ui", "off"]);
     for path in ["/", "/ui/0123456789abcdef/main.js"] {
-        agent.http("GET", path, b"").is_problem(404, "no-such-route");
+        agent.request("GET", path, b"").assert_problem(404, "no-such-route");
     }
 }
 
 #[test]
-fn the_page_needs_no_token_and_shows_nothing_without_one() {
-    let folder = TempDir::new().expect("a directory");
-    let token = folder.path().join("token");
-    fs::write(&token, "0123456789abcdef0123456789abcdef").expect("the directory takes a file");
-    let token = token.to_str().expect("a path in UTF-8");
-    let agent = Agent::start("secret-name", &["--api-token-file", token, "--api-token-for", "all"]);
-    let host = format!("Host: {}", agent.api);
-    let ask = |path: &str| http(agent.api, &format!("GET {path} HTTP/1.1"), &[&host], b"");
-    let page = ask("/");
+fn page_loads_without_a_token_but_reveals_no_data() {
+    let dir = TempDir::new().expect("a directory");
+    let token_file = dir.path().join("token");
+    fs::write(&token_file, "0123456789abcdef0123456789abcdef").expect("the file is written");
+    let token_file = token_file.to_str().expect("a path in UTF-8");
+    let agent = Agent::start("secret-name", &["--api-token-file", token_file, "--api-token-for", "all"]);
+    let host = format!("Host: {}", agent.api_address);
+    let get = |path: &str| http_request(agent.api_address, &format!("GET {path} HTTP/1.1"), &[&host], b"");
+    let page = get("/");
     assert_eq!(page.status, 200, "{}", page.body);
     assert!(!page.body.contains("secret-name"), "{}", page.body);
-    for file in named(&page.body) {
-        assert_eq!(ask(&format!("/{file}")).status, 200, "{file}");
+    for asset in asset_paths(&page.body) {
+        assert_eq!(get(&format!("/{asset}")).status, 200, "{asset}");
     }
-    ask("/v1/status").is_problem(401, "no-token");
+    get("/v1/status").assert_problem(401, "no-token");
 }

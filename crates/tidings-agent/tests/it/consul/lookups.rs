@@ -1,49 +1,52 @@
-//! Which instances Consul's clients find: names in any case, and filters. The expected results are those of Consul itself.
+//! Tests lookups through the Consul API: case-insensitive names, filter expressions, and lookups whose result
+//! is not known yet. The expected matches are those of Consul itself.
 
 use std::thread;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::{CONSUL, ask, get, index_of, len, put, watch};
+use super::{CONSUL_FLAGS, array_len, consul_get, consul_index, consul_put, consul_request, watch_until};
 use crate::harness::Agent;
 
-/// The sorted IDs of the instances, checks, nodes or services in an answer.
-fn ids(answer: &Value) -> Vec<&str> {
-    let items = answer.get("Services").unwrap_or(answer);
+/// Returns the sorted IDs of the instances, checks, nodes or services in a response body.
+fn sorted_ids(body: &Value) -> Vec<&str> {
+    let items = body.get("Services").unwrap_or(body);
     let mut ids: Vec<_> = match items.as_object() {
         Some(by_id) => by_id.keys().map(String::as_str).collect(),
-        None => items.as_array().expect("a list").iter().map(id).collect(),
+        None => items.as_array().expect("a list").iter().map(item_id).collect(),
     };
     ids.sort_unstable();
     ids
 }
 
-fn id(item: &Value) -> &str {
+fn item_id(item: &Value) -> &str {
     let candidates = [&item["Service"]["ID"], &item["CheckID"], &item["ServiceID"], &item["Node"]];
     candidates.into_iter().find_map(Value::as_str).expect("an ID")
 }
 
-fn filtered(route: &str, filter: &str) -> String {
+fn with_filter(route: &str, filter: &str) -> String {
     format!("{route}?filter={}", utf8_percent_encode(filter, NON_ALPHANUMERIC))
 }
 
 #[test]
-fn names_are_looked_up_in_any_case() {
-    let a = Agent::start("Node-A", &CONSUL);
-    let b = Agent::join("node-b", &a, &CONSUL);
-    put(
-        &a,
+fn service_and_node_lookups_are_case_insensitive() {
+    let agent_a = Agent::start("Node-A", &CONSUL_FLAGS);
+    let agent_b = Agent::join("node-b", &agent_a, &CONSUL_FLAGS);
+    consul_put(
+        &agent_a,
         "agent/service/register",
         &json!({"Name": "OrderService", "ID": "o1", "Port": 1, "Check": {"TTL": "1h"}}),
     );
-    put(&b, "agent/service/register", &json!({"Name": "orderservice", "ID": "o2", "Port": 2}));
-    b.wait_for_members(2);
-    watch(&b, "catalog/services", |all| ids(all) == ["OrderService", "orderservice"]);
+    consul_put(&agent_b, "agent/service/register", &json!({"Name": "orderservice", "ID": "o2", "Port": 2}));
+    agent_b.wait_for_members(2);
+    watch_until(&agent_b, "catalog/services", |services| {
+        sorted_ids(services) == ["OrderService", "orderservice"]
+    });
 
-    let found = get(&b, "health/service/ORDERSERVICE");
+    let instances = consul_get(&agent_b, "health/service/ORDERSERVICE");
     assert_eq!(
-        [&found[0]["Service"]["Service"], &found[1]["Service"]["Service"]],
+        [&instances[0]["Service"]["Service"], &instances[1]["Service"]["Service"]],
         ["OrderService", "orderservice"]
     );
     for (path, expected) in [
@@ -52,28 +55,28 @@ fn names_are_looked_up_in_any_case() {
         ("catalog/node/node-a", &["o1"]),
         ("health/node/NODE-A", &["serfHealth", "service:o1"]),
     ] {
-        assert_eq!(ids(&get(&b, path)), expected, "{path}");
+        assert_eq!(sorted_ids(&consul_get(&agent_b, path)), expected, "{path}");
     }
-    assert_eq!(get(&b, "catalog/node/node-a")["Node"]["Node"], "Node-A");
-    assert_eq!(id(&get(&b, "catalog/service/orderservice?near=NODE-B")[0]), "o2");
+    assert_eq!(consul_get(&agent_b, "catalog/node/node-a")["Node"]["Node"], "Node-A");
+    assert_eq!(item_id(&consul_get(&agent_b, "catalog/service/orderservice?near=NODE-B")[0]), "o2");
 }
 
 #[test]
-fn a_blocking_query_wakes_for_any_spelling() {
-    let agent = Agent::start("a", &CONSUL);
-    let index = index_of(&ask(&agent, "GET", "health/service/BILLING", &Value::Null));
+fn blocking_query_matches_the_service_name_case_insensitively() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let index = consul_index(&consul_request(&agent, "GET", "health/service/BILLING", &Value::Null));
     let path = format!("health/service/BILLING?index={index}&wait=20s");
-    let woken = thread::scope(|scope| {
-        let waiting = scope.spawn(|| ask(&agent, "GET", &path, &Value::Null));
-        put(&agent, "agent/service/register", &json!({"Name": "Billing", "Port": 1}));
-        waiting.join().expect("an answer")
+    let response = thread::scope(|scope| {
+        let blocking_query = scope.spawn(|| consul_request(&agent, "GET", &path, &Value::Null));
+        consul_put(&agent, "agent/service/register", &json!({"Name": "Billing", "Port": 1}));
+        blocking_query.join().expect("an answer")
     });
-    assert!(index_of(&woken) > index && len(&woken.json()) == 1, "{}", woken.body);
+    assert!(consul_index(&response) > index && array_len(&response.json()) == 1, "{}", response.body);
 }
 
 #[test]
-fn filters_select_what_they_select_in_consul() {
-    let agent = Agent::start("n", &CONSUL);
+fn filter_expressions_select_the_same_items_as_in_consul() {
+    let agent = Agent::start("n", &CONSUL_FLAGS);
     for (id, status, meta) in [
         ("a1", "passing", json!({"env": "prod"})),
         ("a2", "critical", json!({"env": "dev"})),
@@ -82,10 +85,10 @@ fn filters_select_what_they_select_in_consul() {
         let check = json!({"TTL": "1h", "Status": status});
         let instance =
             json!({"Name": "api", "ID": id, "Port": 1, "Tags": [id], "Meta": meta, "Check": check});
-        put(&agent, "agent/service/register", &instance);
+        consul_put(&agent, "agent/service/register", &instance);
     }
-    put(&agent, "agent/service/register", &json!({"Name": "web", "Port": 2}));
-    watch(&agent, "catalog/services", |all| ids(all) == ["api", "web"]);
+    consul_put(&agent, "agent/service/register", &json!({"Name": "web", "Port": 2}));
+    watch_until(&agent, "catalog/services", |services| sorted_ids(services) == ["api", "web"]);
     for (route, filter, expected) in [
         ("health/service/api", "not (Checks.Status == critical)", &["a1", "a3"][..]),
         ("health/service/api", "Checks.Status == critical", &["a2"]),
@@ -102,15 +105,26 @@ fn filters_select_what_they_select_in_consul() {
         ("agent/checks", "Status == critical", &["service:a2"]),
         ("health/state/any", "Status != passing", &["service:a2", "service:a3"]),
     ] {
-        assert_eq!(ids(&get(&agent, &filtered(route, filter))), expected, "{route}: {filter}");
+        assert_eq!(
+            sorted_ids(&consul_get(&agent, &with_filter(route, filter))),
+            expected,
+            "{route}: {filter}"
+        );
     }
-    assert_eq!(get(&agent, &filtered("catalog/services", "ServiceMeta.env == prod")), json!({"api": ["a1"]}));
+    assert_eq!(
+        consul_get(&agent, &with_filter("catalog/services", "ServiceMeta.env == prod")),
+        json!({"api": ["a1"]})
+    );
     for route in ["catalog/nodes", "health/state/any"] {
-        assert_eq!(get(&agent, &format!("{route}?node-meta=rack:1")), json!([]), "{route}");
+        assert_eq!(consul_get(&agent, &format!("{route}?node-meta=rack:1")), json!([]), "{route}");
     }
     for route in ["health/service/api", "health/service/none", "catalog/services", "catalog/node/n"] {
-        let answer = ask(&agent, "GET", &filtered(route, "Service.Nope != 1"), &Value::Null);
-        assert!(answer.status == 400 && answer.body.contains("is not valid"), "{route}: {}", answer.body);
+        let response = consul_request(&agent, "GET", &with_filter(route, "Service.Nope != 1"), &Value::Null);
+        assert!(
+            response.status == 400 && response.body.contains("is not valid"),
+            "{route}: {}",
+            response.body
+        );
     }
 }
 
@@ -119,12 +133,12 @@ fn filters_select_what_they_select_in_consul() {
 fn cassandra_is_unknown_until_it_has_been_observed() {
     use domain::base::iana::{Rcode, Rtype};
 
-    // It accepts connections and never answers.
-    let cassandra = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let seed = cassandra.local_addr().expect("an address").to_string();
-    let flags = [&CONSUL[..], &["--dns", "127.0.0.1:0"]].concat();
-    let observing = ["--cassandra-seed", &seed, "--cassandra-listen", "127.0.0.1"];
-    let observer = Agent::start("observer", &[&flags[..], &observing].concat());
+    // This stand-in for Cassandra accepts connections and never responds.
+    let mute_cassandra = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let seed = mute_cassandra.local_addr().expect("an address").to_string();
+    let flags = [&CONSUL_FLAGS[..], &["--dns", "127.0.0.1:0"]].concat();
+    let observer_flags = ["--cassandra-seed", &seed, "--cassandra-listen", "127.0.0.1"];
+    let observer = Agent::start("observer", &[&flags[..], &observer_flags].concat());
     let assert_unknown = |agent: &Agent| {
         for path in [
             "/v1/services/cassandra",
@@ -132,45 +146,57 @@ fn cassandra_is_unknown_until_it_has_been_observed() {
             "/v1/route/key?service=cassandra",
             "/v1/sd/prometheus?service=cassandra",
         ] {
-            let answer = agent.http("GET", path, b"");
-            assert!(answer.status == 503 && answer.body.contains("not known yet"), "{path}: {}", answer.body);
+            let response = agent.request("GET", path, b"");
+            assert!(
+                response.status == 503 && response.body.contains("not known yet"),
+                "{path}: {}",
+                response.body
+            );
         }
-        assert_eq!(ask(agent, "GET", "health/service/cassandra", &Value::Null).status, 500);
-        let reply =
-            crate::dns::ask(agent.dns.expect("it serves DNS"), "cassandra.service.tidings", Rtype::A, 0);
+        assert_eq!(consul_request(agent, "GET", "health/service/cassandra", &Value::Null).status, 500);
+        let reply = crate::dns::query_with_edns(
+            agent.dns_address.expect("it serves DNS"),
+            "cassandra.service.tidings",
+            Rtype::A,
+            0,
+        );
         assert_eq!(reply.header().rcode(), Rcode::SERVFAIL);
-        assert_eq!(agent.fetch("/v1/services/web"), json!([]));
+        assert_eq!(agent.get_json("/v1/services/web"), json!([]));
     };
     assert_unknown(&observer);
-    let other = Agent::join("other", &observer, &flags);
-    other.wait_for_key("observer/service/cassandra/_pending");
-    assert_unknown(&other);
+    let peer = Agent::join("other", &observer, &flags);
+    peer.wait_for_key("observer/service/cassandra/_pending");
+    assert_unknown(&peer);
 
-    crate::outside::end(observer);
-    watch(&other, "catalog/nodes", |nodes| len(nodes) == 1);
-    assert_eq!(other.fetch("/v1/services/cassandra"), json!([]), "nobody observes it any more");
+    crate::resilience::terminate(observer);
+    watch_until(&peer, "catalog/nodes", |nodes| array_len(nodes) == 1);
+    assert_eq!(peer.get_json("/v1/services/cassandra"), json!([]), "nobody observes it any more");
 }
 
 #[test]
-fn lookups_that_are_under_way_while_the_agent_joins_get_all_instances_or_an_error() {
-    const INSTANCES: usize = 100;
-    let seed = Agent::start("seed", &CONSUL);
-    for id in 0..INSTANCES {
-        put(&seed, "agent/service/register", &json!({"Name": "web", "ID": id.to_string(), "Port": 80}));
+fn lookups_during_a_join_return_all_instances_or_an_error() {
+    const INSTANCE_COUNT: usize = 100;
+    let seed = Agent::start("seed", &CONSUL_FLAGS);
+    for id in 0..INSTANCE_COUNT {
+        consul_put(
+            &seed,
+            "agent/service/register",
+            &json!({"Name": "web", "ID": id.to_string(), "Port": 80}),
+        );
     }
     for round in 0..10 {
         seed.signal("STOP");
-        let newcomer = Agent::join(&format!("newcomer-{round}"), &seed, &CONSUL);
-        let first_answer = || loop {
-            let answer = ask(&newcomer, "GET", "health/service/web", &Value::Null);
-            if answer.status == 200 {
-                return len(&answer.json());
+        let new_agent = Agent::join(&format!("newcomer-{round}"), &seed, &CONSUL_FLAGS);
+        let first_instance_count = || loop {
+            let response = consul_request(&new_agent, "GET", "health/service/web", &Value::Null);
+            if response.status == 200 {
+                return array_len(&response.json());
             }
         };
         thread::scope(|scope| {
-            let clients = [(); 8].map(|()| scope.spawn(first_answer));
+            let clients = [(); 8].map(|()| scope.spawn(first_instance_count));
             seed.signal("CONT");
-            assert_eq!(clients.map(|client| client.join().unwrap()), [INSTANCES; 8]);
+            assert_eq!(clients.map(|client| client.join().unwrap()), [INSTANCE_COUNT; 8]);
         });
     }
 }

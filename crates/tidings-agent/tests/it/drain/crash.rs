@@ -1,61 +1,65 @@
-//! Drained instances whose process had already crashed, or that come back somewhere else.
+//! Tests drained instances whose process had already crashed, or that return at another address.
 
 use serde_json::json;
 
-use super::{IN, OUT, anywhere_else, health, register, serve};
-use crate::harness::{Agent, reserved};
+use super::{DRAINED, IN_SERVICE, health_and_reason, listen_on, register_web, remote_address};
+use crate::harness::{Agent, reserve_address};
 
-/// systemd runs `ExecStop`, and with it the drain, also after the process has died by itself.
+/// systemd runs `ExecStop`, and therefore the drain, even if the process has already crashed.
 #[cfg(target_os = "linux")]
 #[test]
-fn an_instance_that_crashed_before_its_drain_is_back_once_it_listens() {
+fn instance_that_crashed_before_the_drain_returns_once_it_listens_again() {
     let agent = Agent::start("a", &[]);
-    let address = reserved();
-    register(&agent, address, &[]);
-    agent.ok(&["service", "drain", "web"]);
-    assert_eq!(health(&agent.fetch("/v1/services/web")), OUT);
-    let _restarted = serve(address);
-    agent.fetch_until("/v1/services/web", |all| health(all) == IN);
+    let address = reserve_address();
+    register_web(&agent, address, &[]);
+    agent.run_ok(&["service", "drain", "web"]);
+    assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), DRAINED);
+    let _new_listener = listen_on(address);
+    agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE);
 }
 
-/// The agent sees no socket of an instance on another machine. Only the check, which stays on loopback here, shows the crash.
+/// The agent cannot see the socket of an instance on another machine, so only the health check reveals the
+/// crash. In this test the check targets loopback.
 #[test]
-fn one_refused_connection_shows_that_a_drained_instance_has_ended() {
+fn one_refused_connection_proves_that_a_drained_process_has_exited() {
     let agent = Agent::start("a", &[]);
-    let (process, address) = serve(reserved());
-    register(&agent, anywhere_else(), &["--check", &format!("tcp://{address}"), "--every", "20s"]);
-    agent.fetch_until("/v1/services/web", |all| health(all) == IN);
-    drop(process);
-    // Programs that other tests start may still have a copy of the socket.
-    drop(serve(address));
-    agent.ok(&["service", "drain", "web"]);
-    agent.fetch_until("/v1/services/web/1", |one| one["error"].is_string());
-    let _restarted = serve(address);
-    agent.fetch_until("/v1/services/web", |all| health(all) == IN);
-}
-
-#[test]
-fn an_instance_whose_heartbeat_was_missed_before_its_drain_is_back_with_the_next_one() {
-    let agent = Agent::start("a", &[]);
-    register(&agent, anywhere_else(), &["--check", "ttl:200ms"]);
-    agent.fetch_until("/v1/services/web", |all| health(all).0 == "failing");
-    agent.ok(&["service", "drain", "web"]);
-    assert_eq!(health(&agent.fetch("/v1/services/web")), OUT);
-    let body = json!({"address": anywhere_else().to_string(), "check": "ttl:1h"}).to_string();
-    assert_eq!(health(&json!([agent.http("PUT", "/v1/services/web/1", body.as_bytes()).json()])), IN);
+    let (listener, address) = listen_on(reserve_address());
+    register_web(&agent, remote_address(), &["--check", &format!("tcp://{address}"), "--every", "20s"]);
+    agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE);
+    drop(listener);
+    // Binding again waits until no child process of another test holds a copy of the socket.
+    drop(listen_on(address));
+    agent.run_ok(&["service", "drain", "web"]);
+    agent.poll_json_until("/v1/services/web/1", |instance| instance["error"].is_string());
+    let _new_listener = listen_on(address);
+    agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE);
 }
 
 #[test]
-fn another_address_ends_a_drain_but_not_maintenance() {
+fn instance_whose_ttl_expired_before_the_drain_returns_on_the_next_heartbeat() {
     let agent = Agent::start("a", &[]);
-    let first = ([192, 0, 2, 5], 9000).into();
-    let second = ([192, 0, 2, 6], 9000).into();
-    register(&agent, first, &[]);
-    agent.ok(&["service", "drain", "web"]);
-    register(&agent, second, &[]);
-    assert_eq!(health(&agent.fetch("/v1/services/web")), IN);
-    agent.ok(&["service", "maintenance", "web", "on"]);
-    agent.ok(&["service", "drain", "web"]);
-    register(&agent, first, &[]);
-    assert_eq!(health(&agent.fetch("/v1/services/web")).0, "maintenance");
+    register_web(&agent, remote_address(), &["--check", "ttl:200ms"]);
+    agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances).0 == "failing");
+    agent.run_ok(&["service", "drain", "web"]);
+    assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), DRAINED);
+    let body = json!({"address": remote_address().to_string(), "check": "ttl:1h"}).to_string();
+    assert_eq!(
+        health_and_reason(&json!([agent.request("PUT", "/v1/services/web/1", body.as_bytes()).json()])),
+        IN_SERVICE
+    );
+}
+
+#[test]
+fn registering_a_new_address_ends_a_drain_but_not_maintenance() {
+    let agent = Agent::start("a", &[]);
+    let first_address = ([192, 0, 2, 5], 9000).into();
+    let second_address = ([192, 0, 2, 6], 9000).into();
+    register_web(&agent, first_address, &[]);
+    agent.run_ok(&["service", "drain", "web"]);
+    register_web(&agent, second_address, &[]);
+    assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), IN_SERVICE);
+    agent.run_ok(&["service", "maintenance", "web", "on"]);
+    agent.run_ok(&["service", "drain", "web"]);
+    register_web(&agent, first_address, &[]);
+    assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")).0, "maintenance");
 }

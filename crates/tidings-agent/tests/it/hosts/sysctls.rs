@@ -1,11 +1,12 @@
-//! Hosts whose kernel settings change what binding a socket means. Each setting applies to one namespace only.
+//! Tests hosts whose kernel settings change the effect of binding a socket. Each setting applies to one
+//! network namespace only.
 
 use super::Hosts;
 
-/// Two hosts, x and y, on one link.
-fn linked_hosts(test: &str) -> Hosts {
-    let hosts = Hosts::new(test);
-    hosts.set_up(
+/// Creates two hosts, `x` and `y`, that share one link.
+fn linked_hosts(test_name: &str) -> Hosts {
+    let hosts = Hosts::new(test_name);
+    hosts.run_script(
         "
         ip netns add @x && ip netns add @y && ip link add eth0 netns @x type veth peer name eth0 netns @y
         for h in x y; do ip -n @$h link set lo up && ip -n @$h link set eth0 up || exit 1; done
@@ -17,29 +18,33 @@ fn linked_hosts(test: &str) -> Hosts {
 #[test]
 #[ignore = "needs root and ip"]
 fn hosts_with_ip_nonlocal_bind_notice_a_lost_address() {
-    for (family, own, suffix, listen) in
+    for (family, agent_ip, suffix, listen) in
         [("ipv4", "10.9.0.2", "/24", "10.9.0.2"), ("ipv6", "fd09::2", "/64 nodad", "[fd09::2]")]
     {
         let mut hosts = linked_hosts(&format!("nonlocal-{family}"));
         // The agent uses a secondary address, which is not the source that IPv4 prefers.
-        let primary = own.replace('2', "1");
-        hosts.set_up(&format!(
+        let primary_ip = agent_ip.replace('2', "1");
+        hosts.run_script(&format!(
             "
             ip netns exec @y sh -c 'echo 1 >/proc/sys/net/{family}/ip_nonlocal_bind'
-            ip -n @y addr add dev eth0 {primary}{suffix} && ip -n @y addr add dev eth0 {own}{suffix}
+            ip -n @y addr add dev eth0 {primary_ip}{suffix} && ip -n @y addr add dev eth0 {agent_ip}{suffix}
             "
         ));
-        hosts.start("y", &["--listen", listen, "--dns", &format!("{listen}:5353")]);
-        hosts.until("y", &["status"], "all is well");
-        hosts.set_up(&format!("ip -n @y addr del dev eth0 {own}{suffix}"));
-        hosts.until(
+        hosts.start_agent("y", &["--listen", listen, "--dns", &format!("{listen}:5353")]);
+        hosts.wait_for_output("y", &["status"], "all is well");
+        hosts.run_script(&format!("ip -n @y addr del dev eth0 {agent_ip}{suffix}"));
+        hosts.wait_for_output(
             "y",
             &["status"],
-            &format!("no longer has the address {own}, on which this node listens"),
+            &format!("no longer has the address {agent_ip}, on which this node listens"),
         );
-        hosts.until("y", &["status"], &format!("no longer has the address {own}, which `dns` names"));
-        hosts.set_up(&format!("ip -n @y addr add dev eth0 {own}{suffix}"));
-        hosts.until("y", &["status"], "all is well");
+        hosts.wait_for_output(
+            "y",
+            &["status"],
+            &format!("no longer has the address {agent_ip}, which `dns` names"),
+        );
+        hosts.run_script(&format!("ip -n @y addr add dev eth0 {agent_ip}{suffix}"));
+        hosts.wait_for_output("y", &["status"], "all is well");
     }
 }
 
@@ -47,19 +52,19 @@ fn hosts_with_ip_nonlocal_bind_notice_a_lost_address() {
 #[ignore = "needs root and ip"]
 fn hosts_with_bindv6only_serve_ipv4_on_the_ipv6_wildcard() {
     let mut hosts = linked_hosts("v6only");
-    hosts.set_up(
+    hosts.run_script(
         "
         ip -n @x addr add 10.9.0.1/24 dev eth0 && ip -n @y addr add 10.9.0.2/24 dev eth0
         ip netns exec @y sh -c 'echo 1 >/proc/sys/net/ipv6/bindv6only'
         ",
     );
-    hosts.start("x", &["--listen", "10.9.0.1"]);
-    hosts.start(
+    hosts.start_agent("x", &["--listen", "10.9.0.1"]);
+    hosts.start_agent(
         "y",
         &["--listen", "[::]", "--advertise", "10.9.0.2", "--seed", "10.9.0.1", "--api", "[::]:8435"],
     );
-    hosts.until("x", &["members"], "2 live");
-    hosts.until("x", &["members", "--api", "10.9.0.2:8435"], "2 live");
-    let connect = hosts.command("x", "bash").args(["-c", ": </dev/tcp/10.9.0.2/8434"]).status();
-    assert!(connect.expect("bash runs").success(), "the port for streams takes IPv4");
+    hosts.wait_for_output("x", &["members"], "2 live");
+    hosts.wait_for_output("x", &["members", "--api", "10.9.0.2:8435"], "2 live");
+    let connect_status = hosts.command("x", "bash").args(["-c", ": </dev/tcp/10.9.0.2/8434"]).status();
+    assert!(connect_status.expect("bash runs").success(), "the port for streams takes IPv4");
 }

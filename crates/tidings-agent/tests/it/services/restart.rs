@@ -1,4 +1,4 @@
-//! What remains of registrations, checks and heartbeats after a crash, and after damage to the data directory.
+//! Tests which registrations, checks and TTL heartbeats survive a crash, and damage to the data directory.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, logged, look_again, reserved};
+use crate::harness::{Agent, reserve_address, sleep_between_polls, wait_for_log};
 
-/// A data directory that outlasts its agents.
+/// A temporary data directory that several agents use one after another.
 pub(super) struct DataDir(TempDir);
 
 impl DataDir {
@@ -24,299 +24,315 @@ impl DataDir {
         self.0.path().join(name)
     }
 
-    pub(super) fn start(&self, flags: &[&str]) -> Agent {
+    pub(super) fn start_agent(&self, flags: &[&str]) -> Agent {
         let dir = self.0.path().to_str().expect("UTF-8");
-        Agent::start_logged("a", &[&["--data-dir", dir], flags].concat(), &self.file("log"))
+        Agent::start_with_log_file("a", &[&["--data-dir", dir], flags].concat(), &self.file("log"))
     }
 
-    /// Rewrites a file of an agent that does not run.
-    pub(super) fn edit(&self, name: &str, edit: impl FnOnce(&str) -> String) {
-        let before = fs::read_to_string(self.file(name)).expect("the file is there");
-        let after = edit(&before);
-        assert_ne!(after, before);
-        fs::write(self.file(name), after).expect("the directory takes a file");
+    /// Replaces the contents of the file `name` with the result of `transform`. No agent may be running.
+    pub(super) fn edit_file(&self, name: &str, transform: impl FnOnce(&str) -> String) {
+        let original = fs::read_to_string(self.file(name)).expect("the file is there");
+        let edited = transform(&original);
+        assert_ne!(edited, original);
+        fs::write(self.file(name), edited).expect("the file is written");
     }
 }
 
-pub(super) fn reasons(agent: &Agent) -> String {
-    agent.fetch("/v1/status")["reasons"].to_string()
+pub(super) fn status_reasons(agent: &Agent) -> String {
+    agent.get_json("/v1/status")["reasons"].to_string()
 }
 
-/// Returns once a TTL that starts now has run out. No agent runs meanwhile, so there is no event to wait for.
-pub(super) fn outlast(ttl: Duration) {
+/// Sleeps until a TTL that starts now has expired. No agent runs in the meantime, so there is no event to
+/// wait for.
+pub(super) fn wait_out_ttl(ttl: Duration) {
     let deadline = Instant::now() + ttl;
     while Instant::now() <= deadline {
-        look_again();
+        sleep_between_polls();
     }
 }
 
 #[track_caller]
 fn register(agent: &Agent, id: &str, body: &Value) -> Value {
-    let answer = agent.http("PUT", &format!("/v1/services/web/{id}"), body.to_string().as_bytes());
-    assert_eq!(answer.status, 200, "{}", answer.body);
-    answer.json()
+    let response = agent.request("PUT", &format!("/v1/services/web/{id}"), body.to_string().as_bytes());
+    assert_eq!(response.status, 200, "{}", response.body);
+    response.json()
 }
 
-fn with_ttl(port: u16) -> Value {
+fn definition_with_ttl(port: u16) -> Value {
     json!({"port": port, "check": "ttl:1h"})
 }
 
-/// Each instance as `ID PORT HEALTH`.
-fn instances(agent: &Agent) -> Vec<String> {
-    let all = agent.fetch("/v1/services");
-    let row = |one: &Value| format!("{} {} {}", one["id"], one["port"], one["health"]).replace('"', "");
-    all.as_array().expect("an array").iter().map(row).collect()
+/// Returns each instance that the agent knows, formatted as `ID PORT HEALTH`.
+fn instance_summaries(agent: &Agent) -> Vec<String> {
+    let instances = agent.get_json("/v1/services");
+    let format_row = |instance: &Value| {
+        format!("{} {} {}", instance["id"], instance["port"], instance["health"]).replace('"', "")
+    };
+    instances.as_array().expect("an array").iter().map(format_row).collect()
 }
 
 /// Sends a registration to an agent that may be killed at any moment. Returns whether it was acknowledged.
 fn try_to_register(api: SocketAddr, id: usize) -> bool {
-    let body = with_ttl(80).to_string();
-    let head = format!("PUT /v1/services/web/{id} HTTP/1.1\r\nHost: {api}\r\nConnection: close");
-    let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    let mut answer = String::new();
-    let sent = TcpStream::connect(api).and_then(|mut stream| {
+    let body = definition_with_ttl(80).to_string();
+    let request_head = format!("PUT /v1/services/web/{id} HTTP/1.1\r\nHost: {api}\r\nConnection: close");
+    let request = format!("{request_head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let mut response = String::new();
+    let result = TcpStream::connect(api).and_then(|mut stream| {
         stream.write_all(request.as_bytes())?;
-        stream.read_to_string(&mut answer)
+        stream.read_to_string(&mut response)
     });
-    sent.is_ok() && answer.starts_with("HTTP/1.1 200")
+    result.is_ok() && response.starts_with("HTTP/1.1 200")
 }
 
 #[test]
 fn a_crash_never_separates_a_registration_from_its_check() {
     const CLIENTS: usize = 4;
     for round in 1..=10 {
-        let data = DataDir::new();
-        let agent = data.start(&[]);
-        let api = agent.api;
-        let (acknowledge, acknowledged) = mpsc::channel();
-        let mut ids: Vec<usize> = std::thread::scope(|scope| {
+        let data_dir = DataDir::new();
+        let agent = data_dir.start_agent(&[]);
+        let api = agent.api_address;
+        let (ack_sender, ack_receiver) = mpsc::channel();
+        let mut acknowledged_ids: Vec<usize> = std::thread::scope(|scope| {
             for client in 0..CLIENTS {
-                let acknowledge = acknowledge.clone();
+                let ack_sender = ack_sender.clone();
                 scope.spawn(move || {
                     for id in (client..).step_by(CLIENTS).take_while(|id| try_to_register(api, *id)) {
-                        acknowledge.send(id).expect("the test still listens");
+                        ack_sender.send(id).expect("the test still listens");
                     }
                 });
             }
-            drop(acknowledge);
-            let first = acknowledged.iter().take(round).collect();
+            drop(ack_sender);
+            let first_ids = ack_receiver.iter().take(round).collect();
             agent.signal("KILL");
-            first
+            first_ids
         });
-        ids.extend(acknowledged);
+        acknowledged_ids.extend(ack_receiver);
         drop(agent);
-        let agent = data.start(&[]);
-        let all = agent.fetch("/v1/services/web?checks=true");
-        let all = all.as_array().expect("an array");
-        for one in all {
-            assert_eq!(one["check"]["what"], "ttl:1h", "round {round}: {one}");
+        let agent = data_dir.start_agent(&[]);
+        let instances = agent.get_json("/v1/services/web?checks=true");
+        let instances = instances.as_array().expect("an array");
+        for instance in instances {
+            assert_eq!(instance["check"]["what"], "ttl:1h", "round {round}: {instance}");
         }
-        let listed: Vec<usize> = all.iter().filter_map(|one| one["id"].as_str()?.parse().ok()).collect();
-        assert!(ids.iter().all(|id| listed.contains(id)), "round {round}: {listed:?} lacks some of {ids:?}");
+        let listed_ids: Vec<usize> =
+            instances.iter().filter_map(|instance| instance["id"].as_str()?.parse().ok()).collect();
+        assert!(
+            acknowledged_ids.iter().all(|id| listed_ids.contains(id)),
+            "round {round}: {listed_ids:?} lacks some of {acknowledged_ids:?}"
+        );
     }
 }
 
 #[test]
 fn a_damaged_journal_line_fails_only_its_own_instance() {
-    let data = DataDir::new();
-    let agent = data.start(&[]);
+    let data_dir = DataDir::new();
+    let agent = data_dir.start_agent(&[]);
     for (id, port) in [("1", 8081), ("2", 8082), ("3", 8083)] {
-        register(&agent, id, &with_ttl(port));
+        register(&agent, id, &definition_with_ttl(port));
     }
     drop(agent);
-    data.edit("services.journal", |text| text.replace("\"port\":8082", "\"port\":9082"));
-    let agent = data.start(&[]);
-    assert_eq!(instances(&agent), ["1 8081 passing", "2 8082 failing", "3 8083 passing"]);
-    let said = reasons(&agent);
-    assert!(said.contains("line 3 of `services.journal` is damaged"), "{said}");
-    assert!(said.contains("the check of web 2 was lost"), "{said}");
-    assert!(agent.http("GET", "/metrics", b"").body.contains("\ntidings_disk_ok 0\n"));
-    assert_eq!(agent.fetch("/v1/status")["disk"], "damaged");
+    data_dir.edit_file("services.journal", |text| text.replace("\"port\":8082", "\"port\":9082"));
+    let agent = data_dir.start_agent(&[]);
+    assert_eq!(instance_summaries(&agent), ["1 8081 passing", "2 8082 failing", "3 8083 passing"]);
+    let reasons = status_reasons(&agent);
+    assert!(reasons.contains("line 3 of `services.journal` is damaged"), "{reasons}");
+    assert!(reasons.contains("the check of web 2 was lost"), "{reasons}");
+    assert!(agent.request("GET", "/metrics", b"").body.contains("\ntidings_disk_ok 0\n"));
+    assert_eq!(agent.get_json("/v1/status")["disk"], "damaged");
 
-    // The files are whole again after another restart, and the instance still lacks its check.
+    // The previous start repaired the files, but the instance still lacks its check.
     drop(agent);
-    let agent = data.start(&[]);
-    let said = reasons(&agent);
-    assert!(said.contains("the check of web 2 was lost") && !said.contains("damaged"), "{said}");
-    agent.http("PUT", "/v1/services/web/2", b"").is_problem(404, "no-such-service");
-    assert_eq!(register(&agent, "2", &with_ttl(8082))["health"], "passing");
-    assert_eq!(reasons(&agent), "[]");
+    let agent = data_dir.start_agent(&[]);
+    let reasons = status_reasons(&agent);
+    assert!(reasons.contains("the check of web 2 was lost") && !reasons.contains("damaged"), "{reasons}");
+    agent.request("PUT", "/v1/services/web/2", b"").assert_problem(404, "no-such-service");
+    assert_eq!(register(&agent, "2", &definition_with_ttl(8082))["health"], "passing");
+    assert_eq!(status_reasons(&agent), "[]");
 }
 
 #[test]
-fn instances_fail_when_the_saved_services_are_empty_and_maintenance_stays() {
-    let data = DataDir::new();
-    let mut agent = data.start(&[]);
-    for (id, body) in [("1", with_ttl(1)), ("2", with_ttl(2)), ("3", json!({"port": 3}))] {
+fn empty_services_file_fails_checked_instances_and_keeps_maintenance() {
+    let data_dir = DataDir::new();
+    let mut agent = data_dir.start_agent(&[]);
+    for (id, body) in
+        [("1", definition_with_ttl(1)), ("2", definition_with_ttl(2)), ("3", json!({"port": 3}))]
+    {
         register(&agent, id, &body);
     }
-    agent.ok(&["service", "maintenance", "web", "--id", "2", "on"]);
+    agent.run_ok(&["service", "maintenance", "web", "--id", "2", "on"]);
     agent.signal("TERM");
-    agent.ended();
+    agent.wait_for_exit();
     // Stopping moves the journal into `services`, unless the disk is too slow for that.
-    data.edit("services", |_| String::new());
-    fs::remove_file(data.file("services.journal")).expect("there is a journal");
-    let agent = data.start(&[]);
-    assert_eq!(instances(&agent), ["1 1 failing", "2 2 maintenance", "3 3 passing"]);
-    assert!(reasons(&agent).contains("the saved services are damaged"));
-    assert_eq!(register(&agent, "2", &with_ttl(2))["health"], "maintenance");
-    agent.ok(&["delete", "service/web/1"]);
-    agent.fetch_until("/v1/status", |status| !status["reasons"].to_string().contains("was lost"));
+    data_dir.edit_file("services", |_| String::new());
+    fs::remove_file(data_dir.file("services.journal")).expect("there is a journal");
+    let agent = data_dir.start_agent(&[]);
+    assert_eq!(instance_summaries(&agent), ["1 1 failing", "2 2 maintenance", "3 3 passing"]);
+    assert!(status_reasons(&agent).contains("the saved services are damaged"));
+    assert_eq!(register(&agent, "2", &definition_with_ttl(2))["health"], "maintenance");
+    agent.run_ok(&["delete", "service/web/1"]);
+    agent.poll_json_until("/v1/status", |status| !status["reasons"].to_string().contains("was lost"));
 }
 
 #[test]
 fn a_torn_journal_is_logged_and_its_last_instance_fails() {
-    let data = DataDir::new();
-    let agent = data.start(&[]);
-    register(&agent, "1", &with_ttl(1));
-    register(&agent, "2", &with_ttl(2));
+    let data_dir = DataDir::new();
+    let agent = data_dir.start_agent(&[]);
+    register(&agent, "1", &definition_with_ttl(1));
+    register(&agent, "2", &definition_with_ttl(2));
     drop(agent);
-    data.edit("services.journal", |text| text[..text.len() - 5].to_owned());
+    data_dir.edit_file("services.journal", |text| text[..text.len() - 5].to_owned());
     // A power cut in the middle of a change never leaves the count ahead of the journal.
-    data.edit("services.count", |_| String::new());
-    let agent = data.start(&[]);
-    assert_eq!(instances(&agent), ["1 1 passing", "2 2 failing"]);
-    assert!(reasons(&agent).contains("the check of web 2 was lost"));
-    logged(&data.file("log"), &["`services.journal` ends in the middle of a change"]);
-    assert_eq!(agent.fetch("/v1/status")["disk"], "recovered");
+    data_dir.edit_file("services.count", |_| String::new());
+    let agent = data_dir.start_agent(&[]);
+    assert_eq!(instance_summaries(&agent), ["1 1 passing", "2 2 failing"]);
+    assert!(status_reasons(&agent).contains("the check of web 2 was lost"));
+    wait_for_log(&data_dir.file("log"), &["`services.journal` ends in the middle of a change"]);
+    assert_eq!(agent.get_json("/v1/status")["disk"], "recovered");
 }
 
 #[test]
 fn damage_does_not_undo_later_changes_to_an_instance() {
-    let data = DataDir::new();
-    let agent = data.start(&[]);
+    let data_dir = DataDir::new();
+    let agent = data_dir.start_agent(&[]);
     for port in 1..=3 {
         register(&agent, &port.to_string(), &json!({"port": port}));
     }
-    agent.ok(&["service", "deregister", "web", "--id", "1"]);
-    agent.ok(&["service", "maintenance", "web", "--id", "2", "on"]);
-    register(&agent, "3", &with_ttl(3));
+    agent.run_ok(&["service", "deregister", "web", "--id", "1"]);
+    agent.run_ok(&["service", "maintenance", "web", "--id", "2", "on"]);
+    register(&agent, "3", &definition_with_ttl(3));
     drop(agent);
-    data.edit("services.journal", |text| {
-        let damage =
+    data_dir.edit_file("services.journal", |text| {
+        let damage_line =
             |(index, line): (usize, &str)| if index < 4 { format!("{line}\n") } else { format!("#{line}\n") };
-        text.lines().enumerate().map(damage).collect()
+        text.lines().enumerate().map(damage_line).collect()
     });
-    assert_eq!(instances(&data.start(&[])), ["2 2 maintenance", "3 3 failing"]);
+    assert_eq!(instance_summaries(&data_dir.start_agent(&[])), ["2 2 maintenance", "3 3 failing"]);
 }
 
 #[test]
-fn a_heartbeat_outlasts_a_restart_and_an_expired_one_stays_expired() {
-    let data = DataDir::new();
-    let agent = data.start(&[]);
-    register(&agent, "1", &with_ttl(1));
+fn ttl_heartbeat_survives_a_restart_and_an_expired_one_stays_expired() {
+    let data_dir = DataDir::new();
+    let agent = data_dir.start_agent(&[]);
+    register(&agent, "1", &definition_with_ttl(1));
     register(&agent, "2", &json!({"port": 2, "check": "ttl:1h", "health": "failing"}));
-    agent.ok(&["service", "renew", "web", "--id", "1"]);
+    agent.run_ok(&["service", "renew", "web", "--id", "1"]);
     let last_heartbeat =
-        |agent: &Agent| agent.fetch("/v1/services/web?checks=true")[0]["check"]["at"].clone();
-    let before = last_heartbeat(&agent);
+        |agent: &Agent| agent.get_json("/v1/services/web?checks=true")[0]["check"]["at"].clone();
+    let heartbeat_before_restart = last_heartbeat(&agent);
     register(&agent, "3", &json!({"port": 3, "check": "ttl:500ms"}));
     drop(agent);
-    outlast(Duration::from_millis(500));
+    wait_out_ttl(Duration::from_millis(500));
     for signal in ["TERM", "KILL"] {
-        let mut agent = data.start(&[]);
-        assert_eq!(instances(&agent), ["1 1 passing", "2 2 failing", "3 3 failing"]);
-        assert_eq!(last_heartbeat(&agent), before, "a restart does not renew it");
-        assert!(reasons(&agent).contains("web 3 fails its check (it was not registered again within 500ms)"));
+        let mut agent = data_dir.start_agent(&[]);
+        assert_eq!(instance_summaries(&agent), ["1 1 passing", "2 2 failing", "3 3 failing"]);
+        assert_eq!(last_heartbeat(&agent), heartbeat_before_restart, "a restart does not renew it");
+        assert!(
+            status_reasons(&agent)
+                .contains("web 3 fails its check (it was not registered again within 500ms)")
+        );
         agent.signal(signal);
-        agent.ended();
+        agent.wait_for_exit();
     }
 }
 
-/// The contents of `services` for these instances, in the format without checksums, which a test can write.
-fn saved(rows: &[Value]) -> String {
-    json!({"format": 1, "services": rows}).to_string()
+/// Returns the contents of a `services` file with these records. It uses format 1, which has no checksums and
+/// is therefore easy to write.
+fn services_file_contents(records: &[Value]) -> String {
+    json!({"format": 1, "services": records}).to_string()
 }
 
 #[test]
-fn only_the_remaining_time_of_a_heartbeat_is_left_after_a_restart() {
-    let data = DataDir::new();
+fn restart_does_not_reset_the_ttl() {
+    let data_dir = DataDir::new();
     let almost_an_hour_ago = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs() - 3_597;
-    let row = json!({
+    let record = json!({
         "service": "web", "id": "1", "port": 1, "check": "ttl:1h", "from": "api",
         "heartbeat": {"at_ms": almost_an_hour_ago * 1_000, "state": "passing"},
     });
-    fs::write(data.file("services"), saved(&[row])).expect("the directory takes a file");
-    let agent = data.start(&[]);
-    agent.fetch_until("/v1/services/web", |all| all[0]["reason"] == "it was not registered again within 1h");
+    fs::write(data_dir.file("services"), services_file_contents(&[record])).expect("the file is written");
+    let agent = data_dir.start_agent(&[]);
+    agent.poll_json_until("/v1/services/web", |instances| {
+        instances[0]["reason"] == "it was not registered again within 1h"
+    });
 }
 
 #[test]
-fn an_instance_that_was_never_checked_is_a_reason() {
-    let data = DataDir::new();
-    // It accepts connections, and never answers.
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let port = silent.local_addr().expect("an address").port();
-    let file = format!(
+fn status_reports_instances_that_have_no_check_result_yet() {
+    let data_dir = DataDir::new();
+    // This listener accepts connections and never responds.
+    let mute_listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = mute_listener.local_addr().expect("an address").port();
+    let config = format!(
         "[[service]]\nname = \"job\"\nport = 1\ncheck = \"ttl:1h\"\n\
          [[service]]\nname = \"slow\"\nport = 2\ncheck = \"http://:{port}/\"\ntimeout = \"1h\"\n"
     );
-    fs::write(data.file("tidings.toml"), file).expect("the directory takes a file");
-    let agent = data.start(&["--config", data.file("tidings.toml").to_str().expect("UTF-8")]);
-    assert!(reasons(&agent).contains("job 1 has not sent a heartbeat yet"));
-    agent.fetch_until("/v1/status", |status| {
+    fs::write(data_dir.file("tidings.toml"), config).expect("the file is written");
+    let agent = data_dir.start_agent(&["--config", data_dir.file("tidings.toml").to_str().expect("UTF-8")]);
+    assert!(status_reasons(&agent).contains("job 1 has not sent a heartbeat yet"));
+    agent.poll_json_until("/v1/status", |status| {
         status["reasons"].to_string().contains("slow 2 has not answered its first check yet")
     });
 }
 
 #[test]
-fn a_registration_that_does_not_fit_neither_returns_nor_prevents_a_start() {
+fn oversized_registration_is_not_restored_and_does_not_prevent_startup() {
     let flags = ["--max-bytes", "2KiB"];
     let tags: Value = (0..30).map(|tag| (tag.to_string(), json!("x".repeat(120)))).collect();
-    let data = DataDir::new();
-    let agent = data.start(&flags);
+    let data_dir = DataDir::new();
+    let agent = data_dir.start_agent(&flags);
     let body = json!({"port": 1, "tags": tags}).to_string();
-    assert_ne!(agent.http("PUT", "/v1/services/web/1", body.as_bytes()).status, 200);
+    assert_ne!(agent.request("PUT", "/v1/services/web/1", body.as_bytes()).status, 200);
     drop(agent);
-    assert_eq!(instances(&data.start(&[])), Vec::<String>::new());
+    assert_eq!(instance_summaries(&data_dir.start_agent(&[])), Vec::<String>::new());
 
-    // This is left if the agent crashes just before the node refuses the key.
-    let large = json!({"service": "web", "id": "1", "port": 1, "tags": tags, "from": "api"});
-    let small = json!({"service": "web", "id": "2", "port": 2, "from": "api"});
-    data.edit("services", |_| saved(&[large, small]));
-    let agent = data.start(&flags);
-    assert_eq!(instances(&agent), ["2 2 passing"]);
-    assert!(reasons(&agent).contains("the other nodes did not receive that web 1"));
-    assert_eq!(agent.http("DELETE", "/v1/services/web/1", b"").status, 200);
-    assert_eq!(reasons(&agent), "[]");
+    // The oversized record stays in the file if the agent crashes just before the node rejects the key.
+    let oversized_record = json!({"service": "web", "id": "1", "port": 1, "tags": tags, "from": "api"});
+    let small_record = json!({"service": "web", "id": "2", "port": 2, "from": "api"});
+    data_dir.edit_file("services", |_| services_file_contents(&[oversized_record, small_record]));
+    let agent = data_dir.start_agent(&flags);
+    assert_eq!(instance_summaries(&agent), ["2 2 passing"]);
+    assert!(status_reasons(&agent).contains("the other nodes did not receive that web 1"));
+    assert_eq!(agent.request("DELETE", "/v1/services/web/1", b"").status, 200);
+    assert_eq!(status_reasons(&agent), "[]");
 }
 
 #[test]
 fn frequent_registrations_do_not_postpone_a_check() {
     let agent = Agent::start("a", &[]);
-    let server = TcpListener::bind(reserved()).expect("the port is free");
+    let server = TcpListener::bind(reserve_address()).expect("the port is free");
     let port = server.local_addr().expect("an address").port();
     let body =
         |weight| json!({"port": port, "weight": weight, "check": format!("tcp://:{port}"), "every": "2s"});
     register(&agent, "1", &body(1));
-    agent.fetch_until("/v1/services/web", |all| all[0]["health"] == "passing");
+    agent.poll_json_until("/v1/services/web", |instances| instances[0]["health"] == "passing");
     drop(server);
     let mut weights = 2..3_000;
     while register(&agent, "1", &body(weights.next().expect("the instance fails")))["health"] == "passing" {
-        look_again();
+        sleep_between_polls();
     }
 }
 
 #[test]
 fn the_next_agent_waits_until_the_previous_one_has_finished_writing() {
-    let data = DataDir::new();
-    let mut first = data.start(&[]);
-    register(&first, "1", &with_ttl(1));
+    let data_dir = DataDir::new();
+    let mut old_agent = data_dir.start_agent(&[]);
+    register(&old_agent, "1", &definition_with_ttl(1));
     // This request keeps the process running after its node has stopped.
-    let mut stalled = TcpStream::connect(first.api).expect("the agent listens");
-    let head = "PUT /v1/services/web/9 HTTP/1.1\r\nContent-Length: 9\r\nExpect: 100-continue";
-    write!(stalled, "{head}\r\nHost: {}\r\n\r\n", first.api).expect("the agent reads");
-    stalled
+    let mut stalled_request = TcpStream::connect(old_agent.api_address).expect("the agent listens");
+    let request_head = "PUT /v1/services/web/9 HTTP/1.1\r\nContent-Length: 9\r\nExpect: 100-continue";
+    write!(stalled_request, "{request_head}\r\nHost: {}\r\n\r\n", old_agent.api_address)
+        .expect("the agent reads");
+    stalled_request
         .read_exact(&mut [0; b"HTTP/1.1 100 Continue\r\n\r\n".len()])
         .expect("the agent waits for the body");
-    first.signal("TERM");
-    let second = data.start(&["--wait-for-name", "1m"]);
-    stalled.set_nonblocking(true).expect("a socket");
-    let state = stalled.read(&mut [0]).map_err(|error| error.kind());
-    assert_ne!(state, Err(ErrorKind::WouldBlock), "the first agent still runs");
-    register(&second, "2", &with_ttl(2));
-    first.ended();
-    register(&second, "3", &with_ttl(3));
-    drop(second);
-    assert_eq!(instances(&data.start(&[])), ["1 1 passing", "2 2 passing", "3 3 passing"]);
+    old_agent.signal("TERM");
+    let new_agent = data_dir.start_agent(&["--wait-for-name", "1m"]);
+    stalled_request.set_nonblocking(true).expect("a socket");
+    let read_result = stalled_request.read(&mut [0]).map_err(|error| error.kind());
+    assert_ne!(read_result, Err(ErrorKind::WouldBlock), "the first agent still runs");
+    register(&new_agent, "2", &definition_with_ttl(2));
+    old_agent.wait_for_exit();
+    register(&new_agent, "3", &definition_with_ttl(3));
+    drop(new_agent);
+    assert_eq!(instance_summaries(&data_dir.start_agent(&[])), ["1 1 passing", "2 2 passing", "3 3 passing"]);
 }

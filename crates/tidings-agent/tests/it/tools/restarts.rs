@@ -1,6 +1,8 @@
-//! A deployment under load: how many requests fail while instances restart one after another. It takes five minutes:
-//! `cargo test -p tidings-agent --test it -- --ignored --nocapture tools::restarts`. With `COMPARE=1`, it takes fifteen more, and prints
-//! the table of docs/services.md.
+//! Measures how many requests fail during a rolling restart of a service under load.
+//!
+//! Run with `cargo test -p tidings-agent --test it -- --ignored --nocapture tools::restarts`, which takes
+//! five minutes. With `COMPARE=1`, it takes fifteen more, and prints the numbers for the table in
+//! docs/services.md.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -20,88 +22,95 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Server, with_file};
-use crate::harness::{Agent, reserved};
+use super::{ServerProcess, write_temp_file};
+use crate::harness::{Agent, reserve_address};
 
-/// How many instances there are, each beside an agent of its own.
+/// The number of service instances. Each has its own agent.
 const INSTANCES: usize = 12;
-/// How many restarts there are in all.
+/// The total number of instance restarts in one deployment.
 const RESTARTS: usize = 100;
-/// For how long an instance is away when it restarts.
-const AWAY: Duration = Duration::from_millis(300);
-/// How many callers each way has, and how long each waits between two requests.
-const CALLERS: usize = 8;
-const PAUSE: Duration = Duration::from_millis(30);
+/// The time for which an instance is down during its restart.
+const RESTART_DOWNTIME: Duration = Duration::from_millis(300);
+/// The number of concurrent clients for each discovery method.
+const CLIENTS_PER_METHOD: usize = 8;
+/// The time that each client waits between two requests.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(30);
 const CLUSTER: &str = "restarts";
 
-/// How an instance is taken out before it ends.
-struct Wait {
+/// The steps that take an instance out of service before it stops: `tidings` commands, followed by a pause.
+struct ShutdownProcedure {
     name: &'static str,
     commands: &'static [&'static [&'static str]],
     pause: Duration,
 }
 
-const MAINTENANCE: &[&str] = &["service", "maintenance", "web", "on"];
-const WAITS: [Wait; 4] = [
-    Wait {
+const MAINTENANCE_ON: &[&str] = &["service", "maintenance", "web", "on"];
+const SHUTDOWN_PROCEDURES: [ShutdownProcedure; 4] = [
+    ShutdownProcedure {
         name: "drain --linger 2s",
         commands: &[&["service", "drain", "web", "--linger", "2s"]],
         pause: Duration::ZERO,
     },
-    Wait { name: "drain", commands: &[&["service", "drain", "web"]], pause: Duration::ZERO },
-    Wait { name: "maintenance on", commands: &[MAINTENANCE], pause: Duration::ZERO },
-    Wait { name: "maintenance on; sleep 5", commands: &[MAINTENANCE], pause: Duration::from_secs(5) },
+    ShutdownProcedure { name: "drain", commands: &[&["service", "drain", "web"]], pause: Duration::ZERO },
+    ShutdownProcedure { name: "maintenance on", commands: &[MAINTENANCE_ON], pause: Duration::ZERO },
+    ShutdownProcedure {
+        name: "maintenance on; sleep 5",
+        commands: &[MAINTENANCE_ON],
+        pause: Duration::from_secs(5),
+    },
 ];
 
-/// A way from a client to an instance.
+/// The method by which a client finds an instance for its request.
 #[derive(Clone)]
-enum Way {
+enum DiscoveryMethod {
     HaProxy(SocketAddr),
-    /// An agent is asked for one address.
+    /// The client gets one instance from the `/pick` route of one of these agents.
     Pick(Arc<[SocketAddr]>),
     Balancer(Balancer),
 }
 
-/// An instance that ends as web servers do: it finishes its requests, and accepts no more.
-struct Instance {
+/// A service instance that shuts down like a typical web server: it stops accepting connections, and finishes
+/// the requests in progress.
+struct WebInstance {
     address: SocketAddr,
-    end: oneshot::Sender<()>,
+    shutdown: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-impl Instance {
+impl WebInstance {
     async fn start(address: SocketAddr) -> Self {
         let listener = TcpListener::bind(address).await.expect("the port is free");
         let address = listener.local_addr().expect("an address");
-        let (end, ended) = oneshot::channel::<()>();
+        let (shutdown, shutdown_receiver) = oneshot::channel::<()>();
         let router = Router::new().route("/", get(async || "well"));
-        let serve = axum::serve(listener, router).with_graceful_shutdown(async { drop(ended.await) });
-        Self { address, end, task: tokio::spawn(async { serve.await.expect("it serves") }) }
+        let serve =
+            axum::serve(listener, router).with_graceful_shutdown(async { drop(shutdown_receiver.await) });
+        Self { address, shutdown, task: tokio::spawn(async { serve.await.expect("it serves") }) }
     }
 
     async fn restart(self) -> Self {
-        drop(self.end);
-        // Clients that keep their connections are not waited for.
-        let _ = timeout(AWAY, self.task).await;
-        sleep(AWAY).await;
+        drop(self.shutdown);
+        // The timeout avoids waiting for clients that keep their connections open.
+        let _ = timeout(RESTART_DOWNTIME, self.task).await;
+        sleep(RESTART_DOWNTIME).await;
         Self::start(self.address).await
     }
 }
 
-/// Asks over HTTP. `None` unless the answer is a good one.
-async fn ask(address: SocketAddr, path: &str) -> Option<String> {
+/// Sends a GET request, and returns the raw response if its status is 200. Returns `None` on any failure.
+async fn http_get(address: SocketAddr, path: &str) -> Option<String> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await.ok()?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.ok()?;
-        answer.starts_with("HTTP/1.1 200 ").then_some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        response.starts_with("HTTP/1.1 200 ").then_some(response)
     };
     timeout(Duration::from_secs(30), exchange).await.ok()?
 }
 
-impl Way {
+impl DiscoveryMethod {
     fn name(&self) -> &'static str {
         match self {
             Self::HaProxy(_) => "HAProxy",
@@ -110,12 +119,12 @@ impl Way {
         }
     }
 
-    /// Whether a request is answered well.
-    async fn serves(&self, nth: usize) -> bool {
+    /// Sends one request to an instance that this method finds, and returns whether it succeeded.
+    async fn send_request(&self, request_index: usize) -> bool {
         match self {
-            Self::HaProxy(address) => ask(*address, "/").await.is_some(),
+            Self::HaProxy(address) => http_get(*address, "/").await.is_some(),
             Self::Pick(agents) => {
-                let picked = ask(agents[nth % agents.len()], "/v1/services/web/pick").await;
+                let picked = http_get(agents[request_index % agents.len()], "/v1/services/web/pick").await;
                 let body = picked.as_deref().and_then(|picked| picked.split_once("\r\n\r\n"));
                 let Some(picked) =
                     body.and_then(|(_, body)| serde_json::from_str::<serde_json::Value>(body).ok())
@@ -123,128 +132,141 @@ impl Way {
                     return false;
                 };
                 let port = picked["port"].as_u64().and_then(|port| u16::try_from(port).ok()).expect("a port");
-                ask((Ipv4Addr::LOCALHOST, port).into(), "/").await.is_some()
+                http_get((Ipv4Addr::LOCALHOST, port).into(), "/").await.is_some()
             }
             Self::Balancer(balancer) => match balancer.pick().await {
-                Ok(Some(picked)) => ask(picked.address, "/").await.is_some(),
+                Ok(Some(picked)) => http_get(picked.address, "/").await.is_some(),
                 _ => false,
             },
         }
     }
 }
 
-/// Sends requests until `is_over`. Returns how many there were, and how many of them failed.
-async fn call(way: Way, is_over: Arc<AtomicBool>) -> (&'static str, usize, usize) {
-    let mut all = 0;
+/// Sends requests until `should_stop` is set. Returns the method's name, the number of requests, and the
+/// number of failures.
+async fn run_client(method: DiscoveryMethod, should_stop: Arc<AtomicBool>) -> (&'static str, usize, usize) {
+    let mut total = 0;
     let mut failed = 0;
-    while !is_over.load(Ordering::Relaxed) {
-        failed += usize::from(!way.serves(all).await);
-        all += 1;
-        sleep(PAUSE).await;
+    while !should_stop.load(Ordering::Relaxed) {
+        if !method.send_request(total).await {
+            failed += 1;
+        }
+        total += 1;
+        sleep(REQUEST_INTERVAL).await;
     }
-    (way.name(), all, failed)
+    (method.name(), total, failed)
 }
 
-/// Runs a command against the agent of an instance.
-async fn run(agent: &Arc<Agent>, command: &'static [&'static str]) -> String {
+/// Runs a `tidings` command against `agent` without blocking the runtime, and returns its stdout.
+async fn run_command(agent: &Arc<Agent>, command: &'static [&'static str]) -> String {
     let agent = Arc::clone(agent);
-    tokio::task::spawn_blocking(move || agent.ok(command)).await.expect("the command succeeds")
+    tokio::task::spawn_blocking(move || agent.run_ok(command)).await.expect("the command succeeds")
 }
 
-async fn wait_for_all(agents: &[Arc<Agent>]) {
-    let all = format!("web={INSTANCES}");
-    let asked = agents[0].clone();
-    let wait = move || asked.ok(&["wait", "--service", &all]);
+async fn wait_for_all_instances(agents: &[Arc<Agent>]) {
+    let condition = format!("web={INSTANCES}");
+    let agent = agents[0].clone();
+    let wait = move || agent.run_ok(&["wait", "--service", &condition]);
     tokio::task::spawn_blocking(wait).await.expect("all instances are live");
 }
 
-/// Restarts the instances in turn. Returns how long that took.
-async fn deploy(agents: &[Arc<Agent>], instances: &mut BTreeMap<usize, Instance>, wait: &Wait) -> Duration {
-    let begun = Instant::now();
-    for nth in (0..RESTARTS).map(|nth| nth % INSTANCES) {
-        for command in wait.commands {
-            run(&agents[nth], command).await;
+/// Restarts the instances one at a time, and returns how long the whole deployment took.
+async fn rolling_restart(
+    agents: &[Arc<Agent>],
+    instances: &mut BTreeMap<usize, WebInstance>,
+    procedure: &ShutdownProcedure,
+) -> Duration {
+    let started_at = Instant::now();
+    for index in (0..RESTARTS).map(|index| index % INSTANCES) {
+        for command in procedure.commands {
+            run_command(&agents[index], command).await;
         }
-        sleep(wait.pause).await;
-        let instance = instances.remove(&nth).expect("it runs");
-        instances.insert(nth, instance.restart().await);
-        if wait.commands.contains(&MAINTENANCE) {
-            run(&agents[nth], &["service", "maintenance", "web", "off"]).await;
+        sleep(procedure.pause).await;
+        let instance = instances.remove(&index).expect("it runs");
+        instances.insert(index, instance.restart().await);
+        if procedure.commands.contains(&MAINTENANCE_ON) {
+            run_command(&agents[index], &["service", "maintenance", "web", "off"]).await;
         }
-        wait_for_all(agents).await;
+        wait_for_all_instances(agents).await;
     }
-    begun.elapsed()
+    started_at.elapsed()
 }
 
-fn haproxy(dns: SocketAddr) -> (Server, SocketAddr) {
-    let address = reserved();
-    let config = super::resolvers::recipe("server-template")
-        .replace("127.0.0.1:8600", &dns.to_string())
+fn start_haproxy(dns_address: SocketAddr) -> (ServerProcess, SocketAddr) {
+    let address = reserve_address();
+    let config = super::resolvers::documented_config("server-template")
+        .replace("127.0.0.1:8600", &dns_address.to_string())
         .replace("bind :8000", &format!("bind {address}"));
-    let (dir, path) = with_file("haproxy.cfg", &config);
-    let server = Server::start(Command::new("haproxy").args(["-db", "-f", &path]), address);
+    let (dir, path) = write_temp_file("haproxy.cfg", &config);
+    let server = ServerProcess::start(Command::new("haproxy").args(["-db", "-f", &path]), address);
     drop(dir);
     (server, address)
 }
 
 #[test]
 #[ignore = "needs haproxy"]
-fn restarts_fail_no_request_of_those_who_drain() {
-    let waits = if env::var_os("COMPARE").is_some() { &WAITS[..] } else { &WAITS[..1] };
-    let first = Agent::start("agent-0", &["--cluster", CLUSTER, "--dns", "127.0.0.1:0", "--interval", "1s"]);
-    let mut agents = vec![Arc::new(first)];
-    for nth in 1..INSTANCES {
-        let name = format!("agent-{nth}");
+fn rolling_restart_with_drain_fails_no_requests() {
+    let procedures =
+        if env::var_os("COMPARE").is_some() { &SHUTDOWN_PROCEDURES[..] } else { &SHUTDOWN_PROCEDURES[..1] };
+    let seed = Agent::start("agent-0", &["--cluster", CLUSTER, "--dns", "127.0.0.1:0", "--interval", "1s"]);
+    let mut agents = vec![Arc::new(seed)];
+    for index in 1..INSTANCES {
+        let name = format!("agent-{index}");
         agents.push(Arc::new(Agent::join(&name, &agents[0], &["--cluster", CLUSTER, "--interval", "1s"])));
     }
     let runtime = tokio::runtime::Runtime::new().expect("threads start");
     runtime.block_on(async {
         let mut instances = BTreeMap::new();
-        for (nth, agent) in agents.iter().enumerate() {
-            let instance = Instance::start((Ipv4Addr::LOCALHOST, 0).into()).await;
+        for (index, agent) in agents.iter().enumerate() {
+            let instance = WebInstance::start((Ipv4Addr::LOCALHOST, 0).into()).await;
             let address = instance.address.to_string();
             let agent = Arc::clone(agent);
-            instances.insert(nth, instance);
+            instances.insert(index, instance);
             let register = move || {
                 let check = format!("http://{address}/");
-                agent.ok(&["service", "register", "web", "--address", &address, "--check", &check])
+                agent.run_ok(&["service", "register", "web", "--address", &address, "--check", &check])
             };
             tokio::task::spawn_blocking(register).await.expect("it is registered");
         }
-        wait_for_all(&agents).await;
-        let node = Node::builder("caller").cluster(CLUSTER).listen(([127, 0, 0, 1], 0));
-        let node = node.seeds([agents[0].gossip.to_string()]).start().await.expect("it starts");
-        let mut live = node.live_service("web").await.expect("it runs");
-        live.wait_for(|all| all.len() == INSTANCES).await.expect("it runs");
-        let (_server, proxy) = haproxy(agents[0].dns.expect("it answers DNS"));
-        let ways = [
-            Way::HaProxy(proxy),
-            Way::Pick(agents.iter().map(|agent| agent.api).collect()),
-            Way::Balancer(node.balancer("web", BalancingStrategy::default()).await.expect("it runs")),
+        wait_for_all_instances(&agents).await;
+        let builder = Node::builder("caller").cluster(CLUSTER).listen(([127, 0, 0, 1], 0));
+        let node = builder.seeds([agents[0].gossip_address.to_string()]).start().await.expect("it starts");
+        let mut live_instances = node.live_service("web").await.expect("it runs");
+        live_instances.wait_for(|instances| instances.len() == INSTANCES).await.expect("it runs");
+        let (_server, proxy_address) = start_haproxy(agents[0].dns_address.expect("it answers DNS"));
+        let methods = [
+            DiscoveryMethod::HaProxy(proxy_address),
+            DiscoveryMethod::Pick(agents.iter().map(|agent| agent.api_address).collect()),
+            DiscoveryMethod::Balancer(
+                node.balancer("web", BalancingStrategy::default()).await.expect("it runs"),
+            ),
         ];
-        while !ways[0].serves(0).await {}
-        for wait in waits {
-            let mut callers = JoinSet::new();
-            let is_over = Arc::new(AtomicBool::new(false));
-            for way in ways.iter().flat_map(|way| std::iter::repeat_n(way, CALLERS)) {
-                callers.spawn(call(way.clone(), Arc::clone(&is_over)));
+        while !methods[0].send_request(0).await {}
+        for procedure in procedures {
+            let mut clients = JoinSet::new();
+            let should_stop = Arc::new(AtomicBool::new(false));
+            for method in methods.iter().flat_map(|method| std::iter::repeat_n(method, CLIENTS_PER_METHOD)) {
+                clients.spawn(run_client(method.clone(), Arc::clone(&should_stop)));
             }
-            let took = deploy(&agents, &mut instances, wait).await;
-            is_over.store(true, Ordering::Relaxed);
+            let duration = rolling_restart(&agents, &mut instances, procedure).await;
+            should_stop.store(true, Ordering::Relaxed);
             let mut counts = BTreeMap::<_, (usize, usize)>::new();
-            for (way, all, failed) in callers.join_all().await {
-                let count = counts.entry(way).or_default();
-                *count = (count.0 + all, count.1 + failed);
+            for (method, total, failed) in clients.join_all().await {
+                let (total_sum, failed_sum) = counts.entry(method).or_default();
+                *total_sum += total;
+                *failed_sum += failed;
             }
-            let shown = counts.iter().map(|(way, (all, failed))| format!("{way}: {failed} of {all} failed"));
+            let summaries = counts
+                .iter()
+                .map(|(method, (total, failed))| format!("{method}: {failed} of {total} failed"));
             println!(
                 "{}, {RESTARTS} restarts in {} s: {}",
-                wait.name,
-                took.as_secs(),
-                shown.collect::<Vec<_>>().join("; ")
+                procedure.name,
+                duration.as_secs(),
+                summaries.collect::<Vec<_>>().join("; ")
             );
-            if wait.name == WAITS[0].name {
-                assert!(counts.values().all(|(all, failed)| *all > 0 && *failed == 0), "{counts:?}");
+            if procedure.name == SHUTDOWN_PROCEDURES[0].name {
+                assert!(counts.values().all(|(total, failed)| *total > 0 && *failed == 0), "{counts:?}");
             }
         }
     });

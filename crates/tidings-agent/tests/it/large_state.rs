@@ -1,0 +1,24 @@
+//! Tests that state that is too large for datagrams reaches a new node over streams.
+
+use crate::harness::Agent;
+
+#[test]
+fn largest_value_and_thousands_of_keys_reach_a_new_node() {
+    let owner = Agent::start("rich", &[]);
+    let largest_value = "v".repeat(64 << 10);
+    assert_eq!(owner.request("PUT", "/v1/kv/@self/largest", largest_value.as_bytes()).status, 200);
+    for number in 0..3_000 {
+        let path = format!("/v1/kv/@self/many/{number}");
+        assert_eq!(owner.request("PUT", &path, number.to_string().as_bytes()).status, 200);
+    }
+    let new_agent = Agent::join("newcomer", &owner, &[]);
+    new_agent.poll_json_until("/v1/members", |members| members[1]["keys"] == 3_001);
+    assert_eq!(new_agent.get_json("/v1/kv/rich/largest")["value"], largest_value);
+    assert_eq!(new_agent.get_json("/v1/kv/rich/many/2999")["value"], "2999");
+    new_agent.wait_for_members(2);
+    let digest = owner.poll_json_until("/v1/status", |status| status["live"] == 2)["digest"].clone();
+    let status = new_agent.poll_json_until("/v1/status", |status| status["digest"] == digest);
+    let stream_count = status["sent"]["streams"].as_u64().max(status["received"]["streams"].as_u64());
+    assert!(stream_count > Some(0), "{status}");
+    assert_eq!(status["blocked_streams"], serde_json::json!([]));
+}

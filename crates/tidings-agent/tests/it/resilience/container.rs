@@ -1,0 +1,69 @@
+//! Tests the agent under the conditions of a container: as process 1, and with mounted files.
+//!
+//! Run as root with `cargo test -p tidings-agent --test it -- --ignored container`.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::harness::{Agent, run};
+
+/// As process 1, the agent inherits all orphaned processes and must reap them.
+#[test]
+#[ignore = "needs root"]
+fn agent_as_pid_1_reaps_orphaned_processes() {
+    let dir = TempDir::new().expect("a directory");
+    let [config_path, check_log, pid_file] =
+        ["tidings.toml", "marks", "process"].map(|name| dir.path().join(name));
+    let service_table = |name: &str, port: u16, check: &str| {
+        format!("[[service]]\nname = \"{name}\"\nport = {port}\ncheck = \"cmd:{check}\"\nevery = \"200ms\"\n")
+    };
+    let zombie_check = "test $(cat /proc/[0-9]*/status | grep -c '^State:.Z') -lt 5";
+    let tables = [
+        service_table("slow", 1, &format!("echo >>{}; sleep 100; true", check_log.display())),
+        service_table("clean", 2, zombie_check),
+        service_table("bad", 3, "exit 7"),
+    ];
+    fs::write(&config_path, tables.concat()).expect("the file is written");
+    let record_pid = format!("echo $$ >{}", pid_file.display());
+    let script = format!("{record_pid}; exec unshare --pid --fork --mount-proc --kill-child \"$0\" \"$@\"");
+    let mut agent =
+        Agent::start_via_shell(&script, "a", &["--config", config_path.to_str().expect("a path in UTF-8")]);
+    let check_count = || fs::read_to_string(&check_log).unwrap_or_default().lines().count();
+    agent.poll_json_until("/v1/services/slow/1", |_| check_count() > 30);
+    assert_eq!(agent.get_json("/v1/services/clean/2")["live"], true);
+    let error = agent.get_json("/v1/services/bad/3")["error"].to_string();
+    assert!(error.contains("exit status: 7"), "{error}");
+
+    let pid = fs::read_to_string(&pid_file).expect("it is written");
+    let kill_status = Command::new("pkill").args(["-TERM", "-P", pid.trim()]).status();
+    assert!(kill_status.expect("it is there").success());
+    assert!(agent.wait_for_exit().success(), "it takes signals, and tells how the agent ended");
+}
+
+/// A file that is mounted into a container can be read, but not replaced.
+#[test]
+#[ignore = "needs root"]
+fn doctor_reports_a_key_file_that_cannot_be_replaced() {
+    let dir = TempDir::new().expect("a directory");
+    let key_file = dir.path().join("keys");
+    fs::write(&key_file, run(&["keyring", "generate"]).stdout).expect("the file is written");
+    let run_doctor = |mount: &str| {
+        let script =
+            format!("{mount} && exec \"$0\" doctor --listen 127.0.0.1:0 --api 127.0.0.1:0 --key-file keys");
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", &script, env!("CARGO_BIN_EXE_tidings")]).current_dir(&dir);
+        let output = command.output().expect("it is there");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert!(!run_doctor("true").contains("the key file"));
+    for (mount, reason) in [
+        ("mount --bind keys keys", "it is mounted by itself"),
+        ("mount --bind -o ro . . && cd \"$PWD\"", "read-only filesystem or storage medium"),
+    ] {
+        let report = run_doctor(mount);
+        assert!(report.contains(&format!("  - the key file keys can't be replaced ({reason}")), "{report}");
+    }
+}

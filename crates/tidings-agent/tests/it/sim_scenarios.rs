@@ -1,0 +1,181 @@
+//! Tests the simulator's commands for scenarios: `tidings sim fuzz`, `run`, `replay` and `compare`.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::harness::{CommandOutput, run, tidings_command};
+
+/// Returns the path of the repository's `scenarios` directory.
+fn scenarios_dir() -> String {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios").to_string_lossy().into_owned()
+}
+
+fn parse_json(output: &CommandOutput) -> Value {
+    serde_json::from_str(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {}{}", output.stdout, output.stderr))
+}
+
+/// This test varies only the number of threads. CI also compares builds with and without optimisation.
+#[test]
+fn fuzz_trace_hash_does_not_depend_on_the_thread_count() {
+    let output = run(&["sim", "fuzz", "--seeds", "0..20", "-o", "json"]);
+    let report = parse_json(&output);
+    assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""));
+    assert_eq!(report["seeds"], 20);
+    assert_eq!(report["failures"], Value::Array(Vec::new()));
+    let coverage = report["coverage"].as_object().expect("names");
+    assert!(coverage.len() >= 20 && coverage.values().all(Value::is_u64), "{coverage:?}");
+    assert!(report["simulated_hours"].as_f64().is_some_and(|hours| hours > 0.1));
+    assert!(report["core_seconds"].as_f64().is_some_and(|seconds| seconds > 0.0));
+    let threaded_output = run(&["sim", "fuzz", "--seeds", "0..20", "--threads", "3", "-o", "json"]);
+    assert_eq!(parse_json(&threaded_output)["trace_hash"], report["trace_hash"]);
+}
+
+#[test]
+fn fuzz_prints_a_coverage_table_for_its_shard() {
+    let output = run(&["sim", "fuzz", "--seeds", "0..8", "--shard", "2/2"]);
+    assert_eq!(output.exit_code, Some(0), "{}{}", output.stdout, output.stderr);
+    assert!(
+        output.stdout.contains("TIMES  WHAT HAPPENED") && output.stdout.contains("crashes"),
+        "{}",
+        output.stdout
+    );
+    assert!(output.stdout.contains("\n4 seeds, "), "{}", output.stdout);
+}
+
+#[test]
+fn invalid_seed_ranges_and_shards_exit_with_2() {
+    for (args, reason) in [
+        (["--seeds", "7"], "give two numbers, the first one below the second"),
+        (["--seeds", "7..7"], "give two numbers"),
+        (["--seeds", "0..18446744073709551615"], "that is more than 1000000000 seeds"),
+        (["--shard", "0/4"], "give which part of how many, like 3/16"),
+        (["--shard", "5/4"], "give which part of how many"),
+    ] {
+        let output = run(&[&["sim", "fuzz"], &args[..]].concat());
+        assert_eq!(output.exit_code, Some(2), "{}", output.stderr);
+        assert!(output.stderr.contains(reason), "{}", output.stderr);
+    }
+}
+
+#[test]
+fn scenario_run_is_determined_by_its_seed() {
+    let file = format!("{}/crash.toml", scenarios_dir());
+    let report = parse_json(&run(&["sim", "run", &file, "-o", "json"]));
+    assert_eq!(report, parse_json(&run(&["sim", "run", &file, "-o", "json"])));
+    let other_seed_report = parse_json(&run(&["sim", "run", &file, "--seed", "2", "-o", "json"]));
+    assert_ne!(report["trace_hash"], other_seed_report["trace_hash"]);
+    assert_eq!((&report["broken"], &report["nodes"]), (&Value::Null, &16.into()));
+    assert!(report["messages"].as_u64().is_some_and(|messages| messages > 1_000), "{report}");
+    let text_report = run(&["sim", "run", &file]).stdout;
+    assert!(
+        text_report.contains("crashes, seed 1\n") && text_report.contains("all promises kept, trace "),
+        "{text_report}"
+    );
+}
+
+#[test]
+fn replay_prints_the_trace_filtered_by_time_and_node() {
+    let file = format!("{}/crash.toml", scenarios_dir());
+    let replay = run(&["sim", "replay", &file, "--from", "19s", "--to", "25s", "--node", "9"]).stdout;
+    assert!(replay.contains("    20000000    9 crash\n"), "{replay}");
+    assert!(!replay.contains("   8 crash") && replay.ends_with("all promises kept\n"), "{replay}");
+    assert!(
+        run(&["sim", "replay", "5", "--to", "1ms"]).stdout.contains("\n[[step]]\n"),
+        "a seed shows its scenario"
+    );
+    let seed_replay = parse_json(&run(&["sim", "replay", "5", "-o", "json"]));
+    assert!(seed_replay["lines"].as_array().is_some_and(|lines| lines.len() > 100));
+    let trace_hash = |command: &str, seed: &str| {
+        parse_json(&run(&["sim", command, &file, "--seed", seed, "-o", "json"]))["trace_hash"].clone()
+    };
+    assert_eq!(trace_hash("replay", "2"), trace_hash("run", "2"));
+    assert_ne!(trace_hash("replay", "2"), trace_hash("replay", "3"));
+    run(&["sim", "replay", "5", "--seed", "2"]).assert_failed(2, "leave out --seed");
+}
+
+#[test]
+fn violation_is_reported_with_the_command_that_replays_it() {
+    let dir = tempfile::tempdir().expect("a folder");
+    // With more nodes than `max-nodes`, not all nodes can know each other.
+    let text = "name = \"too many\"\nnodes = 6\nchaos = \"5s\"\nmax-nodes = 4\n";
+    fs::write(dir.path().join("many.toml"), text).expect("it is written");
+    let run_in_dir = |args: &[&str]| -> CommandOutput {
+        tidings_command().args(args).current_dir(&dir).output().expect("the binary runs").into()
+    };
+    let output = run_in_dir(&["sim", "run", "many.toml", "--seed", "7"]);
+    output.assert_failed(1, "too many breaks L2 after ");
+    assert!(output.stderr.contains("`tidings sim replay many.toml --seed 7` prints"), "{}", output.stderr);
+    run_in_dir(&["sim", "replay", "many.toml", "--seed", "7"]).assert_failed(1, "--seed 7");
+    let output = run_in_dir(&["sim", "compare", ".", "--update"]);
+    output.assert_failed(1, "too many breaks L2 after ");
+    assert!(output.stderr.contains("`tidings sim replay ./many.toml` prints"), "{}", output.stderr);
+}
+
+#[test]
+fn reports_a_step_that_had_no_effect() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("idle.toml");
+    let step = |time: &str, action: &str| format!("[[step]]\nat = \"{time}\"\ndo = \"{action}\"\nnode = 1\n");
+    let steps = [step("1s", "crash"), step("2s", "crash")].concat();
+    fs::write(&file, format!("name = \"idle\"\nnodes = 3\nchaos = \"5s\"\n{steps}")).expect("it is written");
+    let output = run(&["sim", "run", &file.to_string_lossy()]);
+    assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
+    assert!(output.stderr.starts_with("note: the step of 2s, crashes, did nothing"), "{}", output.stderr);
+    assert_eq!(output.stderr.lines().count(), 1, "{}", output.stderr);
+}
+
+#[test]
+fn invalid_scenario_exits_with_2_and_names_the_line() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("x.toml");
+    fs::write(&file, "name = \"x\"\nnodes = 3\nchaos = \"10s\"\n[[step]]\nat = \"1s\"\ndo = \"crush\"\n")
+        .expect("it is written");
+    let output = run(&["sim", "run", &file.to_string_lossy()]);
+    assert_eq!(output.exit_code, Some(2));
+    assert!(
+        output.stderr.contains("unknown variant `crush`") && output.stderr.contains("line 4"),
+        "{}",
+        output.stderr
+    );
+    assert_eq!(run(&["sim", "replay", "nowhere.toml"]).exit_code, Some(2));
+}
+
+#[test]
+fn compare_reports_differences_from_the_baseline() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path_in_dir = |name: &str| dir.path().join(name);
+    fs::copy(format!("{}/namesake.toml", scenarios_dir()), path_in_dir("namesake.toml"))
+        .expect("it is copied");
+    let compare = |args: &[&str]| -> CommandOutput {
+        let args = [&["sim", "compare", "."], args].concat();
+        tidings_command().args(args).current_dir(&dir).output().expect("the binary runs").into()
+    };
+    let output = compare(&[]);
+    assert_eq!(output.exit_code, Some(2));
+    assert!(output.stderr.contains("--update"), "{}", output.stderr);
+    assert_eq!(compare(&["--update"]).exit_code, Some(0));
+    let output = compare(&["--tolerance", "0"]);
+    assert_eq!(output.exit_code, Some(0), "{}{}", output.stdout, output.stderr);
+    let baseline = fs::read_to_string(path_in_dir("baseline.toml")).expect("it was written");
+    fs::write(path_in_dir("baseline.toml"), baseline.replace("messages = ", "messages = 1"))
+        .expect("it is written");
+    let jsonl = compare(&["-o", "jsonl"]).stdout;
+    assert_eq!(
+        jsonl.lines().filter(|line| serde_json::from_str::<Value>(line).is_ok()).count(),
+        5,
+        "{jsonl}"
+    );
+    let output = compare(&["-o", "json"]);
+    assert_eq!(output.exit_code, Some(1));
+    assert!(output.stderr.contains("1 of 5 figures differ by more than 5 %"), "{}", output.stderr);
+    let messages_row = &parse_json(&output)[1];
+    assert!(
+        messages_row["difference_percent"].as_f64().is_some_and(|difference| difference < -50.0),
+        "{messages_row}"
+    );
+    fs::rename(path_in_dir("namesake.toml"), path_in_dir("other.toml")).expect("it is moved");
+    compare(&[]).assert_failed(1, "has namesake, and there is no namesake.toml");
+}

@@ -1,4 +1,8 @@
-//! The delta rules, against everything that an owner may do and a network may do to it.
+//! Property tests of the rules for building and applying Scuttlebutt deltas.
+//!
+//! An owner writes, deletes, collects tombstones and restarts at random. Three replicas then receive its
+//! state through deltas that are truncated, delayed or delivered to the wrong replica. Each replica must keep
+//! promise P1 of PROTOCOL.md throughout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,33 +17,37 @@ use tidings_core::{
 
 const OWNER: NodeId = NodeId(7);
 const LIMITS: StateSize = StateSize { keys: 100, bytes: 10_000 };
-const LIFE: Generation = Generation(5);
+const GENERATION: Generation = Generation(5);
 const NOW: Moment = Moment::from_micros(5);
-const PLENTY: usize = 10_000;
+const AMPLE_BYTES: usize = 10_000;
 
-/// What an owner does, one version each.
+/// An action of the owner. Each action uses up one version.
 #[derive(Debug, Clone)]
-enum Deed {
+enum OwnerAction {
+    /// Writes a batch of keys, given by number. `None` deletes the key.
     Write(Vec<(usize, Option<u8>)>),
-    Collect,
-    /// Begins another life, with what it had or without.
+    CollectTombstones,
+    /// Starts a new incarnation, with or without the state of the previous one.
     Restart {
-        keeps: bool,
+        keeps_state: bool,
     },
 }
 
-/// An owner with its whole history: what it was after each deed, and for each life the newest write of each key.
-struct History {
+/// The complete history of an owner, against which the replicas are checked.
+struct OwnerHistory {
+    /// The owner's initial state, followed by its state after each action.
     states: Vec<Replica>,
-    newest: BTreeMap<Generation, BTreeMap<Key, Entry>>,
-    deleted: BTreeSet<(Generation, Key)>,
+    /// The newest write of each key, for each incarnation.
+    newest_writes: BTreeMap<Generation, BTreeMap<Key, Entry>>,
+    /// The keys that were deleted at some point, with the incarnation that deleted them.
+    deleted_keys: BTreeSet<(Generation, Key)>,
 }
 
 fn key(number: usize) -> Key {
     Key::new(&format!("k{number}")).unwrap()
 }
 
-fn who() -> Introduction {
+fn introduction() -> Introduction {
     let name = NodeName::new("ann").unwrap();
     Introduction {
         name,
@@ -50,146 +58,177 @@ fn who() -> Introduction {
     }
 }
 
-fn deeds() -> impl Strategy<Value = Vec<Deed>> {
+fn owner_actions() -> impl Strategy<Value = Vec<OwnerAction>> {
     let pair = (0..3_usize, option::weighted(0.7, any::<u8>()));
     let write = proptest::collection::btree_map(0..3_usize, pair.prop_map(|(_, value)| value), 1..3);
-    let write = write.prop_map(|pairs| Deed::Write(pairs.into_iter().collect()));
-    let restart = any::<bool>().prop_map(|keeps| Deed::Restart { keeps });
-    proptest::collection::vec(prop_oneof![8 => write, 2 => Just(Deed::Collect), 1 => restart], 1..9)
+    let write = write.prop_map(|pairs| OwnerAction::Write(pairs.into_iter().collect()));
+    let restart = any::<bool>().prop_map(|keeps_state| OwnerAction::Restart { keeps_state });
+    proptest::collection::vec(
+        prop_oneof![8 => write, 2 => Just(OwnerAction::CollectTombstones), 1 => restart],
+        1..9,
+    )
 }
 
-/// The owner's lives, in which each deed takes one version.
-fn live_through(deeds: &[Deed]) -> History {
+/// Applies `actions` to a new owner and returns the resulting history.
+fn record_history(actions: &[OwnerAction]) -> OwnerHistory {
     let mut entries: BTreeMap<Key, Entry> = BTreeMap::new();
-    let mut history =
-        History { states: vec![Replica::new(LIFE)], newest: BTreeMap::new(), deleted: BTreeSet::new() };
-    let mut life = LIFE;
-    let mut max = Version(0);
-    let mut gc = Version(0);
-    for deed in deeds {
-        max.0 += 1;
-        match deed {
-            Deed::Write(pairs) => {
+    let mut history = OwnerHistory {
+        states: vec![Replica::new(GENERATION)],
+        newest_writes: BTreeMap::new(),
+        deleted_keys: BTreeSet::new(),
+    };
+    let mut generation = GENERATION;
+    let mut max_version = Version(0);
+    let mut gc_version = Version(0);
+    for action in actions {
+        max_version.0 += 1;
+        match action {
+            OwnerAction::Write(pairs) => {
                 for &(number, value) in pairs {
-                    let entry = Entry::new(value.map(|value| Value::from([value])), max);
+                    let entry = Entry::new(value.map(|value| Value::from([value])), max_version);
                     if entry.value.is_none() {
-                        history.deleted.insert((life, key(number)));
+                        history.deleted_keys.insert((generation, key(number)));
                     }
                     entries.insert(key(number), entry.clone());
-                    history.newest.entry(life).or_default().insert(key(number), entry);
+                    history.newest_writes.entry(generation).or_default().insert(key(number), entry);
                 }
             }
-            Deed::Collect => {
-                gc = Version(max.0 - 1);
-                entries.retain(|_, entry| entry.value.is_some() || entry.version > gc);
+            OwnerAction::CollectTombstones => {
+                gc_version = Version(max_version.0 - 1);
+                entries.retain(|_, entry| entry.value.is_some() || entry.version > gc_version);
             }
-            Deed::Restart { keeps } => {
-                life.0 += 1;
-                if !keeps {
-                    max = Version(0);
-                    gc = Version(0);
+            OwnerAction::Restart { keeps_state } => {
+                generation.0 += 1;
+                if !keeps_state {
+                    max_version = Version(0);
+                    gc_version = Version(0);
                     entries.clear();
                 }
-                history.newest.insert(life, entries.clone());
+                history.newest_writes.insert(generation, entries.clone());
             }
         }
-        history.states.push(Replica::restored(life, max, gc, entries.clone()));
+        history.states.push(Replica::restored(generation, max_version, gc_version, entries.clone()));
     }
     history
 }
 
-/// Everything that `from` can tell `to`, cut to `room`.
-fn cut(from: &Replica, to: &Replica, room: usize) -> Option<Delta> {
-    from.build_delta(OWNER, &who(), Some((to.generation(), to.max_version())), NOW, room)
+/// Builds the delta that `source` would send to `target`, truncated to `max_bytes`.
+fn delta_between(source: &Replica, target: &Replica, max_bytes: usize) -> Option<Delta> {
+    source.build_delta(
+        OWNER,
+        &introduction(),
+        Some((target.generation(), target.max_version())),
+        NOW,
+        max_bytes,
+    )
 }
 
-/// `to` after hearing all of `from`.
-fn merged(to: &Replica, from: &Replica) -> Replica {
-    let mut to = to.clone();
-    if let Some(delta) = cut(from, &to, PLENTY) {
-        assert!(matches!(to.apply(&delta, NOW, LIMITS), ApplyOutcome::Taken(_)));
+/// Returns a copy of `target` that has received everything that `source` holds.
+fn merged(target: &Replica, source: &Replica) -> Replica {
+    let mut target = target.clone();
+    if let Some(delta) = delta_between(source, &target, AMPLE_BYTES) {
+        assert!(matches!(target.apply(&delta, NOW, LIMITS), ApplyOutcome::Taken(_)));
     }
-    to
+    target
 }
 
-/// The newest writes that a replica has passed, of the life that it knows.
-fn passed<'a>(replica: &Replica, history: &'a History) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
-    let max = replica.max_version();
-    let newest = history.newest.get(&replica.generation()).into_iter().flatten();
-    newest.filter(move |(_, entry)| entry.version <= max)
+/// Returns the newest write of each key in the incarnation that `replica` holds, leaving out writes above the
+/// replica's highest version.
+fn covered_writes<'a>(
+    replica: &Replica,
+    history: &'a OwnerHistory,
+) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
+    let max_version = replica.max_version();
+    let newest_writes = history.newest_writes.get(&replica.generation()).into_iter().flatten();
+    newest_writes.filter(move |(_, entry)| entry.version <= max_version)
 }
 
-/// What a replica shows of these: its life, and each key's value.
-fn promised(replica: &Replica, history: &History) -> (Generation, BTreeMap<Key, Option<Value>>) {
-    let shown = |key: &Key| replica.entry(key.as_str()).and_then(|entry| entry.value.clone());
-    (replica.generation(), passed(replica, history).map(|(key, _)| (key.clone(), shown(key))).collect())
+/// Returns the generation of `replica`, and the value that it shows for each key of [`covered_writes`].
+fn promised_values(replica: &Replica, history: &OwnerHistory) -> (Generation, BTreeMap<Key, Option<Value>>) {
+    let visible_value = |key: &Key| replica.entry(key.as_str()).and_then(|entry| entry.value.clone());
+    (
+        replica.generation(),
+        covered_writes(replica, history).map(|(key, _)| (key.clone(), visible_value(key))).collect(),
+    )
 }
 
-/// Asserts the promise (PROTOCOL.md, P1).
-fn keeps_its_promise(replica: &Replica, history: &History) {
-    for (key, newest) in passed(replica, history) {
-        let shown = replica.entry(key.as_str()).and_then(|entry| entry.value.as_ref());
-        assert_eq!(shown, newest.value.as_ref(), "{key} at {}", replica.max_version());
+/// Asserts promise P1 of PROTOCOL.md: if the newest write of a key is at or below the replica's highest
+/// version, the replica shows exactly that write.
+fn assert_replica_promise(replica: &Replica, history: &OwnerHistory) {
+    for (key, newest_write) in covered_writes(replica, history) {
+        let visible_value = replica.entry(key.as_str()).and_then(|entry| entry.value.as_ref());
+        assert_eq!(visible_value, newest_write.value.as_ref(), "{key} at {}", replica.max_version());
     }
 }
 
-/// What one of three replicas, or the owner, tells another one.
+/// The delivery of one delta, from the owner or one of three replicas, to a replica.
 #[derive(Debug, Clone)]
-struct Step {
-    /// Who tells; 3 is the owner.
-    from: usize,
-    /// For whom it is cut, and who hears it.
-    meant: usize,
-    to: usize,
-    /// How much there is room for.
-    room: usize,
-    /// Whether it is held back until after the next one, and then heard.
-    held: bool,
+struct DeliveryStep {
+    /// The index of the sending replica, or 3 for the owner.
+    sender: usize,
+    /// The index of the replica that the delta is built for. It differs from `receiver` if the delta is
+    /// misdirected.
+    built_for: usize,
+    /// The index of the replica that receives the delta.
+    receiver: usize,
+    /// The size limit of the delta, in bytes above the minimum of 30.
+    extra_bytes: usize,
+    /// Whether the delta is held back and delivered after the next one.
+    is_delayed: bool,
 }
 
-/// Three replicas and their owner tell each other what they have: in any order, cut anywhere, held back, misdirected.
-fn mix(history: &History, steps: &[Step]) -> Vec<Replica> {
-    let mut replicas = vec![Replica::new(LIFE); 3];
-    let mut owner_at = 0;
-    let mut held: Option<(usize, Delta)> = None;
-    for &Step { from, meant, to, room, held: hold } in steps {
-        owner_at = (owner_at + room % 3).min(history.states.len() - 1);
-        let teller = if from == 3 { &history.states[owner_at] } else { &replicas[from] };
-        let Some(delta) = cut(teller, &replicas[meant], 30 + room) else { continue };
-        let stand = |replica: &Replica| (replica.generation(), replica.max_version());
-        let before = stand(&replicas[to]);
-        let (life, promise) = promised(&replicas[to], history);
-        let shows = |replica: &Replica, key: &Key| {
+/// Runs `steps` on three empty replicas, checks the invariants after each delivery, and returns the replicas.
+fn run_deliveries(history: &OwnerHistory, steps: &[DeliveryStep]) -> Vec<Replica> {
+    let mut replicas = vec![Replica::new(GENERATION); 3];
+    let mut owner_state_index = 0;
+    let mut delayed: Option<(usize, Delta)> = None;
+    for &DeliveryStep { sender, built_for, receiver, extra_bytes, is_delayed } in steps {
+        owner_state_index = (owner_state_index + extra_bytes % 3).min(history.states.len() - 1);
+        let source = if sender == 3 { &history.states[owner_state_index] } else { &replicas[sender] };
+        let Some(delta) = delta_between(source, &replicas[built_for], 30 + extra_bytes) else { continue };
+        let revision = |replica: &Replica| (replica.generation(), replica.max_version());
+        let revision_before = revision(&replicas[receiver]);
+        let (generation, promised) = promised_values(&replicas[receiver], history);
+        let has_value = |replica: &Replica, key: &Key| {
             replica.entry(key.as_str()).is_some_and(|entry| entry.value.is_some())
         };
-        let visible: Vec<Key> = (0..3).map(key).filter(|key| shows(&replicas[to], key)).collect();
-        if hold {
-            held = Some((to, delta));
+        let visible_keys: Vec<Key> =
+            (0..3).map(key).filter(|key| has_value(&replicas[receiver], key)).collect();
+        if is_delayed {
+            delayed = Some((receiver, delta));
             continue;
         }
-        replicas[to].apply(&delta, NOW, LIMITS);
-        if let Some((late_to, late)) = held.take() {
-            replicas[late_to].apply(&late, NOW, LIMITS);
+        replicas[receiver].apply(&delta, NOW, LIMITS);
+        if let Some((delayed_receiver, delayed_delta)) = delayed.take() {
+            replicas[delayed_receiver].apply(&delayed_delta, NOW, LIMITS);
         }
-        assert!(stand(&replicas[to]) >= before, "nothing goes back");
-        for (key, value) in promise.into_iter().filter(|_| replicas[to].generation() == life) {
-            let now = replicas[to].entry(key.as_str()).and_then(|entry| entry.value.clone());
-            assert_eq!(value, now, "what was settled stays");
+        assert!(revision(&replicas[receiver]) >= revision_before, "a replica never regresses");
+        if replicas[receiver].generation() == generation {
+            for (key, value) in promised {
+                let current_value =
+                    replicas[receiver].entry(key.as_str()).and_then(|entry| entry.value.clone());
+                assert_eq!(value, current_value, "a promised value never changes");
+            }
+            for key in visible_keys {
+                let is_deleted = history.deleted_keys.contains(&(generation, key.clone()));
+                assert!(
+                    is_deleted || has_value(&replicas[receiver], &key),
+                    "only a delete removes a visible key"
+                );
+            }
         }
-        for key in visible.into_iter().filter(|_| replicas[to].generation() == life) {
-            let is_deleted = history.deleted.contains(&(life, key.clone()));
-            assert!(is_deleted || shows(&replicas[to], &key), "a key once shown goes only by a delete");
+        for replica in &replicas {
+            assert_replica_promise(replica, history);
         }
-        replicas.iter().for_each(|replica| keeps_its_promise(replica, history));
     }
     replicas
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn delivery_steps() -> impl Strategy<Value = Vec<DeliveryStep>> {
     let step = (0..4_usize, 0..3_usize, option::weighted(0.2, 0..3_usize), 0..30_usize, weighted(0.2));
-    let step = step.prop_map(|(from, to, meant, room, held)| {
-        let meant = meant.unwrap_or(to);
-        Step { from, meant, to, room, held }
+    let step = step.prop_map(|(sender, receiver, built_for, extra_bytes, is_delayed)| {
+        let built_for = built_for.unwrap_or(receiver);
+        DeliveryStep { sender, built_for, receiver, extra_bytes, is_delayed }
     });
     proptest::collection::vec(step, 1..30)
 }
@@ -198,87 +237,92 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn replicas_keep_their_promise_and_only_grow(deeds in deeds(), steps in steps()) {
-        mix(&live_through(&deeds), &steps);
+    fn replicas_show_the_newest_covered_writes_and_never_regress(actions in owner_actions(), steps in delivery_steps()) {
+        run_deliveries(&record_history(&actions), &steps);
     }
 
-    /// R31.
+    /// These laws make the result independent of the order in which replicas gossip.
     #[test]
-    fn merging_is_idempotent_commutative_and_associative(deeds in deeds(), steps in steps()) {
-        let history = live_through(&deeds);
-        let replicas = mix(&history, &steps);
+    fn merging_is_idempotent_commutative_and_associative(actions in owner_actions(), steps in delivery_steps()) {
+        let history = record_history(&actions);
+        let replicas = run_deliveries(&history, &steps);
         let [a, b, c] = [&replicas[0], &replicas[1], &replicas[2]];
-        // What is promised is compared: of a key with a newer write to come, replicas may show different old ones.
-        let view = |replica: &Replica| (replica.max_version(), replica.gc_version(), promised(replica, &history));
+        // Only promised values are compared, because replicas may show different old values for a key whose
+        // newest write they have not reached.
+        let promised_view = |replica: &Replica| (replica.max_version(), replica.gc_version(), promised_values(replica, &history));
         prop_assert_eq!(&merged(a, a), a);
         prop_assert_eq!(merged(&merged(a, b), b), merged(a, b));
-        prop_assert_eq!(view(&merged(a, b)), view(&merged(b, a)));
-        prop_assert_eq!(view(&merged(&merged(a, b), c)), view(&merged(a, &merged(b, c))));
+        prop_assert_eq!(promised_view(&merged(a, b)), promised_view(&merged(b, a)));
+        prop_assert_eq!(promised_view(&merged(&merged(a, b), c)), promised_view(&merged(a, &merged(b, c))));
     }
 
     #[test]
-    fn whoever_hears_all_of_the_owner_is_its_equal(deeds in deeds(), steps in steps()) {
-        let history = live_through(&deeds);
+    fn replica_equals_the_owner_after_a_full_sync(actions in owner_actions(), steps in delivery_steps()) {
+        let history = record_history(&actions);
         let owner = history.states.last().unwrap();
-        for replica in mix(&history, &steps) {
-            let told = merged(&replica, owner);
-            let shown = |replica: &Replica| -> BTreeMap<Key, Entry> {
-                let live = replica.entries().filter(|(_, entry)| entry.value.is_some());
-                live.map(|(key, entry)| (key.clone(), entry.clone())).collect()
+        for replica in run_deliveries(&history, &steps) {
+            let synced = merged(&replica, owner);
+            let live_entries = |replica: &Replica| -> BTreeMap<Key, Entry> {
+                let live_entries = replica.entries().filter(|(_, entry)| entry.value.is_some());
+                live_entries.map(|(key, entry)| (key.clone(), entry.clone())).collect()
             };
-            prop_assert_eq!(shown(&told), shown(owner));
-            prop_assert_eq!((told.max_version(), told.gc_version()), (owner.max_version(), owner.gc_version()));
+            prop_assert_eq!(live_entries(&synced), live_entries(owner));
+            prop_assert_eq!((synced.max_version(), synced.gc_version()), (owner.max_version(), owner.gc_version()));
         }
     }
 }
 
 #[test]
-fn a_later_life_replaces_an_earlier_one_only_from_its_beginning() {
+fn later_incarnation_replaces_an_earlier_one_only_with_a_delta_from_version_zero() {
     let entry = |version| (key(1), Entry::new(Some(Value::from("v")), Version(version)));
-    let old = Replica::restored(Generation(1), Version(9), Version(0), [entry(9)]);
-    let new = Replica::restored(Generation(2), Version(3), Version(0), [entry(2)]);
-    let delta = cut(&new, &old, PLENTY).unwrap();
-    let mut replica = old.clone();
+    let old_incarnation = Replica::restored(Generation(1), Version(9), Version(0), [entry(9)]);
+    let new_incarnation = Replica::restored(Generation(2), Version(3), Version(0), [entry(2)]);
+    let delta = delta_between(&new_incarnation, &old_incarnation, AMPLE_BYTES).unwrap();
+    let mut replica = old_incarnation.clone();
     assert!(matches!(replica.apply(&delta, NOW, LIMITS), ApplyOutcome::Taken(_)));
     assert_eq!((replica.generation(), replica.max_version()), (Generation(2), Version(3)));
-    let late = cut(&old, &Replica::new(Generation(1)), PLENTY).unwrap();
-    assert_eq!(replica.apply(&late, NOW, LIMITS), ApplyOutcome::Ignored);
-    let tail = new.build_delta(OWNER, &who(), Some((Generation(2), Version(1))), NOW, PLENTY).unwrap();
-    assert_eq!(old.clone().apply(&tail, NOW, LIMITS), ApplyOutcome::Gap);
+    let stale_delta = delta_between(&old_incarnation, &Replica::new(Generation(1)), AMPLE_BYTES).unwrap();
+    assert_eq!(replica.apply(&stale_delta, NOW, LIMITS), ApplyOutcome::Ignored);
+    let partial_delta = new_incarnation
+        .build_delta(OWNER, &introduction(), Some((Generation(2), Version(1))), NOW, AMPLE_BYTES)
+        .unwrap();
+    assert_eq!(old_incarnation.clone().apply(&partial_delta, NOW, LIMITS), ApplyOutcome::Gap);
 }
 
 #[test]
-fn a_reset_that_comes_late_hides_nothing() {
+fn late_reset_does_not_hide_a_visible_key() {
     let entry = |version| (key(1), Entry::new(Some(Value::from("v")), Version(version)));
-    // Whoever is at 3 lacks the key: it was written at 2, and again at 4.
-    let ahead = Replica::restored(LIFE, Version(3), Version(1), []);
-    let reset = cut(&ahead, &Replica::new(LIFE), PLENTY).unwrap();
+    // A replica at version 3 may lack the key, which was written at version 2 and overwritten at version 4.
+    let ahead_replica = Replica::restored(GENERATION, Version(3), Version(1), []);
+    let reset = delta_between(&ahead_replica, &Replica::new(GENERATION), AMPLE_BYTES).unwrap();
     assert_eq!(reset.span, DeltaSpan::Reset);
-    let mut replica = Replica::restored(LIFE, Version(2), Version(0), [entry(2)]);
+    let mut replica = Replica::restored(GENERATION, Version(2), Version(0), [entry(2)]);
     assert_eq!(replica.apply(&reset, NOW, LIMITS), ApplyOutcome::Taken(Vec::new()));
-    assert_eq!(replica, Replica::restored(LIFE, Version(3), Version(1), [entry(2)]));
+    assert_eq!(replica, Replica::restored(GENERATION, Version(3), Version(1), [entry(2)]));
 }
 
-/// Who compares a key before writing it has to know each write of it, also one of the same value.
+/// A client that uses compare-and-set must learn the version of every write to a key, even if the value stays
+/// the same.
 #[test]
-fn a_reset_tells_a_write_of_the_same_value_and_none_that_is_shown() {
+fn reset_reports_a_rewrite_of_the_same_value_but_not_unchanged_entries() {
     let entry = |number, version| (key(number), Entry::new(Some(Value::from("v")), Version(version)));
-    let owner = Replica::restored(LIFE, Version(4), Version(3), [entry(1, 1), entry(2, 4)]);
-    let mut replica = Replica::restored(LIFE, Version(2), Version(0), [entry(1, 1), entry(2, 2)]);
-    let reset = cut(&owner, &replica, PLENTY).unwrap();
+    let owner = Replica::restored(GENERATION, Version(4), Version(3), [entry(1, 1), entry(2, 4)]);
+    let mut replica = Replica::restored(GENERATION, Version(2), Version(0), [entry(1, 1), entry(2, 2)]);
+    let reset = delta_between(&owner, &replica, AMPLE_BYTES).unwrap();
     assert_eq!(reset.span, DeltaSpan::Reset);
-    let told = ApplyOutcome::Taken(vec![(key(2), Some(Value::from("v")), Version(4))]);
-    assert_eq!(replica.apply(&reset, NOW, LIMITS), told);
+    let expected = ApplyOutcome::Taken(vec![(key(2), Some(Value::from("v")), Version(4))]);
+    assert_eq!(replica.apply(&reset, NOW, LIMITS), expected);
 }
 
 #[test]
-fn an_owner_beyond_its_limits_is_refused_and_nothing_moves() {
-    let entries = (0..5).map(|n| (key(n), Entry::new(Some(Value::from("v")), Version(n as u64 + 1))));
-    let owner = Replica::restored(LIFE, Version(5), Version(0), entries);
-    let mut replica = Replica::new(LIFE);
-    let delta = cut(&owner, &replica, PLENTY).unwrap();
+fn delta_over_the_size_limits_is_rejected_and_changes_nothing() {
+    let entries =
+        (0..5).map(|number| (key(number), Entry::new(Some(Value::from("v")), Version(number as u64 + 1))));
+    let owner = Replica::restored(GENERATION, Version(5), Version(0), entries);
+    let mut replica = Replica::new(GENERATION);
+    let delta = delta_between(&owner, &replica, AMPLE_BYTES).unwrap();
     for limits in [StateSize { keys: 4, ..LIMITS }, StateSize { bytes: 14, ..LIMITS }] {
         assert_eq!(replica.apply(&delta, NOW, limits), ApplyOutcome::TooLarge);
-        assert_eq!(replica, Replica::new(LIFE));
+        assert_eq!(replica, Replica::new(GENERATION));
     }
 }

@@ -1,17 +1,20 @@
-//! Properties of the core that hold for all inputs.
+//! Integration tests of the protocol core.
+//!
+//! The tests drive `Gossiper` through its public API, with a virtual clock and without sockets. Those of the
+//! delta rules and of the wire format are property tests.
 
-mod answers;
-mod checks;
+mod connectivity_checks;
 mod deltas;
 mod embedder;
-mod ends;
-mod exchange;
+mod exchange_cost;
+mod expiry;
 mod golden;
-mod present;
+mod incremental_saves;
 mod queries;
 mod replay;
+mod request_outcomes;
 mod requests;
-mod saves;
 mod topics;
 mod traces;
+mod volatile_writes;
 mod wire;

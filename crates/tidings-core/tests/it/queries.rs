@@ -1,4 +1,7 @@
-//! Queries, between cores that are driven by hand, over a network that loses, doubles and delays datagrams from a seed.
+//! Tests cluster-wide queries: collecting answers, deadlines, limits and malformed replies.
+//!
+//! A query spreads by gossip, and each node replies directly to the requester. Most tests run on
+//! `TestNetwork`, which loses, duplicates and delays datagrams according to a random seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,109 +14,131 @@ use tidings_core::{
     Topic, Transmit, Value, Version, WallClock, WriteError,
 };
 
-const LIFE: u64 = 1_800_000_000_000;
+const START_WALL_MILLIS: u64 = 1_800_000_000_000;
 
 pub(crate) fn at(millis: u64) -> Time {
     let moment = Moment::default() + Duration::from_millis(millis);
-    Time { moment, wall: WallClock(LIFE + millis) }
+    Time { moment, wall: WallClock(START_WALL_MILLIS + millis) }
 }
 
-fn name(name: &str) -> NodeName {
+fn node_name(name: &str) -> NodeName {
     NodeName::new(name).unwrap()
 }
 
 fn address(name: &str) -> SocketAddr {
-    let [.., b, c, d] = self::name(name).id().0.to_be_bytes();
+    let [.., b, c, d] = node_name(name).id().0.to_be_bytes();
     ([10, b, c, d], 1).into()
 }
 
-fn node(name: &str, config: Config, now: u64) -> Gossiper {
-    let me = Identity { name: self::name(name), address: address(name), saved: None };
-    Gossiper::new(config, me, u64::from(name.as_bytes()[0]), at(now)).unwrap()
+fn start_node(name: &str, config: Config, now_millis: u64) -> Gossiper {
+    let identity = Identity { name: node_name(name), address: address(name), saved: None };
+    Gossiper::new(config, identity, u64::from(name.as_bytes()[0]), at(now_millis)).unwrap()
 }
 
 fn topic() -> Topic {
     Topic::new("news").unwrap()
 }
 
-/// Nodes whose users answer each question at once.
-pub(crate) struct Net {
-    pub(crate) nodes: Vec<Gossiper>,
-    /// How many subscribers each node has, and how long their answers are. A node that is not here says nothing.
-    subscribers: BTreeMap<NodeName, (u32, usize)>,
-    pub(crate) now: u64,
-    rng: Rng,
-    /// How many of a hundred datagrams are lost, how many come twice, and by how many milliseconds they are late at most.
-    pub(crate) faults: (usize, usize, usize),
-    ways: BTreeMap<(u64, u64), (SocketAddr, SocketAddr, Vec<u8>)>,
-    sent: u64,
-    /// How many datagrams with replies or receipts were sent.
-    replies: u64,
-    /// How many times a value of the key `traced` came to each node.
-    pub(crate) copies: BTreeMap<SocketAddr, u32>,
+/// The faults that a [`TestNetwork`] injects.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct NetworkFaults {
+    /// The percentage of datagrams that are lost.
+    pub(crate) loss_percent: usize,
+    /// The percentage of the remaining datagrams that are delivered twice.
+    pub(crate) duplicate_percent: usize,
+    /// The longest random delay of a datagram, on top of the fixed latency of one millisecond.
+    pub(crate) max_delay_millis: usize,
 }
 
-impl Net {
+/// A simulated cluster in which the subscribers at each node answer every query immediately.
+pub(crate) struct TestNetwork {
+    pub(crate) nodes: Vec<Gossiper>,
+    /// The number of subscribers at each node, and the number of filler bytes in each of their answers. A
+    /// node without an entry never replies.
+    subscribers: BTreeMap<NodeName, (u32, usize)>,
+    pub(crate) now_millis: u64,
+    rng: Rng,
+    pub(crate) faults: NetworkFaults,
+    /// The source, destination and bytes of each datagram in flight, by delivery time and datagram id.
+    in_flight: BTreeMap<(u64, u64), (SocketAddr, SocketAddr, Vec<u8>)>,
+    next_datagram_id: u64,
+    /// The number of reply and receipt datagrams sent so far.
+    reply_datagram_count: u64,
+    /// The number of copies of the key `traced` that each node has received.
+    pub(crate) traced_copies: BTreeMap<SocketAddr, u32>,
+}
+
+impl TestNetwork {
     pub(crate) fn new(names: &[&str], seed: u64) -> Self {
-        let mut nodes: Vec<_> = names.iter().map(|name| node(name, Config::new("test"), 0)).collect();
-        let last = address(names[names.len() - 1]);
-        nodes.iter_mut().for_each(|node| node.handle_seeds(at(0), vec![last]));
-        let subscribers = (0..).zip(names).map(|(count, &name)| (self::name(name), (count, 10))).collect();
-        let ways = BTreeMap::new();
+        let mut nodes: Vec<_> = names.iter().map(|name| start_node(name, Config::new("test"), 0)).collect();
+        let seed_address = address(names[names.len() - 1]);
+        for node in &mut nodes {
+            node.handle_seeds(at(0), vec![seed_address]);
+        }
+        let subscribers = (0..).zip(names).map(|(count, &name)| (node_name(name), (count, 10))).collect();
+        let in_flight = BTreeMap::new();
         let rng = Rng::new(seed);
-        let mut net = Self {
+        let mut network = Self {
             nodes,
             subscribers,
-            now: 0,
+            now_millis: 0,
             rng,
-            faults: (0, 0, 0),
-            ways,
-            sent: 0,
-            replies: 0,
-            copies: BTreeMap::new(),
+            faults: NetworkFaults::default(),
+            in_flight,
+            next_datagram_id: 0,
+            reply_datagram_count: 0,
+            traced_copies: BTreeMap::new(),
         };
-        net.run(5_000);
-        net
+        network.run(5_000);
+        network
     }
 
     pub(crate) fn run(&mut self, millis: u64) {
         for _ in 0..millis {
-            self.now += 1;
-            while self.ways.first_key_value().is_some_and(|((due, _), _)| *due <= self.now) {
-                let (_, (from, to, bytes)) = self.ways.pop_first().unwrap();
+            self.now_millis += 1;
+            while self
+                .in_flight
+                .first_key_value()
+                .is_some_and(|((deliver_at, _), _)| *deliver_at <= self.now_millis)
+            {
+                let (_, (from, to, bytes)) = self.in_flight.pop_first().unwrap();
                 self.deliver(from, to, &bytes);
             }
-            for place in 0..self.nodes.len() {
-                let node = &mut self.nodes[place];
-                if node.poll_timeout() <= at(self.now).moment {
-                    node.handle_timeout(at(self.now));
-                    assert!(node.poll_timeout() > at(self.now).moment, "it would be called for ever");
+            for index in 0..self.nodes.len() {
+                let node = &mut self.nodes[index];
+                if node.poll_timeout() <= at(self.now_millis).moment {
+                    node.handle_timeout(at(self.now_millis));
+                    assert!(
+                        node.poll_timeout() > at(self.now_millis).moment,
+                        "the deadline must advance after a timeout"
+                    );
                 }
-                self.drain(place);
+                self.drain(index);
             }
         }
     }
 
     fn deliver(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         let message = MessageCodec::new("test").decode(bytes).unwrap();
-        let Some(place) = self.nodes.iter().position(|node| node.address() == to) else { return };
-        let peer = MessageSource::Datagram { from, len: bytes.len() };
-        let copies = copies_in(&message);
-        if self.nodes[place].handle_message(at(self.now), peer, message).is_ok() {
-            *self.copies.entry(to).or_default() += copies;
+        let Some(index) = self.nodes.iter().position(|node| node.address() == to) else { return };
+        let source = MessageSource::Datagram { from, len: bytes.len() };
+        let copies = count_traced_copies(&message);
+        if self.nodes[index].handle_message(at(self.now_millis), source, message).is_ok() {
+            *self.traced_copies.entry(to).or_default() += copies;
         }
-        self.drain(place);
+        self.drain(index);
     }
 
-    pub(crate) fn drain(&mut self, place: usize) {
-        let now = at(self.now);
-        let node = &mut self.nodes[place];
+    /// Answers the queries that the node at `index` has received, and sends its outgoing datagrams.
+    pub(crate) fn drain(&mut self, index: usize) {
+        let now = at(self.now_millis);
+        let node = &mut self.nodes[index];
         while let Some(query) = node.poll_query() {
             assert_eq!((query.topic, query.value), (topic(), Value::from("who?")));
-            let Some(&(count, len)) = self.subscribers.get(node.name()) else { continue };
+            let Some(&(count, answer_len)) = self.subscribers.get(node.name()) else { continue };
             node.handle_subscriber_count(now, query.id, count);
             for nth in 0..count {
-                let content = format!("{} {nth} {}", node.name(), "x".repeat(len));
+                let content = format!("{} {nth} {}", node.name(), "x".repeat(answer_len));
                 assert_eq!(node.answer_query(now, query.id, nth, Value::from(content)), Ok(true));
                 assert!(node.answer_query(now, query.id, nth, Value::from("again")).is_ok());
             }
@@ -121,45 +146,51 @@ impl Net {
             node.handle_subscriber_count(now, query.id, count + 1);
         }
         let from = node.address();
-        let sent: Vec<_> = std::iter::from_fn(|| node.poll_transmit()).collect();
-        for sent in sent {
-            let Transmit::Datagram { to, message } = sent else { continue };
-            self.replies += u64::from(matches!(message.body, Body::Reply(_) | Body::Receipt(_)));
+        let transmits: Vec<_> = std::iter::from_fn(|| node.poll_transmit()).collect();
+        for transmit in transmits {
+            let Transmit::Datagram { to, message } = transmit else { continue };
+            self.reply_datagram_count += u64::from(matches!(message.body, Body::Reply(_) | Body::Receipt(_)));
             let bytes = MessageCodec::new("test").encode(&message);
             assert!(bytes.len() <= 1_200);
-            let (lost, twice, late) = self.faults;
-            if self.rng.random_ratio(lost, 100) {
+            let NetworkFaults { loss_percent, duplicate_percent, max_delay_millis } = self.faults;
+            if self.rng.random_ratio(loss_percent, 100) {
                 continue;
             }
-            for _ in 0..1 + usize::from(self.rng.random_ratio(twice, 100)) {
-                let due = self.now + 1 + self.rng.random_below(late + 1) as u64;
-                self.ways.insert((due, self.sent), (from, to, bytes.clone()));
-                self.sent += 1;
+            let copies = 1 + usize::from(self.rng.random_ratio(duplicate_percent, 100));
+            for _ in 0..copies {
+                let deliver_at = self.now_millis + 1 + self.rng.random_below(max_delay_millis + 1) as u64;
+                self.in_flight.insert((deliver_at, self.next_datagram_id), (from, to, bytes.clone()));
+                self.next_datagram_id += 1;
             }
         }
     }
 
-    fn ask(&mut self, wait: u64) -> QueryId {
+    fn start_query(&mut self, timeout_millis: u64) -> QueryId {
         let id = self.nodes[0]
-            .query(at(self.now), &topic(), Value::from("who?"), Duration::from_millis(wait))
+            .query(at(self.now_millis), &topic(), Value::from("who?"), Duration::from_millis(timeout_millis))
             .unwrap();
         self.drain(0);
         id
     }
 
-    /// What has come of the query `id` of the first node.
-    pub(crate) fn replies_to(&mut self, id: QueryId) -> Vec<QueryReply> {
-        let all = std::iter::from_fn(|| self.nodes[0].poll_reply());
-        all.map(|(of, reply)| (assert_eq!(of, id), reply).1).collect()
+    /// Drains the replies that the first node has received, and asserts that they all belong to the query
+    /// `id`.
+    pub(crate) fn drain_replies(&mut self, id: QueryId) -> Vec<QueryReply> {
+        let mut replies = Vec::new();
+        while let Some((query_id, reply)) = self.nodes[0].poll_reply() {
+            assert_eq!(query_id, id);
+            replies.push(reply);
+        }
+        replies
     }
 }
 
-/// How many values of the key `traced` a message brings.
-fn copies_in(message: &Message) -> u32 {
+/// Returns the number of entries for the key `traced` in the deltas of `message`.
+fn count_traced_copies(message: &Message) -> u32 {
     let deltas = if let Body::Ack(ack) = &message.body {
         &ack.deltas
-    } else if let Body::Ack2(news) = &message.body {
-        &news.deltas
+    } else if let Body::Ack2(batch) = &message.body {
+        &batch.deltas
     } else if let Body::Push(push) = &message.body {
         &push.deltas
     } else if let Body::Rumor(rumor) = &message.body {
@@ -171,144 +202,164 @@ fn copies_in(message: &Message) -> u32 {
     u32::try_from(entries.filter(|(key, _)| key.as_str() == "traced").count()).unwrap()
 }
 
-/// The replies, with the subscribers of each node and all their answers, in any order, and nothing twice.
-fn are_whole(replies: &[QueryReply], subscribers: &BTreeMap<NodeName, (u32, usize)>) {
-    let mut said = BTreeMap::new();
+/// Asserts that `replies` has each node's subscriber count and each subscriber's answer exactly once, and
+/// ends with [`QueryReply::Over`].
+fn assert_replies_complete(replies: &[QueryReply], subscribers: &BTreeMap<NodeName, (u32, usize)>) {
+    let mut subscriber_counts = BTreeMap::new();
     let mut answers = BTreeSet::new();
-    for (place, reply) in replies.iter().enumerate() {
+    for (index, reply) in replies.iter().enumerate() {
         match reply {
-            QueryReply::Subscribers { node, count } => assert_eq!(said.insert(node.clone(), *count), None),
-            QueryReply::Answer { node, nth, value } => {
-                assert!(*nth < said[node] && answers.insert((node.clone(), *nth)));
-                let start = format!("{node} {nth} x");
-                assert!(value.as_bytes().starts_with(start.as_bytes()));
-                assert_eq!(value.as_bytes().len(), start.len() - 1 + subscribers[node].1);
+            QueryReply::Subscribers { node, count } => {
+                assert_eq!(subscriber_counts.insert(node.clone(), *count), None);
             }
-            QueryReply::Over => assert_eq!(place + 1, replies.len()),
+            QueryReply::Answer { node, nth, value } => {
+                assert!(*nth < subscriber_counts[node] && answers.insert((node.clone(), *nth)));
+                let prefix = format!("{node} {nth} x");
+                assert!(value.as_bytes().starts_with(prefix.as_bytes()));
+                assert_eq!(value.as_bytes().len(), prefix.len() - 1 + subscribers[node].1);
+            }
+            QueryReply::Over => assert_eq!(index + 1, replies.len()),
             QueryReply::NotUnderstood { .. } | QueryReply::Dropped { .. } | _ => panic!("{reply:?}"),
         }
     }
-    assert_eq!(said, subscribers.iter().map(|(node, (count, _))| (node.clone(), *count)).collect());
-    assert_eq!(answers.len(), said.values().sum::<u32>() as usize);
+    assert_eq!(
+        subscriber_counts,
+        subscribers.iter().map(|(node, (count, _))| (node.clone(), *count)).collect()
+    );
+    assert_eq!(answers.len(), subscriber_counts.values().sum::<u32>() as usize);
     assert_eq!(replies.last(), Some(&QueryReply::Over));
 }
 
 #[test]
-fn each_subscriber_answers_once_and_straight_to_the_asker() {
-    let mut net = Net::new(&["ann", "bob", "cid", "dan"], 1);
-    let before = net.nodes[1].own_version();
-    let id = net.ask(3_000);
-    net.run(200);
-    are_whole(&net.replies_to(id), &net.subscribers);
-    // A count, the answers, and a receipt for each datagram.
-    assert!(net.replies <= 3 * 4, "{}", net.replies);
-    assert_eq!(net.nodes[1].own_version(), before, "no answer is in the state");
-    net.run(1_000);
-    assert!(net.nodes.iter().all(|node| node.bookkeeping_stats(at(net.now).moment).queries == 0));
+fn each_subscriber_answers_once_and_directly_to_the_requester() {
+    let mut network = TestNetwork::new(&["ann", "bob", "cid", "dan"], 1);
+    let version_before = network.nodes[1].own_version();
+    let id = network.start_query(3_000);
+    network.run(200);
+    assert_replies_complete(&network.drain_replies(id), &network.subscribers);
+    // Each of the three other nodes sends its count and its answers, and gets a receipt for each datagram.
+    assert!(network.reply_datagram_count <= 3 * 4, "{}", network.reply_datagram_count);
+    assert_eq!(network.nodes[1].own_version(), version_before, "no answer is in the state");
+    network.run(1_000);
+    assert!(
+        network.nodes.iter().all(|node| node.bookkeeping_stats(at(network.now_millis).moment).queries == 0)
+    );
 }
 
-/// Not all answer at the same moment, and no answer is copied from node to node.
+/// The nodes spread their replies over time, and send them directly instead of gossiping them.
 #[test]
-fn a_hundred_nodes_answer_soon_and_in_four_datagrams_each() {
+fn hundred_nodes_answer_quickly_with_at_most_four_datagrams_each() {
     let names: Vec<_> = (0..100).map(|number| format!("n{number}")).collect();
-    let mut net = Net::new(&names.iter().map(String::as_str).collect::<Vec<_>>(), 1);
-    net.run(10_000);
-    net.subscribers.values_mut().for_each(|(count, _)| *count = 1);
-    let id = net.ask(3_000);
-    let begun = net.now;
+    let mut network = TestNetwork::new(&names.iter().map(String::as_str).collect::<Vec<_>>(), 1);
+    network.run(10_000);
+    for (count, _) in network.subscribers.values_mut() {
+        *count = 1;
+    }
+    let id = network.start_query(3_000);
+    let started_at = network.now_millis;
     let mut replies = Vec::new();
     while replies.last() != Some(&QueryReply::Over) {
-        net.run(1);
-        replies.extend(net.replies_to(id));
+        network.run(1);
+        replies.extend(network.drain_replies(id));
     }
-    are_whole(&replies, &net.subscribers);
-    let took = net.now - begun;
-    let sent = net.replies;
-    assert!((80..300).contains(&took) && sent <= 4 * 99, "{took} ms, {sent} datagrams");
+    assert_replies_complete(&replies, &network.subscribers);
+    let elapsed_millis = network.now_millis - started_at;
+    let datagram_count = network.reply_datagram_count;
+    assert!(
+        (80..300).contains(&elapsed_millis) && datagram_count <= 4 * 99,
+        "{elapsed_millis} ms, {datagram_count} datagrams"
+    );
 }
 
 #[test]
-fn answers_come_once_whatever_is_lost_doubled_or_late() {
+fn answers_arrive_exactly_once_despite_loss_duplication_and_delay() {
     for seed in 0..40 {
-        let mut net = Net::new(&["ann", "bob", "cid", "dan", "eve"], seed);
-        net.faults = (25, 25, if seed % 2 == 0 { 0 } else { 30 });
+        let mut network = TestNetwork::new(&["ann", "bob", "cid", "dan", "eve"], seed);
+        let max_delay_millis = if seed % 2 == 0 { 0 } else { 30 };
+        network.faults = NetworkFaults { loss_percent: 25, duplicate_percent: 25, max_delay_millis };
         let lengths = [0, 10, 1_000, 5_000, 60_000];
         let lengths = lengths.into_iter().cycle().skip(usize::try_from(seed).unwrap());
-        net.subscribers.values_mut().zip(lengths).for_each(|((_, len), length)| *len = 1 + length);
-        let id = net.ask(20_000);
-        net.run(19_000);
-        are_whole(&net.replies_to(id), &net.subscribers);
-        net.run(10_000);
+        for ((_, answer_len), length) in network.subscribers.values_mut().zip(lengths) {
+            *answer_len = 1 + length;
+        }
+        let id = network.start_query(20_000);
+        network.run(19_000);
+        assert_replies_complete(&network.drain_replies(id), &network.subscribers);
+        network.run(10_000);
         assert!(
-            net.nodes.iter().all(|node| node.bookkeeping_stats(at(net.now).moment).queries == 0),
+            network
+                .nodes
+                .iter()
+                .all(|node| node.bookkeeping_stats(at(network.now_millis).moment).queries == 0),
             "seed {seed}"
         );
     }
 }
 
 #[test]
-fn whoever_says_nothing_is_missing_when_the_time_is_over() {
-    let mut net = Net::new(&["ann", "bob", "cid"], 1);
-    let silent = net.subscribers.remove(&name("cid")).unwrap();
-    let id = net.ask(1_000);
-    net.run(900);
-    let replies = net.replies_to(id);
+fn query_ends_at_its_deadline_without_the_silent_node() {
+    let mut network = TestNetwork::new(&["ann", "bob", "cid"], 1);
+    let cid_subscribers = network.subscribers.remove(&node_name("cid")).unwrap();
+    let id = network.start_query(1_000);
+    network.run(900);
+    let replies = network.drain_replies(id);
     assert_eq!(replies.len(), 3, "two nodes, and one subscriber: {replies:?}");
-    // A node that comes while the query lasts hears it, too.
-    net.subscribers.insert(name("cid"), silent);
-    net.run(200);
-    assert_eq!(net.replies_to(id), [QueryReply::Over]);
-    let id = net.ask(20_000);
-    net.run(200);
-    are_whole(&net.replies_to(id), &net.subscribers);
+    // From now on cid replies, but only to new queries, because it has already been offered the first one.
+    network.subscribers.insert(node_name("cid"), cid_subscribers);
+    network.run(200);
+    assert_eq!(network.drain_replies(id), [QueryReply::Over]);
+    let id = network.start_query(20_000);
+    network.run(200);
+    assert_replies_complete(&network.drain_replies(id), &network.subscribers);
 }
 
 #[test]
-fn a_newcomer_answers_and_a_node_that_is_gone_is_not_awaited() {
-    let mut net = Net::new(&["ann", "bob", "cid"], 1);
-    let gone = net.nodes.pop().unwrap();
-    let awaited = net.subscribers.remove(gone.name()).unwrap();
-    let id = net.ask(30_000);
-    net.run(500);
-    let mut newcomer = node("dan", Config::new("test"), net.now);
-    newcomer.handle_seeds(at(net.now), vec![address("ann")]);
-    net.nodes.push(newcomer);
-    net.subscribers.insert(name("dan"), awaited);
-    net.run(10_000);
-    are_whole(&net.replies_to(id), &net.subscribers);
+fn query_includes_a_new_node_and_does_not_wait_for_a_crashed_one() {
+    let mut network = TestNetwork::new(&["ann", "bob", "cid"], 1);
+    let crashed_node = network.nodes.pop().unwrap();
+    let subscribers = network.subscribers.remove(crashed_node.name()).unwrap();
+    let id = network.start_query(30_000);
+    network.run(500);
+    let mut new_node = start_node("dan", Config::new("test"), network.now_millis);
+    new_node.handle_seeds(at(network.now_millis), vec![address("ann")]);
+    network.nodes.push(new_node);
+    network.subscribers.insert(node_name("dan"), subscribers);
+    network.run(10_000);
+    assert_replies_complete(&network.drain_replies(id), &network.subscribers);
 }
 
 #[test]
-fn a_query_is_over_when_its_user_says_so_and_a_seventeenth_one_waits() {
-    let mut net = Net::new(&["ann", "bob"], 1);
-    net.subscribers.clear();
-    let ids: Vec<_> = (0..16).map(|_| net.ask(2_000)).collect();
-    let ask = |net: &mut Net| {
-        net.nodes[0].query(at(net.now), &topic(), Value::from("who?"), Duration::from_secs(2))
+fn node_runs_at_most_sixteen_queries_and_cancelling_frees_a_slot() {
+    let mut network = TestNetwork::new(&["ann", "bob"], 1);
+    network.subscribers.clear();
+    let ids: Vec<_> = (0..16).map(|_| network.start_query(2_000)).collect();
+    let try_query = |network: &mut TestNetwork| {
+        network.nodes[0].query(at(network.now_millis), &topic(), Value::from("who?"), Duration::from_secs(2))
     };
-    assert_eq!(ask(&mut net), Err(PublishError::Full { wait: Duration::from_secs(2) }));
-    net.run(100);
-    assert_eq!(net.nodes[1].bookkeeping_stats(at(net.now).moment).queries, 16);
-    net.nodes[0].cancel_query(at(net.now), ids[3]);
-    assert_eq!(net.replies_to(ids[3]), [QueryReply::Over]);
-    net.nodes[0].cancel_query(at(net.now), ids[3]);
-    assert_eq!(net.replies_to(ids[3]), []);
-    net.run(100);
-    assert_eq!(net.nodes[1].bookkeeping_stats(at(net.now).moment).queries, 15);
-    assert!(ask(&mut net).is_ok());
-    let long = Value::from([0; Value::MAX_LEN]);
-    let refused = net.nodes[0].query(at(net.now), &topic(), long, Duration::from_secs(2));
-    assert!(matches!(refused, Err(PublishError::TooLong { .. })), "{refused:?}");
-    net.nodes[0].leave(at(net.now));
-    assert_eq!(std::iter::from_fn(|| net.nodes[0].poll_reply()).count(), 16);
-    assert_eq!(ask(&mut net), Err(WriteError::Leaving.into()));
+    assert_eq!(try_query(&mut network), Err(PublishError::Full { wait: Duration::from_secs(2) }));
+    network.run(100);
+    assert_eq!(network.nodes[1].bookkeeping_stats(at(network.now_millis).moment).queries, 16);
+    network.nodes[0].cancel_query(at(network.now_millis), ids[3]);
+    assert_eq!(network.drain_replies(ids[3]), [QueryReply::Over]);
+    network.nodes[0].cancel_query(at(network.now_millis), ids[3]);
+    assert_eq!(network.drain_replies(ids[3]), []);
+    network.run(100);
+    assert_eq!(network.nodes[1].bookkeeping_stats(at(network.now_millis).moment).queries, 15);
+    assert!(try_query(&mut network).is_ok());
+    let oversized_value = Value::from([0; Value::MAX_LEN]);
+    let result =
+        network.nodes[0].query(at(network.now_millis), &topic(), oversized_value, Duration::from_secs(2));
+    assert!(matches!(result, Err(PublishError::TooLong { .. })), "{result:?}");
+    network.nodes[0].leave(at(network.now_millis));
+    assert_eq!(std::iter::from_fn(|| network.nodes[0].poll_reply()).count(), 16);
+    assert_eq!(try_query(&mut network), Err(WriteError::Leaving.into()));
 }
 
-/// A question takes nothing from the keys of the user, is never saved, and needs no disk.
+/// A query does not count against the limits for ordinary keys, and does not wait for the disk.
 #[test]
-fn a_question_shows_at_once_and_is_gone_after_a_restart() {
+fn query_starts_immediately_and_is_never_saved() {
     let config = Config { durable: true, max_keys: 4, max_bytes: 100, ..Config::new("test") };
-    let mut ann = node("ann", config, 0);
+    let mut ann = start_node("ann", config, 0);
     let persist = ann.poll_persist().unwrap();
     ann.handle_persisted(at(0), persist.mark);
     ann.handle_timeout(at(0));
@@ -322,29 +373,31 @@ fn a_question_shows_at_once_and_is_gone_after_a_restart() {
     // There is no other node to wait for.
     assert_eq!(ann.poll_reply(), None);
     ann.handle_subscriber_count(at(2), id, 0);
-    let told: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
-    assert_eq!(told, [QueryReply::Subscribers { node: name("ann"), count: 0 }, QueryReply::Over]);
+    let replies: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
+    assert_eq!(replies, [QueryReply::Subscribers { node: node_name("ann"), count: 0 }, QueryReply::Over]);
 }
 
-/// A message of `from`, which has just begun to live.
-fn message(from: &str, exchange: u32, body: Body) -> Message {
-    let head = HeartbeatState { generation: Generation(LIFE), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: name(from).id(), head, max: Version(1) };
+/// Builds a message from the node `sender_name`, as it would send just after starting.
+fn message_from(sender_name: &str, exchange: u32, body: Body) -> Message {
+    let heartbeat_state =
+        HeartbeatState { generation: Generation(START_WALL_MILLIS), heartbeat: Heartbeat(1) };
+    let sender = Sender { id: node_name(sender_name).id(), head: heartbeat_state, max: Version(1) };
     Message { sender, exchange, body }
 }
 
-/// Tells `node` that there is a node `who`, with `value` under `key` for a minute.
-fn introduce(node: &mut Gossiper, now: u64, who: &str, key: &str, value: &[u8]) {
+/// Introduces the member `member_name` to `node`. The member owns `key`, whose `value` expires one minute
+/// after the start.
+fn introduce_member(node: &mut Gossiper, now_millis: u64, member_name: &str, key: &str, value: &[u8]) {
     let expires = Moment::default() + Duration::from_secs(60);
     let entry = Entry { expires, ..Entry::new(Some(Value::from(value)), Version(1)) };
     let heartbeat = Heartbeat(1);
     let age = Duration::ZERO;
     let delta = Delta {
-        owner: name(who).id(),
-        generation: Generation(LIFE),
+        owner: node_name(member_name).id(),
+        generation: Generation(START_WALL_MILLIS),
         introduction: Some(Introduction {
-            name: name(who),
-            address: address(who),
+            name: node_name(member_name),
+            address: address(member_name),
             heartbeat,
             age,
             is_unreachable: false,
@@ -355,183 +408,210 @@ fn introduce(node: &mut Gossiper, now: u64, who: &str, key: &str, value: &[u8]) 
         max: Version(1),
         entries: vec![(Key::new(key).unwrap(), entry)],
     };
-    let news = DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() };
-    tell(node, now, who, message(who, 0, Body::Ack2(news))).unwrap();
+    let batch = DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() };
+    deliver_message(node, now_millis, member_name, message_from(member_name, 0, Body::Ack2(batch))).unwrap();
 }
 
-fn tell(node: &mut Gossiper, now: u64, from: &str, message: Message) -> Result<(), RejectedMessageError> {
+fn deliver_message(
+    node: &mut Gossiper,
+    now_millis: u64,
+    sender_name: &str,
+    message: Message,
+) -> Result<(), RejectedMessageError> {
     let len = MessageCodec::new("test").encode(&message).len();
-    node.handle_message(at(now), MessageSource::Datagram { from: address(from), len }, message)
+    node.handle_message(at(now_millis), MessageSource::Datagram { from: address(sender_name), len }, message)
 }
 
-/// The messages of queries that `node` sends, with their lengths.
-fn said(node: &mut Gossiper) -> Vec<(usize, Message)> {
-    let sent = std::iter::from_fn(|| node.poll_transmit());
-    let datagrams = sent.filter_map(|sent| {
-        let Transmit::Datagram { message, .. } = sent else { return None };
+/// Drains the outgoing queue of `node`, and returns the replies and receipts in it with their encoded
+/// lengths.
+fn drain_query_messages(node: &mut Gossiper) -> Vec<(usize, Message)> {
+    let transmits = std::iter::from_fn(|| node.poll_transmit());
+    let datagrams = transmits.filter_map(|transmit| {
+        let Transmit::Datagram { message, .. } = transmit else { return None };
         Some((MessageCodec::new("test").encode(&message).len(), message))
     });
     datagrams.filter(|(_, message)| matches!(message.body, Body::Reply(_) | Body::Receipt(_))).collect()
 }
 
-/// The value of an entry with a question of this kind: to the subscribers of a topic, if that is 1.
-fn question(kind: u8) -> Vec<u8> {
+/// Encodes a query as the value of a `tidings/query/` key. Kind 1 is a query to the subscribers of a topic.
+fn encoded_query(kind: u8) -> Vec<u8> {
     [&[kind, 0, 0, 0, 0, 0, 0, 0, 9, 4], &b"news"[..], &[1], b"?"].concat()
 }
 
-/// A1: what nobody has shown to receive is small, and is sent a few times.
+/// Rule A1 of PROTOCOL.md limits what is sent to an address that has not been validated, so that replies
+/// cannot amplify traffic.
 #[test]
-fn an_address_that_is_not_proved_gets_ten_short_replies_at_most() {
-    let mut bob = node("bob", Config::new("test"), 0);
+fn unvalidated_address_gets_at_most_ten_short_replies() {
+    let mut bob = start_node("bob", Config::new("test"), 0);
     bob.handle_timeout(at(0));
-    introduce(&mut bob, 0, "eve", "tidings/query/0", &question(1));
+    introduce_member(&mut bob, 0, "eve", "tidings/query/0", &encoded_query(1));
     let id = bob.poll_query().unwrap().id;
     bob.handle_subscriber_count(at(0), id, 1_000);
     assert!((0..100).all(|nth| bob.answer_query(at(0), id, nth, Value::from([0; 9_000])) == Ok(true)));
     let too_long = bob.answer_query(at(0), id, 100, Value::from([0; Value::MAX_LEN + 1]));
     assert!(matches!(too_long, Err(PublishError::TooLong { .. })));
-    let mut first = Vec::new();
+    let mut sent_replies = Vec::new();
     for now in 0..50_000 {
         bob.handle_timeout(at(now));
-        first.extend(said(&mut bob));
+        sent_replies.extend(drain_query_messages(&mut bob));
     }
-    assert_eq!(first.len(), 10);
-    assert!(first.iter().all(|(len, _)| *len <= 80), "{first:?}");
-    // Whoever shows the number got it at that address.
-    let Body::Reply(ReplyPart { query, start, .. }) = first[0].1.body else { panic!("{first:?}") };
+    assert_eq!(sent_replies.len(), 10);
+    assert!(sent_replies.iter().all(|(len, _)| *len <= 80), "{sent_replies:?}");
+    // A receipt that echoes the random exchange number validates the address.
+    let Body::Reply(ReplyPart { query, start, .. }) = sent_replies[0].1.body else {
+        panic!("{sent_replies:?}")
+    };
     let receipt = |start| Body::Receipt(ReplyReceipt { query, start, through: 1 });
-    let number = first[0].1.exchange;
-    let forged = tell(&mut bob, 50_000, "eve", message("eve", number, receipt(!start)));
-    assert_eq!(forged, Err(RejectedMessageError::Unsolicited));
-    tell(&mut bob, 50_000, "eve", message("eve", !number, receipt(start))).unwrap();
-    assert!(said(&mut bob).is_empty());
-    tell(&mut bob, 50_000, "eve", message("eve", number, receipt(start))).unwrap();
-    assert_eq!(said(&mut bob).len(), 8);
+    let exchange = sent_replies[0].1.exchange;
+    let wrong_start_result =
+        deliver_message(&mut bob, 50_000, "eve", message_from("eve", exchange, receipt(!start)));
+    assert_eq!(wrong_start_result, Err(RejectedMessageError::Unsolicited));
+    deliver_message(&mut bob, 50_000, "eve", message_from("eve", !exchange, receipt(start))).unwrap();
+    assert!(drain_query_messages(&mut bob).is_empty());
+    deliver_message(&mut bob, 50_000, "eve", message_from("eve", exchange, receipt(start))).unwrap();
+    assert_eq!(drain_query_messages(&mut bob).len(), 8);
 }
 
 #[test]
-fn a_node_answers_a_thousand_questions_at_a_time() {
-    let mut bob = node("bob", Config::new("test"), 0);
+fn node_answers_at_most_1024_queries_at_a_time() {
+    let mut bob = start_node("bob", Config::new("test"), 0);
     bob.handle_timeout(at(0));
     for number in 0..1_030 {
-        introduce(&mut bob, number, &format!("n{number}"), "tidings/query/0", &question(1));
+        introduce_member(&mut bob, number, &format!("n{number}"), "tidings/query/0", &encoded_query(1));
     }
-    let load = bob.bookkeeping_stats(at(1_030).moment);
-    assert_eq!((load.queries, bob.drop_counts().get("query_full")), (1_024, Some(&6)));
-    let asked: BTreeSet<_> = std::iter::from_fn(|| bob.poll_query()).map(|query| query.id).collect();
-    assert_eq!(asked.len(), 1_024, "all nodes ask with the same random number");
+    let stats = bob.bookkeeping_stats(at(1_030).moment);
+    assert_eq!((stats.queries, bob.drop_counts().get("query_full")), (1_024, Some(&6)));
+    let query_ids: BTreeSet<_> = std::iter::from_fn(|| bob.poll_query()).map(|query| query.id).collect();
+    assert_eq!(query_ids.len(), 1_024, "the ids differ although all queries use the same random number");
     bob.handle_timeout(at(70_000));
     assert_eq!(bob.bookkeeping_stats(at(70_000).moment).queries, 0);
 }
 
 #[test]
-fn a_question_of_a_later_release_is_not_understood() {
-    let mut bob = node("bob", Config::new("test"), 0);
+fn query_of_an_unknown_kind_gets_a_not_understood_reply() {
+    let mut bob = start_node("bob", Config::new("test"), 0);
     bob.handle_timeout(at(0));
-    introduce(&mut bob, 0, "eve", "tidings/query/0", &question(2));
+    introduce_member(&mut bob, 0, "eve", "tidings/query/0", &encoded_query(2));
     assert_eq!(bob.poll_query(), None);
     bob.handle_timeout(at(100));
-    let said = said(&mut bob);
+    let messages = drain_query_messages(&mut bob);
     assert!(
-        matches!(&said[..], [(_, Message { body: Body::Reply(part), .. })] if part.bytes == [0]),
-        "{said:?}"
+        matches!(&messages[..], [(_, Message { body: Body::Reply(part), .. })] if part.bytes == [0]),
+        "{messages:?}"
     );
 }
 
-/// An asker whom each of `others` has told of itself, and its query.
-fn asker(others: &[&str]) -> (Gossiper, QueryId) {
-    let mut ann = node("ann", Config::new("test"), 0);
+/// Starts a node that knows the members `member_names`, and returns it with the id of a query that it has
+/// started.
+fn start_requester(member_names: &[&str]) -> (Gossiper, QueryId) {
+    let mut ann = start_node("ann", Config::new("test"), 0);
     ann.handle_timeout(at(0));
-    others.iter().for_each(|other| introduce(&mut ann, 0, other, "k", b"v"));
+    for member_name in member_names {
+        introduce_member(&mut ann, 0, member_name, "k", b"v");
+    }
     let id = ann.query(at(0), &topic(), Value::from("?"), Duration::from_secs(9)).unwrap();
     (ann, id)
 }
 
-/// Tells `ann` a part of what `from` answers. Returns up to where that is confirmed.
-fn reply(ann: &mut Gossiper, from: &str, query: QueryId, offset: usize, bytes: &[u8]) -> Option<u32> {
+/// Delivers a part of the reply of `sender_name` to `ann`. Returns the offset that her receipt confirms, or
+/// `None` if she sends no receipt.
+fn deliver_reply_part(
+    ann: &mut Gossiper,
+    sender_name: &str,
+    query: QueryId,
+    offset: usize,
+    bytes: &[u8],
+) -> Option<u32> {
     let offset = u32::try_from(offset).unwrap();
     let part = ReplyPart { query, start: 7, offset, bytes: bytes.to_vec() };
-    let _ = tell(ann, 1, from, message(from, 3, Body::Reply(part)));
-    let said = said(ann);
-    let [(_, Message { body, .. })] = &said[..] else { return None };
+    let _ = deliver_message(ann, 1, sender_name, message_from(sender_name, 3, Body::Reply(part)));
+    let messages = drain_query_messages(ann);
+    let [(_, Message { body, .. })] = &messages[..] else { return None };
     let Body::Receipt(receipt) = body else { panic!("{body:?}") };
     Some(receipt.through)
 }
 
 #[test]
-fn an_asker_takes_in_sixteen_mebibytes_and_hears_all_the_same_who_is_there() {
-    let (mut ann, id) = asker(&["bob", "cid"]);
-    assert_eq!(reply(&mut ann, "bob", id, 0, &[0xff, 0x7f]), Some(2));
-    let start = |nth: u8| if nth < 128 { vec![nth] } else { vec![nth, 1] };
-    let answer = |nth| [&start(nth)[..], &[0x80, 0x80, 0x04], &[0; Value::MAX_LEN]].concat();
+fn requester_drops_answers_over_sixteen_mebibytes_but_still_hears_other_nodes() {
+    let (mut ann, id) = start_requester(&["bob", "cid"]);
+    assert_eq!(deliver_reply_part(&mut ann, "bob", id, 0, &[0xff, 0x7f]), Some(2));
+    let encode_index = |nth: u8| if nth < 128 { vec![nth] } else { vec![nth, 1] };
+    let encode_answer = |nth| [&encode_index(nth)[..], &[0x80, 0x80, 0x04], &[0; Value::MAX_LEN]].concat();
     let mut offset = 2;
-    let left = (0..=u8::MAX).find(|&nth| {
-        let answer = answer(nth);
+    let first_dropped = (0..=u8::MAX).find(|&nth| {
+        let answer = encode_answer(nth);
         offset += answer.len();
-        reply(&mut ann, "bob", id, offset - answer.len(), &answer) == Some(u32::MAX)
+        deliver_reply_part(&mut ann, "bob", id, offset - answer.len(), &answer) == Some(u32::MAX)
     });
-    assert_eq!(left, Some(255), "all 256 have sixteen mebibytes without what is beside them");
-    assert_eq!(reply(&mut ann, "cid", id, 0, &[2, 0, 1, b'x']), Some(4));
-    let told: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
-    let [.., dropped, count, answer] = &told[..] else { panic!("{}", told.len()) };
-    assert_eq!(*dropped, QueryReply::Dropped { node: name("bob") });
-    assert_eq!(*count, QueryReply::Subscribers { node: name("cid"), count: 1 });
-    assert_eq!(*answer, QueryReply::Answer { node: name("cid"), nth: 0, value: Value::from("x") });
+    assert_eq!(first_dropped, Some(255), "256 answers and their headers exceed sixteen mebibytes");
+    assert_eq!(deliver_reply_part(&mut ann, "cid", id, 0, &[2, 0, 1, b'x']), Some(4));
+    let replies: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
+    let [.., dropped, count, answer] = &replies[..] else { panic!("{}", replies.len()) };
+    assert_eq!(*dropped, QueryReply::Dropped { node: node_name("bob") });
+    assert_eq!(*count, QueryReply::Subscribers { node: node_name("cid"), count: 1 });
+    assert_eq!(*answer, QueryReply::Answer { node: node_name("cid"), nth: 0, value: Value::from("x") });
     assert_eq!(ann.drop_counts().get("query_full"), Some(&1));
 }
 
 #[test]
-fn bytes_that_are_no_answers_end_what_a_node_says() {
-    let told = |node| QueryReply::Subscribers { node: name(node), count: 2 };
-    let answer = |nth, value: &str| QueryReply::Answer { node: name("bob"), nth, value: Value::from(value) };
-    let dropped = QueryReply::Dropped { node: name("bob") };
-    for (parts, through, expected) in [
-        (vec![(0, &[3, 1, 1, b'x'][..])], Some(4), vec![told("bob"), answer(1, "x")]),
-        (vec![(0, &[3, 1, 1]), (0, &[3, 1, 1, b'x'])], Some(4), vec![told("bob"), answer(1, "x")]),
-        (vec![(0, &[3]), (2, &[1, b'x'])], Some(1), vec![told("bob")]),
+fn malformed_reply_bytes_end_the_replies_of_that_node() {
+    let two_subscribers = |node| QueryReply::Subscribers { node: node_name(node), count: 2 };
+    let answer =
+        |nth, value: &str| QueryReply::Answer { node: node_name("bob"), nth, value: Value::from(value) };
+    let dropped = QueryReply::Dropped { node: node_name("bob") };
+    for (parts, expected_confirmed, expected) in [
+        (vec![(0, &[3, 1, 1, b'x'][..])], Some(4), vec![two_subscribers("bob"), answer(1, "x")]),
+        (vec![(0, &[3, 1, 1]), (0, &[3, 1, 1, b'x'])], Some(4), vec![two_subscribers("bob"), answer(1, "x")]),
+        (vec![(0, &[3]), (2, &[1, b'x'])], Some(1), vec![two_subscribers("bob")]),
         (vec![(0, &[3, 2, 0])], Some(u32::MAX), vec![dropped.clone()]),
         (
             vec![(0, &[3, 1, 0]), (3, &[1, 0])],
             Some(u32::MAX),
-            vec![told("bob"), answer(1, ""), dropped.clone()],
+            vec![two_subscribers("bob"), answer(1, ""), dropped.clone()],
         ),
-        (vec![(0, &[3]), (1, &[0, 0x81, 0x80, 4])], Some(u32::MAX), vec![told("bob"), dropped]),
-        (vec![(0, &[0, 9, 9])], Some(u32::MAX), vec![QueryReply::NotUnderstood { node: name("bob") }]),
+        (vec![(0, &[3]), (1, &[0, 0x81, 0x80, 4])], Some(u32::MAX), vec![two_subscribers("bob"), dropped]),
+        (vec![(0, &[0, 9, 9])], Some(u32::MAX), vec![QueryReply::NotUnderstood { node: node_name("bob") }]),
     ] {
-        let (mut ann, id) = asker(&["bob", "cid"]);
-        let last = parts.iter().map(|(offset, bytes)| reply(&mut ann, "bob", id, *offset, bytes)).last();
-        assert_eq!(last, Some(through), "{parts:?}");
-        let told: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
-        assert_eq!(told, expected, "{parts:?}");
+        let (mut ann, id) = start_requester(&["bob", "cid"]);
+        let mut last_confirmed = None;
+        for (offset, bytes) in &parts {
+            last_confirmed = Some(deliver_reply_part(&mut ann, "bob", id, *offset, bytes));
+        }
+        assert_eq!(last_confirmed, Some(expected_confirmed), "{parts:?}");
+        let replies: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
+        assert_eq!(replies, expected, "{parts:?}");
     }
-    let (mut ann, id) = asker(&["bob"]);
-    assert_eq!(reply(&mut ann, "eve", id, 0, &[1]), None, "nobody knows eve");
-    assert_eq!(reply(&mut ann, "bob", QueryId(id.0 ^ 1), 0, &[1]), None);
+    let (mut ann, id) = start_requester(&["bob"]);
+    assert_eq!(deliver_reply_part(&mut ann, "eve", id, 0, &[1]), None, "eve is not a member");
+    assert_eq!(deliver_reply_part(&mut ann, "bob", QueryId(id.0 ^ 1), 0, &[1]), None);
 }
 
-/// A node that missed a write and a node that is gone show in the views of all.
+/// The node cid has missed a write and dan has crashed. Every view lists dan as unreachable, and cid's view
+/// shows that it is behind.
 #[test]
-fn each_node_says_what_it_lacks_and_whom_it_does_not_take_for_live() {
-    let mut net = Net::new(&["ann", "bob", "cid", "dan"], 3);
-    let dan = net.nodes.pop().unwrap();
-    net.run(20_000);
-    let cid = net.nodes.pop().unwrap();
-    net.nodes[1].set(at(net.now), [(Key::new("color").unwrap(), Value::from("green"))]).unwrap();
-    net.run(200);
-    net.nodes.push(cid);
-    let now = at(net.now);
-    let id = net.nodes[0].query_views(now, Duration::from_secs(3)).unwrap();
-    net.drain(0);
-    net.run(3_000);
+fn view_query_reports_each_nodes_missing_updates_and_non_live_members() {
+    let mut network = TestNetwork::new(&["ann", "bob", "cid", "dan"], 3);
+    let dan = network.nodes.pop().unwrap();
+    network.run(20_000);
+    let cid = network.nodes.pop().unwrap();
+    network.nodes[1]
+        .set(at(network.now_millis), [(Key::new("color").unwrap(), Value::from("green"))])
+        .unwrap();
+    network.run(200);
+    network.nodes.push(cid);
+    let now = at(network.now_millis);
+    let id = network.nodes[0].query_views(now, Duration::from_secs(3)).unwrap();
+    network.drain(0);
+    network.run(3_000);
     let mut views = BTreeMap::new();
-    for reply in net.replies_to(id) {
+    for reply in network.drain_replies(id) {
         if let QueryReply::View(view) = reply {
             assert_eq!(view.not_live, BTreeMap::from([(dan.name().clone(), MemberState::Unreachable)]));
             views.insert(view.node.to_string(), (view.agrees, view.behind));
         }
     }
-    let nothing = (true, BTreeMap::new());
-    let cid = (false, BTreeMap::from([(name("bob"), 1)]));
-    let expected = [("ann", nothing.clone()), ("bob", nothing), ("cid", cid)];
+    let up_to_date = (true, BTreeMap::new());
+    let behind_bob = (false, BTreeMap::from([(node_name("bob"), 1)]));
+    let expected = [("ann", up_to_date.clone()), ("bob", up_to_date), ("cid", behind_bob)];
     assert_eq!(views, BTreeMap::from(expected.map(|(node, view)| (node.to_owned(), view))));
 }

@@ -1,4 +1,7 @@
-//! X3: whoever hears again what was said before, in any order, is none the wiser.
+//! Tests that replayed messages are harmless.
+//!
+//! The test records every datagram of a small cluster and later delivers them all again, in random order and
+//! to every node. No replica may change, and no event may be emitted.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,7 +13,7 @@ use tidings_core::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const COUNT: usize = 4;
+const NODE_COUNT: usize = 4;
 
 fn at(seconds: u32) -> Time {
     let moment = Moment::default() + seconds * SECOND;
@@ -18,117 +21,138 @@ fn at(seconds: u32) -> Time {
 }
 
 fn address(number: usize) -> SocketAddr {
-    let [.., last] = number.to_be_bytes();
-    SocketAddr::from(([10, 0, 0, last], 7_000))
+    let [.., last_byte] = number.to_be_bytes();
+    SocketAddr::from(([10, 0, 0, last_byte], 7_000))
 }
 
-fn start(number: usize, saved: Option<SavedState>, seconds: u32) -> Gossiper {
+fn start_node(number: usize, saved: Option<SavedState>, seconds: u32) -> Gossiper {
     let name = NodeName::new(&format!("node-{number}")).unwrap();
-    let me = Identity { name, address: address(number), saved };
+    let identity = Identity { name, address: address(number), saved };
     let config = Config { grace: 5 * SECOND, ..Config::new("test") };
-    let mut node = Gossiper::new(config, me, number as u64, at(seconds)).unwrap();
+    let mut node = Gossiper::new(config, identity, number as u64, at(seconds)).unwrap();
     node.handle_seeds(at(seconds), vec![address(0), address(1)]);
     node
 }
 
-/// What goes over a network that loses nothing, and all that ever did.
-struct World {
+/// A cluster on a lossless network that records every datagram.
+struct RecordingNetwork {
     nodes: Vec<Gossiper>,
-    seal: MessageCodec,
-    seconds: u32,
-    said: Vec<(usize, usize, Vec<u8>)>,
+    codec: MessageCodec,
+    elapsed_seconds: u32,
+    /// The sender's index, the receiver's index and the bytes of each datagram delivered so far.
+    recorded: Vec<(usize, usize, Vec<u8>)>,
 }
 
-impl World {
-    /// A second passes.
-    fn pass(&mut self) {
-        self.seconds += 1;
-        let now = at(self.seconds);
-        for number in 0..COUNT {
+impl RecordingNetwork {
+    /// Advances the clock by one second, fires each node's timers and delivers the resulting datagrams.
+    fn advance_one_second(&mut self) {
+        self.elapsed_seconds += 1;
+        let now = at(self.elapsed_seconds);
+        for number in 0..NODE_COUNT {
             self.nodes[number].handle_timeout(now);
-            self.deliver(now);
+            self.deliver_all(now);
         }
     }
 
-    fn deliver(&mut self, now: Time) {
-        let mut under_way: VecDeque<_> = self.drain();
-        while let Some((from, to, bytes)) = under_way.pop_front() {
-            self.hear(now, from, to, &bytes);
-            self.said.push((from, to, bytes));
-            under_way.extend(self.drain());
+    fn deliver_all(&mut self, now: Time) {
+        let mut in_flight: VecDeque<_> = self.drain_datagrams();
+        while let Some((from, to, bytes)) = in_flight.pop_front() {
+            self.deliver(now, from, to, &bytes);
+            self.recorded.push((from, to, bytes));
+            in_flight.extend(self.drain_datagrams());
         }
     }
 
-    fn hear(&mut self, now: Time, from: usize, to: usize, bytes: &[u8]) {
-        let peer = MessageSource::Datagram { from: address(from), len: bytes.len() };
-        // Some are refused: they answer nothing any more.
-        let _ = self.nodes[to].handle_message(now, peer, self.seal.decode(bytes).unwrap());
+    fn deliver(&mut self, now: Time, from: usize, to: usize, bytes: &[u8]) {
+        let source = MessageSource::Datagram { from: address(from), len: bytes.len() };
+        // A replayed response may be rejected, because its exchange is over.
+        let _ = self.nodes[to].handle_message(now, source, self.codec.decode(bytes).unwrap());
     }
 
-    /// All that the nodes have to say: from whom, to whom, what.
-    fn drain(&mut self) -> VecDeque<(usize, usize, Vec<u8>)> {
-        let mut all = VecDeque::new();
-        for from in 0..COUNT {
+    /// Drains the outgoing datagrams of all nodes, each with the indices of its sender and its receiver.
+    fn drain_datagrams(&mut self) -> VecDeque<(usize, usize, Vec<u8>)> {
+        let mut datagrams = VecDeque::new();
+        for from in 0..NODE_COUNT {
             while let Some(transmit) = self.nodes[from].poll_transmit() {
                 let Transmit::Datagram { to, message } = transmit else { continue };
-                let to = (0..COUNT).find(|number| address(*number) == to).filter(|to| *to != from);
-                all.extend(to.map(|to| (from, to, self.seal.encode(&message))));
+                let receiver = (0..NODE_COUNT).find(|number| address(*number) == to);
+                if let Some(receiver) = receiver
+                    && receiver != from
+                {
+                    datagrams.push_back((from, receiver, self.codec.encode(&message)));
+                }
             }
         }
-        all
+        datagrams
     }
 
-    /// All that each node holds of each.
-    fn held(&self) -> Vec<Vec<Replica>> {
-        let of =
+    /// Returns, for each node, its replicas of all the nodes that it knows.
+    fn replicas_by_node(&self) -> Vec<Vec<Replica>> {
+        let replicas_at =
             |node: &Gossiper| node.node_ids().iter().filter_map(|&id| node.replica(id).cloned()).collect();
-        self.nodes.iter().map(of).collect()
+        self.nodes.iter().map(replicas_at).collect()
     }
 
-    fn events(&mut self) -> Vec<String> {
-        let told = |node: &mut Gossiper| std::iter::from_fn(|| node.poll_event()).collect::<Vec<_>>();
-        self.nodes.iter_mut().flat_map(told).map(|event| format!("{} {:?}", event.node, event.kind)).collect()
+    fn drain_events(&mut self) -> Vec<String> {
+        let drain_node_events =
+            |node: &mut Gossiper| std::iter::from_fn(|| node.poll_event()).collect::<Vec<_>>();
+        self.nodes
+            .iter_mut()
+            .flat_map(drain_node_events)
+            .map(|event| format!("{} {:?}", event.node, event.kind))
+            .collect()
     }
 }
 
 #[test]
-fn x3_all_that_was_ever_said_changes_nothing_when_it_is_said_again() {
-    let nodes = (0..COUNT).map(|number| start(number, None, 0)).collect();
-    let mut world = World { nodes, seal: MessageCodec::new("test"), seconds: 0, said: Vec::new() };
-    let key = |key: u32| Key::new(&format!("key-{}", key % 5)).unwrap();
+fn replaying_all_recorded_messages_changes_nothing() {
+    let nodes = (0..NODE_COUNT).map(|number| start_node(number, None, 0)).collect();
+    let mut network = RecordingNetwork {
+        nodes,
+        codec: MessageCodec::new("test"),
+        elapsed_seconds: 0,
+        recorded: Vec::new(),
+    };
+    let key = |number: u32| Key::new(&format!("key-{}", number % 5)).unwrap();
     for turn in 0..60 {
-        let writer = &mut world.nodes[turn as usize % COUNT];
+        let writer = &mut network.nodes[turn as usize % NODE_COUNT];
         let lifetime = if turn % 7 == 0 { Lifetime::ttl(3 * SECOND) } else { Lifetime::default() };
-        let now = at(world.seconds);
+        let now = at(network.elapsed_seconds);
         writer.set_with_lifetime(now, [(key(turn), Value::from(turn.to_string()))], lifetime).unwrap();
-        // Which it may not have.
+        // The writer may not have this key, so the result is ignored.
         let _ = writer.delete(now, key(turn * 3));
-        world.pass();
+        network.advance_one_second();
         if turn == 30 {
-            // The next life begins with nothing of this one.
-            world.nodes[2] = start(2, None, world.seconds);
+            // The new incarnation starts without any saved state.
+            network.nodes[2] = start_node(2, None, network.elapsed_seconds);
         }
     }
-    (0..40).for_each(|_| world.pass());
-    let held = world.held();
-    assert!(held.iter().all(|of_one| *of_one == held[0]), "all are equal");
-    assert!(!world.events().is_empty());
+    for _ in 0..40 {
+        network.advance_one_second();
+    }
+    let converged_replicas = network.replicas_by_node();
+    assert!(
+        converged_replicas.iter().all(|replicas| *replicas == converged_replicas[0]),
+        "the nodes have converged"
+    );
+    assert!(!network.drain_events().is_empty());
     let mut rng = Rng::new(3);
-    let mut said = std::mem::take(&mut world.said);
-    assert!(said.len() > 1_000, "{}", said.len());
+    let mut recorded = std::mem::take(&mut network.recorded);
+    assert!(recorded.len() > 1_000, "{}", recorded.len());
     for _ in 0..3 {
-        rng.shuffle(&mut said);
-        for (turn, (from, _, bytes)) in said.iter().enumerate() {
-            // What is asked is heard within a budget: some in each interval.
+        rng.shuffle(&mut recorded);
+        for (turn, (from, _, bytes)) in recorded.iter().enumerate() {
+            // Incoming requests are rate-limited per interval, so time must pass for the replayed ones to be
+            // handled.
             if turn % 20 == 0 {
-                world.seconds += 1;
+                network.elapsed_seconds += 1;
             }
-            for to in (0..COUNT).filter(|to| to != from) {
-                world.hear(at(world.seconds), *from, to, bytes);
+            for to in (0..NODE_COUNT).filter(|to| to != from) {
+                network.deliver(at(network.elapsed_seconds), *from, to, bytes);
             }
-            world.drain();
+            network.drain_datagrams();
         }
-        assert_eq!(world.held(), held);
-        assert_eq!(world.events(), [""; 0]);
+        assert_eq!(network.replicas_by_node(), converged_replicas);
+        assert_eq!(network.drain_events(), [""; 0]);
     }
 }

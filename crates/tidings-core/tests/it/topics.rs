@@ -1,4 +1,6 @@
-//! Topics, between cores that are driven by hand.
+//! Tests publishing to topics and reading from them: order, resuming, retention and gaps.
+//!
+//! The tests pass datagrams between the nodes by hand, without loss or delay.
 
 use std::time::Duration;
 
@@ -7,14 +9,14 @@ use tidings_core::{
     Time, Topic, TopicReader, Transmit, Value, WallClock,
 };
 
-const LIFE: u64 = 1_800_000_000_000;
+const START_WALL_MILLIS: u64 = 1_800_000_000_000;
 
 fn at(millis: u64) -> Time {
     let moment = Moment::default() + Duration::from_millis(millis);
-    Time { moment, wall: WallClock(LIFE + millis) }
+    Time { moment, wall: WallClock(START_WALL_MILLIS + millis) }
 }
 
-fn node(name: &str, saved: Option<tidings_core::SavedState>, config: Config, now: Time) -> Gossiper {
+fn start_node(name: &str, saved: Option<tidings_core::SavedState>, config: Config, now: Time) -> Gossiper {
     let address = ([10, 0, 0, name.as_bytes()[0]], 1).into();
     Gossiper::new(config, Identity { name: NodeName::new(name).unwrap(), address, saved }, 7, now).unwrap()
 }
@@ -23,40 +25,49 @@ fn config() -> Config {
     Config { retention: Duration::from_secs(10), topic_keys: 8, ..Config::new("test") }
 }
 
-/// Lets both nodes talk until neither has anything to say.
-fn talk(now: Time, nodes: &mut [Gossiper]) {
-    let seal = MessageCodec::new("test");
-    nodes.iter_mut().for_each(|node| node.handle_timeout(now));
-    while let Some((from, sent)) =
+/// Fires the timers of all `nodes`, and delivers their datagrams until none is left.
+fn exchange_until_quiet(now: Time, nodes: &mut [Gossiper]) {
+    let codec = MessageCodec::new("test");
+    for node in nodes.iter_mut() {
+        node.handle_timeout(now);
+    }
+    while let Some((from, transmit)) =
         nodes.iter_mut().find_map(|node| Some((node.address(), node.poll_transmit()?)))
     {
-        let Transmit::Datagram { to, message } = sent else { continue };
+        let Transmit::Datagram { to, message } = transmit else { continue };
         let Some(receiver) = nodes.iter_mut().find(|node| node.address() == to) else { continue };
-        let len = seal.encode(&message).len();
+        let len = codec.encode(&message).len();
         let _ = receiver.handle_message(now, MessageSource::Datagram { from, len }, message);
     }
 }
 
-/// Lets both nodes run from one time to another.
-fn run(nodes: &mut [Gossiper], from: u64, until: u64) {
-    (from..until).step_by(10).for_each(|millis| talk(at(millis), nodes));
+/// Runs `nodes` from `start_millis` to `end_millis`, in steps of ten milliseconds.
+fn run_nodes(nodes: &mut [Gossiper], start_millis: u64, end_millis: u64) {
+    for millis in (start_millis..end_millis).step_by(10) {
+        exchange_until_quiet(at(millis), nodes);
+    }
 }
 
-/// What a reader gets, as text: the content of messages, and how many are missing.
-fn read(node: &Gossiper, reader: &mut TopicReader, publisher: &Gossiper, now: u64) -> String {
-    let text = |delivery: &Delivery| match delivery {
+/// Reads the new messages of `publisher` at `node`, and joins their values with spaces. A gap appears as `-N`
+/// if N messages were missed, or as `-?` if their number is unknown.
+fn read_as_text(node: &Gossiper, reader: &mut TopicReader, publisher: &Gossiper, now_millis: u64) -> String {
+    let format_delivery = |delivery: &Delivery| match delivery {
         Delivery::Message(message) => message.value.to_string(),
         Delivery::Gap(Gap { missed: Some(missed), .. }) => format!("-{missed}"),
         Delivery::Gap(_) => "-?".to_owned(),
         _ => unreachable!("there are two kinds"),
     };
-    let id = publisher.name().id();
-    node.read_topic(at(now), reader, id).iter().map(text).collect::<Vec<_>>().join(" ")
+    let publisher_id = publisher.name().id();
+    node.read_topic(at(now_millis), reader, publisher_id)
+        .iter()
+        .map(format_delivery)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
-fn publish(node: &mut Gossiper, now: u64, texts: &[&str]) {
+fn publish(node: &mut Gossiper, now_millis: u64, texts: &[&str]) {
     for text in texts {
-        node.publish(at(now), &topic(), Value::from(text)).unwrap();
+        node.publish(at(now_millis), &topic(), Value::from(text)).unwrap();
     }
 }
 
@@ -64,171 +75,189 @@ fn topic() -> Topic {
     Topic::new("news").unwrap()
 }
 
-fn pair() -> [Gossiper; 2] {
-    let mut nodes = ["ann", "bob"].map(|name| node(name, None, config(), at(0)));
-    let ann = nodes[0].address();
-    nodes[1].handle_seeds(at(0), vec![ann]);
-    run(&mut nodes, 0, 5_000);
+fn joined_pair() -> [Gossiper; 2] {
+    let mut nodes = ["ann", "bob"].map(|name| start_node(name, None, config(), at(0)));
+    let ann_address = nodes[0].address();
+    nodes[1].handle_seeds(at(0), vec![ann_address]);
+    run_nodes(&mut nodes, 0, 5_000);
     nodes
 }
 
 #[test]
-fn each_message_comes_once_and_in_order() {
-    let mut nodes = pair();
+fn reader_receives_each_message_once_and_in_order() {
+    let mut nodes = joined_pair();
     publish(&mut nodes[0], 5_000, &["old"]);
-    run(&mut nodes, 5_000, 6_000);
-    let mut new = nodes[1].topic_reader(at(6_000), topic(), Duration::ZERO);
-    let mut since = nodes[1].topic_reader(at(6_000), topic(), Duration::from_secs(60));
+    run_nodes(&mut nodes, 5_000, 6_000);
+    let mut new_reader = nodes[1].topic_reader(at(6_000), topic(), Duration::ZERO);
+    let mut backdated_reader = nodes[1].topic_reader(at(6_000), topic(), Duration::from_secs(60));
     publish(&mut nodes[0], 6_000, &["a", "b", "c"]);
-    run(&mut nodes, 6_000, 7_000);
+    run_nodes(&mut nodes, 6_000, 7_000);
     publish(&mut nodes[0], 7_000, &["d"]);
-    run(&mut nodes, 7_000, 8_000);
-    assert_eq!(read(&nodes[1], &mut new, &nodes[0], 8_000), "a b c d");
-    assert_eq!(read(&nodes[1], &mut new, &nodes[0], 8_000), "");
-    assert_eq!(read(&nodes[1], &mut since, &nodes[0], 8_000), "old a b c d");
-    let mut own = nodes[0].topic_reader(at(8_000), topic(), Duration::ZERO);
+    run_nodes(&mut nodes, 7_000, 8_000);
+    assert_eq!(read_as_text(&nodes[1], &mut new_reader, &nodes[0], 8_000), "a b c d");
+    assert_eq!(read_as_text(&nodes[1], &mut new_reader, &nodes[0], 8_000), "");
+    assert_eq!(read_as_text(&nodes[1], &mut backdated_reader, &nodes[0], 8_000), "old a b c d");
+    let mut publisher_reader = nodes[0].topic_reader(at(8_000), topic(), Duration::ZERO);
     publish(&mut nodes[0], 8_000, &["e"]);
-    assert_eq!(read(&nodes[0], &mut own, &nodes[0], 8_000), "e");
+    assert_eq!(read_as_text(&nodes[0], &mut publisher_reader, &nodes[0], 8_000), "e");
 }
 
 #[test]
-fn a_reader_that_goes_on_elsewhere_gets_the_rest() {
-    let mut nodes = pair();
+fn reader_can_resume_from_its_position_on_another_node() {
+    let mut nodes = joined_pair();
     let mut reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
     publish(&mut nodes[0], 5_000, &["a", "b"]);
-    run(&mut nodes, 5_000, 6_000);
-    assert_eq!(read(&nodes[1], &mut reader, &nodes[0], 6_000), "a b");
+    run_nodes(&mut nodes, 5_000, 6_000);
+    assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 6_000), "a b");
     let position = reader.position(at(6_000).wall);
     publish(&mut nodes[0], 6_000, &["c"]);
     publish(&mut nodes[1], 6_000, &["first"]);
-    run(&mut nodes, 6_000, 7_000);
-    let mut other = nodes[0].resume_topic_reader(at(7_000), topic(), &position).unwrap();
-    assert_eq!(read(&nodes[0], &mut other, &nodes[0], 7_000), "c");
-    assert_eq!(read(&nodes[0], &mut other, &nodes[1], 7_000), "first");
+    run_nodes(&mut nodes, 6_000, 7_000);
+    let mut resumed_reader = nodes[0].resume_topic_reader(at(7_000), topic(), &position).unwrap();
+    assert_eq!(read_as_text(&nodes[0], &mut resumed_reader, &nodes[0], 7_000), "c");
+    assert_eq!(read_as_text(&nodes[0], &mut resumed_reader, &nodes[1], 7_000), "first");
     assert!(nodes[0].resume_topic_reader(at(7_000), topic(), &position[..9]).is_err());
 }
 
 #[test]
-fn a_reader_that_cannot_know_how_long_it_was_away_is_told_of_a_gap() {
-    let gap = |left: u64, back: u64| {
-        let mut nodes = pair();
+fn resumed_reader_gets_a_gap_if_messages_may_have_expired() {
+    let read_after_resume = |stopped_wall_millis: u64, resumed_wall_millis: u64| {
+        let mut nodes = joined_pair();
         let reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
-        let position = reader.position(WallClock(left));
+        let position = reader.position(WallClock(stopped_wall_millis));
         publish(&mut nodes[0], 5_000, &["a"]);
         publish(&mut nodes[0], 30_000, &["b"]);
-        run(&mut nodes, 30_000, 31_000);
-        let now = Time { wall: WallClock(back), ..at(31_000) };
-        let mut late = nodes[1].resume_topic_reader(now, topic(), &position).unwrap();
-        read(&nodes[1], &mut late, &nodes[0], 31_000)
+        run_nodes(&mut nodes, 30_000, 31_000);
+        let now = Time { wall: WallClock(resumed_wall_millis), ..at(31_000) };
+        let mut resumed_reader = nodes[1].resume_topic_reader(now, topic(), &position).unwrap();
+        read_as_text(&nodes[1], &mut resumed_reader, &nodes[0], 31_000)
     };
-    let wall = |millis| at(millis).wall.0;
-    assert_eq!(gap(wall(5_000), wall(31_000)), "-? b", "away for longer than messages are kept");
-    assert_eq!(gap(wall(5_000), wall(31_000) - 3_600_000), "-? b", "the clock went back while it was away");
-    assert_eq!(gap(wall(5_000) - 3_600_000, wall(31_000) - 3_600_000), "-? b", "and while it read");
-    assert_eq!(gap(wall(5_010), wall(5_000)), "b", "clocks of two nodes differ a little");
+    let wall_millis = |millis| at(millis).wall.0;
+    assert_eq!(
+        read_after_resume(wall_millis(5_000), wall_millis(31_000)),
+        "-? b",
+        "away for longer than messages are kept"
+    );
+    assert_eq!(
+        read_after_resume(wall_millis(5_000), wall_millis(31_000) - 3_600_000),
+        "-? b",
+        "the clock went back while it was away"
+    );
+    assert_eq!(
+        read_after_resume(wall_millis(5_000) - 3_600_000, wall_millis(31_000) - 3_600_000),
+        "-? b",
+        "the clock went back before the reader stopped"
+    );
+    assert_eq!(
+        read_after_resume(wall_millis(5_010), wall_millis(5_000)),
+        "b",
+        "clocks of two nodes differ a little"
+    );
 }
 
 #[test]
-fn what_is_young_is_never_overwritten_and_what_a_late_reader_misses_is_counted() {
-    let mut nodes = pair();
+fn retained_messages_are_never_overwritten_and_missed_ones_are_counted() {
+    let mut nodes = joined_pair();
     let mut reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
-    let seven = ["a", "b", "c", "d", "e", "f", "g"];
-    publish(&mut nodes[0], 5_000, &seven);
-    let refused = nodes[0].publish(at(9_000), &topic(), Value::from("h"));
-    assert_eq!(refused, Err(PublishError::Full { wait: Duration::from_secs(6) }));
+    let seven_messages = ["a", "b", "c", "d", "e", "f", "g"];
+    publish(&mut nodes[0], 5_000, &seven_messages);
+    let result = nodes[0].publish(at(9_000), &topic(), Value::from("h"));
+    assert_eq!(result, Err(PublishError::Full { wait: Duration::from_secs(6) }));
     publish(&mut nodes[0], 15_000, &["h"]);
-    run(&mut nodes, 15_000, 16_000);
-    // Slots that are free again are used again: nothing is kept of the first message, and its slot has the last one.
-    assert_eq!(read(&nodes[1], &mut reader, &nodes[0], 16_000), "-1 b c d e f g h");
+    run_nodes(&mut nodes, 15_000, 16_000);
+    // Slots are reused after the retention time, so the last message has overwritten the first.
+    assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 16_000), "-1 b c d e f g h");
     publish(&mut nodes[0], 16_000, &["i"]);
-    run(&mut nodes, 16_000, 17_000);
-    assert_eq!(read(&nodes[1], &mut reader, &nodes[0], 17_000), "i");
+    run_nodes(&mut nodes, 16_000, 17_000);
+    assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 17_000), "i");
     publish(&mut nodes[0], 30_000, &["j"]);
-    run(&mut nodes, 43_000, 44_000);
+    run_nodes(&mut nodes, 43_000, 44_000);
     assert_eq!(
-        read(&nodes[1], &mut reader, &nodes[0], 44_000),
+        read_as_text(&nodes[1], &mut reader, &nodes[0], 44_000),
         "-1",
         "the message expired before it was read"
     );
 }
 
-/// What a disk has of `node`.
-fn saved(node: &mut Gossiper, now: u64) -> tidings_core::SavedState {
-    let persist = node.poll_persist().expect("there is something to save");
-    node.handle_persisted(at(now), persist.mark);
+/// Reports the pending save of `node` as successful, and returns the saved state.
+fn complete_save(node: &mut Gossiper, now_millis: u64) -> tidings_core::SavedState {
+    let persist = node.poll_persist().expect("a save is pending");
+    node.handle_persisted(at(now_millis), persist.mark);
     persist.saved
 }
 
 #[test]
-fn a_life_that_ended_well_leaves_no_gap_and_a_crash_leaves_one() {
-    let durable = || Config { durable: true, ..config() };
+fn publisher_crash_causes_a_gap_but_a_clean_restart_does_not() {
+    let durable_config = || Config { durable: true, ..config() };
     for (leaves, expected) in [(true, ""), (false, "-?")] {
-        let mut nodes = pair();
+        let mut nodes = joined_pair();
         let [ann, bob] = &mut nodes;
         let ann_address = ann.address();
-        *ann = node("ann", None, durable(), at(5_000));
-        saved(ann, 5_000);
+        *ann = start_node("ann", None, durable_config(), at(5_000));
+        complete_save(ann, 5_000);
         bob.handle_seeds(at(5_000), vec![ann_address]);
-        run(&mut nodes, 5_000, 8_000);
+        run_nodes(&mut nodes, 5_000, 8_000);
         let mut reader = nodes[1].topic_reader(at(8_000), topic(), Duration::ZERO);
         publish(&mut nodes[0], 8_000, &["a", "b"]);
-        run(&mut nodes, 8_000, 9_000);
-        assert_eq!(read(&nodes[1], &mut reader, &nodes[0], 9_000), "a b");
+        run_nodes(&mut nodes, 8_000, 9_000);
+        assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 9_000), "a b");
         nodes[0].set(at(9_000), [(tidings_core::Key::new("k").unwrap(), Value::from("v"))]).unwrap();
         if leaves {
             nodes[0].leave(at(9_000));
         }
-        let disk = saved(&mut nodes[0], 9_000);
-        run(&mut nodes, 9_000, 10_000);
-        nodes[0] = node("ann", Some(disk), durable(), at(12_000));
-        saved(&mut nodes[0], 12_000);
+        let saved_state = complete_save(&mut nodes[0], 9_000);
+        run_nodes(&mut nodes, 9_000, 10_000);
+        nodes[0] = start_node("ann", Some(saved_state), durable_config(), at(12_000));
+        complete_save(&mut nodes[0], 12_000);
         let bob_address = nodes[1].address();
         nodes[0].handle_seeds(at(12_000), vec![bob_address]);
-        run(&mut nodes, 12_000, 15_000);
+        run_nodes(&mut nodes, 12_000, 15_000);
         assert_eq!(
-            read(&nodes[1], &mut reader, &nodes[0], 15_000),
+            read_as_text(&nodes[1], &mut reader, &nodes[0], 15_000),
             expected,
             "before anything new is published"
         );
         publish(&mut nodes[0], 15_000, &["c"]);
-        run(&mut nodes, 15_000, 16_000);
-        assert_eq!(read(&nodes[1], &mut reader, &nodes[0], 16_000), "c");
+        run_nodes(&mut nodes, 15_000, 16_000);
+        assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 16_000), "c");
     }
 }
 
 #[test]
-fn every_crash_that_a_reader_slept_through_leaves_its_own_gap() {
-    let durable = || Config { durable: true, ..config() };
-    let mut ann = node("ann", None, durable(), at(0));
-    saved(&mut ann, 0);
+fn each_publisher_crash_between_two_reads_causes_its_own_gap() {
+    let durable_config = || Config { durable: true, ..config() };
+    let mut ann = start_node("ann", None, durable_config(), at(0));
+    complete_save(&mut ann, 0);
     let mut reader = ann.topic_reader(at(0), topic(), Duration::ZERO);
     publish(&mut ann, 0, &["a"]);
-    assert_eq!(read(&ann, &mut reader, &ann, 0), "a");
-    for (now, kept) in [(1_000, "b"), (2_000, "c")] {
-        // A write saves the messages before it. The one after it is lost in the crash.
-        publish(&mut ann, now, &[kept]);
-        ann.set(at(now), [(tidings_core::Key::new("k").unwrap(), Value::from(kept))]).unwrap();
-        let disk = saved(&mut ann, now);
-        publish(&mut ann, now, &["lost"]);
-        ann = node("ann", Some(disk), durable(), at(now + 500));
-        saved(&mut ann, now + 500);
+    assert_eq!(read_as_text(&ann, &mut reader, &ann, 0), "a");
+    for (now_millis, saved_text) in [(1_000, "b"), (2_000, "c")] {
+        // Writing a key also saves the messages published before it. The message published afterwards is lost
+        // in the crash.
+        publish(&mut ann, now_millis, &[saved_text]);
+        ann.set(at(now_millis), [(tidings_core::Key::new("k").unwrap(), Value::from(saved_text))]).unwrap();
+        let saved_state = complete_save(&mut ann, now_millis);
+        publish(&mut ann, now_millis, &["lost"]);
+        ann = start_node("ann", Some(saved_state), durable_config(), at(now_millis + 500));
+        complete_save(&mut ann, now_millis + 500);
     }
     publish(&mut ann, 3_000, &["d"]);
-    assert_eq!(read(&ann, &mut reader, &ann, 3_000), "b -? c -? d");
+    assert_eq!(read_as_text(&ann, &mut reader, &ann, 3_000), "b -? c -? d");
 }
 
 #[test]
-fn topics_take_no_room_from_keys_and_make_room_for_each_other() {
-    let mut ann = node("ann", None, Config { max_keys: 20, ..config() }, at(0));
-    for count in 0..100 {
-        let topic = Topic::new(&format!("t{count}")).unwrap();
-        ann.publish(at(20_000 * count), &topic, Value::from("x")).unwrap();
+fn topics_reuse_each_others_slots_and_do_not_count_against_the_key_limit() {
+    let mut ann = start_node("ann", None, Config { max_keys: 20, ..config() }, at(0));
+    for number in 0..100 {
+        let topic = Topic::new(&format!("t{number}")).unwrap();
+        ann.publish(at(20_000 * number), &topic, Value::from("x")).unwrap();
     }
-    for count in 0..20 {
-        let key = tidings_core::Key::new(&format!("k{count}")).unwrap();
+    for number in 0..20 {
+        let key = tidings_core::Key::new(&format!("k{number}")).unwrap();
         ann.set(at(2_000_000), [(key, Value::from("v"))]).unwrap();
     }
     assert!(ann.set(at(2_000_000), [(tidings_core::Key::new("more").unwrap(), Value::from("v"))]).is_err());
-    let most = ann.replica(ann.name().id()).unwrap().entries().filter(|(_, entry)| entry.value.is_some());
-    assert!(most.count() <= 28);
+    let live_entries =
+        ann.replica(ann.name().id()).unwrap().entries().filter(|(_, entry)| entry.value.is_some());
+    assert!(live_entries.count() <= 28);
 }

@@ -1,4 +1,7 @@
-//! Every message survives the wire, nothing else is one, and no message is larger than allowed.
+//! Property tests of the wire format, for datagrams and streams.
+//!
+//! Every message round-trips, corrupted bytes are rejected, and no datagram exceeds the configured size. The
+//! functions at the top of the file are proptest strategies that generate each kind of message.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,60 +14,65 @@ use tidings_core::wire::{FrameDecoder, WireError, decode_bare, encode_bare, fram
 use tidings_core::{
     Ack, Body, CheckResponse, CompactDuration, Config, Cookie, DeathCertificate, Delta, DeltaBatch,
     DeltaSpan, DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces,
-    Generation, GenerationRefusal, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, Identity, Instance,
+    Generation, GenerationRefusal, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, Identity,
     Introduction, JoinStatus, Key, Message, MessageCodec, MessageSource, Mode, Moment, NameHolder, NodeId,
-    NodeName, Padding, Piece, Push, QueryId, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat,
-    ShortHeartbeats, SketchCell, Summary, Syn, Time, Transmit, Value, Version, WallClock, WriteQuota,
+    NodeName, Padding, Piece, ProcessId, Push, QueryId, ReplyPart, ReplyReceipt, Rumor, Sender,
+    ShortHeartbeat, ShortHeartbeats, SketchCell, Summary, Syn, Time, Transmit, Value, Version, WallClock,
+    WriteQuota,
 };
 
-fn line() -> impl Strategy<Value = DigestEntry> {
+fn digest_entry() -> impl Strategy<Value = DigestEntry> {
     let known = (any::<u64>(), 1..u64::MAX, any::<u64>());
-    let known = known.prop_map(|(id, g, max)| DigestEntry {
+    let known = known.prop_map(|(id, generation, max)| DigestEntry {
         id: NodeId(id),
-        generation: Generation(g),
+        generation: Generation(generation),
         max: Version(max),
     });
     prop_oneof![4 => known, 1 => any::<u64>().prop_map(|id| DigestEntry::unknown(NodeId(id)))]
 }
 
-fn head() -> impl Strategy<Value = HeartbeatState> {
-    (1..u64::MAX, any::<u64>())
-        .prop_map(|(g, h)| HeartbeatState { generation: Generation(g), heartbeat: Heartbeat(h) })
+fn heartbeat_state() -> impl Strategy<Value = HeartbeatState> {
+    (1..u64::MAX, any::<u64>()).prop_map(|(generation, heartbeat)| HeartbeatState {
+        generation: Generation(generation),
+        heartbeat: Heartbeat(heartbeat),
+    })
 }
 
-fn head_line() -> impl Strategy<Value = HeartbeatEntry> {
-    (any::<u64>(), head(), any::<u32>()).prop_map(|(id, head, age)| HeartbeatEntry {
+fn heartbeat_entry() -> impl Strategy<Value = HeartbeatEntry> {
+    (any::<u64>(), heartbeat_state(), any::<u32>()).prop_map(|(id, state, age)| HeartbeatEntry {
         id: NodeId(id),
-        generation: head.generation,
-        heartbeat: head.heartbeat,
+        generation: state.generation,
+        heartbeat: state.heartbeat,
         age: Duration::from_millis(age.into()),
     })
 }
 
 fn evidence() -> impl Strategy<Value = Evidence> {
     let accusers = vec((any::<u64>().prop_map(NodeId), any::<u32>()), 0..20);
-    (head_line(), any::<[u32; 2]>(), accusers).prop_map(|(head, [since, until], accusers)| Evidence {
-        head,
-        since: Duration::from_millis(since.into()),
-        until: Duration::from_millis(until.into()),
-        accusers,
+    (heartbeat_entry(), any::<[u32; 2]>(), accusers).prop_map(|(heartbeat, [since, until], accusers)| {
+        Evidence {
+            head: heartbeat,
+            since: Duration::from_millis(since.into()),
+            until: Duration::from_millis(until.into()),
+            accusers,
+        }
     })
 }
 
-fn cells() -> impl Strategy<Value = Vec<SketchCell>> {
+fn sketch_cells() -> impl Strategy<Value = Vec<SketchCell>> {
     let cell = (any::<u64>(), any::<u64>(), any::<u64>(), any::<u32>());
     vec(cell.prop_map(|(id, generation, max, check)| SketchCell { id, generation, max, check }), 0..9)
 }
 
 fn window() -> impl Strategy<Value = DigestWindow> {
-    btree_map(any::<u64>(), (1..u64::MAX, any::<u64>()), 0..9).prop_map(|lines| DigestWindow {
-        first: NodeId(lines.keys().next().copied().unwrap_or(3)),
-        last: NodeId(lines.keys().next_back().copied().unwrap_or(4)),
-        lines: lines
+    btree_map(any::<u64>(), (1..u64::MAX, any::<u64>()), 0..9).prop_map(|entries| DigestWindow {
+        first: NodeId(entries.keys().next().copied().unwrap_or(3)),
+        last: NodeId(entries.keys().next_back().copied().unwrap_or(4)),
+        lines: entries
             .into_iter()
-            .map(|(id, (g, max))| DigestEntry {
+            .map(|(id, (generation, max))| DigestEntry {
                 id: NodeId(id),
-                generation: Generation(g),
+                generation: Generation(generation),
                 max: Version(max),
             })
             .collect(),
@@ -80,181 +88,210 @@ fn address() -> impl Strategy<Value = SocketAddr> {
 
 fn introduction() -> impl Strategy<Value = Introduction> {
     let parts = ("[A-Za-z0-9._-]{1,64}", address(), any::<u64>(), any::<u32>(), any::<bool>());
-    parts.prop_map(|(name, address, h, age, is_unreachable)| Introduction {
+    parts.prop_map(|(name, address, heartbeat, age, is_unreachable)| Introduction {
         name: NodeName::new(&name).unwrap(),
         address,
-        heartbeat: Heartbeat(h),
+        heartbeat: Heartbeat(heartbeat),
         age: Duration::from_millis(age.into()),
         is_unreachable,
     })
 }
 
-/// Ten years, in milliseconds.
-const LONGEST: i64 = 10 * 365 * 24 * 3_600 * 1_000;
+/// The longest duration that the wire format accepts: ten years, in milliseconds.
+const TEN_YEARS_MILLIS: i64 = 10 * 365 * 24 * 3_600 * 1_000;
 
-fn forgotten() -> impl Strategy<Value = Delta> {
-    let numbers = (any::<u64>(), 1..u64::MAX, 0..1_u64 << 63, 0..=LONGEST, 0..=LONGEST);
-    ("[A-Za-z0-9._-]{1,64}", numbers).prop_map(|(name, (owner, generation, heartbeat, age, left))| {
+fn death_certificate_delta() -> impl Strategy<Value = Delta> {
+    let numbers = (any::<u64>(), 1..u64::MAX, 0..1_u64 << 63, 0..=TEN_YEARS_MILLIS, 0..=TEN_YEARS_MILLIS);
+    ("[A-Za-z0-9._-]{1,64}", numbers).prop_map(|(name, (owner, generation, heartbeat, age, remaining))| {
         let name = NodeName::new(&name).unwrap();
-        let head = HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(heartbeat) };
-        let entered = Moment::from_micros(-1_000 * age);
-        let until = Moment::from_micros(1_000 * left);
-        Delta::forgotten(NodeId(owner), DeathCertificate { name, head, entered, until })
+        let heartbeat_state =
+            HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(heartbeat) };
+        let forgotten_at = Moment::from_micros(-1_000 * age);
+        let expires_at = Moment::from_micros(1_000 * remaining);
+        Delta::forgotten(
+            NodeId(owner),
+            DeathCertificate { name, head: heartbeat_state, entered: forgotten_at, until: expires_at },
+        )
     })
 }
 
 fn delta() -> impl Strategy<Value = Delta> {
-    prop_oneof![5 => replicated(), 1 => forgotten()]
+    prop_oneof![5 => entry_delta(), 1 => death_certificate_delta()]
 }
 
-fn replicated() -> impl Strategy<Value = Delta> {
-    let entries = btree_set("[a-zé/]{1,12}", 0..5);
-    let value = (option::of(vec(any::<u8>(), 0..40)), option::of(1..=LONGEST), any::<bool>());
+fn entry_delta() -> impl Strategy<Value = Delta> {
+    let keys = btree_set("[a-zé/]{1,12}", 0..5);
+    let value = (option::of(vec(any::<u8>(), 0..40)), option::of(1..=TEN_YEARS_MILLIS), any::<bool>());
     let values = vec((0..3_u64, value), 5);
     let numbers = (any::<u64>(), 1..u64::MAX, 0..1_000_u64, 0..1_000_u64, any::<bool>());
-    (introduction(), entries, values, numbers).prop_map(
-        |(who, keys, values, (owner, g, base, more, reset))| {
-            let after = if reset { 0 } else { base };
+    (introduction(), keys, values, numbers).prop_map(
+        |(introduction, keys, values, (owner, generation, base_version, extra_versions, is_reset))| {
+            let after = if is_reset { 0 } else { base_version };
             let mut version = after;
             let mut entries = Vec::new();
-            for (key, (step, (value, life, is_ephemeral))) in keys.iter().zip(values) {
+            for (key, (step, (value, ttl_millis, is_ephemeral))) in keys.iter().zip(values) {
                 version += step.max(u64::from(version == 0));
                 let entry = Entry::new(value.map(Value::from), Version(version));
-                let expires = life.map_or(Moment::NEVER, |life| Moment::from_micros(life * 1_000));
+                let expires =
+                    ttl_millis.map_or(Moment::NEVER, |ttl_millis| Moment::from_micros(ttl_millis * 1_000));
                 let is_tombstone = entry.value.is_none();
                 let entry = if is_tombstone { entry } else { Entry { expires, is_ephemeral, ..entry } };
                 entries.push((Key::new(key).unwrap(), entry));
             }
             Delta {
                 owner: NodeId(owner),
-                generation: Generation(g),
-                introduction: (after == 0).then_some(who),
-                span: if reset { DeltaSpan::Reset } else { DeltaSpan::After(Version(after)) },
-                through: Version(version + more),
-                gc: Version(if reset { more } else { more.min(after) }),
-                max: Version(version + if reset { more } else { 2 * more }),
+                generation: Generation(generation),
+                introduction: (after == 0).then_some(introduction),
+                span: if is_reset { DeltaSpan::Reset } else { DeltaSpan::After(Version(after)) },
+                through: Version(version + extra_versions),
+                gc: Version(if is_reset { extra_versions } else { extra_versions.min(after) }),
+                max: Version(version + if is_reset { extra_versions } else { 2 * extra_versions }),
                 entries,
             }
         },
     )
 }
 
-/// A question how it arrives, or the answer.
-fn check() -> impl Strategy<Value = Body> {
+/// Generates a connectivity check or its response.
+fn check_body() -> impl Strategy<Value = Body> {
     let padding = || (0..300_u16).prop_map(Padding);
-    let seen = (any::<u64>(), address(), padding());
-    let seen =
-        seen.prop_map(|(clock, from, padding)| CheckResponse { clock: WallClock(clock), from, padding });
-    prop_oneof![padding().prop_map(Body::Check), seen.prop_map(Body::Seen)]
+    let response = (any::<u64>(), address(), padding());
+    let response =
+        response.prop_map(|(clock, from, padding)| CheckResponse { clock: WallClock(clock), from, padding });
+    prop_oneof![padding().prop_map(Body::Check), response.prop_map(Body::Seen)]
 }
 
-fn lines() -> impl Strategy<Value = Vec<DigestEntry>> {
-    vec(line(), 0..9)
+fn digest_entries() -> impl Strategy<Value = Vec<DigestEntry>> {
+    vec(digest_entry(), 0..9)
 }
 
-fn signs() -> impl Strategy<Value = (Vec<HeartbeatEntry>, Vec<Evidence>)> {
-    (vec(head_line(), 0..9), vec(evidence(), 0..3))
+fn heartbeats_and_evidence() -> impl Strategy<Value = (Vec<HeartbeatEntry>, Vec<Evidence>)> {
+    (vec(heartbeat_entry(), 0..9), vec(evidence(), 0..3))
 }
 
 fn cookie() -> impl Strategy<Value = Option<Cookie>> {
     option::of(any::<u64>().prop_map(Cookie))
 }
 
-fn share() -> impl Strategy<Value = Option<WriteQuota>> {
+fn write_quota() -> impl Strategy<Value = Option<WriteQuota>> {
     option::of(
         (0..=WriteQuota::MAX_RATE, 0..=WriteQuota::MAX_RATE)
             .prop_map(|(limit, wants)| WriteQuota { limit, wants }),
     )
 }
 
-fn sums() -> impl Strategy<Value = Vec<u32>> {
+fn unreachable_sums() -> impl Strategy<Value = Vec<u32>> {
     proptest::sample::select(&[0_usize, 1, 2, 4, 8, 16]).prop_flat_map(|count| vec(any::<u32>(), count))
 }
 
-fn syn() -> impl Strategy<Value = Body> {
-    let marks = option::of((any::<bool>(), vec(any::<u16>(), 0..9)));
-    let marks = marks.prop_map(|marks| marks.map(|(is_whole, marks)| DigestFingerprints { is_whole, marks }));
+fn syn_body() -> impl Strategy<Value = Body> {
+    let fingerprints = option::of((any::<bool>(), vec(any::<u16>(), 0..9)));
+    let fingerprints = fingerprints.prop_map(|fingerprints| {
+        fingerprints.map(|(is_whole, fingerprints)| DigestFingerprints { is_whole, marks: fingerprints })
+    });
     let syn = (
         any::<bool>(),
         any::<u64>(),
-        signs(),
-        (lines(), marks),
-        cells(),
+        heartbeats_and_evidence(),
+        (digest_entries(), fingerprints),
+        sketch_cells(),
         option::of(window()),
-        (cookie(), share(), sums(), lines()),
+        (cookie(), write_quota(), unreachable_sums(), digest_entries()),
     );
-    syn.prop_map(|(is_pull, s, (heads, evidence), (lines, marks), sketch, window, besides)| {
-        let summary = Summary(s);
-        let (cookie, share, unreachable, rejected) = besides;
-        Body::Syn(Syn {
+    syn.prop_map(
+        |(
             is_pull,
-            summary,
-            heads,
-            evidence,
-            lines,
-            marks,
+            summary_hash,
+            (heartbeats, evidence),
+            (entries, fingerprints),
             sketch,
             window,
-            cookie,
-            share,
-            unreachable,
-            rejected,
-        })
-    })
+            extra_fields,
+        )| {
+            let summary = Summary(summary_hash);
+            let (cookie, quota, unreachable, rejected) = extra_fields;
+            Body::Syn(Syn {
+                is_pull,
+                summary,
+                heads: heartbeats,
+                evidence,
+                lines: entries,
+                marks: fingerprints,
+                sketch,
+                window,
+                cookie,
+                share: quota,
+                unreachable,
+                rejected,
+            })
+        },
+    )
 }
 
-fn ack() -> impl Strategy<Value = Body> {
+fn ack_body() -> impl Strategy<Value = Body> {
     let missing = vec(any::<u16>(), 0..9);
     let ack = (
         any::<u64>(),
-        signs(),
-        (lines(), missing),
+        heartbeats_and_evidence(),
+        (digest_entries(), missing),
         vec(delta(), 0..4),
-        lines(),
+        digest_entries(),
         any::<bool>(),
-        (cookie(), share()),
+        (cookie(), write_quota()),
     );
-    ack.prop_map(|(s, (heads, evidence), (lines, missing), deltas, large, has_much, (cookie, share))| {
-        let beats = Some(ShortHeartbeats {
-            first: 3,
-            beats: s
+    ack.prop_map(
+        |(
+            summary_hash,
+            (heartbeats, evidence),
+            (entries, missing),
+            deltas,
+            large_entries,
+            has_much,
+            (cookie, quota),
+        )| {
+            let beats = summary_hash
                 .to_be_bytes()
                 .map(|byte| ShortHeartbeat { round: u16::from(byte) << 7, age: CompactDuration(byte) })
-                .to_vec(),
-        })
-        .filter(|_| heads.is_empty());
-        let summary = Summary(s);
-        Body::Ack(Ack {
-            outdated: if s % 2 == 0 { large.clone() } else { Vec::new() },
-            summary,
-            heads,
-            beats,
-            evidence,
-            lines,
-            missing,
-            deltas,
-            large,
-            has_much,
-            cookie,
-            share,
-            newcomer: (s % 3 > 0)
-                .then(|| JoinStatus { informed_ago: (s % 3 > 1).then(|| Duration::from_millis(s >> 40)) }),
-        })
-    })
+                .to_vec();
+            let short_heartbeats = heartbeats.is_empty().then_some(ShortHeartbeats { first: 3, beats });
+            let join_status = match summary_hash % 3 {
+                0 => None,
+                1 => Some(JoinStatus { informed_ago: None }),
+                _ => Some(JoinStatus { informed_ago: Some(Duration::from_millis(summary_hash >> 40)) }),
+            };
+            let summary = Summary(summary_hash);
+            Body::Ack(Ack {
+                outdated: if summary_hash % 2 == 0 { large_entries.clone() } else { Vec::new() },
+                summary,
+                heads: heartbeats,
+                beats: short_heartbeats,
+                evidence,
+                lines: entries,
+                missing,
+                deltas,
+                large: large_entries,
+                has_much,
+                cookie,
+                share: quota,
+                newcomer: join_status,
+            })
+        },
+    )
 }
 
-/// Messages that carry more than a datagram holds, and answers to queries.
-fn parts() -> impl Strategy<Value = Body> {
-    let fetch = (lines(), option::of(window()));
-    let fetch = fetch.prop_map(|(lines, window)| Body::Fetch(Fetch { lines, window }));
-    let fetch_pieces = (line(), any::<u32>(), any::<u32>());
-    let fetch_pieces =
-        fetch_pieces.prop_map(|(line, offset, count)| Body::FetchPieces(FetchPieces { line, offset, count }));
-    let piece = (line(), any::<u32>(), 0..100_000_u64, 0..1_000_u32, 0..1_000_u32, vec(any::<u8>(), 1..40));
-    let piece = piece.prop_map(|(line, checksum, age, offset, more, bytes)| {
-        let total = offset + u32::try_from(bytes.len()).unwrap() + more;
+/// Generates a message of a bulk transfer, a reply to a query, or a receipt for a reply.
+fn transfer_or_reply_body() -> impl Strategy<Value = Body> {
+    let fetch = (digest_entries(), option::of(window()));
+    let fetch = fetch.prop_map(|(entries, window)| Body::Fetch(Fetch { lines: entries, window }));
+    let fetch_pieces = (digest_entry(), any::<u32>(), any::<u32>());
+    let fetch_pieces = fetch_pieces
+        .prop_map(|(entry, offset, count)| Body::FetchPieces(FetchPieces { line: entry, offset, count }));
+    let piece =
+        (digest_entry(), any::<u32>(), 0..100_000_u64, 0..1_000_u32, 0..1_000_u32, vec(any::<u8>(), 1..40));
+    let piece = piece.prop_map(|(entry, checksum, age, offset, remaining_bytes, bytes)| {
+        let total = offset + u32::try_from(bytes.len()).unwrap() + remaining_bytes;
         let age = Duration::from_millis(age);
-        Body::Piece(Piece { line, total, checksum, age, offset, bytes })
+        Body::Piece(Piece { line: entry, total, checksum, age, offset, bytes })
     });
     let reply = (any::<u64>(), any::<u32>(), 0..u32::MAX - 40, vec(any::<u8>(), 0..40));
     let reply = reply.prop_map(|(query, start, offset, bytes)| {
@@ -266,39 +303,61 @@ fn parts() -> impl Strategy<Value = Body> {
     prop_oneof![fetch, fetch_pieces, piece, reply, receipt]
 }
 
-/// Who has a name.
-fn names() -> impl Strategy<Value = Body> {
-    let who = any::<u64>().prop_map(|word| Body::Who(Instance(word)));
-    let namesake = prop_oneof![
-        any::<u64>().prop_map(|word| NameHolder::Me(Instance(word))),
-        any::<u64>().prop_map(|word| NameHolder::Replacement(Instance(word))),
+/// Generates a message that asks which process uses a node name, or its response.
+fn name_check_body() -> impl Strategy<Value = Body> {
+    let who_body = any::<u64>().prop_map(|process_id| Body::Who(ProcessId(process_id)));
+    let name_holder = prop_oneof![
+        any::<u64>().prop_map(|process_id| NameHolder::Me(ProcessId(process_id))),
+        any::<u64>().prop_map(|process_id| NameHolder::Replacement(ProcessId(process_id))),
         address().prop_map(NameHolder::At),
         option::of(address()).prop_map(NameHolder::Gone),
         Just(NameHolder::Nobody),
     ];
-    prop_oneof![who, namesake.prop_map(Body::Namesake)]
+    prop_oneof![who_body, name_holder.prop_map(Body::Namesake)]
 }
 
 fn message() -> impl Strategy<Value = Message> {
-    let sender = (any::<u64>(), head(), any::<u64>());
-    let sender = sender.prop_map(|(id, head, max)| Sender { id: NodeId(id), head, max: Version(max) });
-    let ack2 = (vec(delta(), 0..4), lines(), any::<bool>())
-        .prop_map(|(deltas, large, has_much)| Body::Ack2(DeltaBatch { deltas, large, has_much }));
-    let push = (any::<u64>(), signs(), lines(), option::of(window()), vec(delta(), 0..4), lines());
-    let push = push.prop_map(|(s, (heads, evidence), lines, window, deltas, large)| {
-        Body::Push(Push { summary: Summary(s), heads, evidence, lines, window, deltas, large })
+    let sender = (any::<u64>(), heartbeat_state(), any::<u64>());
+    let sender = sender.prop_map(|(id, heartbeat_state, max)| Sender {
+        id: NodeId(id),
+        head: heartbeat_state,
+        max: Version(max),
     });
-    let rumor = (vec(evidence(), 0..3), lines(), vec(delta(), 0..4), any::<(bool, bool)>());
-    let rumor = rumor.prop_map(|(evidence, lines, deltas, (wants_feedback, is_of_topics))| {
-        Body::Rumor(Rumor { evidence, lines, deltas, wants_feedback, is_of_topics })
+    let ack2 = (vec(delta(), 0..4), digest_entries(), any::<bool>()).prop_map(
+        |(deltas, large_entries, has_much)| Body::Ack2(DeltaBatch { deltas, large: large_entries, has_much }),
+    );
+    let push = (
+        any::<u64>(),
+        heartbeats_and_evidence(),
+        digest_entries(),
+        option::of(window()),
+        vec(delta(), 0..4),
+        digest_entries(),
+    );
+    let push =
+        push.prop_map(|(summary_hash, (heartbeats, evidence), entries, window, deltas, large_entries)| {
+            Body::Push(Push {
+                summary: Summary(summary_hash),
+                heads: heartbeats,
+                evidence,
+                lines: entries,
+                window,
+                deltas,
+                large: large_entries,
+            })
+        });
+    let rumor = (vec(evidence(), 0..3), digest_entries(), vec(delta(), 0..4), any::<(bool, bool)>());
+    let rumor = rumor.prop_map(|(evidence, entries, deltas, (wants_feedback, is_of_topics))| {
+        Body::Rumor(Rumor { evidence, lines: entries, deltas, wants_feedback, is_of_topics })
     });
-    let rumors = prop_oneof![rumor, vec(line(), 1..9).prop_map(Body::Ask)];
-    let refusal = (any::<u64>(), vec(address(), 0..4))
-        .prop_map(|(clock, others)| Body::Refusal(GenerationRefusal { clock: WallClock(clock), others }));
+    let rumors = prop_oneof![rumor, vec(digest_entry(), 1..9).prop_map(Body::Ask)];
+    let refusal = (any::<u64>(), vec(address(), 0..4)).prop_map(|(clock, other_addresses)| {
+        Body::Refusal(GenerationRefusal { clock: WallClock(clock), others: other_addresses })
+    });
     let help = evidence().prop_map(Body::Help);
     let report = evidence().prop_map(Body::Report);
-    let others = prop_oneof![ack2, push, refusal, help, report, rumors, check()];
-    let bodies = prop_oneof![2 => syn(), 2 => ack(), 7 => others, 5 => parts(), 2 => names()];
+    let other_bodies = prop_oneof![ack2, push, refusal, help, report, rumors, check_body()];
+    let bodies = prop_oneof![2 => syn_body(), 2 => ack_body(), 7 => other_bodies, 5 => transfer_or_reply_body(), 2 => name_check_body()];
     (sender, any::<u32>(), bodies).prop_map(|(sender, exchange, body)| Message { sender, exchange, body })
 }
 
@@ -306,9 +365,16 @@ fn now() -> Time {
     Time { moment: Moment::from_micros(5_000_000), wall: WallClock(1_800_000_000_000) }
 }
 
-fn gossiper(datagram: usize, mode: Mode) -> Gossiper {
-    let me = Identity { name: NodeName::new("me").unwrap(), address: ([10, 0, 0, 1], 1).into(), saved: None };
-    let mut node = Gossiper::new(Config { datagram, mode, ..Config::new("test") }, me, 1, now()).unwrap();
+fn start_node(max_datagram_bytes: usize, mode: Mode) -> Gossiper {
+    let identity =
+        Identity { name: NodeName::new("me").unwrap(), address: ([10, 0, 0, 1], 1).into(), saved: None };
+    let mut node = Gossiper::new(
+        Config { datagram: max_datagram_bytes, mode, ..Config::new("test") },
+        identity,
+        1,
+        now(),
+    )
+    .unwrap();
     node.handle_timeout(now());
     assert!(node.has_started());
     node
@@ -319,201 +385,202 @@ fn mode() -> impl Strategy<Value = Mode> {
 }
 
 proptest! {
-    // Without optimisation, the default generator takes longer than what is tested.
+    // In an unoptimised build, the default random generator takes longer than the code under test.
     #![proptest_config(ProptestConfig { rng_algorithm: RngAlgorithm::XorShift, ..ProptestConfig::with_cases(500) })]
 
     #[test]
-    fn every_message_survives_the_wire(message in message()) {
-        let seal = MessageCodec::new("test");
+    fn every_message_round_trips_through_the_codec(message in message()) {
+        let codec = MessageCodec::new("test");
         let bare = encode_bare(&message);
         prop_assert_eq!(decode_bare(&bare), Ok(message.clone()));
-        prop_assert_eq!(seal.add_frame_header(&bare), seal.encode(&message));
-        prop_assert_eq!(seal.strip_frame_header(&seal.encode(&message)), Ok(bare));
-        let seal = MessageCodec::new("test");
-        prop_assert_eq!(seal.decode(&seal.encode(&message)), Ok(message));
+        prop_assert_eq!(codec.add_frame_header(&bare), codec.encode(&message));
+        prop_assert_eq!(codec.strip_frame_header(&codec.encode(&message)), Ok(bare));
+        let codec = MessageCodec::new("test");
+        prop_assert_eq!(codec.decode(&codec.encode(&message)), Ok(message));
     }
 
     #[test]
-    fn another_cluster_reads_nothing(message in message()) {
+    fn message_of_another_cluster_is_rejected(message in message()) {
         let bytes = MessageCodec::new("test").encode(&message);
         prop_assert_eq!(MessageCodec::new("other").decode(&bytes), Err(WireError::Cluster));
     }
 
     #[test]
-    fn a_flipped_bit_is_seen(message in message(), at in any::<prop::sample::Index>()) {
-        let seal = MessageCodec::new("test");
-        let mut bytes = seal.encode(&message);
-        let bit = at.index(8 * bytes.len());
+    fn flipped_bit_is_detected(message in message(), position in any::<prop::sample::Index>()) {
+        let codec = MessageCodec::new("test");
+        let mut bytes = codec.encode(&message);
+        let bit = position.index(8 * bytes.len());
         bytes[bit / 8] ^= 1 << (bit % 8);
-        prop_assert!(seal.decode(&bytes).is_err(), "bit {}", bit);
+        prop_assert!(codec.decode(&bytes).is_err(), "bit {}", bit);
     }
 
     #[test]
-    fn a_message_cut_short_is_none(message in message(), at in any::<prop::sample::Index>()) {
-        let seal = MessageCodec::new("test");
-        let bytes = seal.encode(&message);
-        prop_assert!(seal.decode(&bytes[..at.index(bytes.len())]).is_err());
+    fn truncated_message_is_rejected(message in message(), position in any::<prop::sample::Index>()) {
+        let codec = MessageCodec::new("test");
+        let bytes = codec.encode(&message);
+        prop_assert!(codec.decode(&bytes[..position.index(bytes.len())]).is_err());
     }
 
-    /// Bytes with a proper checksum, but changed before it was made: they are refused, or harmless.
+    /// The bytes are mutated and then given a valid checksum. They must either fail to decode, or be handled
+    /// with at most three times as many bytes sent back.
     #[test]
-    fn no_bytes_make_decoding_or_hearing_panic(
+    fn mutated_message_causes_no_panic_or_amplification(
         message in message(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         tail in vec(any::<u8>(), 0..6),
         mode in mode(),
     ) {
-        let seal = MessageCodec::new("test");
-        let mut bytes = seal.encode(&message);
+        let codec = MessageCodec::new("test");
+        let mut bytes = codec.encode(&message);
         bytes.extend(tail);
-        for (at, byte) in changes {
-            let at = 12 + at.index(bytes.len() - 12);
-            bytes[at] = byte;
+        for (position, byte) in changes {
+            let position = 12 + position.index(bytes.len() - 12);
+            bytes[position] = byte;
         }
-        seal.update_checksum(&mut bytes);
-        if let Ok(message) = seal.decode(&bytes) {
-            let mut node = gossiper(1_200, mode);
+        codec.update_checksum(&mut bytes);
+        if let Ok(message) = codec.decode(&bytes) {
+            let mut node = start_node(1_200, mode);
             let from = ([10, 0, 0, 9], 9).into();
             let _ = node.handle_message(now(), MessageSource::Datagram { from, len: bytes.len() }, message.clone());
-            let mut paid = 0;
-            while let Some(answer) = node.poll_transmit() {
-                let Transmit::Datagram { to, message } = answer else { continue };
-                prop_assert!(seal.encode(&message).len() <= 1_200);
-                paid += if to == from { seal.encode(&message).len() } else { 0 };
+            let mut response_bytes = 0;
+            while let Some(transmit) = node.poll_transmit() {
+                let Transmit::Datagram { to, message } = transmit else { continue };
+                prop_assert!(codec.encode(&message).len() <= 1_200);
+                response_bytes += if to == from { codec.encode(&message).len() } else { 0 };
             }
-            prop_assert!(paid <= 3 * bytes.len(), "{} for {} bytes of {:?}", paid, bytes.len(), message);
+            prop_assert!(response_bytes <= 3 * bytes.len(), "{} for {} bytes of {:?}", response_bytes, bytes.len(), message);
             let stream = node.handle_stream(now()).unwrap();
             let _ = node.handle_message(now(), MessageSource::Stream { stream, len: bytes.len() }, message);
         }
     }
 
-    /// R58: whatever a node holds and whatever it is asked, no datagram is larger than configured.
+    /// The limit holds whatever state the node has and whatever messages it receives.
     #[test]
-    fn no_datagram_is_larger_than_configured(
-        told in vec(delta(), 0..60),
-        asked in vec(message(), 1..6),
-        datagram in 512..1_500_usize,
+    fn no_datagram_exceeds_the_configured_size(
+        deltas in vec(delta(), 0..60),
+        messages in vec(message(), 1..6),
+        max_datagram_bytes in 512..1_500_usize,
         mode in mode(),
     ) {
-        let seal = MessageCodec::new("test");
+        let codec = MessageCodec::new("test");
         let from = SocketAddr::from(([10, 0, 0, 9], 9));
-        let peer = MessageSource::Datagram { from, len: 65_000 };
-        let mut node = gossiper(datagram, mode);
-        let believable = |mut message: Message| {
+        let source = MessageSource::Datagram { from, len: 65_000 };
+        let mut node = start_node(max_datagram_bytes, mode);
+        let with_plausible_sender = |mut message: Message| {
             message.sender.head = HeartbeatState { generation: Generation(1_799_999_999_999), heartbeat: Heartbeat(1) };
             message.sender.max = Version(9);
             message
         };
-        for mut delta in told {
+        for mut delta in deltas {
             delta.generation = Generation(1_799_999_999_000);
-            if let Some(who) = &mut delta.introduction {
-                delta.owner = who.name.id();
-                who.heartbeat = Heartbeat(7);
+            if let Some(introduction) = &mut delta.introduction {
+                delta.owner = introduction.name.id();
+                introduction.heartbeat = Heartbeat(7);
             }
-            let message = Message { sender: asked[0].sender, exchange: 1, body: Body::Ack2(DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }) };
-            let _ = node.handle_message(now(), peer, believable(message));
+            let message = Message { sender: messages[0].sender, exchange: 1, body: Body::Ack2(DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }) };
+            let _ = node.handle_message(now(), source, with_plausible_sender(message));
         }
-        for message in asked {
-            let _ = node.handle_message(now(), peer, believable(message));
+        for message in messages {
+            let _ = node.handle_message(now(), source, with_plausible_sender(message));
         }
         node.handle_seeds(now(), vec![from]);
-        // It begins a round, whether it was asked for anything or not.
+        // The timers make the node start a round, so it sends something even if no message needed a response.
         for seconds in 0..3 {
             let moment = now().moment + Duration::from_secs(seconds);
             node.handle_timeout(Time { moment, ..now() });
         }
-        let mut answers = 0;
-        while let Some(answer) = node.poll_transmit() {
-            let Transmit::Datagram { message, .. } = answer else { continue };
-            let len = seal.encode(&message).len();
-            prop_assert!(len <= datagram, "{} of {} bytes: {:?}", len, datagram, message);
-            answers += 1;
+        let mut datagram_count = 0;
+        while let Some(transmit) = node.poll_transmit() {
+            let Transmit::Datagram { message, .. } = transmit else { continue };
+            let len = codec.encode(&message).len();
+            prop_assert!(len <= max_datagram_bytes, "{} of {} bytes: {:?}", len, max_datagram_bytes, message);
+            datagram_count += 1;
         }
-        prop_assert!(answers > 0);
+        prop_assert!(datagram_count > 0);
     }
 }
 
-/// All messages that come off a stream whose bytes come in as `parts`.
-fn messages_of<'a>(
-    seal: &MessageCodec,
-    longest: usize,
-    parts: impl IntoIterator<Item = &'a [u8]>,
+/// Decodes all messages of a stream whose bytes arrive as `chunks`.
+fn decode_stream<'a>(
+    codec: &MessageCodec,
+    max_message_len: usize,
+    chunks: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Message>, WireError> {
-    let mut frames = FrameDecoder::new(longest);
+    let mut decoder = FrameDecoder::new(max_message_len);
     let mut messages = Vec::new();
-    for part in parts {
-        frames.push(part);
-        while let Some(bytes) = frames.next_message()? {
-            messages.push(seal.decode(&bytes)?);
+    for chunk in chunks {
+        decoder.push(chunk);
+        while let Some(bytes) = decoder.next_message()? {
+            messages.push(codec.decode(&bytes)?);
         }
     }
-    if frames.is_mid_message() { Err(WireError::Truncated) } else { Ok(messages) }
+    if decoder.is_mid_message() { Err(WireError::Truncated) } else { Ok(messages) }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn a_stream_cut_anywhere_brings_the_same_messages(
+    fn stream_decodes_to_the_same_messages_however_it_is_chunked(
         messages in vec(message(), 0..5),
         cuts in vec(any::<prop::sample::Index>(), 0..9),
     ) {
-        let seal = MessageCodec::new("test");
-        let stream: Vec<u8> = messages.iter().flat_map(|message| frame(&seal.encode(message))).collect();
+        let codec = MessageCodec::new("test");
+        let stream: Vec<u8> = messages.iter().flat_map(|message| frame(&codec.encode(message))).collect();
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(stream.len() + 1)).collect();
         cuts.extend([0, stream.len()]);
         cuts.sort_unstable();
-        let parts = cuts.windows(2).map(|ends| &stream[ends[0]..ends[1]]);
-        prop_assert_eq!(messages_of(&seal, stream.len(), parts), Ok(messages.clone()));
-        prop_assert_eq!(messages_of(&seal, stream.len(), stream.chunks(1)), Ok(messages));
+        let chunks = cuts.windows(2).map(|bounds| &stream[bounds[0]..bounds[1]]);
+        prop_assert_eq!(decode_stream(&codec, stream.len(), chunks), Ok(messages.clone()));
+        prop_assert_eq!(decode_stream(&codec, stream.len(), stream.chunks(1)), Ok(messages));
     }
 
     #[test]
-    fn a_message_beyond_the_limit_of_its_stream_is_refused(
-        before in message(),
+    fn message_over_the_stream_limit_is_rejected(
+        first_message in message(),
         message in message(),
-        tail in any::<bool>(),
+        has_body in any::<bool>(),
     ) {
-        let seal = MessageCodec::new("test");
-        let first = seal.encode(&before);
-        let last = seal.encode(&message);
-        let longest = first.len().max(last.len());
-        // A length alone is enough: nothing of the message has to come in.
-        let mut stream = frame(&first);
-        stream.extend(u32::try_from(longest + 1).unwrap().to_be_bytes());
-        stream.extend(if tail { &last[..] } else { &[] });
-        let mut frames = FrameDecoder::new(longest);
-        frames.push(&stream);
-        prop_assert_eq!(frames.next_message(), Ok(Some(first)));
-        prop_assert_eq!(frames.next_message(), Err(WireError::TooLong));
-        prop_assert_eq!(messages_of(&seal, longest, [&frame(&last)[..]]), Ok(vec![message]));
+        let codec = MessageCodec::new("test");
+        let first_bytes = codec.encode(&first_message);
+        let last_bytes = codec.encode(&message);
+        let max_message_len = first_bytes.len().max(last_bytes.len());
+        // The length prefix alone triggers the error, before any byte of the message arrives.
+        let mut stream = frame(&first_bytes);
+        stream.extend(u32::try_from(max_message_len + 1).unwrap().to_be_bytes());
+        stream.extend(if has_body { &last_bytes[..] } else { &[] });
+        let mut decoder = FrameDecoder::new(max_message_len);
+        decoder.push(&stream);
+        prop_assert_eq!(decoder.next_message(), Ok(Some(first_bytes)));
+        prop_assert_eq!(decoder.next_message(), Err(WireError::TooLong));
+        prop_assert_eq!(decode_stream(&codec, max_message_len, [&frame(&last_bytes)[..]]), Ok(vec![message]));
     }
 
     #[test]
-    fn a_bit_flipped_on_a_stream_is_seen(
+    fn flipped_bit_on_a_stream_is_detected(
         messages in vec(message(), 1..4),
-        at in any::<prop::sample::Index>(),
+        position in any::<prop::sample::Index>(),
     ) {
-        let seal = MessageCodec::new("test");
-        let mut stream: Vec<u8> = messages.iter().flat_map(|message| frame(&seal.encode(message))).collect();
-        let bit = at.index(8 * stream.len());
+        let codec = MessageCodec::new("test");
+        let mut stream: Vec<u8> = messages.iter().flat_map(|message| frame(&codec.encode(message))).collect();
+        let bit = position.index(8 * stream.len());
         stream[bit / 8] ^= 1 << (bit % 8);
-        prop_assert!(messages_of(&seal, 1 << 20, [&stream[..]]).is_err(), "bit {}", bit);
+        prop_assert!(decode_stream(&codec, 1 << 20, [&stream[..]]).is_err(), "bit {}", bit);
     }
 }
 
-/// A later release adds sections: this one skips them.
+/// A later release may add sections, which this release must skip.
 #[test]
-fn sections_that_are_not_known_are_skipped() {
-    let seal = MessageCodec::new("test");
+fn unknown_sections_are_skipped() {
+    let codec = MessageCodec::new("test");
     let sender = Sender {
         id: NodeId(1),
         head: HeartbeatState { generation: Generation(2), heartbeat: Heartbeat(3) },
         max: Version(4),
     };
     let message = Message { sender, exchange: 5, body: Body::Ack2(DeltaBatch::default()) };
-    let mut bytes = seal.encode(&message);
+    let mut bytes = codec.encode(&message);
     bytes.extend([200, 2, 7, 7]);
-    seal.update_checksum(&mut bytes);
-    assert_eq!(seal.decode(&bytes), Ok(message));
+    codec.update_checksum(&mut bytes);
+    assert_eq!(codec.decode(&bytes), Ok(message));
 }

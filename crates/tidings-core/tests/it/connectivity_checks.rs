@@ -1,0 +1,124 @@
+//! Tests how a node responds to connectivity checks.
+//!
+//! A `Check` message asks a node how the datagram arrived. Its sender need not be a member. The `Seen`
+//! response reports the source address that the node observed, and the node's wall clock.
+
+use std::net::SocketAddr;
+
+use tidings_core::wire::{BARE_SAVED_BYTES, encode_bare, padding_to};
+use tidings_core::{
+    Body, Config, Generation, Gossiper, Heartbeat, HeartbeatState, Message, MessageCodec, MessageSource,
+    NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
+};
+
+use crate::requests::{at, start_ann, start_node};
+
+fn client_address() -> SocketAddr {
+    "192.0.2.7:40000".parse().unwrap()
+}
+
+/// Builds a check that is padded to `len` bytes. The sender's generation is implausibly high, which must not
+/// matter for a check.
+fn check_message(len: usize) -> Message {
+    let heartbeat_state = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(0) };
+    let sender = Sender { id: NodeId(7), head: heartbeat_state, max: Version(0) };
+    let mut message = Message { sender, exchange: 9, body: Body::Check(Padding(0)) };
+    message.body = Body::Check(padding_to(len, &message).unwrap());
+    message
+}
+
+/// Sends `node` a check of `len` bytes and returns the response, or the reason why the node rejected the
+/// check.
+fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, RejectedMessageError> {
+    let message = check_message(len);
+    let len = MessageCodec::new("test").encode(&message).len();
+    node.handle_message(now, MessageSource::Datagram { from: client_address(), len }, message)?;
+    let Some(Transmit::Datagram { to, message }) = node.poll_transmit() else { panic!("no answer") };
+    assert_eq!((to, message.exchange, node.poll_transmit()), (client_address(), 9, None));
+    Ok(message)
+}
+
+#[test]
+fn response_reports_the_observed_address_and_the_wall_clock() {
+    let mut node = start_ann();
+    let response = send_check(&mut node, at(5), 200).unwrap();
+    let Body::Seen(report) = response.body else { panic!("{response:?}") };
+    assert_eq!(
+        (report.from, report.clock, response.sender.id),
+        (client_address(), WallClock(1_800_000_005_000), node.name().id())
+    );
+}
+
+/// A response is padded to the length of the check, but never beyond the node's datagram size of 1,200 bytes.
+/// A check that is shorter than the shortest response is rejected.
+#[test]
+fn response_matches_the_request_length_up_to_the_datagram_limit() {
+    let mut node = start_ann();
+    let codec = MessageCodec::new("test");
+    let mut response_count = 0;
+    for (second, len) in (1..).zip((50..=300).chain([1_199, 1_200, 1_201, 20_000, 65_507])) {
+        match send_check(&mut node, at(second), len) {
+            Ok(response) => {
+                let request_len = codec.encode(&check_message(len)).len();
+                let response_len = codec.encode(&response).len();
+                let max_len = request_len.min(1_200);
+                assert!(
+                    (max_len - 2..=max_len).contains(&response_len),
+                    "{response_len} bytes for {request_len}"
+                );
+                response_count += 1;
+            }
+            Err(error) => assert_eq!((error, response_count), (RejectedMessageError::Unproved, 0), "{len}"),
+        }
+    }
+    assert!((200..255).contains(&response_count), "{response_count}");
+}
+
+#[test]
+fn padding_reaches_the_target_length_or_one_byte_less() {
+    let unpadded = Message { body: Body::Check(Padding(0)), ..check_message(100) };
+    let min_len = encode_bare(&unpadded).len() + BARE_SAVED_BYTES;
+    assert_eq!(padding_to(min_len - 1, &unpadded), None);
+    assert_eq!(padding_to(min_len, &unpadded), Some(Padding(0)));
+    for len in min_len + 3..min_len + 20_000 {
+        let padded = Message { body: Body::Check(padding_to(len, &unpadded).unwrap()), ..unpadded.clone() };
+        let padded_len = encode_bare(&padded).len() + BARE_SAVED_BYTES;
+        assert!(padded_len == len || padded_len + 1 == len, "{padded_len} for {len}");
+    }
+}
+
+/// A node learns nothing about the sender from a check, and checks count against the same rate limit as other
+/// incoming requests.
+#[test]
+fn checks_change_no_state_and_are_rate_limited() {
+    let mut node = start_ann();
+    let state_before = (node.state_hash(), node.members(at(1).moment).len());
+    let response_count = (0..100).filter(|_| send_check(&mut node, at(1), 1_200).is_ok()).count();
+    assert_eq!(response_count, 64);
+    assert_eq!(node.drop_counts().get("flood"), Some(&36));
+    assert_eq!((node.state_hash(), node.members(at(1).moment).len()), state_before);
+    assert!(send_check(&mut node, at(2), 1_200).is_ok());
+}
+
+/// A response contains the node's generation, and no other node may learn a generation that is not yet on
+/// disk.
+#[test]
+fn node_does_not_respond_before_its_generation_is_saved() {
+    let mut node = start_node("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, at(0));
+    assert_eq!(send_check(&mut node, at(1), 200), Err(RejectedMessageError::Absent));
+    while let Some(persist) = node.poll_persist() {
+        node.handle_persisted(at(1), persist.mark);
+    }
+    assert!(send_check(&mut node, at(1), 200).is_ok());
+}
+
+/// Nodes never send checks, so a node rejects every check response and sends nothing back.
+#[test]
+fn node_rejects_a_check_response_as_unsolicited() {
+    let mut node = start_ann();
+    let mut bob = start_node("bob", Vec::new(), Config::new("test"), at(0));
+    let response = send_check(&mut bob, at(1), 200).unwrap();
+    let result =
+        node.handle_message(at(1), MessageSource::Datagram { from: client_address(), len: 200 }, response);
+    assert_eq!((result, node.poll_transmit()), (Err(RejectedMessageError::Unsolicited), None));
+}

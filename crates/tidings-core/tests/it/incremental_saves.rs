@@ -1,0 +1,125 @@
+//! Tests that incremental saves (`Gossiper::poll_save`) leave the same state on disk as full saves
+//! (`Gossiper::poll_persist`), also when saves are slow or fail.
+
+use std::time::Duration;
+
+use tidings_core::{
+    Config, Gossiper, Identity, Key, Lifetime, Moment, NodeName, PersistMark, SavePayload, SaveRequest,
+    SavedState, Time, Value, WallClock,
+};
+
+fn at(millis: u64) -> Time {
+    let moment = Moment::default() + Duration::from_millis(millis);
+    Time { moment, wall: WallClock(1_800_000_000_000 + millis) }
+}
+
+fn durable_node() -> Gossiper {
+    let identity =
+        Identity { name: NodeName::new("ann").unwrap(), address: ([10, 0, 0, 1], 1).into(), saved: None };
+    let config = Config { durable: true, grace: Duration::from_secs(30), ..Config::new("test") };
+    Gossiper::new(config, identity, 7, at(0)).unwrap()
+}
+
+/// A linear congruential generator, which gives the same numbers in every run.
+struct Lcg(u64);
+
+impl Lcg {
+    fn next_below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) % bound
+    }
+}
+
+/// Sets or deletes a key, or does nothing, depending on the random number `operation`.
+fn apply_operation(node: &mut Gossiper, now: Time, operation: u64, key_number: u64) {
+    let pair = [(Key::new(&format!("key-{key_number}")).unwrap(), Value::from("value"))];
+    // A rejected write changes nothing, so errors are ignored.
+    let _ = match operation {
+        0..5 => node.set(now, pair).map(drop),
+        5..7 => node.delete(now, Key::new(&format!("key-{key_number}")).unwrap()).map(drop),
+        7 => node
+            .set_with_lifetime(now, pair, Lifetime::ttl(Duration::from_millis(40 * key_number + 1)))
+            .map(drop),
+        8 => node.set_with_lifetime(now, pair, Lifetime::ephemeral()).map(drop),
+        _ => Ok(()),
+    };
+}
+
+/// A save in progress, with the step at which it completes and whether it will fail.
+struct PendingSave {
+    mark: PersistMark,
+    saved: SavedState,
+    completes_at_step: u64,
+    will_fail: bool,
+}
+
+#[test]
+fn incremental_saves_add_up_to_the_full_state() {
+    let mut incremental_saves = 0;
+    let mut total_saves = 0;
+    for seed in 0..40 {
+        let mut rng = Lcg(seed);
+        // Both nodes make the same writes. One saves only its changes, and the other its full state.
+        let mut incremental_node = durable_node();
+        let mut full_node = durable_node();
+        let mut disk = SavedState::default();
+        let mut pending_save: Option<PendingSave> = None;
+        for step in 1..1_500 {
+            let now = at(step * 25);
+            let operation = rng.next_below(14);
+            let key_number = rng.next_below(20);
+            for node in [&mut incremental_node, &mut full_node] {
+                node.handle_timeout(now);
+                apply_operation(node, now, operation, key_number);
+            }
+            if let Some(PendingSave { mark, saved, will_fail, .. }) =
+                pending_save.take_if(|pending_save| pending_save.completes_at_step <= step)
+            {
+                for node in [&mut incremental_node, &mut full_node] {
+                    if will_fail {
+                        node.handle_persist_failed(now, mark);
+                    } else {
+                        node.handle_persisted(now, mark);
+                    }
+                }
+                if !will_fail {
+                    disk = saved;
+                }
+            } else if let Some(PendingSave { mark, .. }) = &pending_save
+                && rng.next_below(5) == 0
+            {
+                let renumbered =
+                    [&mut incremental_node, &mut full_node].map(|node| node.handle_persist_late(now, *mark));
+                assert_eq!(renumbered[0], renumbered[1]);
+            }
+            let max_change_bytes = match rng.next_below(3) {
+                0 => 0,
+                1 => 150,
+                _ => 10_000,
+            };
+            if pending_save.is_none()
+                && let Some(SaveRequest { mark, what: payload }) =
+                    incremental_node.poll_save(max_change_bytes)
+            {
+                let full_save = full_node.poll_persist().expect("both have something to save");
+                let saved = match payload {
+                    SavePayload::Whole(saved) => saved,
+                    SavePayload::Changes(changes) => {
+                        incremental_saves += 1;
+                        disk.clone().with_changes([changes])
+                    }
+                };
+                total_saves += 1;
+                assert_eq!((mark, &saved), (full_save.mark, &full_save.saved), "seed {seed}, step {step}");
+                let duration_steps = rng.next_below(9);
+                let will_fail = rng.next_below(30) == 0;
+                pending_save =
+                    Some(PendingSave { mark, saved, completes_at_step: step + duration_steps, will_fail });
+            }
+        }
+    }
+    assert!(
+        incremental_saves > 2_000 && total_saves > 2 * incremental_saves / 2,
+        "{incremental_saves} of {total_saves}"
+    );
+}

@@ -1,6 +1,6 @@
-//! See [`tidings_fuzz::cassandra`].
+//! The libFuzzer entry point for [`tidings_fuzz::fuzz_cassandra`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::cassandra(bytes);
+    tidings_fuzz::fuzz_cassandra(bytes);
 });

@@ -1,6 +1,6 @@
-//! See [`tidings_fuzz::datagram`].
+//! The libFuzzer entry point for [`tidings_fuzz::fuzz_datagram`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::datagram(bytes);
+    tidings_fuzz::fuzz_datagram(bytes);
 });

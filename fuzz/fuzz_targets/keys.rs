@@ -1,6 +1,6 @@
-//! See [`tidings_fuzz::keys`].
+//! The libFuzzer entry point for [`tidings_fuzz::fuzz_keys`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::keys(bytes);
+    tidings_fuzz::fuzz_keys(bytes);
 });

@@ -1,6 +1,6 @@
-//! See [`tidings_fuzz::sealed`].
+//! The libFuzzer entry point for [`tidings_fuzz::fuzz_sealed`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::sealed(bytes);
+    tidings_fuzz::fuzz_sealed(bytes);
 });

@@ -1,6 +1,6 @@
-//! See [`tidings_fuzz::sealed_stream`].
+//! The libFuzzer entry point for [`tidings_fuzz::fuzz_sealed_stream`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::sealed_stream(bytes);
+    tidings_fuzz::fuzz_sealed_stream(bytes);
 });

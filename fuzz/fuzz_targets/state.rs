@@ -1,6 +1,6 @@
-//! See [`tidings_fuzz::state`].
+//! The libFuzzer entry point for [`tidings_fuzz::fuzz_state`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::state(bytes);
+    tidings_fuzz::fuzz_state(bytes);
 });

@@ -1,6 +1,6 @@
-//! See [`tidings_fuzz::stream`].
+//! The libFuzzer entry point for [`tidings_fuzz::fuzz_stream`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::stream(bytes);
+    tidings_fuzz::fuzz_stream(bytes);
 });

@@ -1,4 +1,5 @@
-//! Messages to an observer of a Cassandra cluster, from a member and from a stranger.
+//! Fuzzes the Cassandra frame decoder and the observer, with messages from a ring member and from an unknown
+//! node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,10 +9,10 @@ use tidings_cassandra::{
     encode_frame,
 };
 
-/// What real nodes sent.
-const CAPTURED: &str = include_str!("../../crates/tidings-cassandra/tests/it/captured.txt");
-/// Which of it the seeds are.
-const SEEDS: [&str; 10] = [
+/// Frames captured from real Cassandra nodes, one per line, with the name first and the hex bytes last.
+const CAPTURED_FRAMES: &str = include_str!("../../crates/tidings-cassandra/tests/it/captured.txt");
+/// The names of the captured frames that serve as seeds.
+const SEED_NAMES: [&str; 10] = [
     "node_ack_full_state",
     "node_ack_to_observer_2",
     "node_gossip_digest_syn_0",
@@ -23,29 +24,36 @@ const SEEDS: [&str; 10] = [
     "node_forged_shutdown_state",
     "malformed_two_msgs_one_frame",
 ];
-const LAST: usize = 1 << 17;
+/// The payload of a frame must be shorter than this many bytes.
+const FRAME_PAYLOAD_LIMIT: usize = 1 << 17;
 
-/// `bytes` are what is in a frame. However a connection is cut, the messages are the same. What was understood is written as
-/// it is read. Whoever sends it, the observer does not answer, sends nothing but SYNs, and keeps no more members than it
-/// may.
-pub fn cassandra(bytes: &[u8]) -> bool {
+/// Treats `bytes` as the payload of a Cassandra frame, and returns whether it contains a message.
+///
+/// # Panics
+/// Panics if the decoded messages depend on how the connection is chunked, or if a message changes when it is
+/// encoded and decoded again. Also panics if the observer responds to a message, sends anything but SYNs, or
+/// tracks more than `MAX_MEMBERS` members.
+pub fn fuzz_cassandra(bytes: &[u8]) -> bool {
     let _ = Initiate::decode(bytes);
     for framing in [Framing::Lz4, Framing::Crc, Framing::Unprotected] {
-        let _ = read(framing, bytes, 1 + bytes.len() / 3);
+        let _ = decode_in_chunks(framing, bytes, 1 + bytes.len() / 3);
     }
-    let framed = encode_frame(&bytes[..bytes.len().min(LAST - 1)]);
-    let whole = read(Framing::Crc, &framed, framed.len());
-    assert_eq!(whole, read(Framing::Crc, &framed, 1 + crc32fast::hash(bytes) as usize % 13));
-    let messages = whole.0;
+    let framed = encode_frame(&bytes[..bytes.len().min(FRAME_PAYLOAD_LIMIT - 1)]);
+    let decoded = decode_in_chunks(Framing::Crc, &framed, framed.len());
+    assert_eq!(decoded, decode_in_chunks(Framing::Crc, &framed, 1 + crc32fast::hash(bytes) as usize % 13));
+    let messages = decoded.0;
     for message in &messages {
-        let again = encode_frame(&message.encode(13));
-        assert_eq!(&read(Framing::Crc, &again, again.len()).0[..], std::slice::from_ref(message));
+        let reencoded = encode_frame(&message.encode(13));
+        assert_eq!(
+            &decode_in_chunks(Framing::Crc, &reencoded, reencoded.len()).0[..],
+            std::slice::from_ref(message)
+        );
     }
-    for from in [1, 77] {
-        let mut observer = connected();
+    for sender_octet in [1, 77] {
+        let mut observer = connected_observer();
         let now = Duration::from_secs(3);
         for message in &messages {
-            observer.handle_message(now, node(from), message.clone());
+            observer.handle_message(now, node_address(sender_octet), message.clone());
         }
         assert_eq!(drain_syns(&mut observer), 0, "the observer answered");
         for second in 4..40 {
@@ -58,62 +66,67 @@ pub fn cassandra(bytes: &[u8]) -> bool {
     !messages.is_empty()
 }
 
-/// The seeds by name.
+/// Returns the seeds of this target, each with its file name.
 pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
-    SEEDS.iter().map(|name| ((*name).to_owned(), captured(name))).collect()
+    SEED_NAMES.iter().map(|name| ((*name).to_owned(), captured_payload(name))).collect()
 }
 
-/// The content of a captured frame.
-fn captured(name: &str) -> Vec<u8> {
-    let line = CAPTURED.lines().find(|line| line.split(' ').next() == Some(name)).expect("it was captured");
+/// Returns the payload of the captured frame `name`, without the header and the checksum.
+fn captured_payload(name: &str) -> Vec<u8> {
+    let line = CAPTURED_FRAMES
+        .lines()
+        .find(|line| line.split(' ').next() == Some(name))
+        .expect("the frame is in the capture file");
     let hex = line.rsplit(' ').next().unwrap_or_default();
-    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
-    let frame: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
+    let parse_byte = |offset| u8::from_str_radix(&hex[offset..offset + 2], 16).expect("hex");
+    let frame: Vec<_> = (0..hex.len()).step_by(2).map(parse_byte).collect();
     frame[6..frame.len() - 4].to_vec()
 }
 
-fn node(last: u8) -> SocketAddr {
-    ([127, 0, 0, last], 7000).into()
+fn node_address(last_octet: u8) -> SocketAddr {
+    ([127, 0, 0, last_octet], 7000).into()
 }
 
-/// An observer that knows three nodes.
-fn connected() -> Observer {
+/// Returns an observer that has learned of three nodes from a captured ACK.
+fn connected_observer() -> Observer {
     let partitioner = "org.apache.cassandra.dht.Murmur3Partitioner".to_owned();
-    let identity = Identity::new(node(9), "Test Cluster".to_owned(), partitioner, 1_795_420_000);
-    let mut observer = Observer::new(identity, vec![node(1)], Duration::ZERO);
+    let identity = Identity::new(node_address(9), "Test Cluster".to_owned(), partitioner, 1_795_420_000);
+    let mut observer = Observer::new(identity, vec![node_address(1)], Duration::ZERO);
     observer.handle_timeout(Duration::ZERO);
-    let state = encode_frame(&captured("node_ack_full_state"));
-    for message in read(Framing::Crc, &state, state.len()).0 {
-        observer.handle_message(Duration::ZERO, node(1), message);
+    let full_state_frame = encode_frame(&captured_payload("node_ack_full_state"));
+    for message in decode_in_chunks(Framing::Crc, &full_state_frame, full_state_frame.len()).0 {
+        observer.handle_message(Duration::ZERO, node_address(1), message);
     }
     observer.handle_timeout(Duration::from_secs(2));
     drain_syns(&mut observer);
     observer
 }
 
-/// Takes the observer's outgoing messages, which must be SYNs that fit in a frame. Returns their size.
+/// Drains the observer's outgoing messages, which must be SYNs that fit in a frame. Returns their total size
+/// in bytes.
 fn drain_syns(observer: &mut Observer) -> usize {
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     while let Some((_, message)) = observer.poll_send() {
         assert!(matches!(message.body, Body::Syn { .. }), "{message:?}");
-        bytes += encode_frame(&message.encode(13)).len();
+        total_bytes += encode_frame(&message.encode(13)).len();
     }
-    bytes
+    total_bytes
 }
 
-/// The messages that come out if the bytes come in parts, and what ends them.
-fn read(framing: Framing, bytes: &[u8], part: usize) -> (Vec<Message>, Option<DecodeError>) {
-    let mut frames = FrameDecoder::new(framing);
-    let mut all = Vec::new();
-    for part in bytes.chunks(part) {
-        frames.push(part);
+/// Feeds `bytes` to a decoder in chunks of `chunk_len`. Returns the decoded messages, and the error that
+/// stopped decoding, if any.
+fn decode_in_chunks(framing: Framing, bytes: &[u8], chunk_len: usize) -> (Vec<Message>, Option<DecodeError>) {
+    let mut decoder = FrameDecoder::new(framing);
+    let mut messages = Vec::new();
+    for chunk in bytes.chunks(chunk_len) {
+        decoder.push(chunk);
         loop {
-            match frames.next_message() {
-                Ok(Some(message)) => all.push(message),
+            match decoder.next_message() {
+                Ok(Some(message)) => messages.push(message),
                 Ok(None) => break,
-                Err(error) => return (all, Some(error)),
+                Err(error) => return (messages, Some(error)),
             }
         }
     }
-    (all, None)
+    (messages, None)
 }

@@ -1,33 +1,42 @@
-//! Datagrams, from a stranger and from somebody who was asked.
+//! Fuzzes the handling of unencrypted datagrams, sent by an unknown address and by a known peer.
 
 use tidings_core::{MessageCodec, Mode};
 
-use crate::world::{CLUSTER, FRIEND, STRANGER, World};
+use crate::harness::{CLUSTER, NodeHarness, PEER_ADDRESS, UNKNOWN_ADDRESS};
 
-/// `bytes` are a datagram, but for the checksum, which is made to fit. Whoever sends it, the node stands, keeps what is
-/// its own, says nothing too large, and sends nobody whom it does not know more than three times as much.
-pub fn datagram(bytes: &[u8]) -> bool {
-    let seal = MessageCodec::new(CLUSTER);
+/// Treats `bytes` as a datagram whose checksum is then corrected, and returns whether it decodes.
+///
+/// # Panics
+/// Panics if the message does not round-trip, or if it makes the node panic, lose its own key or send an
+/// oversized message. Also panics if the node sends an unvalidated address more than three times the bytes
+/// that it received.
+pub fn fuzz_datagram(bytes: &[u8]) -> bool {
+    let codec = MessageCodec::new(CLUSTER);
     let mut bytes = bytes.to_vec();
-    seal.update_checksum(&mut bytes);
-    let Ok(message) = seal.decode(&bytes) else { return false };
-    let again = seal.encode(&message);
-    assert!(again.len() <= bytes.len(), "grows when it is written again: {message:?}");
-    assert_eq!(seal.decode(&again).as_ref(), Ok(&message));
+    codec.update_checksum(&mut bytes);
+    let Ok(message) = codec.decode(&bytes) else { return false };
+    let reencoded = codec.encode(&message);
+    assert!(reencoded.len() <= bytes.len(), "the message grows when encoded again: {message:?}");
+    assert_eq!(codec.decode(&reencoded).as_ref(), Ok(&message));
 
     let mode = [Mode::PushPull, Mode::Push, Mode::Pull][crc32fast::hash(&bytes) as usize % 3];
-    let mut world = World::new(mode);
-    let said = world.tell(STRANGER, bytes.len(), message.clone());
-    for (to, paid) in said.bytes.into_iter().filter(|(to, _)| *to != FRIEND) {
-        assert!(paid <= 3 * bytes.len(), "{paid} bytes to {to} for {} of {message:?}", bytes.len());
+    let mut harness = NodeHarness::new(mode);
+    let output = harness.deliver_datagram(UNKNOWN_ADDRESS, bytes.len(), message.clone());
+    for (to, sent_bytes) in output.datagram_bytes.into_iter().filter(|(to, _)| *to != PEER_ADDRESS) {
+        assert!(
+            sent_bytes <= 3 * bytes.len(),
+            "{sent_bytes} bytes to {to} for {} of {message:?}",
+            bytes.len()
+        );
     }
-    world.live(2);
-    // Now as an answer to what its sender was asked.
-    let mut answer = message.clone();
-    answer.exchange = world.begun_with_friend();
-    world.tell(FRIEND, bytes.len(), answer);
-    world.tell(FRIEND, bytes.len(), message);
-    world.live(20);
-    world.is_unharmed();
+    harness.run_timers(2);
+    // Delivering the message as the response to an open exchange reaches the code that unsolicited responses
+    // don't.
+    let mut response = message.clone();
+    response.exchange = harness.latest_peer_exchange();
+    harness.deliver_datagram(PEER_ADDRESS, bytes.len(), response);
+    harness.deliver_datagram(PEER_ADDRESS, bytes.len(), message);
+    harness.run_timers(20);
+    harness.assert_state_intact();
     true
 }

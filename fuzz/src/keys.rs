@@ -1,46 +1,57 @@
-//! Key files, and keys that nodes tell each other.
+//! Fuzzes the parsers for key files and for the sealed keyrings that nodes send each other.
 
 use tidings_encryption::{Key, Keyring};
 
-use crate::world::CLUSTER;
+use crate::harness::CLUSTER;
 
-/// Since when the keys that are told are so.
-const SINCE: u64 = 1_799_999_000_000;
+/// The time of the last change to the keyrings in this target, in milliseconds since the Unix epoch.
+const KEYRING_TIMESTAMP: u64 = 1_799_999_000_000;
 
-/// `bytes` are a key file, or keys that somebody tells. A file that can be read is read as the same keys once it was
-/// written anew, and these can be told. Nothing is believed but what was sealed with a key of the cluster.
-pub fn keys(bytes: &[u8]) -> bool {
+/// Treats `bytes` as a key file and as a sealed keyring, and returns whether they are valid as either.
+///
+/// # Panics
+/// Panics if a parsed keyring does not round-trip through a key file or through sealing, or if a keyring is
+/// accepted that was not sealed with a key of the cluster.
+pub fn fuzz_keys(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     let _ = Keyring::parse_file_timestamp(&text);
-    let told = ring().open(CLUSTER, &text);
-    if let Some((keys, since)) = &told {
-        assert_eq!((keys, *since), (&other_ring(), SINCE), "nobody told that");
-        assert_eq!(text, sealed_keys(), "it is told in another form");
-    }
-    let read = Keyring::parse(&text);
-    if let Ok(keys) = &read {
-        assert!((1..=Keyring::MAX_KEYS).contains(&keys.keys().len()));
-        let file = keys.to_key_file(SINCE);
+    let opened = local_keyring().open(CLUSTER, &text);
+    if let Some((keyring, timestamp)) = &opened {
         assert_eq!(
-            (Keyring::parse(&file).as_ref(), Keyring::parse_file_timestamp(&file)),
-            (Ok(keys), Some(SINCE))
+            (keyring, *timestamp),
+            (&peer_keyring(), KEYRING_TIMESTAMP),
+            "a forged keyring was accepted"
         );
-        let sealed = keys.seal(&ring().keys()[0], CLUSTER, SINCE);
-        assert_eq!(ring().open(CLUSTER, &sealed).as_ref(), Some(&(keys.clone(), SINCE)));
+        assert_eq!(text, sealed_peer_keyring(), "a second encoding of the keyring was accepted");
     }
-    told.is_some() || read.is_ok()
+    let parsed = Keyring::parse(&text);
+    if let Ok(keyring) = &parsed {
+        assert!((1..=Keyring::MAX_KEYS).contains(&keyring.keys().len()));
+        let key_file = keyring.to_key_file(KEYRING_TIMESTAMP);
+        assert_eq!(
+            (Keyring::parse(&key_file).as_ref(), Keyring::parse_file_timestamp(&key_file)),
+            (Ok(keyring), Some(KEYRING_TIMESTAMP))
+        );
+        let sealed = keyring.seal(&local_keyring().keys()[0], CLUSTER, KEYRING_TIMESTAMP);
+        assert_eq!(
+            local_keyring().open(CLUSTER, &sealed).as_ref(),
+            Some(&(keyring.clone(), KEYRING_TIMESTAMP))
+        );
+    }
+    opened.is_some() || parsed.is_ok()
 }
 
-/// The keys here.
-pub(crate) fn ring() -> Keyring {
-    Keyring::new([Key::new([7; 32])]).expect("a key")
+/// Returns the keyring of the receiving node.
+pub(crate) fn local_keyring() -> Keyring {
+    Keyring::new([Key::new([7; 32])]).expect("the key is valid")
 }
 
-/// The keys that others tell.
-pub(crate) fn other_ring() -> Keyring {
-    Keyring::new([[0xfb; 32], [7; 32]].map(Key::new)).expect("two keys")
+/// Returns the keyring that a peer distributes: a new key, and the key of [`local_keyring`].
+pub(crate) fn peer_keyring() -> Keyring {
+    Keyring::new([[0xfb; 32], [7; 32]].map(Key::new)).expect("the keys are valid")
 }
 
-pub(crate) fn sealed_keys() -> String {
-    other_ring().seal(&ring().keys()[0], CLUSTER, SINCE)
+/// Returns [`peer_keyring`], sealed with the key that both nodes share.
+pub(crate) fn sealed_peer_keyring() -> String {
+    peer_keyring().seal(&local_keyring().keys()[0], CLUSTER, KEYRING_TIMESTAMP)
 }

@@ -1,10 +1,12 @@
-//! What strangers' bytes must not do, as plain functions of those bytes: a fuzzer calls them with whatever it finds, the
-//! smoke run with mutated seeds.
+//! Fuzz targets for the code that parses untrusted bytes: messages, streams, files and keys.
 //!
-//! Each function panics if a promise is broken, and returns whether the bytes were understood at all.
+//! Each target is a plain function of its input, so that both libFuzzer (`fuzz_targets/`) and the smoke run
+//! (`bin/smoke.rs`) can call it. A target panics if an invariant is violated, and returns whether the input
+//! could be parsed.
 
 mod cassandra;
 mod datagram;
+mod harness;
 mod keys;
 mod mutate;
 mod sealed;
@@ -12,50 +14,49 @@ mod sealed_stream;
 mod seeds;
 mod state;
 mod stream;
-mod world;
 
-/// The library's own code, which is nobody else's to call.
+/// The library's file formats. They are private to the library, so their source is compiled in here.
 #[path = "../../crates/tidings/src/disk/format.rs"]
 mod format;
 
 use std::path::{Path, PathBuf};
 
-pub use cassandra::cassandra;
-pub use datagram::datagram;
-pub use keys::keys;
-pub use mutate::{Shape, mutate};
-pub use sealed::sealed;
-pub use sealed_stream::sealed_stream;
-pub use seeds::seeds;
-pub use state::state;
-pub use stream::stream;
+pub use cassandra::fuzz_cassandra;
+pub use datagram::fuzz_datagram;
+pub use keys::fuzz_keys;
+pub use mutate::{InputShape, mutate};
+pub use sealed::fuzz_sealed;
+pub use sealed_stream::fuzz_sealed_stream;
+pub use seeds::generate_seeds;
+pub use state::fuzz_state;
+pub use stream::fuzz_stream;
 
-/// One kind of bytes, and what is done with them.
+/// A fuzz target, as the smoke run and the seed generator see it.
 #[derive(Debug, Clone, Copy)]
-pub struct Target {
-    /// Its name, and that of the folder of its seeds.
+pub struct FuzzTarget {
+    /// The name of the target, which is also the name of its folder in `fuzz/seeds`.
     pub name: &'static str,
-    /// How such bytes are made up.
-    pub shape: Shape,
-    /// What is done with them.
+    /// The structure of the target's input, which guides the mutator.
+    pub shape: InputShape,
+    /// The function under test. It returns whether the input could be parsed.
     pub run: fn(&[u8]) -> bool,
 }
 
-/// All of them.
-pub const TARGETS: [Target; 7] = [
-    Target { name: "datagram", shape: Shape::Message, run: datagram },
-    Target { name: "stream", shape: Shape::Frames, run: stream },
-    Target { name: "state", shape: Shape::Plain, run: state },
-    Target { name: "sealed", shape: Shape::Plain, run: sealed },
-    Target { name: "sealed_stream", shape: Shape::Plain, run: sealed_stream },
-    Target { name: "keys", shape: Shape::Plain, run: keys },
-    Target { name: "cassandra", shape: Shape::Plain, run: cassandra },
+/// All fuzz targets.
+pub const TARGETS: [FuzzTarget; 7] = [
+    FuzzTarget { name: "datagram", shape: InputShape::Message, run: fuzz_datagram },
+    FuzzTarget { name: "stream", shape: InputShape::Frames, run: fuzz_stream },
+    FuzzTarget { name: "state", shape: InputShape::Plain, run: fuzz_state },
+    FuzzTarget { name: "sealed", shape: InputShape::Plain, run: fuzz_sealed },
+    FuzzTarget { name: "sealed_stream", shape: InputShape::Plain, run: fuzz_sealed_stream },
+    FuzzTarget { name: "keys", shape: InputShape::Plain, run: fuzz_keys },
+    FuzzTarget { name: "cassandra", shape: InputShape::Plain, run: fuzz_cassandra },
 ];
 
-impl Target {
-    /// Where its seeds are kept.
+impl FuzzTarget {
+    /// Returns the folder that holds the seed corpus of this target.
     #[must_use]
-    pub fn seeds(&self) -> PathBuf {
+    pub fn seed_dir(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds").join(self.name)
     }
 }

@@ -1,5 +1,5 @@
-//! Datagrams that two nodes seal for each other, and a stranger between them who loses, repeats, changes and makes up
-//! others.
+//! Fuzzes datagram encryption. The input is a script for two nodes, and for an attacker between them who
+//! drops, replays, corrupts and injects datagrams.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,211 +9,231 @@ use tidings_core::wire::encode_bare;
 use tidings_core::{Body, DeltaBatch, MessageCodec, Moment};
 use tidings_encryption::{DatagramCipher, Key, Keyring, MAGIC};
 
-use crate::world::{CLUSTER, from_friend, v4};
+use crate::harness::{CLUSTER, ipv4_address, message_from_peer};
 
-/// How many nodes there may be. It is less than there are addresses here.
-const MOST: usize = 4;
-/// The longest text that tells all that a node keeps: some addresses, starts, and messages that wait.
-const KEPT: usize = 4 << 10;
+/// The number of nodes that each cipher is sized for. It is lower than the number of addresses in a scenario,
+/// so that the limit is reached.
+const MAX_NODES: usize = 4;
+/// The longest allowed `Debug` output of a cipher, in bytes. It stands in for the memory that the cipher uses
+/// for addresses, sessions and queued messages.
+const MAX_DEBUG_LEN: usize = 4 << 10;
 
-/// The steps of a story. The five upper bits of a step say more.
+/// The opcodes of a scenario. The low three bits of a step's byte are the opcode, and the high five bits are
+/// its argument.
 pub(crate) mod step {
-    /// A node sends a message to the other one.
+    /// One node sends a new message to the other.
     pub(crate) const SEND: u8 = 0;
-    /// The next datagram arrives.
-    pub(crate) const ARRIVE: u8 = 1;
-    /// The next datagram is lost.
+    /// The oldest datagram in flight is delivered.
+    pub(crate) const DELIVER: u8 = 1;
+    /// The oldest datagram in flight is lost.
     pub(crate) const LOSE: u8 = 2;
-    /// An earlier datagram comes again, maybe from elsewhere. The next byte says which one.
-    pub(crate) const REPEAT: u8 = 3;
-    /// An earlier datagram comes with another byte in it. The next bytes say which one, where, and what is changed.
-    pub(crate) const CHANGE: u8 = 4;
-    /// Time passes.
+    /// An earlier datagram is delivered again, optionally from another address. The next input byte selects
+    /// the datagram.
+    pub(crate) const REPLAY: u8 = 3;
+    /// An earlier datagram is delivered with one bit flipped. The next three input bytes select the datagram,
+    /// the byte and the bit.
+    pub(crate) const CORRUPT: u8 = 4;
+    /// The clock advances by the argument times 100 milliseconds.
     pub(crate) const WAIT: u8 = 5;
-    /// A node takes a new start.
-    pub(crate) const RENEW: u8 = 6;
-    /// A stranger sends a datagram, maybe from many addresses. Its length and its bytes follow.
-    pub(crate) const INVENT: u8 = 7;
+    /// One node starts a new encryption session.
+    pub(crate) const RENEW_SESSION: u8 = 6;
+    /// The attacker sends a datagram, optionally from a hundred addresses. Its length and its bytes follow in
+    /// the input.
+    pub(crate) const INJECT: u8 = 7;
 }
 
-/// A datagram on its way.
+/// A datagram, with its source address and the index of the node that receives it.
 #[derive(Clone)]
-struct Sent {
+struct Datagram {
     from: SocketAddr,
     to: usize,
     bytes: Vec<u8>,
 }
 
-struct Story {
+/// Two nodes that exchange encrypted datagrams over a network that the fuzz input controls.
+struct Scenario {
     nodes: [DatagramCipher; 2],
-    accept_plain: [bool; 2],
-    seal: MessageCodec,
+    accepts_plaintext: [bool; 2],
+    codec: MessageCodec,
     now: Moment,
-    on_their_way: Vec<Sent>,
-    past: Vec<Sent>,
-    /// The contents that were sent to each node, and did not come out there yet.
-    expected: [BTreeSet<Vec<u8>>; 2],
-    sent: u32,
-    taken: u32,
+    in_flight: Vec<Datagram>,
+    /// Every datagram that one node has sent to the other, for replaying and corrupting.
+    history: Vec<Datagram>,
+    /// For each node, the plaintexts that were sent to that node and that it has not decrypted yet.
+    undelivered: [BTreeSet<Vec<u8>>; 2],
+    /// A counter that makes each message and the entropy of each session unique.
+    serial: u32,
+    delivered_count: u32,
 }
 
-/// `bytes` say which of two nodes accept what is not encrypted, and then what happens, in steps. Each content that comes
-/// out was sent to that node and comes out once, unless it is not encrypted, and that is accepted. A stranger gets no
-/// more bytes than it sent. No node keeps more than it may. And afterwards, the nodes reach each other.
-pub fn sealed(bytes: &[u8]) -> bool {
+/// Runs `bytes` as a scenario, and returns whether any message was delivered. The first byte selects which
+/// nodes accept plaintext, and the others are steps.
+///
+/// # Panics
+/// Panics if a node delivers a message that was not sent to it, or delivers one twice, unless the message is
+/// plaintext and the node accepts that. Also panics if the attacker gets back more bytes than it sent, if a
+/// node's state grows too large, or if the nodes cannot reach each other afterwards.
+pub fn fuzz_sealed(bytes: &[u8]) -> bool {
     let mut bytes = bytes.iter().copied();
-    let Some(modes) = bytes.next() else { return false };
-    let mut story = Story::new([modes & 1 > 0, modes & 2 > 0]);
+    let Some(plaintext_flags) = bytes.next() else { return false };
+    let mut scenario = Scenario::new([plaintext_flags & 1 > 0, plaintext_flags & 2 > 0]);
     while let Some(step) = bytes.next() {
-        story.go_on(step & 7, step >> 3, &mut bytes);
+        scenario.run_step(step & 7, step >> 3, &mut bytes);
     }
-    let taken = story.taken;
+    let delivered_count = scenario.delivered_count;
     for node in [0, 1] {
-        let kept = format!("{:?}", story.nodes[node]).len();
-        assert!(kept <= KEPT, "a node keeps what takes {kept} bytes to tell");
-        story.is_heard(node);
+        let debug_len = format!("{:?}", scenario.nodes[node]).len();
+        assert!(
+            debug_len <= MAX_DEBUG_LEN,
+            "the cipher's state has grown to {debug_len} bytes of debug output"
+        );
+        scenario.assert_reaches_peer(node);
     }
-    taken > 0
+    delivered_count > 0
 }
 
-impl Story {
-    fn new(accept_plain: [bool; 2]) -> Self {
-        let keys = Keyring::new([Key::new([7; 32])]).expect("a key");
-        let node = |index: u8| {
-            let mut node = DatagramCipher::new(CLUSTER, &keys, [index; 32], MOST);
-            node.set_accept_plaintext(accept_plain[usize::from(index)]);
-            node
+impl Scenario {
+    fn new(accepts_plaintext: [bool; 2]) -> Self {
+        let keyring = Keyring::new([Key::new([7; 32])]).expect("the key is valid");
+        let new_cipher = |index: u8| {
+            let mut cipher = DatagramCipher::new(CLUSTER, &keyring, [index; 32], MAX_NODES);
+            cipher.set_accept_plaintext(accepts_plaintext[usize::from(index)]);
+            cipher
         };
         Self {
-            nodes: [node(0), node(1)],
-            accept_plain,
-            seal: MessageCodec::new(CLUSTER),
+            nodes: [new_cipher(0), new_cipher(1)],
+            accepts_plaintext,
+            codec: MessageCodec::new(CLUSTER),
             now: Moment::default(),
-            on_their_way: Vec::new(),
-            past: Vec::new(),
-            expected: Default::default(),
-            sent: 0,
-            taken: 0,
+            in_flight: Vec::new(),
+            history: Vec::new(),
+            undelivered: Default::default(),
+            serial: 0,
+            delivered_count: 0,
         }
     }
 
-    fn go_on(&mut self, step: u8, more: u8, bytes: &mut impl Iterator<Item = u8>) {
-        let node = usize::from(more & 1);
-        let elsewhere = v4(10 + more);
-        let mut next = || usize::from(bytes.next().unwrap_or_default());
+    fn run_step(&mut self, step: u8, argument: u8, bytes: &mut impl Iterator<Item = u8>) {
+        let node = usize::from(argument & 1);
+        let other_address = ipv4_address(10 + argument);
+        let mut next_byte = || usize::from(bytes.next().unwrap_or_default());
         match step {
             step::SEND => self.send(node),
-            step::ARRIVE if !self.on_their_way.is_empty() => {
-                let sent = self.on_their_way.remove(0);
-                self.take(sent);
+            step::DELIVER if !self.in_flight.is_empty() => {
+                let datagram = self.in_flight.remove(0);
+                self.deliver(datagram);
             }
-            step::LOSE if !self.on_their_way.is_empty() => drop(self.on_their_way.remove(0)),
-            step::REPEAT | step::CHANGE if !self.past.is_empty() => {
-                let mut sent = self.past[next() % self.past.len()].clone();
-                if step == step::CHANGE {
-                    let at = next() % sent.bytes.len().max(1);
-                    sent.bytes.get_mut(at).into_iter().for_each(|byte| *byte ^= 1 << (next() % 8));
-                } else if more & 2 > 0 {
-                    sent = Sent { from: elsewhere, to: node, ..sent };
+            step::LOSE if !self.in_flight.is_empty() => drop(self.in_flight.remove(0)),
+            step::REPLAY | step::CORRUPT if !self.history.is_empty() => {
+                let mut datagram = self.history[next_byte() % self.history.len()].clone();
+                if step == step::CORRUPT {
+                    let offset = next_byte() % datagram.bytes.len().max(1);
+                    if let Some(byte) = datagram.bytes.get_mut(offset) {
+                        *byte ^= 1 << (next_byte() % 8);
+                    }
+                } else if argument & 2 > 0 {
+                    datagram = Datagram { from: other_address, to: node, ..datagram };
                 }
-                self.take(sent);
+                self.deliver(datagram);
             }
-            step::WAIT => self.wait(Duration::from_millis(100) * more.into()),
-            step::RENEW => {
-                self.sent += 1;
-                let mut entropy = [more; 32];
-                entropy[..4].copy_from_slice(&self.sent.to_be_bytes());
+            step::WAIT => self.advance_time(Duration::from_millis(100) * argument.into()),
+            step::RENEW_SESSION => {
+                self.serial += 1;
+                let mut entropy = [argument; 32];
+                entropy[..4].copy_from_slice(&self.serial.to_be_bytes());
                 self.nodes[node].renew_session(entropy);
             }
-            step::INVENT => {
-                let len = next();
+            step::INJECT => {
+                let len = next_byte();
                 let mut bytes: Vec<u8> = bytes.take(len).collect();
                 if bytes.first() != Some(&MAGIC) {
-                    self.seal.update_checksum(&mut bytes);
+                    self.codec.update_checksum(&mut bytes);
                 }
-                let is_forged = more & 2 > 0;
-                let from = if is_forged { place(1 - node) } else { elsewhere };
-                let sent = Sent { from, to: node, bytes };
-                if more & 4 > 0 {
-                    for last in 100..200 {
-                        self.wait(Duration::from_secs(1));
-                        self.take(Sent { from: v4(last), ..sent.clone() });
+                let is_spoofed = argument & 2 > 0;
+                let from = if is_spoofed { node_address(1 - node) } else { other_address };
+                let datagram = Datagram { from, to: node, bytes };
+                if argument & 4 > 0 {
+                    for last_octet in 100..200 {
+                        self.advance_time(Duration::from_secs(1));
+                        self.deliver(Datagram { from: ipv4_address(last_octet), ..datagram.clone() });
                     }
                 }
-                self.take(sent);
+                self.deliver(datagram);
             }
             _ => {}
         }
     }
 
-    fn wait(&mut self, span: Duration) {
-        self.now = self.now + span;
+    fn advance_time(&mut self, duration: Duration) {
+        self.now = self.now + duration;
         for node in [0, 1] {
             self.nodes[node].handle_timeout(self.now);
-            assert!(self.nodes[node].poll_timeout() > self.now, "what is due is done");
-            self.collect(node);
+            assert!(self.nodes[node].poll_timeout() > self.now, "the deadline must advance after a timeout");
+            self.collect_output(node);
         }
     }
 
-    /// A node sends something new to the other one.
+    /// Makes `node` send a new, unique message to the other node.
     fn send(&mut self, node: usize) {
-        self.sent += 1;
-        let content = encode_bare(&from_friend(self.sent, Body::Ack2(DeltaBatch::default())));
-        self.expected[1 - node].insert(content.clone());
-        self.nodes[node].send(self.now, place(1 - node), content);
-        self.collect(node);
+        self.serial += 1;
+        let content = encode_bare(&message_from_peer(self.serial, Body::Ack2(DeltaBatch::default())));
+        self.undelivered[1 - node].insert(content.clone());
+        self.nodes[node].send(self.now, node_address(1 - node), content);
+        self.collect_output(node);
     }
 
-    /// Puts what `node` sends on its way. Returns how many bytes go elsewhere than to the other node.
-    fn collect(&mut self, node: usize) -> usize {
-        let mut elsewhere = 0;
+    /// Puts the datagrams that `node` sends to the other node in flight. Returns the number of bytes that it
+    /// sends to any other address.
+    fn collect_output(&mut self, node: usize) -> usize {
+        let mut third_party_bytes = 0;
         while let Some((to, bytes)) = self.nodes[node].poll_datagram() {
-            if to == place(1 - node) {
-                let sent = Sent { from: place(node), to: 1 - node, bytes };
-                self.past.push(sent.clone());
-                self.on_their_way.push(sent);
+            if to == node_address(1 - node) {
+                let datagram = Datagram { from: node_address(node), to: 1 - node, bytes };
+                self.history.push(datagram.clone());
+                self.in_flight.push(datagram);
             } else {
-                elsewhere += bytes.len();
+                third_party_bytes += bytes.len();
             }
         }
         while self.nodes[node].poll_dropped().is_some() {}
-        elsewhere
+        third_party_bytes
     }
 
-    fn take(&mut self, Sent { from, to, bytes }: Sent) {
-        let taken = self.nodes[to].receive(self.now, from, &bytes);
-        let answered = self.collect(to);
-        assert!(answered <= bytes.len(), "{answered} bytes for {}", bytes.len());
-        let Ok(Some(content)) = taken else { return };
-        self.taken += 1;
+    fn deliver(&mut self, Datagram { from, to, bytes }: Datagram) {
+        let result = self.nodes[to].receive(self.now, from, &bytes);
+        let response_bytes = self.collect_output(to);
+        assert!(response_bytes <= bytes.len(), "{response_bytes} bytes for {}", bytes.len());
+        let Ok(Some(content)) = result else { return };
+        self.delivered_count += 1;
         if bytes.first() == Some(&MAGIC) {
             assert!(
-                self.expected[to].remove(&content),
-                "nobody sent that, or it was taken before: {content:?}"
+                self.undelivered[to].remove(&content),
+                "the message was never sent, or was already delivered: {content:?}"
             );
         } else {
-            assert!(self.accept_plain[to], "it was not encrypted: {content:?}");
-            assert_eq!(self.seal.add_frame_header(&content), bytes);
-            self.expected[to].remove(&content);
+            assert!(self.accepts_plaintext[to], "plaintext was accepted: {content:?}");
+            assert_eq!(self.codec.add_frame_header(&content), bytes);
+            self.undelivered[to].remove(&content);
         }
     }
 
-    /// Nobody disturbs the nodes any more. Then what `node` sends comes in, after a greeting or two.
-    fn is_heard(&mut self, node: usize) {
-        self.on_their_way.clear();
+    /// Asserts that on an undisturbed network a message of `node` reaches the other node by the third
+    /// attempt, which leaves time for a handshake or two.
+    fn assert_reaches_peer(&mut self, node: usize) {
+        self.in_flight.clear();
         for _ in 0..3 {
-            self.wait(Duration::from_secs(2));
-            self.expected[1 - node].clear();
+            self.advance_time(Duration::from_secs(2));
+            self.undelivered[1 - node].clear();
             self.send(node);
-            while !self.on_their_way.is_empty() {
-                let sent = self.on_their_way.remove(0);
-                self.take(sent);
+            while !self.in_flight.is_empty() {
+                let datagram = self.in_flight.remove(0);
+                self.deliver(datagram);
             }
         }
-        assert!(self.expected[1 - node].is_empty(), "the nodes can't reach each other any more");
+        assert!(self.undelivered[1 - node].is_empty(), "the nodes can't reach each other any more");
     }
 }
 
-fn place(node: usize) -> SocketAddr {
-    [v4(1), v4(2)][node]
+fn node_address(node: usize) -> SocketAddr {
+    [ipv4_address(1), ipv4_address(2)][node]
 }

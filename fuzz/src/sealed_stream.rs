@@ -1,59 +1,71 @@
-//! Streams that are encrypted.
+//! Fuzzes the decryption of encrypted streams.
 
 use tidings_encryption::{DecryptError, Key, Keyring, StreamCipher};
 
-use crate::world::CLUSTER;
+use crate::harness::CLUSTER;
 
-/// What the opener says in each record.
+/// The plaintext of each record that the opener of the stream sends in the seed.
 const RECORDS: [&[u8]; 4] = [b"one", b"", &[2; 300], b"three"];
-/// More than the longest record.
-const LONG: usize = 80 << 10;
+/// A length in bytes that exceeds the longest valid record.
+const OVERSIZED_LEN: usize = 80 << 10;
 
-/// `bytes` are what comes on a stream. However they are cut, nothing comes out but what the opener said, in its order, and
-/// what is kept has an end. And as content, `bytes` come out as they went in.
-pub fn sealed_stream(bytes: &[u8]) -> bool {
-    let said = RECORDS.concat();
-    let size = 1 + crc32fast::hash(bytes) as usize % 97;
-    let mut whole = side(false);
-    let mut cut = side(false);
-    let at_once = take(&mut whole, bytes, bytes.len());
-    let in_parts = take(&mut cut, bytes, size);
-    assert_eq!(at_once.1, in_parts.1, "cut into parts of {size}, it ends otherwise");
-    assert!(said.starts_with(&in_parts.0), "nobody said that: {:?}", in_parts.0);
-    if at_once.1.is_none() {
-        assert_eq!(at_once.0, in_parts.0, "cut into parts of {size}, it brings something else");
-        assert!(take(&mut whole, &[0; LONG], LONG / 8).1.is_some(), "it waits without end");
+/// Treats `bytes` as the input of an encrypted stream, and returns whether the handshake succeeds.
+///
+/// # Panics
+/// Panics if the result depends on how the input is chunked, if anything but a prefix of the opener's
+/// plaintext is decrypted, or if the receiver buffers without limit. Also panics if `bytes`, used as
+/// plaintext, do not survive encryption and decryption.
+pub fn fuzz_sealed_stream(bytes: &[u8]) -> bool {
+    let plaintext = RECORDS.concat();
+    let chunk_len = 1 + crc32fast::hash(bytes) as usize % 97;
+    let mut unchunked_receiver = stream_cipher(false);
+    let mut chunked_receiver = stream_cipher(false);
+    let unchunked = decrypt_in_chunks(&mut unchunked_receiver, bytes, bytes.len());
+    let chunked = decrypt_in_chunks(&mut chunked_receiver, bytes, chunk_len);
+    assert_eq!(unchunked.1, chunked.1, "chunks of {chunk_len} bytes give a different error");
+    assert!(plaintext.starts_with(&chunked.0), "the opener never sent this plaintext: {:?}", chunked.0);
+    if unchunked.1.is_none() {
+        assert_eq!(unchunked.0, chunked.0, "chunks of {chunk_len} bytes give different output");
+        assert!(
+            decrypt_in_chunks(&mut unchunked_receiver, &[0; OVERSIZED_LEN], OVERSIZED_LEN / 8).1.is_some(),
+            "the receiver buffers without limit"
+        );
     }
 
-    let mut opener = side(true);
-    let mut accepter = side(false);
-    opener.receive(&accepter.hello()).expect("a hello");
-    let sent = [opener.hello(), opener.seal(bytes)].concat();
-    assert_eq!(take(&mut accepter, &sent, size), (bytes.to_vec(), None));
-    cut.is_ready()
+    let mut opener = stream_cipher(true);
+    let mut acceptor = stream_cipher(false);
+    opener.receive(&acceptor.hello()).expect("the hello is valid");
+    let ciphertext = [opener.hello(), opener.seal(bytes)].concat();
+    assert_eq!(decrypt_in_chunks(&mut acceptor, &ciphertext, chunk_len), (bytes.to_vec(), None));
+    chunked_receiver.is_ready()
 }
 
-/// All that the opener says, as it sends it.
-pub(crate) fn sent() -> Vec<u8> {
-    let mut opener = side(true);
-    opener.receive(&side(false).hello()).expect("a hello");
+/// Returns the bytes that the opener sends: its hello, followed by the encrypted [`RECORDS`].
+pub(crate) fn recorded_stream() -> Vec<u8> {
+    let mut opener = stream_cipher(true);
+    opener.receive(&stream_cipher(false).hello()).expect("the hello is valid");
     let records: Vec<_> = RECORDS.iter().flat_map(|record| opener.seal(record)).collect();
     [opener.hello(), records].concat()
 }
 
-fn side(is_opener: bool) -> StreamCipher {
-    let keys = Keyring::new([Key::new([7; 32])]).expect("a key");
-    StreamCipher::new(CLUSTER, &keys, is_opener, [is_opener.into(); 16])
+fn stream_cipher(is_opener: bool) -> StreamCipher {
+    let keyring = Keyring::new([Key::new([7; 32])]).expect("the key is valid");
+    StreamCipher::new(CLUSTER, &keyring, is_opener, [is_opener.into(); 16])
 }
 
-/// What comes out of `bytes` in parts of `size`, and why there is no more.
-fn take(side: &mut StreamCipher, bytes: &[u8], size: usize) -> (Vec<u8>, Option<DecryptError>) {
-    let mut content = Vec::new();
-    for part in bytes.chunks(size.max(1)) {
-        match side.receive(part) {
-            Ok(more) => content.extend(more),
-            Err(refused) => return (content, Some(refused)),
+/// Feeds `bytes` to `cipher` in chunks of `chunk_len`. Returns the plaintext, and the error that stopped
+/// decryption, if any.
+fn decrypt_in_chunks(
+    cipher: &mut StreamCipher,
+    bytes: &[u8],
+    chunk_len: usize,
+) -> (Vec<u8>, Option<DecryptError>) {
+    let mut plaintext = Vec::new();
+    for chunk in bytes.chunks(chunk_len.max(1)) {
+        match cipher.receive(chunk) {
+            Ok(decrypted) => plaintext.extend(decrypted),
+            Err(error) => return (plaintext, Some(error)),
         }
     }
-    (content, None)
+    (plaintext, None)
 }

@@ -1,4 +1,5 @@
-//! What the mutations begin with: the golden messages, and a little of everything else.
+//! Generates the seed corpus: the core's golden messages, and a few valid inputs for each of the other
+//! targets.
 
 use std::io;
 use std::path::Path;
@@ -9,66 +10,68 @@ use tidings_core::{
     Version, WallClock,
 };
 
-use crate::keys::{other_ring, ring, sealed_keys};
+use crate::harness::{CLUSTER, message_from_peer};
+use crate::keys::{local_keyring, peer_keyring, sealed_peer_keyring};
 use crate::sealed::step;
-use crate::world::{CLUSTER, from_friend};
 use crate::{cassandra, format, sealed_stream};
 
-/// The seeds of the target of this name, each with a name of its own.
+/// Returns the seeds of the target `target_name`, each with its file name.
 ///
 /// # Errors
-/// The golden messages cannot be read.
-pub fn seeds(target: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
-    match target {
-        "datagram" => golden(),
-        "stream" => streams(),
-        "sealed" => Ok(stories()),
-        "sealed_stream" => Ok(vec![("records".to_owned(), sealed_stream::sent())]),
-        "keys" => Ok(keyrings()),
+/// Fails if the files with the golden messages cannot be read or parsed.
+pub fn generate_seeds(target_name: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
+    match target_name {
+        "datagram" => golden_messages(),
+        "stream" => stream_seeds(),
+        "sealed" => Ok(scenario_seeds()),
+        "sealed_stream" => Ok(vec![("records".to_owned(), sealed_stream::recorded_stream())]),
+        "keys" => Ok(keyring_seeds()),
         "cassandra" => Ok(cassandra::seeds()),
-        _ => Ok(files()),
+        _ => Ok(state_file_seeds()),
     }
 }
 
-/// The golden messages by name, as bytes.
-fn golden() -> io::Result<Vec<(String, Vec<u8>)>> {
+/// Reads the name and the bytes of each of the core's golden messages.
+fn golden_messages() -> io::Result<Vec<(String, Vec<u8>)>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/tidings-core/tests/golden");
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     for entry in dir.read_dir()? {
         let path = entry?.path();
         let text = std::fs::read_to_string(&path)?;
-        let code = text.lines().flat_map(|line| line.split('#').next());
-        let bytes = code.flat_map(str::split_whitespace).map(|byte| u8::from_str_radix(byte, 16));
+        let hex_lines = text.lines().flat_map(|line| line.split('#').next());
+        let bytes = hex_lines.flat_map(str::split_whitespace).map(|byte| u8::from_str_radix(byte, 16));
         let bytes = bytes.collect::<Result<_, _>>().map_err(io::Error::other)?;
-        found.push((path.file_stem().unwrap_or_default().to_string_lossy().into_owned(), bytes));
+        messages.push((path.file_stem().unwrap_or_default().to_string_lossy().into_owned(), bytes));
     }
-    found.sort();
-    Ok(found)
+    messages.sort();
+    Ok(messages)
 }
 
-/// What is asked on a stream, what is answered there, and all messages in a row.
-fn streams() -> io::Result<Vec<(String, Vec<u8>)>> {
-    let golden = golden()?;
+/// Returns three streams: a fetch request, the response to a fetch, and all golden messages in a row.
+fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
+    let golden = golden_messages()?;
     let framed = |name: &str| {
-        let message = golden.iter().find(|(other, _)| other == name);
+        let message = golden.iter().find(|(golden_name, _)| golden_name == name);
         message.map_or_else(Vec::new, |(_, bytes)| frame(bytes))
     };
-    let end = frame(&MessageCodec::new(CLUSTER).encode(&from_friend(0, Body::Ack2(DeltaBatch::default()))));
+    let final_frame =
+        frame(&MessageCodec::new(CLUSTER).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
     Ok(vec![
         ("ask".to_owned(), framed("fetch")),
-        ("answer".to_owned(), [framed("ack2"), framed("ack2"), end].concat()),
+        ("answer".to_owned(), [framed("ack2"), framed("ack2"), final_frame].concat()),
         ("everything".to_owned(), golden.iter().flat_map(|(_, bytes)| frame(bytes)).collect()),
     ])
 }
 
-/// A state with and without entries, and addresses.
-fn files() -> Vec<(String, Vec<u8>)> {
-    let name = NodeName::new("me").expect("a proper name");
+/// Returns files of the data directory: a set of changes, a state with entries, an empty state, and a list of
+/// peers.
+fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
+    let name = NodeName::new("me").expect("the name is valid");
     let entry = |key, value: Option<&str>, version| {
         let entry = Entry::new(value.map(Value::from), Version(version));
-        (Key::new(key).expect("a proper key"), entry)
+        (Key::new(key).expect("the key is valid"), entry)
     };
-    let full = SavedState {
+    let full_state = SavedState {
         generation: Generation(1_799_999_000_000),
         accepted: Generation(1_799_998_000_000),
         max: Version(300),
@@ -77,45 +80,68 @@ fn files() -> Vec<(String, Vec<u8>)> {
         wall: WallClock(0),
     };
     let addresses = [([10, 0, 0, 7], 8_434).into(), ([0xfd00, 0, 0, 0, 0, 0, 1, 7], 8_435).into()];
-    let state = |saved| format::add_checksum(&format::encode_state(&name, saved));
-    let dropped = vec![Key::new("d").expect("a proper key")];
-    let changes =
-        SavedChanges { state: SavedState { wall: WallClock(1_799_999_000_000), ..full.clone() }, dropped };
+    let encode_file = |saved| format::add_checksum(&format::encode_state(&name, saved));
+    let dropped = vec![Key::new("d").expect("the key is valid")];
+    let changes = SavedChanges {
+        state: SavedState { wall: WallClock(1_799_999_000_000), ..full_state.clone() },
+        dropped,
+    };
     vec![
         ("changes".to_owned(), format::add_checksum(&format::encode_changes(&name, &changes))),
-        ("full".to_owned(), state(&full)),
-        ("fresh".to_owned(), state(&SavedState::default())),
+        ("full".to_owned(), encode_file(&full_state)),
+        ("fresh".to_owned(), encode_file(&SavedState::default())),
         ("peers".to_owned(), format::add_checksum(&format::encode_peers(&addresses))),
     ]
 }
 
-/// Two nodes that meet, with a stranger between them and without, with and without encryption.
-fn stories() -> Vec<(String, Vec<u8>)> {
-    let more = |step: u8, more: u8| step | more << 3;
-    let meet = [&[step::SEND][..], &[step::ARRIVE; 4], &[more(step::SEND, 1), step::ARRIVE]].concat();
-    let invented = |bytes: &[u8]| {
-        let len = u8::try_from(bytes.len()).expect("it is short");
-        [&[more(step::INVENT, 1), len], bytes].concat()
+/// Returns scenarios in which two nodes connect, are attacked and connect again. They differ in which nodes
+/// accept plaintext.
+fn scenario_seeds() -> Vec<(String, Vec<u8>)> {
+    let with_argument = |step: u8, argument: u8| step | argument << 3;
+    let handshake =
+        [&[step::SEND][..], &[step::DELIVER; 4], &[with_argument(step::SEND, 1), step::DELIVER]].concat();
+    let inject = |bytes: &[u8]| {
+        let len = u8::try_from(bytes.len()).expect("the datagram is short");
+        [&[with_argument(step::INJECT, 1), len], bytes].concat()
     };
-    let print = ring().fingerprints()[0].0;
-    let greeting = invented(&[&[b'E', 2], &print[..], &[1; 48]].concat());
-    let message = invented(&[&[b'E', 1], &print[..], &[1; 60]].concat());
-    let note = invented(&[b'E', 3, 1, 2, 3, 4]);
-    let plain =
-        invented(&MessageCodec::new(CLUSTER).encode(&from_friend(0, Body::Ack2(DeltaBatch::default()))));
-    let disturbed = [
-        &[step::LOSE, step::REPEAT, 0, more(step::REPEAT, 2), 3, step::CHANGE, 3, 30, 1, more(step::WAIT, 3)],
-        &[more(step::RENEW, 1), step::SEND, step::ARRIVE, step::ARRIVE, step::SEND, step::ARRIVE][..],
+    let fingerprint = local_keyring().fingerprints()[0].0;
+    let greeting = inject(&[&[b'E', 2], &fingerprint[..], &[1; 48]].concat());
+    let message = inject(&[&[b'E', 1], &fingerprint[..], &[1; 60]].concat());
+    let notice = inject(&[b'E', 3, 1, 2, 3, 4]);
+    let plaintext =
+        inject(&MessageCodec::new(CLUSTER).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
+    let disturbances = [
+        &[
+            step::LOSE,
+            step::REPLAY,
+            0,
+            with_argument(step::REPLAY, 2),
+            3,
+            step::CORRUPT,
+            3,
+            30,
+            1,
+            with_argument(step::WAIT, 3),
+        ],
+        &[
+            with_argument(step::RENEW_SESSION, 1),
+            step::SEND,
+            step::DELIVER,
+            step::DELIVER,
+            step::SEND,
+            step::DELIVER,
+        ][..],
     ];
-    let crowd = [&[more(step::INVENT, 5)], &plain[1..]].concat();
-    let all = [&meet, &disturbed.concat(), &greeting, &message, &note, &plain, &crowd, &meet];
-    let all = all.map(Vec::as_slice).concat();
+    let flood = [&[with_argument(step::INJECT, 5)], &plaintext[1..]].concat();
+    let steps =
+        [&handshake, &disturbances.concat(), &greeting, &message, &notice, &plaintext, &flood, &handshake];
+    let steps = steps.map(Vec::as_slice).concat();
     let modes = [("encrypted", 0), ("accepted", 3), ("mixed", 1)];
-    modes.map(|(name, modes)| (name.to_owned(), [&[modes][..], &all].concat())).into()
+    modes.map(|(name, plaintext_flags)| (name.to_owned(), [&[plaintext_flags][..], &steps].concat())).into()
 }
 
-/// A key file, and keys as nodes tell them.
-fn keyrings() -> Vec<(String, Vec<u8>)> {
-    let file = other_ring().to_key_file(7).into_bytes();
-    vec![("file".to_owned(), file), ("told".to_owned(), sealed_keys().into_bytes())]
+/// Returns a key file, and a sealed keyring as nodes send it to each other.
+fn keyring_seeds() -> Vec<(String, Vec<u8>)> {
+    let key_file = peer_keyring().to_key_file(7).into_bytes();
+    vec![("file".to_owned(), key_file), ("told".to_owned(), sealed_peer_keyring().into_bytes())]
 }

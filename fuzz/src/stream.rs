@@ -1,67 +1,81 @@
-//! Streams: one that a stranger opened, and one that the node opened to fetch what it lacks.
+//! Fuzzes unencrypted streams: one that an unknown peer opened, and one that the node opened to fetch missing
+//! state.
 
 use tidings_core::wire::{FrameDecoder, WireError};
 use tidings_core::{Message, MessageCodec, Mode, StreamEnd, StreamId};
 
-use crate::world::{CLUSTER, World, far};
+use crate::harness::{CLUSTER, NodeHarness, far_ahead_digest_entry};
 
-/// The longest message that is read here.
-const LONGEST: usize = 1 << 16;
+/// The length in bytes of the longest message that the frame decoder accepts in this target.
+const MAX_MESSAGE_LEN: usize = 1 << 16;
 
-/// `bytes` are all that comes on a stream, but for the checksums, which are made to fit. However they are cut, the
-/// messages are the same, and whoever sends them, the node stands and keeps what is its own.
-pub fn stream(bytes: &[u8]) -> bool {
-    let whole = cut(bytes.chunks(bytes.len().max(1)));
-    let size = 1 + crc32fast::hash(bytes) as usize % 13;
-    assert_eq!(whole, cut(bytes.chunks(size)), "cut into parts of {size}, it brings something else");
-    let (frames, end) = whole;
+/// Treats `bytes` as the input of a stream whose checksums are then corrected, and returns whether a message
+/// decodes.
+///
+/// # Panics
+/// Panics if the frames depend on how the input is chunked, or if the messages make the node panic or lose
+/// its own key.
+pub fn fuzz_stream(bytes: &[u8]) -> bool {
+    let unchunked = split_frames(bytes.chunks(bytes.len().max(1)));
+    let chunk_len = 1 + crc32fast::hash(bytes) as usize % 13;
+    assert_eq!(
+        unchunked,
+        split_frames(bytes.chunks(chunk_len)),
+        "chunks of {chunk_len} bytes give different output"
+    );
+    let (frames, framing_error) = unchunked;
     if frames.is_empty() {
         return false;
     }
-    let seal = MessageCodec::new(CLUSTER);
+    let codec = MessageCodec::new(CLUSTER);
     let mut messages = Vec::new();
     for mut frame in frames {
-        seal.update_checksum(&mut frame);
-        match seal.decode(&frame) {
+        codec.update_checksum(&mut frame);
+        match codec.decode(&frame) {
             Ok(message) => messages.push((frame.len(), message)),
             Err(_) => break,
         }
     }
 
-    let mut world = World::new(Mode::PushPull);
-    let served = world.node.handle_stream(world.now).expect("there is room for one");
-    hear(&mut world, served, &messages, end.is_some());
-    world.answer_with_ack(true, &[far("ann"), far("eve")]);
-    if let Some(fetched) = world.opened {
-        hear(&mut world, fetched, &messages, end.is_some());
+    let mut harness = NodeHarness::new(Mode::PushPull);
+    let inbound_stream = harness.node.handle_stream(harness.now).expect("the node accepts a stream");
+    deliver_messages(&mut harness, inbound_stream, &messages, framing_error.is_some());
+    harness.respond_with_ack(true, &[far_ahead_digest_entry("ann"), far_ahead_digest_entry("eve")]);
+    if let Some(outbound_stream) = harness.opened_stream {
+        deliver_messages(&mut harness, outbound_stream, &messages, framing_error.is_some());
     }
-    world.live(20);
-    world.is_unharmed();
+    harness.run_timers(20);
+    harness.assert_state_intact();
     !messages.is_empty()
 }
 
-fn hear(world: &mut World, stream: StreamId, messages: &[(usize, Message)], breaks: bool) {
+fn deliver_messages(
+    harness: &mut NodeHarness,
+    stream: StreamId,
+    messages: &[(usize, Message)],
+    is_broken: bool,
+) {
     for (len, message) in messages {
-        world.tell_on(stream, *len, message.clone());
+        harness.deliver_on_stream(stream, *len, message.clone());
     }
-    if breaks {
-        world.node.handle_stream_closed(world.now, stream, StreamEnd::Broken);
+    if is_broken {
+        harness.node.handle_stream_closed(harness.now, stream, StreamEnd::Broken);
     }
 }
 
-/// The frames that come out, and what ends them.
-fn cut<'a>(parts: impl Iterator<Item = &'a [u8]>) -> (Vec<Vec<u8>>, Option<WireError>) {
-    let mut frames = FrameDecoder::new(LONGEST);
-    let mut out = Vec::new();
-    for part in parts {
-        frames.push(part);
+/// Returns the frames in `chunks`, and the error that stopped decoding, if any.
+fn split_frames<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> (Vec<Vec<u8>>, Option<WireError>) {
+    let mut decoder = FrameDecoder::new(MAX_MESSAGE_LEN);
+    let mut frames = Vec::new();
+    for chunk in chunks {
+        decoder.push(chunk);
         loop {
-            match frames.next_message() {
-                Ok(Some(frame)) => out.push(frame),
+            match decoder.next_message() {
+                Ok(Some(frame)) => frames.push(frame),
                 Ok(None) => break,
-                Err(error) => return (out, Some(error)),
+                Err(error) => return (frames, Some(error)),
             }
         }
     }
-    (out, frames.is_mid_message().then_some(WireError::Truncated))
+    (frames, decoder.is_mid_message().then_some(WireError::Truncated))
 }

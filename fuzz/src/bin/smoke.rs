@@ -1,7 +1,8 @@
-//! Some seconds of mutated seeds over all targets, from one seed, on a stable toolchain.
+//! A short, reproducible fuzz run over all targets that works on a stable toolchain.
 //!
-//! `smoke [--seconds N] [--seed N] [--target NAME]`. What breaks a promise is shown as hex: kept as a file among the
-//! seeds, it is tried first from then on.
+//! Usage: `smoke [--seconds N] [--seed N] [--target NAME]`. The run mutates the seed corpus without coverage
+//! guidance. An input that makes a target panic is printed as hex. Add that input to the target's seed
+//! folder, and every later run tries it first.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
@@ -9,10 +10,10 @@ use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
 use tidings_core::Rng;
-use tidings_fuzz::{TARGETS, Target, mutate};
+use tidings_fuzz::{FuzzTarget, TARGETS, mutate};
 
-/// How many inputs that were understood are kept to be changed further.
-const POOL: usize = 2_000;
+/// The maximum number of successfully parsed inputs that are kept for further mutation.
+const MAX_POOL_SIZE: usize = 2_000;
 
 struct Options {
     seconds: u64,
@@ -21,27 +22,28 @@ struct Options {
 }
 
 fn main() -> Result<ExitCode, String> {
-    let options = options(env::args().skip(1))?;
-    let wanted = |target: &&Target| options.target.as_deref().is_none_or(|name| name == target.name);
-    let targets: Vec<_> = TARGETS.iter().filter(wanted).collect();
-    let Some(each) = Duration::from_secs(options.seconds).checked_div(targets.len().try_into().unwrap_or(0))
+    let options = parse_options(env::args().skip(1))?;
+    let is_selected = |target: &&FuzzTarget| options.target.as_deref().is_none_or(|name| name == target.name);
+    let targets: Vec<_> = TARGETS.iter().filter(is_selected).collect();
+    let Some(time_per_target) =
+        Duration::from_secs(options.seconds).checked_div(targets.len().try_into().unwrap_or(0))
     else {
         return Err("there is no such target".to_owned());
     };
     for target in targets {
-        let seeds = seeds(target).map_err(|error| format!("the seeds of {}: {error}", target.name))?;
-        if let Err(bytes) = smoke(target, seeds, options.seed, each) {
-            println!("{} breaks on {}", target.name, hex(&bytes));
+        let seeds = read_seeds(target).map_err(|error| format!("the seeds of {}: {error}", target.name))?;
+        if let Err(bytes) = run_target(target, seeds, options.seed, time_per_target) {
+            println!("{} breaks on {}", target.name, to_hex(&bytes));
             return Ok(ExitCode::FAILURE);
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
+fn parse_options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
     let mut options = Options { seconds: 10, seed: 1, target: None };
-    while let Some(flag) = words.next() {
-        let value = words.next().ok_or_else(|| format!("{flag} wants a value"))?;
+    while let Some(flag) = args.next() {
+        let value = args.next().ok_or_else(|| format!("{flag} wants a value"))?;
         let number = value.parse().map_err(|_| format!("{value} is no number"));
         match flag.as_str() {
             "--seconds" => options.seconds = number?,
@@ -53,46 +55,54 @@ fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
     Ok(options)
 }
 
-/// All seeds that are kept, by name.
-fn seeds(target: &Target) -> io::Result<Vec<Vec<u8>>> {
+/// Reads the seed corpus of `target`, sorted by file name.
+fn read_seeds(target: &FuzzTarget) -> io::Result<Vec<Vec<u8>>> {
     let mut paths =
-        target.seeds().read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        target.seed_dir().read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.sort();
     paths.into_iter().map(fs::read).collect()
 }
 
-/// Runs the seeds, and then changed ones until the time is over. The error is the input that breaks a promise.
-fn smoke(target: &Target, seeds: Vec<Vec<u8>>, seed: u64, span: Duration) -> Result<(), Vec<u8>> {
-    let end = Instant::now() + span;
-    let mut rng = Rng::new(seed);
+/// Runs `target` on its seeds, and then on mutated inputs for `duration`. The error is the first input that
+/// made the target panic.
+fn run_target(
+    target: &FuzzTarget,
+    seeds: Vec<Vec<u8>>,
+    random_seed: u64,
+    duration: Duration,
+) -> Result<(), Vec<u8>> {
+    let deadline = Instant::now() + duration;
+    let mut rng = Rng::new(random_seed);
     let mut pool = seeds.clone();
-    let mut tried = 0_u64;
-    let mut understood = 0_u64;
+    let mut tried_count = 0_u64;
+    let mut parsed_count = 0_u64;
     for bytes in seeds {
-        attempt(target, bytes)?;
+        run_input(target, bytes)?;
     }
-    while Instant::now() < end {
-        let (bytes, is_understood) = attempt(target, mutate(&mut rng, target.shape, &pool))?;
-        tried += 1;
-        understood += u64::from(is_understood);
-        if is_understood && pool.len() < POOL {
+    while Instant::now() < deadline {
+        let (bytes, is_parsed) = run_input(target, mutate(&mut rng, target.shape, &pool))?;
+        tried_count += 1;
+        parsed_count += u64::from(is_parsed);
+        if is_parsed && pool.len() < MAX_POOL_SIZE {
             pool.push(bytes);
-        } else if is_understood {
-            let at = rng.random_below(POOL);
-            pool[at] = bytes;
+        } else if is_parsed {
+            let index = rng.random_below(MAX_POOL_SIZE);
+            pool[index] = bytes;
         }
     }
-    println!("{}: {tried} tried, {understood} understood", target.name);
+    println!("{}: {tried_count} tried, {parsed_count} understood", target.name);
     Ok(())
 }
 
-fn attempt(target: &Target, bytes: Vec<u8>) -> Result<(Vec<u8>, bool), Vec<u8>> {
+/// Runs `target` on one input. Returns the input and whether it parsed, or the input as the error if the
+/// target panicked.
+fn run_input(target: &FuzzTarget, bytes: Vec<u8>) -> Result<(Vec<u8>, bool), Vec<u8>> {
     match panic::catch_unwind(AssertUnwindSafe(|| (target.run)(&bytes))) {
-        Ok(understood) => Ok((bytes, understood)),
+        Ok(is_parsed) => Ok((bytes, is_parsed)),
         Err(_) => Err(bytes),
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,4 +1,5 @@
-//! Membership with chitchat: calls a function whenever a node comes or goes. The arguments are an address and seeds.
+//! Membership with chitchat: calls a function whenever a node joins or is gone. The arguments are the node's
+//! address and its seeds.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -6,8 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use chitchat::transport::UdpTransport;
 use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersion, spawn_chitchat};
 
-fn changed(live: Vec<SocketAddr>) {
-    println!("{live:?}");
+fn on_change(live_addresses: Vec<SocketAddr>) {
+    println!("{live_addresses:?}");
 }
 
 #[tokio::main]
@@ -28,9 +29,9 @@ async fn main() -> anyhow::Result<()> {
         protocol_version: ProtocolVersion::V1,
     };
     let node = spawn_chitchat(config, Vec::new(), &UdpTransport).await?;
-    let mut live = node.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
+    let mut live_nodes = node.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
     loop {
-        live.changed().await?;
-        changed(live.borrow_and_update().keys().map(|node| node.gossip_advertise_addr).collect());
+        live_nodes.changed().await?;
+        on_change(live_nodes.borrow_and_update().keys().map(|node| node.gossip_advertise_addr).collect());
     }
 }

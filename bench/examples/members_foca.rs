@@ -1,4 +1,5 @@
-//! Membership with foca: calls a function whenever a node comes or goes. The arguments are an address and seeds.
+//! Membership with foca: calls a function whenever a node joins or is gone. The arguments are the node's
+//! address and its seeds.
 
 mod foca_node;
 
@@ -6,8 +7,8 @@ use std::net::SocketAddr;
 
 use foca::NoCustomBroadcast;
 
-fn changed(live: Vec<SocketAddr>) {
-    println!("{live:?}");
+fn on_change(live_addresses: Vec<SocketAddr>) {
+    println!("{live_addresses:?}");
 }
 
 #[tokio::main]
@@ -15,8 +16,8 @@ async fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
     let id = foca_node::Id::new(args.next().unwrap_or_default().parse()?, None)?;
     foca_node::run(id, args, NoCustomBroadcast, |foca| {
-        let others = foca.iter_members().map(|member| member.id().address);
-        changed(others.chain([foca.identity().address]).collect());
+        let other_addresses = foca.iter_members().map(|member| member.id().address);
+        on_change(other_addresses.chain([foca.identity().address]).collect());
     })
     .await
 }

@@ -1,11 +1,12 @@
-//! Membership with Tidings: calls a function whenever a node comes or goes. The arguments are an address and seeds.
+//! Membership with Tidings: calls a function whenever a node joins or is gone. The arguments are the node's
+//! address and its seeds.
 
 use std::net::SocketAddr;
 
 use tidings::Node;
 
-fn changed(live: Vec<SocketAddr>) {
-    println!("{live:?}");
+fn on_change(live_addresses: Vec<SocketAddr>) {
+    println!("{live_addresses:?}");
 }
 
 #[tokio::main]
@@ -14,8 +15,8 @@ async fn main() -> anyhow::Result<()> {
     let address: SocketAddr = args.next().unwrap_or_default().parse()?;
     let name = format!("node-{}", address.port());
     let node = Node::builder(name).listen(address).seeds(args).start().await?;
-    let mut live = node.live_nodes().await?;
+    let mut live_nodes = node.live_nodes().await?;
     loop {
-        changed(live.changed().await?.iter().map(|node| node.address).collect());
+        on_change(live_nodes.changed().await?.iter().map(|node| node.address).collect());
     }
 }

@@ -1,5 +1,6 @@
-//! Runs the programs of this folder, five nodes each, and kills one. Prints their lines of code, and how long it took until the
-//! others knew: the table in docs/comparison.md. It takes some four minutes.
+//! Measures the example programs for the table in docs/comparison.md. It runs five nodes of each program,
+//! kills one, and prints the program's lines of code and how long the other nodes took to notice. A run takes
+//! about four minutes.
 //!
 //!     cargo build --manifest-path bench/Cargo.toml --examples
 //!     cargo run --manifest-path bench/Cargo.toml --example programs
@@ -15,34 +16,36 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
-const NODES: usize = 5;
-const RUNS: usize = 3;
-/// How long nodes run before one is killed: failure detectors learn from what they see.
-const CALM: Duration = Duration::from_secs(60);
-/// How long it may take until the others know.
-const MOST: Duration = Duration::from_secs(60);
+const NODE_COUNT: usize = 5;
+const RUN_COUNT: usize = 3;
+/// How long the nodes run before one is killed, so that the failure detectors can learn the normal heartbeat
+/// intervals.
+const WARM_UP: Duration = Duration::from_secs(60);
+/// How long to wait for a node to print an expected line.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIBRARIES: [&str; 3] = ["tidings", "chitchat", "foca"];
 const TASKS: [&str; 3] = ["members", "settings", "services"];
 
-/// A node of a program, killed when dropped.
-struct Node {
+/// The process of one node of an example program. Dropping this value kills the process.
+struct NodeProcess {
     child: Child,
-    lines: Receiver<String>,
-    /// What it tells the others: its address, the value of its setting, or the port of its instance.
-    mark: String,
+    stdout_lines: Receiver<String>,
+    /// The text that identifies this node in the output of the others: its address, the value of its setting,
+    /// or the port of its service instance.
+    marker: String,
 }
 
-impl Drop for Node {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
-        // It may be dead already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A port that is free for UDP and TCP.
-fn port() -> anyhow::Result<u16> {
+/// Returns a loopback port that is currently free for both UDP and TCP.
+fn free_port() -> anyhow::Result<u16> {
     loop {
         let port = UdpSocket::bind("127.0.0.1:0")?.local_addr()?.port();
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
@@ -51,33 +54,36 @@ fn port() -> anyhow::Result<u16> {
     }
 }
 
-impl Node {
-    /// Starts a node of `program` that knows `seed`. Returns it with its address.
+impl NodeProcess {
+    /// Starts a node of `program` that joins through `seed`. Returns the process and its gossip address.
     fn start(program: &str, seed: Option<&str>) -> anyhow::Result<(Self, String)> {
         let path = std::env::current_exe()?.with_file_name(program);
-        let address = format!("127.0.0.1:{}", port()?);
-        let mark = port()?.to_string();
-        let has_mark = !program.starts_with("members");
-        let args = [Some(address.as_str()), has_mark.then_some(&mark), seed];
+        let address = format!("127.0.0.1:{}", free_port()?);
+        let marker = free_port()?.to_string();
+        let takes_marker_arg = !program.starts_with("members");
+        let args = [Some(address.as_str()), takes_marker_arg.then_some(&marker), seed];
         let mut child = Command::new(&path)
             .args(args.into_iter().flatten())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .with_context(|| format!("{} is not built", path.display()))?;
-        let out = BufReader::new(child.stdout.take().context("it is piped")?);
-        let (sender, lines) = mpsc::channel();
-        std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        let mark = if has_mark { mark } else { address.clone() };
-        Ok((Self { child, lines, mark }, address))
+        let stdout = BufReader::new(child.stdout.take().context("it is piped")?);
+        let (sender, stdout_lines) = mpsc::channel();
+        std::thread::spawn(move || {
+            stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        let marker = if takes_marker_arg { marker } else { address.clone() };
+        Ok((Self { child, stdout_lines, marker }, address))
     }
 
-    /// Waits for a line of which `wanted` is true. Returns when it came, or `None` if it did not come in time.
-    fn prints(&self, mut wanted: impl FnMut(&str) -> bool) -> anyhow::Result<Option<Instant>> {
-        let until = Instant::now() + MOST;
+    /// Waits until the node prints a line for which `is_expected` is true. Returns the time at which the line
+    /// was read, or `None` after [`OUTPUT_TIMEOUT`].
+    fn wait_for_line(&self, mut is_expected: impl FnMut(&str) -> bool) -> anyhow::Result<Option<Instant>> {
+        let deadline = Instant::now() + OUTPUT_TIMEOUT;
         loop {
-            match self.lines.recv_timeout(until.saturating_duration_since(Instant::now())) {
-                Ok(line) if wanted(&line) => return Ok(Some(Instant::now())),
+            match self.stdout_lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(line) if is_expected(&line) => return Ok(Some(Instant::now())),
                 Ok(_) => {}
                 Err(RecvTimeoutError::Timeout) => return Ok(None),
                 Err(RecvTimeoutError::Disconnected) => anyhow::bail!("a node ended"),
@@ -86,75 +92,90 @@ impl Node {
     }
 }
 
-/// Kills one of the nodes, and returns how long it took until the last other one knew. Of settings, this is how long it takes
-/// until a new node has that of the killed one.
-fn kill(program: &str) -> anyhow::Result<Option<Duration>> {
-    let (first, seed) = Node::start(program, None)?;
-    let mut nodes = vec![first];
-    for _ in 1..NODES {
-        nodes.push(Node::start(program, Some(&seed))?.0);
+/// Starts a cluster of `program`, kills one node, and returns the time until the last of the others stops
+/// listing it. For the settings programs, returns the time until a new node has the killed node's setting.
+/// `None` means a timeout.
+fn measure_after_kill(program: &str) -> anyhow::Result<Option<Duration>> {
+    let (seed_node, seed) = NodeProcess::start(program, None)?;
+    let mut nodes = vec![seed_node];
+    for _ in 1..NODE_COUNT {
+        nodes.push(NodeProcess::start(program, Some(&seed))?.0);
     }
-    let marks: Vec<_> = nodes.iter().map(|node| node.mark.clone()).collect();
-    let has_settings = program.starts_with("settings");
+    let markers: Vec<_> = nodes.iter().map(|node| node.marker.clone()).collect();
+    let is_settings_program = program.starts_with("settings");
     for node in &nodes {
-        // Settings have a line each. All else is in one line.
+        // The settings programs print one line per setting. The others print all nodes on one line.
         let mut missing = BTreeSet::new();
-        missing.extend(marks.iter().filter(|mark| **mark != node.mark));
-        let has_all = |line: &str| {
-            if !has_settings {
-                missing.extend(&marks);
+        missing.extend(markers.iter().filter(|marker| **marker != node.marker));
+        let has_all_markers = |line: &str| {
+            if !is_settings_program {
+                missing.extend(&markers);
             }
-            missing.retain(|mark| !line.contains(mark.as_str()));
+            missing.retain(|marker| !line.contains(marker.as_str()));
             missing.is_empty()
         };
-        node.prints(has_all)?.context("not all nodes came together")?;
+        node.wait_for_line(has_all_markers)?.context("not all nodes came together")?;
     }
-    std::thread::sleep(CALM);
-    nodes.iter().for_each(|node| while node.lines.try_recv().is_ok() {});
-    let killed = nodes.pop().context("there are some")?;
-    let mark = killed.mark.clone();
-    drop(killed);
-    let begun = Instant::now();
-    if has_settings {
-        let (new, _) = Node::start(program, Some(&seed))?;
-        return Ok(new.prints(|line| line.contains(&mark))?.map(|at| at - begun));
-    }
-    let mut last = Some(begun);
+    std::thread::sleep(WARM_UP);
     for node in &nodes {
-        let knows = node.prints(|line| !line.contains(&mark))?;
-        last = last.zip(knows).map(|(last, knows)| last.max(knows));
+        // Discard the output of the warm-up.
+        while node.stdout_lines.try_recv().is_ok() {}
     }
-    Ok(last.map(|last| last - begun))
+    let killed = nodes.pop().context("there are some")?;
+    let marker = killed.marker.clone();
+    drop(killed);
+    let killed_at = Instant::now();
+    if is_settings_program {
+        let (new_node, _) = NodeProcess::start(program, Some(&seed))?;
+        return Ok(new_node
+            .wait_for_line(|line| line.contains(&marker))?
+            .map(|printed_at| printed_at - killed_at));
+    }
+    let mut last_detected_at = Some(killed_at);
+    for node in &nodes {
+        let detected_at = node.wait_for_line(|line| !line.contains(&marker))?;
+        last_detected_at = match (last_detected_at, detected_at) {
+            (Some(latest), Some(detected_at)) => Some(latest.max(detected_at)),
+            _ => None,
+        };
+    }
+    Ok(last_detected_at.map(|last_detected_at| last_detected_at - killed_at))
 }
 
-/// The lines of code in a file, without comments and empty ones.
-fn lines(file: &str) -> anyhow::Result<usize> {
+/// Counts the lines of code in the example `file`, without comments and blank lines.
+fn count_code_lines(file: &str) -> anyhow::Result<usize> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(file);
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     Ok(text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count())
 }
 
 fn main() -> anyhow::Result<()> {
-    // Settings arrive in any order, so each program runs by itself, and all of them at the same time.
+    // Each program has its own cluster and its own thread, and all programs run at the same time.
     let programs = TASKS.iter().flat_map(|task| LIBRARIES.map(|library| format!("{task}_{library}")));
-    let runs: Vec<_> = programs
+    let threads: Vec<_> = programs
         .map(|program| {
-            let run = program.clone();
-            let runs =
-                std::thread::spawn(move || (0..RUNS).map(|_| kill(&run)).collect::<Result<Vec<_>, _>>());
-            (program, runs)
+            let thread_program = program.clone();
+            let thread = std::thread::spawn(move || {
+                (0..RUN_COUNT).map(|_| measure_after_kill(&thread_program)).collect::<Result<Vec<_>, _>>()
+            });
+            (program, thread)
         })
         .collect();
-    println!("lines of the part that all programs with foca share: {}", lines("foca_node/mod.rs")?);
+    println!(
+        "lines of the part that all programs with foca share: {}",
+        count_code_lines("foca_node/mod.rs")?
+    );
     println!("| program | lines | seconds, shortest to longest |\n|---|---|---|");
-    for (program, runs) in runs {
-        let mut took = runs.join().expect("it does not panic").with_context(|| program.clone())?;
-        took.sort_unstable_by_key(|took| took.unwrap_or(Duration::MAX));
-        let seconds =
-            took.iter().map(|took| took.map_or("never".into(), |took| format!("{:.1}", took.as_secs_f64())));
+    for (program, thread) in threads {
+        let mut durations =
+            thread.join().expect("the thread does not panic").with_context(|| program.clone())?;
+        durations.sort_unstable_by_key(|duration| duration.unwrap_or(Duration::MAX));
+        let seconds = durations.iter().map(|duration| {
+            duration.map_or("never".into(), |duration| format!("{:.1}", duration.as_secs_f64()))
+        });
         println!(
             "| {program} | {} | {} |",
-            lines(&format!("{program}.rs"))?,
+            count_code_lines(&format!("{program}.rs"))?,
             seconds.collect::<Vec<_>>().join(", ")
         );
     }

@@ -1,5 +1,5 @@
-//! Service discovery with foca: prints the addresses of the live instances of `web`, whenever they change. The arguments are
-//! an address, the port of an instance, and seeds.
+//! Service discovery with foca: prints the addresses of the live instances of `web` whenever they change. The
+//! arguments are the node's address, the port of its instance, and its seeds.
 
 mod foca_node;
 
@@ -11,11 +11,11 @@ use foca::NoCustomBroadcast;
 async fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
     let address: SocketAddr = args.next().unwrap_or_default().parse()?;
-    let web = SocketAddr::new(address.ip(), args.next().unwrap_or_default().parse()?);
-    let id = foca_node::Id::new(address, Some(web))?;
+    let web_address = SocketAddr::new(address.ip(), args.next().unwrap_or_default().parse()?);
+    let id = foca_node::Id::new(address, Some(web_address))?;
     foca_node::run(id, args, NoCustomBroadcast, |foca| {
-        let others = foca.iter_members().filter_map(|member| member.id().service);
-        println!("{:?}", others.chain(foca.identity().service).collect::<Vec<_>>());
+        let other_instances = foca.iter_members().filter_map(|member| member.id().service);
+        println!("{:?}", other_instances.chain(foca.identity().service).collect::<Vec<_>>());
     })
     .await
 }

@@ -1,5 +1,5 @@
-//! Service discovery with Tidings: prints the addresses of the live instances of `web`, whenever they change. The arguments
-//! are an address, the port of an instance, and seeds.
+//! Service discovery with Tidings: prints the addresses of the live instances of `web` whenever they change.
+//! The arguments are the node's address, the port of its instance, and its seeds.
 
 use std::net::SocketAddr;
 
@@ -15,6 +15,6 @@ async fn main() -> anyhow::Result<()> {
     let node = Node::builder(name).listen(address).seeds(args).register("web", "1", web).start().await?;
     let mut web = node.live_service("web").await?;
     loop {
-        println!("{:?}", web.changed().await?.iter().map(|one| one.address).collect::<Vec<_>>());
+        println!("{:?}", web.changed().await?.iter().map(|instance| instance.address).collect::<Vec<_>>());
     }
 }

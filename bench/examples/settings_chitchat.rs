@@ -1,5 +1,5 @@
-//! Shared settings with chitchat: prints each setting of any node, whenever it changes. The arguments are an address, the value
-//! of a setting of this node, and seeds.
+//! Shared settings with chitchat: prints each node's settings whenever they change. The arguments are the
+//! node's address, the value of its own setting, and its seeds.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -27,10 +27,10 @@ async fn main() -> anyhow::Result<()> {
     };
     let node = spawn_chitchat(config, Vec::new(), &UdpTransport).await?;
     node.with_chitchat(|chitchat| {
-        let print = |event: chitchat::KeyChangeEvent<'_>| {
+        let print_setting = |event: chitchat::KeyChangeEvent<'_>| {
             println!("{} {} {}", event.node.node_id, event.key, event.value);
         };
-        chitchat.subscribe_event("settings/", print).forever();
+        chitchat.subscribe_event("settings/", print_setting).forever();
         chitchat.self_node_state().set("settings/color", &color);
     })
     .await;

@@ -1,5 +1,5 @@
-//! Shared settings with foca: prints each setting of any node, whenever it changes. The arguments are an address, the value of a
-//! setting of this node, and seeds.
+//! Shared settings with foca: prints each node's settings whenever they change. The arguments are the node's
+//! address, the value of its own setting, and its seeds.
 
 mod foca_node;
 
@@ -12,7 +12,7 @@ use foca::{BroadcastHandler, Invalidates};
 use foca_node::Id;
 use serde::{Deserialize, Serialize};
 
-/// The setting of a node. Of two, that with the higher version counts.
+/// One setting of one node. A higher version replaces a lower one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Setting {
     node: SocketAddr,
@@ -27,7 +27,7 @@ impl Invalidates for Setting {
     }
 }
 
-/// All settings that this node knows.
+/// All settings that this node knows, by owner and key.
 #[derive(Clone, Default)]
 struct Settings(Rc<RefCell<BTreeMap<(SocketAddr, String), Setting>>>);
 
@@ -35,16 +35,16 @@ impl BroadcastHandler<Id> for Settings {
     type Key = Setting;
     type Error = serde_json::Error;
 
-    fn receive_item(&mut self, data: &[u8], from: Option<&Id>) -> serde_json::Result<Option<Setting>> {
+    fn receive_item(&mut self, data: &[u8], sender: Option<&Id>) -> serde_json::Result<Option<Setting>> {
         let setting: Setting = serde_json::from_slice(data)?;
-        let place = (setting.node, setting.key.clone());
-        let mut known = self.0.borrow_mut();
-        if known.get(&place).is_some_and(|known| known.version >= setting.version) {
-            // What this node sends again for newcomers is not new here.
-            return Ok(from.is_none().then_some(setting));
+        let setting_id = (setting.node, setting.key.clone());
+        let mut settings = self.0.borrow_mut();
+        if settings.get(&setting_id).is_some_and(|stored| stored.version >= setting.version) {
+            // A known setting is broadcast again only if this node adds it itself, for the sake of new nodes.
+            return Ok(sender.is_none().then_some(setting));
         }
         println!("{} {} {}", setting.node, setting.key, setting.value);
-        known.insert(place, setting.clone());
+        settings.insert(setting_id, setting.clone());
         Ok(Some(setting))
     }
 }
@@ -55,16 +55,17 @@ async fn main() -> anyhow::Result<()> {
     let id = Id::new(args.next().unwrap_or_default().parse()?, None)?;
     let key = "color".to_owned();
     let value = args.next().unwrap_or_default();
-    let own = Setting { node: id.address, key, version: id.life, value };
+    let own_setting = Setting { node: id.address, key, version: id.generation, value };
     let settings = Settings::default();
-    let known = settings.clone();
+    let known_settings = settings.clone();
     foca_node::run(id, args, settings, |foca| {
-        // A broadcast is sent a few times. Nodes that come later need all of them again.
-        let all: Vec<_> = known.0.borrow().values().chain([&own]).cloned().collect();
-        for setting in all {
-            let sent = serde_json::to_vec(&setting).map(|text| foca.add_broadcast(&text));
-            if !matches!(sent, Ok(Ok(_))) {
-                eprintln!("{setting:?} is not sent: {sent:?}");
+        // foca sends a broadcast only a few times, so nodes that join later need every setting broadcast
+        // again.
+        let snapshot: Vec<_> = known_settings.0.borrow().values().chain([&own_setting]).cloned().collect();
+        for setting in snapshot {
+            let result = serde_json::to_vec(&setting).map(|json| foca.add_broadcast(&json));
+            if !matches!(result, Ok(Ok(_))) {
+                eprintln!("{setting:?} is not sent: {result:?}");
             }
         }
     })

@@ -1,5 +1,5 @@
-//! Shared settings with Tidings: prints each setting of any node, whenever it changes. The arguments are an address, the value
-//! of a setting of this node, and seeds.
+//! Shared settings with Tidings: prints each node's settings whenever they change. The arguments are the
+//! node's address, the value of its own setting, and its seeds.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line options of the benchmark program.
 
 use std::path::PathBuf;
 
@@ -12,9 +12,9 @@ pub(crate) struct Cli {
     pub(crate) works: Vec<String>,
     /// How to print what was measured
     #[arg(short, long, value_enum, default_value_t)]
-    pub(crate) output: Format,
+    pub(crate) output: OutputFormat,
     /// Write the table to a page of the documentation as well
-    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true, default_missing_value = PAGE)]
+    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true, default_missing_value = DEFAULT_DOCS_PAGE)]
     pub(crate) docs: Option<PathBuf>,
     /// Do everything as small and as seldom as can be: to see that it works, not to learn anything
     #[arg(long)]
@@ -32,7 +32,7 @@ pub(crate) struct Cli {
 
 /// How to print what was measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     /// A table for people
     #[default]
     Table,
@@ -40,5 +40,5 @@ pub(crate) enum Format {
     Json,
 }
 
-/// The page of the documentation.
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/bench.md");
+/// The path of the manual's benchmark page, which `--docs` writes by default.
+const DEFAULT_DOCS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/bench.md");

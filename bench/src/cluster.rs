@@ -1,103 +1,118 @@
-//! A whole cluster in virtual time, ours or a peer's: what the works ask of it.
+//! The `Cluster` trait, through which workloads drive a simulated cluster of Tidings, chitchat or foca nodes.
+//!
+//! Every implementation runs in virtual time, with the same network latency, loss and round interval.
 
 use std::time::Duration;
 
-/// How a cluster is begun.
+/// The parameters of a simulated cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Setup {
-    /// How many nodes it has.
-    pub(crate) nodes: usize,
-    /// Where all chance comes from.
+pub(crate) struct ClusterSetup {
+    /// The number of nodes in the cluster.
+    pub(crate) node_count: usize,
+    /// The random seed for loss, latency and start times.
     pub(crate) seed: u64,
-    /// How many of a thousand messages are lost.
-    pub(crate) loss: u16,
-    /// For how long a node that does not answer is given time. `None`: what the cluster's own default gives.
+    /// The number of messages out of a thousand that are lost.
+    pub(crate) loss_per_mille: u16,
+    /// How long an unresponsive node is given before it is declared failed. `None` uses the library's
+    /// default.
     pub(crate) patience: Option<Duration>,
-    /// Whether copies of updates are counted, which takes time with peers.
+    /// Whether to count the copies of an update on the network. Counting is slow for the peer libraries.
     pub(crate) counts_copies: bool,
-    /// Whether convictions are asked for.
-    pub(crate) watches: bool,
-    /// Whether its nodes know each other from the start. Otherwise all know the first, and join at once.
+    /// Whether the workload needs [`Cluster::take_convictions`], for which chitchat has to be polled.
+    pub(crate) tracks_convictions: bool,
+    /// Whether the nodes already know each other when the workload begins. Otherwise they all start at once,
+    /// with node 0 as their seed.
     pub(crate) is_warm: bool,
 }
 
-impl Setup {
-    /// So many nodes that know each other; no loss, the default patience, and nothing watched.
-    pub(crate) fn warm(nodes: usize, seed: u64) -> Self {
-        Self { nodes, seed, loss: 0, patience: None, counts_copies: false, watches: false, is_warm: true }
+impl ClusterSetup {
+    /// Returns the setup for `node_count` nodes that already know each other, with no loss, the default
+    /// patience and no tracking.
+    pub(crate) fn warm_start(node_count: usize, seed: u64) -> Self {
+        Self {
+            node_count,
+            seed,
+            loss_per_mille: 0,
+            patience: None,
+            counts_copies: false,
+            tracks_convictions: false,
+            is_warm: true,
+        }
     }
 }
 
-/// The number of what `node` writes as its `count`th update.
-pub(crate) fn update(node: usize, count: u32) -> u64 {
-    (node as u64) << 32 | u64::from(count)
+/// Returns the id of the update with the number `sequence` that `node` writes. The node is in the high 32
+/// bits.
+pub(crate) fn update_id(node: usize, sequence: u32) -> u64 {
+    (node as u64) << 32 | u64::from(sequence)
 }
 
-/// A node came to hold an update.
+/// The arrival of an update at one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Heard {
-    /// The number of the update.
-    pub(crate) update: u64,
-    /// When.
-    pub(crate) at: Duration,
+pub(crate) struct UpdateArrival {
+    /// The id of the update, as returned by [`update_id`].
+    pub(crate) update_id: u64,
+    /// The virtual time of the arrival.
+    pub(crate) arrived_at: Duration,
 }
 
-/// A node came to believe that another one crashed.
+/// One node's decision that another node has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Conviction {
-    /// Who believes it.
-    pub(crate) by: usize,
-    /// Of whom.
-    pub(crate) of: usize,
-    /// Since when.
-    pub(crate) at: Duration,
+    /// The index of the node that made the decision.
+    pub(crate) observer: usize,
+    /// The index of the node that was declared failed.
+    pub(crate) subject: usize,
+    /// The virtual time of the decision.
+    pub(crate) convicted_at: Duration,
 }
 
-/// How much went over the network so far.
+/// The total traffic of a cluster since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Traffic {
-    /// Payload bytes of all messages, without headers of UDP and IP.
+    /// The payload bytes of all messages, without UDP and IP headers.
     pub(crate) bytes: u64,
-    /// How often updates were sent.
-    pub(crate) copies: u64,
+    /// The number of times that an update was included in a message.
+    pub(crate) update_copies: u64,
 }
 
-/// A cluster of one kind. Rounds of a second; messages take 0.5 to 1.5 ms.
+/// A simulated cluster of one library's nodes. Rounds last one second, and a message takes 0.5 to 1.5 ms.
 pub(crate) trait Cluster {
-    /// Begins one.
-    fn begin(setup: &Setup) -> Self
+    /// Starts a cluster as described by `setup`.
+    fn start(setup: &ClusterSetup) -> Self
     where
         Self: Sized;
 
-    /// Lets time pass.
-    fn run(&mut self, span: Duration);
+    /// Runs the cluster for `duration` of virtual time.
+    fn run_for(&mut self, duration: Duration);
 
-    /// What time it is.
+    /// Returns the virtual time since the cluster started.
     fn now(&self) -> Duration;
 
-    /// A node writes update number `update`, 64 bytes, in the place of what it wrote before.
-    fn write(&mut self, node: usize, update: u64);
+    /// Makes `node` write the 64-byte update `update_id`, which replaces the node's previous update.
+    fn write_update(&mut self, node: usize, update_id: u64);
 
-    /// Who came to hold which update since this was asked.
-    fn heard(&mut self) -> Vec<Heard>;
+    /// Returns the arrivals of updates since the previous call. A writer's own update does not count as an
+    /// arrival.
+    fn take_arrivals(&mut self) -> Vec<UpdateArrival>;
 
-    /// A node stops for good, without a word.
+    /// Stops `node` permanently, without notifying the other nodes.
     fn crash(&mut self, node: usize);
 
-    /// A node stands still for `span`; what comes in waits.
-    fn stall(&mut self, node: usize, span: Duration);
+    /// Pauses `node` for `duration`. Its incoming messages are queued until it resumes.
+    fn stall(&mut self, node: usize, duration: Duration);
 
-    /// Who came to believe of whom that it crashed since this was asked.
-    fn convictions(&mut self) -> Vec<Conviction>;
+    /// Returns the convictions that nodes have made since the previous call.
+    fn take_convictions(&mut self) -> Vec<Conviction>;
 
-    /// How much went over the network so far.
+    /// Returns the total traffic since the cluster started.
     fn traffic(&self) -> Traffic;
 
-    /// Whether each node knows all others and believes that they run.
-    fn is_complete(&mut self) -> bool;
+    /// Returns whether every node knows all other nodes and considers them live.
+    fn has_full_membership(&mut self) -> bool;
 }
 
-/// How long a message is on its way, in microseconds: at least, and at most.
-pub(crate) const LATENCY: (u32, u32) = (500, 1_500);
-/// How often a round begins.
-pub(crate) const ROUND: Duration = Duration::from_secs(1);
+/// The minimum and maximum one-way latency of a message, in microseconds.
+pub(crate) const LATENCY_RANGE_MICROS: (u32, u32) = (500, 1_500);
+/// The time between two gossip rounds of a node.
+pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,61 +1,68 @@
-//! What nodes and keys are called, and what is in them: the same for all.
+//! Generates the node names, addresses, keys and values of the workloads, so that every library gets the same
+//! data.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// What node `number` is called.
-pub(crate) fn node(number: usize) -> String {
+/// Returns the name of node `number`.
+pub(crate) fn node_name(number: usize) -> String {
     format!("node-{number:05}")
 }
 
-/// Where node `number` is.
-pub(crate) fn address(number: usize) -> SocketAddr {
-    let number = u32::try_from(number).expect("a benchmark has fewer nodes than that");
-    (Ipv4Addr::from(FIRST + number), 8434).into()
+/// Returns the gossip address of node `number`.
+pub(crate) fn node_address(number: usize) -> SocketAddr {
+    let number = u32::try_from(number).expect("the node number fits in 32 bits");
+    (Ipv4Addr::from(FIRST_NODE_IP + number), 8434).into()
 }
 
-/// Which node is at `address`.
-pub(crate) fn number_at(address: SocketAddr) -> Option<usize> {
+/// Returns the number of the node at `address`, or `None` if no node can have that address.
+pub(crate) fn node_index_at(address: SocketAddr) -> Option<usize> {
     let SocketAddr::V4(address) = address else { return None };
-    usize::try_from(u32::from(*address.ip()).checked_sub(FIRST)?).ok()
+    usize::try_from(u32::from(*address.ip()).checked_sub(FIRST_NODE_IP)?).ok()
 }
 
-/// The address of the first node: the same that the simulator gives it.
-const FIRST: u32 = 0x0a00_0001;
+/// The IPv4 address of node 0, which matches the one that the simulator assigns.
+const FIRST_NODE_IP: u32 = 0x0a00_0001;
 
-/// What key `number` is called.
-pub(crate) fn key(number: usize) -> String {
+/// Returns the name of key `number`.
+pub(crate) fn key_name(number: usize) -> String {
     format!("key-{number}")
 }
 
-/// Thirty-two hexadecimal digits that differ for each node, key and round.
-pub(crate) fn value(node: usize, key: usize, round: u64) -> String {
+/// Returns a value of 32 hexadecimal digits that is different for each node, key and round.
+pub(crate) fn key_value(node: usize, key: usize, round: u64) -> String {
     let seed = ((node as u64) << 32 | key as u64) ^ round.rotate_left(48);
-    format!("{:016x}{:016x}", mix(seed), mix(seed ^ u64::MAX))
+    format!("{:016x}{:016x}", splitmix64(seed), splitmix64(seed ^ u64::MAX))
 }
 
-/// How often the owner `node` has written all its keys: some more often than others, as heartbeats and versions differ in
-/// life. It matters to digests that are compressed.
-pub(crate) fn rounds(node: usize) -> u64 {
-    mix(node as u64) % 1_000
+/// Returns how many times `node` has rewritten all its keys. The count varies between nodes, as versions and
+/// heartbeats do in a real cluster, because that affects how well digests compress.
+pub(crate) fn write_rounds(node: usize) -> u64 {
+    splitmix64(node as u64) % 1_000
 }
 
-/// When `node` started, in microseconds of some hours.
-pub(crate) fn started(node: usize) -> u64 {
-    mix(!(node as u64)) % 10_000_000_000
+/// Returns the start time of `node`, as a pseudo-random offset of up to about three hours, in microseconds.
+pub(crate) fn start_offset_micros(node: usize) -> u64 {
+    splitmix64(!(node as u64)) % 10_000_000_000
 }
 
-/// Sixty-four bytes that begin with a word of their own.
-pub(crate) fn update(number: u64) -> String {
-    format!("{:016x}{:016x}{:016x}{:016x}", number, mix(number), mix(number + 1), mix(number + 2))
+/// Returns the 64-byte value of an update. Its first 16 hexadecimal digits are `update_id`.
+pub(crate) fn update_payload(update_id: u64) -> String {
+    format!(
+        "{:016x}{:016x}{:016x}{:016x}",
+        update_id,
+        splitmix64(update_id),
+        splitmix64(update_id + 1),
+        splitmix64(update_id + 2)
+    )
 }
 
-/// The number of an update.
-pub(crate) fn number_of(update: &str) -> Option<u64> {
-    u64::from_str_radix(update.get(..16)?, 16).ok()
+/// Returns the id in a value built by [`update_payload`], or `None` if the value does not start with one.
+pub(crate) fn parse_update_id(payload: &str) -> Option<u64> {
+    u64::from_str_radix(payload.get(..16)?, 16).ok()
 }
 
-/// The finalizer of SplitMix64.
-fn mix(word: u64) -> u64 {
+/// Hashes `word` with the finaliser of SplitMix64.
+fn splitmix64(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -67,10 +74,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_have_their_length_and_differ() {
-        assert_eq!(value(1, 2, 3).len(), 32);
-        assert_ne!(value(1, 2, 3), value(1, 2, 4));
-        assert_ne!(value(1, 2, 3), value(2, 1, 3));
-        assert_eq!((update(7).len(), number_of(&update(7))), (64, Some(7)));
+    fn generated_values_are_distinct_and_have_a_fixed_length() {
+        assert_eq!(key_value(1, 2, 3).len(), 32);
+        assert_ne!(key_value(1, 2, 3), key_value(1, 2, 4));
+        assert_ne!(key_value(1, 2, 3), key_value(2, 1, 3));
+        assert_eq!((update_payload(7).len(), parse_update_id(&update_payload(7))), (64, Some(7)));
     }
 }

@@ -1,20 +1,22 @@
-//! Tidings beside its peers: chitchat and foca, from the registry, at the same work in the same run.
+//! Benchmarks Tidings against its peer libraries, chitchat and foca, with the same workloads in the same run.
 //!
-//! See `README.md` for how to read the table.
+//! Each workload returns rows that put a peer's measurement next to that of Tidings. The program prints them
+//! as a table or as JSON, and can generate the manual's benchmark page. `README.md` explains how to read the
+//! results.
 
+mod chart;
 mod cli;
 mod cluster;
 mod data;
-mod figure;
-mod ours;
-mod page;
+mod docs_page;
 mod peers;
 mod row;
 mod sample;
 mod stopwatch;
 mod table;
+mod tidings_nodes;
 mod versions;
-mod work;
+mod workload;
 
 use std::alloc::System;
 use std::io::{IsTerminal, Write};
@@ -27,90 +29,101 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use cli::{Cli, Format};
+use cli::{Cli, OutputFormat};
 use row::Row;
-use work::{Bench, Work};
+use workload::{BenchContext, Workload};
 
-/// Counts what is allocated: one addition each time, for ours and theirs alike.
+/// The allocator that counts allocated bytes for the memory workload. It costs one addition per allocation,
+/// for Tidings and its peers alike.
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 fn main() -> anyhow::Result<()> {
     let cli = Cli::parse();
     if cli.list {
-        work::ALL.iter().for_each(|work| println!("{}", work.name));
-        return Ok(());
-    }
-    if let Some([who, nodes, exchanges]) = cli.exchanges.as_deref() {
-        if !work::instructions::exchange(who, nodes.parse()?, exchanges.parse()?) {
-            bail!("{who:?} is neither ours nor chitchat");
+        for workload in workload::ALL_WORKLOADS {
+            println!("{}", workload.name);
         }
         return Ok(());
     }
-    let works = chosen(&cli.works);
+    if let Some([implementation, nodes, exchanges]) = cli.exchanges.as_deref() {
+        if !workload::instructions::run_idle_exchanges(implementation, nodes.parse()?, exchanges.parse()?) {
+            bail!("{implementation:?} is neither ours nor chitchat");
+        }
+        return Ok(());
+    }
+    let workloads = select_workloads(&cli.works);
     if cli.docs.is_some() && (cli.quick || !cli.works.is_empty()) {
-        let why = "the page of the documentation has all works at their full size";
-        Cli::command().error(ErrorKind::ArgumentConflict, why).exit();
+        let message = "the page of the documentation has all works at their full size";
+        Cli::command().error(ErrorKind::ArgumentConflict, message).exit();
     }
-    let done = perform(&works, &cli);
-    let rows = || done.iter().flat_map(|(_, rows)| rows);
+    let results = run_workloads(&workloads, &cli);
+    let rows = || results.iter().flat_map(|(_, rows)| rows);
     match cli.output {
-        Format::Table => print!("{}", table::for_people(&done)),
-        Format::Json => println!("{}", serde_json::to_string_pretty(&rows().collect::<Vec<_>>())?),
+        OutputFormat::Table => print!("{}", table::render_table(&results)),
+        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&rows().collect::<Vec<_>>())?),
     }
-    if let Some(page) = cli.docs {
-        write(&page, &done).with_context(|| format!("writing {}", page.display()))?;
+    if let Some(page_path) = cli.docs {
+        write_docs_page(&page_path, &results).with_context(|| format!("writing {}", page_path.display()))?;
     }
     Ok(())
 }
 
-/// Writes the page of the documentation, and the picture into a folder of the same name beside it.
-fn write(file: &Path, done: &[(Work, Vec<Row>)]) -> std::io::Result<()> {
-    let folder = file.with_extension("");
-    let mut picture = None;
-    if let Some(figure) = figure::of(done) {
+/// Writes the manual's benchmark page to `page_path`, and its chart to a sibling folder with the same name as
+/// the page.
+fn write_docs_page(page_path: &Path, results: &[(Workload, Vec<Row>)]) -> std::io::Result<()> {
+    let folder = page_path.with_extension("");
+    let mut image_markdown = None;
+    if let Some(figure) = chart::false_positives_chart(results) {
         std::fs::create_dir_all(&folder)?;
-        std::fs::write(folder.join(figure::NAME), figure.to_svg())?;
-        let name = folder.file_name().unwrap_or_default().to_string_lossy();
-        picture = Some(format!("![{}]({name}/{})", figure.title, figure::NAME));
+        std::fs::write(folder.join(chart::FILE_NAME), figure.to_svg())?;
+        let folder_name = folder.file_name().unwrap_or_default().to_string_lossy();
+        image_markdown = Some(format!("![{}]({folder_name}/{})", figure.title, chart::FILE_NAME));
     }
-    std::fs::write(file, page::page(done, picture.as_deref()))
+    std::fs::write(page_path, docs_page::render_page(results, image_markdown.as_deref()))
 }
 
-/// The works whose name contains one of `words`; all if there are none. Ends with 2 if a word is in no name.
-fn chosen(words: &[String]) -> Vec<Work> {
-    for word in words {
-        if !work::ALL.iter().any(|work| work.name.contains(word.as_str())) {
-            let names = work::ALL.map(|work| work.name).join(", ");
-            let why = format!("no work has {word:?} in its name; there are {names}");
-            Cli::command().error(ErrorKind::InvalidValue, why).exit();
+/// Returns the workloads whose name contains one of `filters`, or all workloads if there are no filters.
+/// Exits with status 2 if a filter matches no workload.
+fn select_workloads(filters: &[String]) -> Vec<Workload> {
+    for filter in filters {
+        if !workload::ALL_WORKLOADS.iter().any(|workload| workload.name.contains(filter.as_str())) {
+            let names = workload::ALL_WORKLOADS.map(|workload| workload.name).join(", ");
+            let message = format!("no work has {filter:?} in its name; there are {names}");
+            Cli::command().error(ErrorKind::InvalidValue, message).exit();
         }
     }
-    let is_chosen = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word.as_str()));
-    work::ALL.into_iter().filter(|work| is_chosen(work.name)).collect()
+    let is_selected =
+        |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter.as_str()));
+    workload::ALL_WORKLOADS.into_iter().filter(|workload| is_selected(workload.name)).collect()
 }
 
-/// Does all works, and says on the error stream how far it is.
-fn perform(works: &[Work], cli: &Cli) -> Vec<(Work, Vec<Row>)> {
-    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} {elapsed} {msg}").expect("a template");
-    let is_seen = std::io::stderr().is_terminal();
-    let bar = if is_seen { ProgressBar::new(works.len() as u64) } else { ProgressBar::hidden() };
+/// Runs `workloads` in order and returns the rows of each. Reports progress on stderr.
+fn run_workloads(workloads: &[Workload], cli: &Cli) -> Vec<(Workload, Vec<Row>)> {
+    let style =
+        ProgressStyle::with_template("{bar:30} {pos}/{len} {elapsed} {msg}").expect("the template is valid");
+    let is_terminal = std::io::stderr().is_terminal();
+    let bar = if is_terminal { ProgressBar::new(workloads.len() as u64) } else { ProgressBar::hidden() };
     bar.set_style(style);
-    let begun = Instant::now();
-    let tell = |what: &str| {
-        if is_seen {
-            bar.set_message(what.to_owned());
+    let started_at = Instant::now();
+    let report_progress = |status: &str| {
+        if is_terminal {
+            bar.set_message(status.to_owned());
         } else {
-            // Whoever closed the error stream does not want to know.
-            let _ = writeln!(std::io::stderr(), "{:>4} s  {what}", begun.elapsed().as_secs());
+            // Progress output is optional, so a closed stderr is not an error.
+            let _ = writeln!(std::io::stderr(), "{:>4} s  {status}", started_at.elapsed().as_secs());
         }
     };
-    let mut done = Vec::new();
-    for &work in works {
-        let rows = (work.run)(&Bench { quick: cli.quick, slow: cli.slow, tell: &tell });
-        done.push((work, rows));
+    let mut results = Vec::new();
+    for &workload in workloads {
+        let rows = (workload.run)(&BenchContext {
+            is_quick: cli.quick,
+            includes_slow: cli.slow,
+            on_progress: &report_progress,
+        });
+        results.push((workload, rows));
         bar.inc(1);
     }
     bar.finish_and_clear();
-    done
+    results
 }

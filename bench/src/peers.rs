@@ -1,7 +1,8 @@
-//! The peers: chitchat as whole nodes over its own transport, foca as its bare state machine.
+//! Runs the peer libraries for the workloads: chitchat as complete nodes on its in-memory transport, and foca
+//! as a bare state machine.
 
 pub(crate) mod chitchat_cluster;
+pub(crate) mod chitchat_network;
 pub(crate) mod chitchat_pair;
 pub(crate) mod foca_cluster;
 pub(crate) mod foca_node;
-pub(crate) mod lan;

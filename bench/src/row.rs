@@ -1,55 +1,59 @@
-//! A line of the table: one measure of one work, a peer's figure beside ours.
+//! One row of the results: a measurement of Tidings, next to the same measurement of a peer library.
+//!
+//! The fields of `Row` are also the fields of the JSON output.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// A line of the table.
+/// One measure of one workload, for Tidings and for at most one peer library.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Row {
-    /// The work, and what of it was measured.
+    /// The name of the workload, and of the measure if it has several, for example `crash/median`.
     pub(crate) work: String,
-    /// What the work was done with.
+    /// The parameters of the run, for example the number of nodes and the loss rate.
     pub(crate) params: Map<String, Value>,
-    /// The peer with its version; none where ours stands alone.
+    /// The name and version of the peer library. `None` if the workload measures only Tidings.
     pub(crate) peer: Option<String>,
-    /// The peer's figure; none where it cannot do the work.
+    /// The peer's measurement. `None` if the peer cannot run the workload, or was not measured.
     pub(crate) theirs: Option<f64>,
-    /// Our figure.
+    /// The measurement of Tidings. `None` if it could not be taken.
     pub(crate) ours: Option<f64>,
-    /// Above 1 we lose, whichever way is better.
+    /// The ratio of the two measurements, oriented so that a value above 1 means that the peer is better.
+    /// `None` if either measurement is missing.
     pub(crate) ratio: Option<f64>,
-    /// What the figures count.
+    /// The unit of the measurements and of the goal.
     pub(crate) unit: &'static str,
-    /// Which way is better.
-    pub(crate) better: Better,
-    /// What we want to reach.
+    /// Whether lower or higher measurements are better.
+    pub(crate) better: BetterDirection,
+    /// The target value for Tidings. `None` if the measure has no target.
     pub(crate) goal: Option<f64>,
-    /// Whether the peer does as much as we do.
+    /// Whether the comparison is fair. It is `false` if the peer does less work than Tidings in this
+    /// workload.
     pub(crate) comparable: bool,
-    /// Why a figure is missing, or not to be compared.
+    /// A footnote for the table that explains a missing measurement.
     #[serde(skip)]
     pub(crate) note: Option<String>,
 }
 
-/// Which way is better.
+/// The direction in which a measurement improves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Better {
-    /// Less is.
+pub(crate) enum BetterDirection {
+    /// Lower values are better, as for latency.
     Less,
-    /// More is.
+    /// Higher values are better, as for the largest cluster size.
     More,
 }
 
 impl Row {
-    /// Our figure for a measure of a work, without a peer beside it.
-    pub(crate) fn new(work: &str, unit: &'static str, better: Better, ours: Option<f64>) -> Self {
+    /// Creates a row with the measurement of Tidings, and no peer yet.
+    pub(crate) fn new(measure: &str, unit: &'static str, better: BetterDirection, ours: Option<f64>) -> Self {
         Self {
-            work: work.to_owned(),
+            work: measure.to_owned(),
             params: Map::new(),
             peer: None,
             theirs: None,
-            ours: ours.map(rounded),
+            ours: ours.map(round_to_four_digits),
             ratio: None,
             unit,
             better,
@@ -59,107 +63,117 @@ impl Row {
         }
     }
 
-    /// With such a parameter.
-    pub(crate) fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
+    /// Adds the parameter `name` to the row.
+    pub(crate) fn with_param(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.params.insert(name.to_owned(), value.into());
         self
     }
 
-    /// Whether it has such a parameter.
-    pub(crate) fn is(&self, name: &str, value: impl Into<Value>) -> bool {
+    /// Returns whether the row has the parameter `name` with this `value`.
+    pub(crate) fn has_param(&self, name: &str, value: impl Into<Value>) -> bool {
         self.params.get(name) == Some(&value.into())
     }
 
-    /// Beside a peer's figure. `least` is the least that can be told apart from nothing: two figures below it are equal.
-    pub(crate) fn beside(mut self, peer: String, theirs: Option<f64>, least: f64) -> Self {
+    /// Adds a peer's measurement and computes the ratio.
+    ///
+    /// `resolution` is the smallest value that the workload can distinguish from zero. Lower measurements are
+    /// raised to it for the ratio, so two of them count as equal.
+    pub(crate) fn with_peer(mut self, peer: String, theirs: Option<f64>, resolution: f64) -> Self {
         self.peer = Some(peer);
-        self.theirs = theirs.map(rounded);
+        self.theirs = theirs.map(round_to_four_digits);
         self.ratio = self.theirs.zip(self.ours).map(|(theirs, ours)| {
-            let theirs = theirs.max(least);
-            let ours = ours.max(least);
-            rounded(match self.better {
-                Better::Less => ours / theirs,
-                Better::More => theirs / ours,
+            let theirs = theirs.max(resolution);
+            let ours = ours.max(resolution);
+            round_to_four_digits(match self.better {
+                BetterDirection::Less => ours / theirs,
+                BetterDirection::More => theirs / ours,
             })
         });
         self
     }
 
-    /// With the figure that we want to reach.
-    pub(crate) fn goal(mut self, goal: Option<f64>) -> Self {
+    /// Sets the target value for Tidings.
+    pub(crate) fn with_goal(mut self, goal: Option<f64>) -> Self {
         self.goal = goal;
         self
     }
 
-    /// The peer does less than we do here.
-    pub(crate) fn less_work(mut self) -> Self {
+    /// Marks the row as one in which the peer does less work than Tidings.
+    pub(crate) fn not_comparable(mut self) -> Self {
         self.comparable = false;
         self
     }
 
-    /// Says why a figure is missing or how it came about.
-    pub(crate) fn note(mut self, note: impl Into<String>) -> Self {
+    /// Adds a footnote that explains a missing measurement, or how one was obtained.
+    pub(crate) fn with_note(mut self, note: impl Into<String>) -> Self {
         self.note = Some(note.into());
         self
     }
 
-    /// Whether we reach what we want; `None` where there is no goal, or no figure.
-    pub(crate) fn is_reached(&self) -> Option<bool> {
+    /// Returns whether Tidings meets the goal, or `None` if the row has no goal or no measurement.
+    pub(crate) fn is_goal_reached(&self) -> Option<bool> {
         let ours = self.ours?;
         let goal = self.goal?;
         Some(match self.better {
-            Better::Less => ours <= goal,
-            Better::More => ours >= goal,
+            BetterDirection::Less => ours <= goal,
+            BetterDirection::More => ours >= goal,
         })
     }
 
-    /// The parameters on one line.
-    pub(crate) fn params(&self) -> String {
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let words: Vec<_> =
-            self.params.iter().map(|(name, value)| format!("{name} {}", text(value))).collect();
-        words.join(", ")
+    /// Formats the parameters as one comma-separated line.
+    pub(crate) fn format_params(&self) -> String {
+        let format_value = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let pairs: Vec<_> =
+            self.params.iter().map(|(name, value)| format!("{name} {}", format_value(value))).collect();
+        pairs.join(", ")
     }
 }
 
-/// Four digits: more than any of these measurements has.
-fn rounded(figure: f64) -> f64 {
-    if figure == 0.0 || !figure.is_finite() {
-        return figure;
+/// Rounds `value` to four significant digits, which is more precision than any of the measurements has.
+fn round_to_four_digits(value: f64) -> f64 {
+    if value == 0.0 || !value.is_finite() {
+        return value;
     }
-    format!("{figure:.3e}").parse().unwrap_or(figure)
+    format!("{value:.3e}").parse().unwrap_or(value)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn row(better: Better, ours: f64, theirs: f64) -> Row {
-        Row::new("w", "s", better, Some(ours)).beside("peer 1".to_owned(), Some(theirs), 0.5)
+    fn compared_row(better: BetterDirection, ours: f64, theirs: f64) -> Row {
+        Row::new("w", "s", better, Some(ours)).with_peer("peer 1".to_owned(), Some(theirs), 0.5)
     }
 
     #[test]
-    fn above_one_we_lose_whichever_way_is_better() {
-        assert_eq!(row(Better::Less, 4.0, 2.0).ratio, Some(2.0));
-        assert_eq!(row(Better::More, 4.0, 2.0).ratio, Some(0.5));
+    fn ratio_is_above_one_when_the_peer_is_better() {
+        assert_eq!(compared_row(BetterDirection::Less, 4.0, 2.0).ratio, Some(2.0));
+        assert_eq!(compared_row(BetterDirection::More, 4.0, 2.0).ratio, Some(0.5));
     }
 
     #[test]
-    fn what_cannot_be_told_from_nothing_is_equal() {
-        assert_eq!(row(Better::Less, 0.0, 0.0).ratio, Some(1.0));
-        assert_eq!(row(Better::Less, 1.0, 0.0).ratio, Some(2.0));
+    fn measurements_below_the_resolution_count_as_equal() {
+        assert_eq!(compared_row(BetterDirection::Less, 0.0, 0.0).ratio, Some(1.0));
+        assert_eq!(compared_row(BetterDirection::Less, 1.0, 0.0).ratio, Some(2.0));
     }
 
     #[test]
-    fn a_peer_that_cannot_has_no_ratio() {
-        let row = Row::new("w", "s", Better::Less, Some(1.0)).beside("peer 1".to_owned(), None, 0.0);
+    fn row_without_a_peer_measurement_has_no_ratio() {
+        let row =
+            Row::new("w", "s", BetterDirection::Less, Some(1.0)).with_peer("peer 1".to_owned(), None, 0.0);
         assert_eq!((row.theirs, row.ratio), (None, None));
     }
 
     #[test]
-    fn a_goal_is_held_the_way_that_is_better() {
-        assert_eq!(row(Better::Less, 4.0, 2.0).goal(Some(4.0)).is_reached(), Some(true));
-        assert_eq!(row(Better::More, 3.0, 2.0).goal(Some(4.0)).is_reached(), Some(false));
-        assert_eq!(row(Better::More, 3.0, 2.0).is_reached(), None);
+    fn goal_is_compared_in_the_better_direction() {
+        assert_eq!(
+            compared_row(BetterDirection::Less, 4.0, 2.0).with_goal(Some(4.0)).is_goal_reached(),
+            Some(true)
+        );
+        assert_eq!(
+            compared_row(BetterDirection::More, 3.0, 2.0).with_goal(Some(4.0)).is_goal_reached(),
+            Some(false)
+        );
+        assert_eq!(compared_row(BetterDirection::More, 3.0, 2.0).is_goal_reached(), None);
     }
 }

@@ -1,17 +1,18 @@
-//! How long this thread has been on a processor: others may use it, too.
+//! Measures the CPU time of the current thread, which other processes on the machine affect less than
+//! wall-clock time.
 
 use std::time::Duration;
 
 use cpu_time::ThreadTime;
 
-/// What `work` returns, and how long this thread was at it.
-pub(crate) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
-    let begun = ThreadTime::now();
-    let result = work();
-    (result, begun.elapsed())
+/// Runs `operation`, and returns its result with the CPU time that the current thread spent on it.
+pub(crate) fn measure_cpu_time<T>(operation: impl FnOnce() -> T) -> (T, Duration) {
+    let started_at = ThreadTime::now();
+    let result = operation();
+    (result, started_at.elapsed())
 }
 
-/// A span in microseconds.
-pub(crate) fn micros(span: Duration) -> f64 {
-    span.as_secs_f64() * 1e6
+/// Converts `duration` to fractional microseconds.
+pub(crate) fn as_micros_f64(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e6
 }

@@ -1,35 +1,36 @@
-//! Which peers these are: as the lock file says, which is what was built.
+//! Reads the versions of the peer libraries from `Cargo.lock`, so that the results name what was actually
+//! built.
 
-/// The lock file of this workspace.
-const LOCK: &str = include_str!("../Cargo.lock");
+/// The contents of this workspace's `Cargo.lock`.
+const LOCK_FILE: &str = include_str!("../Cargo.lock");
 
-/// chitchat with its version.
+/// Returns the label `chitchat VERSION`.
 pub(crate) fn chitchat() -> String {
-    named("chitchat")
+    name_with_version("chitchat")
 }
 
-/// foca with its version.
+/// Returns the label `foca VERSION`.
 pub(crate) fn foca() -> String {
-    named("foca")
+    name_with_version("foca")
 }
 
-/// hrw-hash with its version.
+/// Returns the label `hrw-hash VERSION`.
 pub(crate) fn hrw_hash() -> String {
-    named("hrw-hash")
+    name_with_version("hrw-hash")
 }
 
-/// hashring with its version.
+/// Returns the label `hashring VERSION`.
 pub(crate) fn hashring() -> String {
-    named("hashring")
+    name_with_version("hashring")
 }
 
-fn named(package: &str) -> String {
-    let version = version(LOCK, package).expect("what was built is in the lock file");
+fn name_with_version(package: &str) -> String {
+    let version = find_version(LOCK_FILE, package).expect("the package is in the lock file");
     format!("{package} {version}")
 }
 
-fn version<'a>(lock: &'a str, package: &str) -> Option<&'a str> {
-    let mut lines = lock.lines();
+fn find_version<'a>(lock_file: &'a str, package: &str) -> Option<&'a str> {
+    let mut lines = lock_file.lines();
     lines.find(|line| line.strip_prefix("name = ").is_some_and(|name| name.trim_matches('"') == package))?;
     Some(lines.next()?.strip_prefix("version = ")?.trim_matches('"'))
 }
@@ -39,11 +40,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_those_of_the_lock_file() {
-        let lock = "[[package]]\nname = \"foca-tools\"\nversion = \"9.9.9\"\n\n\
+    fn reads_versions_from_the_lock_file() {
+        let lock_file = "[[package]]\nname = \"foca-tools\"\nversion = \"9.9.9\"\n\n\
                     [[package]]\nname = \"foca\"\nversion = \"2.0.1\"\n";
-        assert_eq!(version(lock, "foca"), Some("2.0.1"));
-        assert_eq!(version(lock, "swim"), None);
+        assert_eq!(find_version(lock_file, "foca"), Some("2.0.1"));
+        assert_eq!(find_version(lock_file, "swim"), None);
         assert!(chitchat().starts_with("chitchat 0."));
         assert!(foca().starts_with("foca "));
     }

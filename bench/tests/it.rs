@@ -1,26 +1,27 @@
-//! The program as people and scripts meet it, at the smallest sizes.
+//! Runs the benchmark program with `--quick`, and checks its table, its JSON output and its exit status.
 
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-fn bench(words: &[&str]) -> Output {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_tidings-bench"));
-    program.args(words).output().expect("the program runs")
+fn run_bench(args: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tidings-bench"));
+    command.args(args).output().expect("the program runs")
 }
 
-fn rows(words: &[&str]) -> Vec<Value> {
-    let done = bench(words);
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    serde_json::from_slice(&done.stdout).expect("an array of objects")
+fn json_rows(args: &[&str]) -> Vec<Value> {
+    let output = run_bench(args);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).expect("an array of objects")
 }
 
-/// What is wrong with a row, if anything is.
-fn fault(row: &Value) -> Option<&'static str> {
+/// Returns a description of the first problem with a JSON row, or `None` if the row is well formed.
+fn find_row_problem(row: &Value) -> Option<&'static str> {
     let number = |name: &str| row[name].as_f64();
     let is_number_or_null = |name: &str| row[name].is_null() || row[name].is_f64();
-    let keys = ["better", "comparable", "goal", "ours", "params", "peer", "ratio", "theirs", "unit", "work"];
-    if !row.as_object().is_some_and(|object| object.keys().map(String::as_str).eq(keys)) {
+    let expected_keys =
+        ["better", "comparable", "goal", "ours", "params", "peer", "ratio", "theirs", "unit", "work"];
+    if !row.as_object().is_some_and(|object| object.keys().map(String::as_str).eq(expected_keys)) {
         return Some("other keys");
     }
     if !row["work"].is_string() || !row["unit"].is_string() || !row["params"].is_object() {
@@ -32,15 +33,15 @@ fn fault(row: &Value) -> Option<&'static str> {
     if !row["comparable"].is_boolean() {
         return Some("comparable");
     }
-    let is_peer = |peer: &str| {
+    let is_valid_peer = |peer: &str| {
         let (name, version) = peer.split_once(' ').unwrap_or_default();
         ["chitchat", "foca", "hrw-hash", "hashring"].contains(&name)
             && version.split('.').all(|part| part.parse::<u32>().is_ok())
     };
-    if !(row["peer"].is_null() || row["peer"].as_str().is_some_and(is_peer)) {
+    if !(row["peer"].is_null() || row["peer"].as_str().is_some_and(is_valid_peer)) {
         return Some("peer");
     }
-    let is_less = match row["better"].as_str() {
+    let lower_is_better = match row["better"].as_str() {
         Some("less") => true,
         Some("more") => false,
         _ => return Some("better"),
@@ -51,74 +52,77 @@ fn fault(row: &Value) -> Option<&'static str> {
         (None, Some(_), Some(_)) => Some("no ratio of two figures"),
         (Some(_), None, _) | (Some(_), _, None) => Some("a ratio of one figure"),
         (Some(ratio), Some(ours), Some(theirs)) if ours != theirs && ratio != 1.0 => {
-            let loses = if is_less { ours > theirs } else { ours < theirs };
-            (loses != (ratio > 1.0)).then_some("a ratio the wrong way round")
+            let is_peer_better = if lower_is_better { ours > theirs } else { ours < theirs };
+            (is_peer_better != (ratio > 1.0)).then_some("a ratio the wrong way round")
         }
         _ => None,
     }
 }
 
 #[test]
-fn every_work_is_done_and_told_in_the_shape_that_scripts_expect() {
-    let rows = rows(&["--quick", "-o", "json"]);
+fn every_workload_produces_well_formed_json_rows() {
+    let rows = json_rows(&["--quick", "-o", "json"]);
     for row in &rows {
-        assert_eq!(fault(row), None, "{row}");
+        assert_eq!(find_row_problem(row), None, "{row}");
     }
-    let works = String::from_utf8(bench(&["--list"]).stdout).expect("text");
-    assert_eq!(works.lines().count(), 14);
-    for work in works.lines() {
-        let is_of = |row: &&Value| row["work"].as_str().is_some_and(|name| name.starts_with(work));
-        let of: Vec<_> = rows.iter().filter(is_of).collect();
-        assert!(!of.is_empty(), "{work} has no row");
-        // There need not be a valgrind, and encryption stands alone.
-        let has_figures = |row: &&&Value| row["ours"].is_f64() && row["theirs"].is_f64();
+    let workloads = String::from_utf8(run_bench(&["--list"]).stdout).expect("text");
+    assert_eq!(workloads.lines().count(), 14);
+    for workload in workloads.lines() {
+        let belongs_to_workload =
+            |row: &&Value| row["work"].as_str().is_some_and(|name| name.starts_with(workload));
+        let workload_rows: Vec<_> = rows.iter().filter(belongs_to_workload).collect();
+        assert!(!workload_rows.is_empty(), "{workload} has no row");
+        // `instructions` needs valgrind, which may be missing, and `encryption` has no peer.
+        let has_both_measurements = |row: &&&Value| row["ours"].is_f64() && row["theirs"].is_f64();
         assert!(
-            ["instructions", "encryption"].contains(&work) || of.iter().any(|row| has_figures(&row)),
-            "{work} has no figures"
+            ["instructions", "encryption"].contains(&workload)
+                || workload_rows.iter().any(|row| has_both_measurements(&row)),
+            "{workload} has no figures"
         );
     }
 }
 
 #[test]
-fn a_fault_is_found() {
+fn row_checker_detects_malformed_rows() {
     let row = serde_json::json!({
         "work": "w", "params": {}, "peer": "foca 2.0.0", "theirs": 2.0, "ours": 4.0, "ratio": 2.0, "unit": "s",
         "better": "less", "goal": null, "comparable": true,
     });
-    assert_eq!(fault(&row), None);
-    let with = |name: &str, value: Value| {
+    assert_eq!(find_row_problem(&row), None);
+    let problem_with = |name: &str, value: Value| {
         let mut row = row.clone();
         row[name] = value;
-        fault(&row)
+        find_row_problem(&row)
     };
-    assert_eq!(with("better", "more".into()), Some("a ratio the wrong way round"));
-    assert_eq!(with("theirs", Value::Null), Some("a ratio of one figure"));
-    assert_eq!(with("peer", "foca".into()), Some("peer"));
-    assert_eq!(with("note", "more".into()), Some("other keys"));
+    assert_eq!(problem_with("better", "more".into()), Some("a ratio the wrong way round"));
+    assert_eq!(problem_with("theirs", Value::Null), Some("a ratio of one figure"));
+    assert_eq!(problem_with("peer", "foca".into()), Some("peer"));
+    assert_eq!(problem_with("note", "more".into()), Some("other keys"));
 }
 
 #[test]
-fn only_the_works_that_are_asked_for_are_done() {
-    let rows = rows(&["idle-ex", "--quick", "-o", "json"]);
+fn runs_only_the_selected_workloads() {
+    let rows = json_rows(&["idle-ex", "--quick", "-o", "json"]);
     assert!(!rows.is_empty());
     assert!(
-        rows.iter().all(|row| row["work"].as_str().is_some_and(|work| work.starts_with("idle-exchange")))
+        rows.iter()
+            .all(|row| row["work"].as_str().is_some_and(|workload| workload.starts_with("idle-exchange")))
     );
 }
 
 #[test]
-fn what_is_not_understood_ends_with_two() {
-    for words in [&["--nonsense"][..], &["-o", "xml"], &["no-such-work"]] {
-        let done = bench(words);
-        assert_eq!((done.status.code(), done.stdout.is_empty()), (Some(2), true), "{words:?}");
+fn invalid_arguments_exit_with_status_two() {
+    for args in [&["--nonsense"][..], &["-o", "xml"], &["no-such-work"]] {
+        let output = run_bench(args);
+        assert_eq!((output.status.code(), output.stdout.is_empty()), (Some(2), true), "{args:?}");
     }
 }
 
 #[test]
-fn people_get_a_table_and_are_told_how_far_it_is() {
-    let done = bench(&["largest", "--quick"]);
-    let said = String::from_utf8_lossy(&done.stdout);
-    let progress = String::from_utf8_lossy(&done.stderr);
-    assert!(said.starts_with("work") && said.contains("ratio above 1 says that we lose"), "{said}");
+fn prints_a_table_on_stdout_and_progress_on_stderr() {
+    let output = run_bench(&["largest", "--quick"]);
+    let table = String::from_utf8_lossy(&output.stdout);
+    let progress = String::from_utf8_lossy(&output.stderr);
+    assert!(table.starts_with("work") && table.contains("ratio above 1 says that we lose"), "{table}");
     assert!(progress.contains("largest, up to"), "{progress}");
 }

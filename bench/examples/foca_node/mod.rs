@@ -1,4 +1,5 @@
-//! What every program with foca needs: an identity, and a loop with its socket and its timers.
+//! The code that every foca example needs: an identity, and an event loop that drives foca with a socket and
+//! timers.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,18 +13,18 @@ use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, interval, sleep_until};
 
-/// A node in one of its lives. A node that was declared down comes back in its next one.
+/// The identity of one incarnation of a node. A node that is declared down rejoins with the next generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Id {
     pub(crate) address: SocketAddr,
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     pub(crate) service: Option<SocketAddr>,
 }
 
 impl Id {
     pub(crate) fn new(address: SocketAddr, service: Option<SocketAddr>) -> anyhow::Result<Self> {
-        let life = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-        Ok(Self { address, life, service })
+        let generation = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+        Ok(Self { address, generation, service })
     }
 }
 
@@ -31,7 +32,7 @@ impl Identity for Id {
     type Addr = SocketAddr;
 
     fn renew(&self) -> Option<Self> {
-        Some(Self { life: self.life + 1, ..self.clone() })
+        Some(Self { generation: self.generation + 1, ..self.clone() })
     }
 
     fn addr(&self) -> SocketAddr {
@@ -39,16 +40,16 @@ impl Identity for Id {
     }
 
     fn win_addr_conflict(&self, other: &Self) -> bool {
-        self.life > other.life
+        self.generation > other.generation
     }
 }
 
-/// Runs a node. Calls `changed` whenever another one comes or goes.
+/// Runs a foca node forever. Calls `on_members_changed` at the start, and whenever a member joins or is gone.
 pub(crate) async fn run<B: BroadcastHandler<Id>>(
     id: Id,
     seeds: impl Iterator<Item = String>,
     broadcasts: B,
-    mut changed: impl FnMut(&mut Foca<Id, PostcardCodec, StdRng, B>),
+    mut on_members_changed: impl FnMut(&mut Foca<Id, PostcardCodec, StdRng, B>),
 ) -> anyhow::Result<()> {
     let socket = UdpSocket::bind(id.address).await?;
     let config = Config::new_lan(NonZeroU32::new(5).expect("some nodes"));
@@ -57,32 +58,32 @@ pub(crate) async fn run<B: BroadcastHandler<Id>>(
     let mut timers = BinaryHeap::new();
     let mut buffer = [0; 65_535];
     let seeds = seeds.map(|seed| Id::new(seed.parse()?, None)).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut again = interval(Duration::from_secs(1));
-    changed(&mut foca);
+    let mut announce_timer = interval(Duration::from_secs(1));
+    on_members_changed(&mut foca);
     loop {
         while let Some((to, datagram)) = runtime.to_send() {
-            // What is lost is sent again, or another way.
+            // The protocol tolerates lost datagrams, so a failed send is ignored.
             let _ = socket.send_to(&datagram, to.address).await;
         }
-        while let Some((after, timer)) = runtime.to_schedule() {
-            timers.push(Reverse((Instant::now() + after, timer)));
+        while let Some((delay, timer)) = runtime.to_schedule() {
+            timers.push(Reverse((Instant::now() + delay, timer)));
         }
         if std::iter::from_fn(|| runtime.to_notify()).count() > 0 {
-            changed(&mut foca);
+            on_members_changed(&mut foca);
         }
-        let next = timers.peek().map(|Reverse((at, _))| *at);
-        let handled = tokio::select! {
+        let deadline = timers.peek().map(|Reverse((due_at, _))| *due_at);
+        let result = tokio::select! {
             Ok((len, _)) = socket.recv_from(&mut buffer) => foca.handle_data(&buffer[..len], &mut runtime),
-            () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                 let Some(Reverse((_, timer))) = timers.pop() else { continue };
                 foca.handle_timer(timer, &mut runtime)
             }
             // A seed may start later than this node.
-            _ = again.tick(), if foca.num_members() == 0 => {
+            _ = announce_timer.tick(), if foca.num_members() == 0 => {
                 seeds.iter().try_for_each(|seed| foca.announce(seed.clone(), &mut runtime))
             }
         };
-        if let Err(error) = handled {
+        if let Err(error) = result {
             eprintln!("{error}");
         }
     }

@@ -1,4 +1,6 @@
-//! A cluster of whole chitchat nodes over its own channel transport, on a clock that stands still until all wait for it.
+//! Implements `Cluster` for chitchat, with complete nodes on an in-memory transport.
+//!
+//! The nodes run on a tokio runtime whose clock is paused, so time advances only when all tasks are idle.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,128 +10,142 @@ use tidings_core::Rng;
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::{Cluster, Conviction, Heard, LATENCY, ROUND, Setup, Traffic};
+use crate::cluster::{
+    Cluster, ClusterSetup, Conviction, LATENCY_RANGE_MICROS, ROUND_INTERVAL, Traffic, UpdateArrival,
+};
 use crate::data;
-use crate::peers::chitchat_pair::{MOST, config, runtime};
-use crate::peers::lan::{Lan, Weather};
+use crate::peers::chitchat_network::{ChitchatNetwork, NetworkState};
+use crate::peers::chitchat_pair::{MAX_UDP_PAYLOAD, node_config, paused_runtime};
 
-/// A cluster of chitchat nodes that speak its first format.
+/// A simulated cluster of chitchat nodes. [`Cluster::start`] uses the wire format V0.
 pub(crate) struct ChitchatCluster {
     runtime: Runtime,
-    begun: Instant,
-    lan: Lan,
+    started_at: Instant,
+    network: ChitchatNetwork,
     handles: Vec<Option<ChitchatHandle>>,
-    heard: Arc<Mutex<Vec<Heard>>>,
+    arrivals: Arc<Mutex<Vec<UpdateArrival>>>,
     convictions: Vec<Conviction>,
-    /// Whom each believed to run when that was looked at.
-    live: Vec<Vec<bool>>,
-    watches: bool,
+    /// For each node, which nodes it considered live at the last poll.
+    live_views: Vec<Vec<bool>>,
+    tracks_convictions: bool,
     counts_copies: bool,
 }
 
-/// The key of all updates.
-const KEY: &str = "update";
-/// How often it is looked who believes what: nothing tells when that changes.
-const LOOK: Duration = Duration::from_millis(50);
-/// Its recent intervals of each node take 8 kB for each pair of nodes. So many are kept in large clusters, where the
-/// default of a thousand would take 8 GB.
-const FEW: usize = 16;
+/// The key under which every node writes its updates.
+const UPDATE_KEY: &str = "update";
+/// How often the nodes' sets of live nodes are polled to detect convictions.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of heartbeat intervals that the failure detector keeps in large clusters. The default of a
+/// thousand takes 8 kB for each pair of nodes, which is 8 GB with a thousand nodes.
+const SMALL_SAMPLING_WINDOW: usize = 16;
 
 impl ChitchatCluster {
-    /// A cluster in which all speak `wire`.
-    pub(crate) fn speaking(wire: ProtocolVersion, setup: &Setup) -> Self {
-        let runtime = runtime();
-        let begun = runtime.block_on(async { Instant::now() });
-        let lan = Lan::new(MOST, Weather::new(setup.seed));
-        lan.weather().latency = LATENCY;
+    /// Starts a cluster whose nodes all use the wire format `protocol_version`.
+    pub(crate) fn with_protocol_version(protocol_version: ProtocolVersion, setup: &ClusterSetup) -> Self {
+        let runtime = paused_runtime();
+        let started_at = runtime.block_on(async { Instant::now() });
+        let network = ChitchatNetwork::new(MAX_UDP_PAYLOAD, NetworkState::new(setup.seed));
+        network.state().latency_range_micros = LATENCY_RANGE_MICROS;
         let mut cluster = Self {
             runtime,
-            begun,
-            lan,
+            started_at,
+            network,
             handles: Vec::new(),
-            heard: Arc::default(),
+            arrivals: Arc::default(),
             convictions: Vec::new(),
-            live: vec![vec![false; setup.nodes]; setup.nodes],
-            watches: setup.watches,
+            live_views: vec![vec![false; setup.node_count]; setup.node_count],
+            tracks_convictions: setup.tracks_convictions,
             counts_copies: setup.counts_copies,
         };
-        cluster.start(wire, setup);
+        cluster.spawn_nodes(protocol_version, setup);
         if setup.is_warm {
-            // All are live for all after some rounds.
+            // chitchat cannot be preloaded with live members, so the cluster runs until every node sees all
+            // others as live.
             let mut rounds = 0;
-            while !cluster.is_complete() && rounds < 60 {
-                cluster.run(ROUND);
+            while !cluster.has_full_membership() && rounds < 60 {
+                cluster.run_for(ROUND_INTERVAL);
                 rounds += 1;
             }
         }
         cluster.convictions.clear();
-        cluster.lan.weather().loss = setup.loss;
+        cluster.network.state().loss_per_mille = setup.loss_per_mille;
         cluster
     }
 
-    fn start(&mut self, wire: ProtocolVersion, setup: &Setup) {
+    fn spawn_nodes(&mut self, protocol_version: ProtocolVersion, setup: &ClusterSetup) {
         let mut rng = Rng::new(setup.seed);
-        let micros = usize::try_from(ROUND.as_micros()).expect("a short span");
-        let mut starts: Vec<_> =
-            (0..setup.nodes).map(|number| (rng.random_below(micros) as u64, number)).collect();
+        let round_micros = usize::try_from(ROUND_INTERVAL.as_micros()).expect("the duration fits in usize");
+        let mut start_times: Vec<_> =
+            (0..setup.node_count).map(|number| (rng.random_below(round_micros) as u64, number)).collect();
         if !setup.is_warm {
-            starts.iter_mut().for_each(|start| start.0 = 0);
+            for (delay_micros, _) in &mut start_times {
+                *delay_micros = 0;
+            }
         }
-        starts.sort_unstable();
+        start_times.sort_unstable();
         self.handles = self.runtime.block_on(async {
-            let mut handles: Vec<Option<ChitchatHandle>> = (0..setup.nodes).map(|_| None).collect();
-            for (after, number) in starts {
-                sleep_until(self.begun + Duration::from_micros(after)).await;
-                let mut config = config(number, wire, ROUND);
-                config.seed_nodes = vec![data::address(0).to_string()];
+            let mut handles: Vec<Option<ChitchatHandle>> = (0..setup.node_count).map(|_| None).collect();
+            for (delay_micros, number) in start_times {
+                sleep_until(self.started_at + Duration::from_micros(delay_micros)).await;
+                let mut config = node_config(number, protocol_version, ROUND_INTERVAL);
+                config.seed_nodes = vec![data::node_address(0).to_string()];
                 let detector = &mut config.failure_detector_config;
                 if let Some(patience) = setup.patience {
-                    detector.phi_threshold = patience.as_secs_f64() / ROUND.as_secs_f64();
-                    detector.initial_interval = ROUND;
+                    detector.phi_threshold = patience.as_secs_f64() / ROUND_INTERVAL.as_secs_f64();
+                    detector.initial_interval = ROUND_INTERVAL;
                 }
-                if setup.nodes >= 500 {
-                    detector.sampling_window_size = FEW;
+                if setup.node_count >= 500 {
+                    detector.sampling_window_size = SMALL_SAMPLING_WINDOW;
                 }
-                let handle = spawn_chitchat(config, Vec::new(), &self.lan).await.expect("it starts");
-                self.listen(&handle).await;
+                let handle =
+                    spawn_chitchat(config, Vec::new(), &self.network).await.expect("the node starts");
+                self.record_arrivals(&handle).await;
                 handles[number] = Some(handle);
             }
             handles
         });
     }
 
-    /// Notes which updates a node comes to hold.
-    async fn listen(&self, handle: &ChitchatHandle) {
-        let heard = Arc::clone(&self.heard);
-        let begun = self.begun;
-        let note = move |event: chitchat::KeyChangeEvent<'_>| {
-            if let Some(update) = data::number_of(event.value) {
-                let at = Instant::now().duration_since(begun);
-                heard.lock().expect("nobody failed").push(Heard { update, at });
+    /// Subscribes to the updates that the node behind `handle` receives, and records each as an arrival.
+    async fn record_arrivals(&self, handle: &ChitchatHandle) {
+        let arrivals = Arc::clone(&self.arrivals);
+        let started_at = self.started_at;
+        let on_key_change = move |event: chitchat::KeyChangeEvent<'_>| {
+            if let Some(update_id) = data::parse_update_id(event.value) {
+                let arrived_at = Instant::now().duration_since(started_at);
+                arrivals
+                    .lock()
+                    .expect("the mutex is not poisoned")
+                    .push(UpdateArrival { update_id, arrived_at });
             }
         };
-        handle.with_chitchat(|chitchat| chitchat.subscribe_event(KEY, note.clone()).forever()).await;
+        handle
+            .with_chitchat(|chitchat| chitchat.subscribe_event(UPDATE_KEY, on_key_change.clone()).forever())
+            .await;
     }
 
-    /// Looks at whom each believes to run.
-    fn look(&mut self) {
-        let at = self.now();
-        for by in 0..self.handles.len() {
-            let Some(handle) = &self.handles[by] else { continue };
-            let mut live = vec![false; self.live.len()];
+    /// Reads each node's set of live nodes, and records a conviction for every node that has dropped out
+    /// since the last poll.
+    fn poll_live_nodes(&mut self) {
+        let convicted_at = self.now();
+        for observer in 0..self.handles.len() {
+            let Some(handle) = &self.handles[observer] else { continue };
+            let mut live_view = vec![false; self.live_views.len()];
             self.runtime.block_on(handle.with_chitchat(|chitchat| {
                 for id in chitchat.live_nodes() {
-                    if let Some(seat) =
-                        data::number_at(id.gossip_advertise_addr).and_then(|of| live.get_mut(of))
+                    if let Some(is_live) = data::node_index_at(id.gossip_advertise_addr)
+                        .and_then(|subject| live_view.get_mut(subject))
                     {
-                        *seat = true;
+                        *is_live = true;
                     }
                 }
             }));
-            let was = std::mem::replace(&mut self.live[by], live);
-            for (of, (was, is)) in was.into_iter().zip(&self.live[by]).enumerate() {
-                if was && !is {
-                    self.convictions.push(Conviction { by, of, at });
+            let previous_view = std::mem::replace(&mut self.live_views[observer], live_view);
+            for (subject, (was_live, is_live)) in
+                previous_view.into_iter().zip(&self.live_views[observer]).enumerate()
+            {
+                if was_live && !is_live {
+                    self.convictions.push(Conviction { observer, subject, convicted_at });
                 }
             }
         }
@@ -137,38 +153,42 @@ impl ChitchatCluster {
 }
 
 impl Cluster for ChitchatCluster {
-    fn begin(setup: &Setup) -> Self {
-        Self::speaking(ProtocolVersion::V0, setup)
+    fn start(setup: &ClusterSetup) -> Self {
+        Self::with_protocol_version(ProtocolVersion::V0, setup)
     }
 
-    fn run(&mut self, span: Duration) {
-        let end = self.now() + span;
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.now() + duration;
         while self.now() < end {
-            let left = end - self.now();
-            let step = if self.watches { left.min(LOOK) } else { left };
+            let remaining = end - self.now();
+            let step = if self.tracks_convictions { remaining.min(POLL_INTERVAL) } else { remaining };
             self.runtime.block_on(async { sleep(step).await });
-            if self.watches {
-                self.look();
+            if self.tracks_convictions {
+                self.poll_live_nodes();
             }
         }
     }
 
     fn now(&self) -> Duration {
-        self.runtime.block_on(async { Instant::now() }).duration_since(self.begun)
+        self.runtime.block_on(async { Instant::now() }).duration_since(self.started_at)
     }
 
-    fn write(&mut self, node: usize, update: u64) {
-        let value = data::update(update);
+    fn write_update(&mut self, node: usize, update_id: u64) {
+        let value = data::update_payload(update_id);
         if self.counts_copies {
-            self.lan.weather().marker = Some(value.clone());
+            self.network.state().tracked_payload = Some(value.clone());
         }
         let handle = self.handles[node].as_ref().expect("the node is up");
-        self.runtime.block_on(handle.with_chitchat(|chitchat| chitchat.self_node_state().set(KEY, &value)));
-        self.heard.lock().expect("nobody failed").retain(|heard| heard.update != update);
+        self.runtime
+            .block_on(handle.with_chitchat(|chitchat| chitchat.self_node_state().set(UPDATE_KEY, &value)));
+        self.arrivals
+            .lock()
+            .expect("the mutex is not poisoned")
+            .retain(|arrival| arrival.update_id != update_id);
     }
 
-    fn heard(&mut self) -> Vec<Heard> {
-        std::mem::take(&mut *self.heard.lock().expect("nobody failed"))
+    fn take_arrivals(&mut self) -> Vec<UpdateArrival> {
+        std::mem::take(&mut *self.arrivals.lock().expect("the mutex is not poisoned"))
     }
 
     fn crash(&mut self, node: usize) {
@@ -177,24 +197,27 @@ impl Cluster for ChitchatCluster {
         }
     }
 
-    fn stall(&mut self, node: usize, span: Duration) {
-        let until = self.begun + self.now() + span;
-        self.lan.weather().stalled.push((data::address(node), until));
+    fn stall(&mut self, node: usize, duration: Duration) {
+        let resume_at = self.started_at + self.now() + duration;
+        self.network.state().stalled_nodes.push((data::node_address(node), resume_at));
     }
 
-    fn convictions(&mut self) -> Vec<Conviction> {
+    fn take_convictions(&mut self) -> Vec<Conviction> {
         std::mem::take(&mut self.convictions)
     }
 
     fn traffic(&self) -> Traffic {
-        let weather = self.lan.weather();
-        Traffic { bytes: weather.bytes, copies: weather.copies }
+        let state = self.network.state();
+        Traffic { bytes: state.bytes, update_copies: state.update_copies }
     }
 
-    fn is_complete(&mut self) -> bool {
-        self.look();
-        let up: Vec<_> = self.handles.iter().map(Option::is_some).collect();
-        let holds = |by: usize| (0..up.len()).all(|of| of == by || !up[of] || self.live[by][of]);
-        (0..up.len()).filter(|&by| up[by]).all(holds)
+    fn has_full_membership(&mut self) -> bool {
+        self.poll_live_nodes();
+        let is_up: Vec<_> = self.handles.iter().map(Option::is_some).collect();
+        let sees_all_live = |observer: usize| {
+            (0..is_up.len())
+                .all(|subject| subject == observer || !is_up[subject] || self.live_views[observer][subject])
+        };
+        (0..is_up.len()).filter(|&observer| is_up[observer]).all(sees_all_live)
     }
 }

@@ -1,4 +1,4 @@
-//! Two chitchat nodes that know many others and exchange with each other.
+//! Two chitchat nodes that know a large cluster, for measuring single exchanges between them.
 
 use std::time::Duration;
 
@@ -11,99 +11,119 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::data;
-use crate::peers::lan::{Lan, Weather};
+use crate::peers::chitchat_network::{ChitchatNetwork, NetworkState};
 
-/// The most that a UDP datagram carries.
-pub(crate) const MOST: usize = 65_507;
+/// The largest payload of a UDP datagram over IPv4, in bytes.
+pub(crate) const MAX_UDP_PAYLOAD: usize = 65_507;
 
-/// Two nodes whose own rounds never come: exchanges are begun by command.
+/// The traffic between the two nodes of a [`ChitchatPair`].
+pub(crate) struct PairTraffic {
+    /// The number of messages.
+    pub(crate) messages: u64,
+    /// The total bytes of the messages.
+    pub(crate) bytes: u64,
+}
+
+/// Two chitchat nodes that never start a round on their own. The benchmark triggers each exchange.
 pub(crate) struct ChitchatPair {
     runtime: Runtime,
     handles: [ChitchatHandle; 2],
-    lan: Lan,
-    wire: ProtocolVersion,
+    network: ChitchatNetwork,
+    protocol_version: ProtocolVersion,
 }
 
 impl ChitchatPair {
-    /// Nodes 0 and 1, which know nobody but themselves.
-    pub(crate) fn new(wire: ProtocolVersion) -> Self {
-        let runtime = runtime();
-        let lan = Lan::new(MOST, Weather::new(0));
+    /// Starts nodes 0 and 1, each of which knows only itself.
+    pub(crate) fn new(protocol_version: ProtocolVersion) -> Self {
+        let runtime = paused_runtime();
+        let network = ChitchatNetwork::new(MAX_UDP_PAYLOAD, NetworkState::new(0));
         let handles = runtime.block_on(async {
-            let start = |number| {
-                let config = config(number, wire, NEVER);
-                spawn_chitchat(config, Vec::new(), &lan)
+            let start_node = |number| {
+                let config = node_config(number, protocol_version, ENDLESS_INTERVAL);
+                spawn_chitchat(config, Vec::new(), &network)
             };
-            [start(0).await.expect("it starts"), start(1).await.expect("it starts")]
+            [start_node(0).await.expect("the node starts"), start_node(1).await.expect("the node starts")]
         });
-        let pair = Self { runtime, handles, lan, wire };
-        pair.settle();
+        let pair = Self { runtime, handles, network, protocol_version };
+        pair.run_until_idle();
         pair
     }
 
-    /// Lets `side` know `nodes` nodes, the two of the pair among them, with `keys` keys each. `round` says of which owner's key which round's value it is.
-    pub(crate) fn teach(
+    /// Loads the state of the members from 2 up to `node_count` into node `side`, with `keys_per_node` keys
+    /// each.
+    ///
+    /// `write_round(owner, key)` returns how many times the key has been rewritten, which determines its
+    /// value and version.
+    pub(crate) fn preload(
         &self,
         side: usize,
-        nodes: usize,
-        keys: usize,
-        round: impl Fn(usize, usize) -> u64 + Copy,
+        node_count: usize,
+        keys_per_node: usize,
+        write_round: impl Fn(usize, usize) -> u64 + Copy,
     ) {
         self.runtime.block_on(self.handles[side].with_chitchat(|chitchat| {
-            for owner in 2..nodes {
-                let version = |key| keys as u64 * round(owner, key) + key as u64 + 1;
-                let values = (0..keys).map(|key| {
-                    let value = data::value(owner, key, round(owner, key));
+            for owner in 2..node_count {
+                let version = |key| keys_per_node as u64 * write_round(owner, key) + key as u64 + 1;
+                let values = (0..keys_per_node).map(|key| {
+                    let value = data::key_value(owner, key, write_round(owner, key));
                     (
-                        data::key(key),
+                        data::key_name(key),
                         VersionedValue { value, version: version(key), status: DeletionStatus::Set },
                     )
                 });
                 let values: Vec<_> = values.collect();
-                let max = (0..keys).map(version).max().unwrap_or(1);
-                // What is taught has no heartbeats. To digests that are compressed, different starts make up for that.
-                let id = ChitchatId { generation_id: STARTED + data::started(owner), ..id(owner) };
-                chitchat.reset_node_state_if_update(&id, values.into_iter(), max, 0);
+                let max_version = (0..keys_per_node).map(version).max().unwrap_or(1);
+                // Preloaded members have no heartbeats. Varying their generations instead keeps compressed
+                // digests realistically large.
+                let id = ChitchatId {
+                    generation_id: BASE_GENERATION + data::start_offset_micros(owner),
+                    ..chitchat_id(owner)
+                };
+                chitchat.reset_node_state_if_update(&id, values.into_iter(), max_version, 0);
             }
         }));
     }
 
-    /// Lets node 1 hear of so many others from themselves, one by one, each after so many beats of its heart.
-    pub(crate) fn introduce(&self, nodes: usize, keys: usize, beats: u32) {
-        let beat = Duration::from_millis(1);
-        for owner in 2..nodes {
-            let values = (0..keys).map(|key| (data::key(key), data::value(owner, key, 0)));
-            let config = config(owner, self.wire, beat);
+    /// Starts each member from 2 up to `node_count` in turn, lets it run for `heartbeat_count` heartbeats,
+    /// makes it gossip with node 1, and stops it.
+    pub(crate) fn introduce_members(&self, node_count: usize, keys_per_node: usize, heartbeat_count: u32) {
+        let heartbeat_interval = Duration::from_millis(1);
+        for owner in 2..node_count {
+            let values = (0..keys_per_node).map(|key| (data::key_name(key), data::key_value(owner, key, 0)));
+            let config = node_config(owner, self.protocol_version, heartbeat_interval);
             let handle = self.runtime.block_on(async {
-                let handle = spawn_chitchat(config, values.collect(), &self.lan).await.expect("it starts");
-                sleep(beats * beat).await;
+                let handle =
+                    spawn_chitchat(config, values.collect(), &self.network).await.expect("the node starts");
+                sleep(heartbeat_count * heartbeat_interval).await;
                 handle
             });
-            handle.gossip(data::address(1)).expect("it runs");
-            self.settle();
+            handle.gossip(data::node_address(1)).expect("the node is running");
+            self.run_until_idle();
             handle.abort();
-            self.settle();
+            self.run_until_idle();
         }
     }
 
-    /// Node 0 begins an exchange with node 1. Returns how many messages and bytes went; fewer than three messages are
-    /// no exchange.
-    pub(crate) fn exchange(&self) -> (u64, u64) {
-        let before = self.sent();
-        // A node whose task has failed cannot be told anything.
-        let _ = self.handles[0].gossip(data::address(1));
-        self.settle();
-        let after = self.sent();
-        (after.0 - before.0, after.1 - before.1)
+    /// Makes node 0 start an exchange with node 1, and returns the resulting traffic. A complete exchange has
+    /// three messages.
+    pub(crate) fn run_exchange(&self) -> PairTraffic {
+        let before = self.total_traffic();
+        // This fails if the node's task has panicked, which the caller sees as missing messages.
+        let _ = self.handles[0].gossip(data::node_address(1));
+        self.run_until_idle();
+        let after = self.total_traffic();
+        PairTraffic { messages: after.messages - before.messages, bytes: after.bytes - before.bytes }
     }
 
-    /// Whether exchanges work: with many nodes, nothing goes out.
-    pub(crate) fn speaks(&self) -> bool {
-        self.exchange().0 >= 3
+    /// Runs an exchange and returns whether it completed. With too many members, the digest exceeds a
+    /// datagram and nothing is sent.
+    pub(crate) fn can_exchange(&self) -> bool {
+        self.run_exchange().messages >= 3
     }
 
-    /// The versions of all nodes that `side` knows of others, added up: they grow with all that it learns.
-    pub(crate) fn versions(&self, side: usize) -> u64 {
+    /// Returns the sum of the highest versions that node `side` has of all nodes. The sum grows with every
+    /// update that the node receives.
+    pub(crate) fn version_sum(&self, side: usize) -> u64 {
         self.runtime.block_on(
             self.handles[side].with_chitchat(|chitchat| {
                 chitchat.node_states().values().map(|state| state.max_version()).sum()
@@ -111,58 +131,63 @@ impl ChitchatPair {
         )
     }
 
-    /// How many nodes `side` knows.
-    pub(crate) fn nodes(&self, side: usize) -> usize {
+    /// Returns the number of nodes that node `side` knows, including itself.
+    pub(crate) fn known_node_count(&self, side: usize) -> usize {
         self.runtime.block_on(self.handles[side].with_chitchat(|chitchat| chitchat.node_states().len()))
     }
 
-    fn sent(&self) -> (u64, u64) {
-        let weather = self.lan.weather();
-        (weather.messages, weather.bytes)
+    fn total_traffic(&self) -> PairTraffic {
+        let state = self.network.state();
+        PairTraffic { messages: state.messages, bytes: state.bytes }
     }
 
-    /// Lets both do what they have to do, without letting time pass.
-    fn settle(&self) {
+    /// Lets the tasks of both nodes process their pending messages, without advancing the clock.
+    fn run_until_idle(&self) {
         self.runtime.block_on(async {
-            for _ in 0..QUIET {
+            for _ in 0..YIELDS_PER_EXCHANGE {
                 yield_now().await;
             }
         });
     }
 }
 
-/// The interval of rounds that never come.
-const NEVER: Duration = Duration::from_secs(1 << 30);
+/// A gossip interval so long that no round starts during a benchmark.
+const ENDLESS_INTERVAL: Duration = Duration::from_secs(1 << 30);
 
-/// How many turns each node gets for an exchange: three messages take fewer than ten.
-const QUIET: usize = 16;
+/// How many times to yield to the nodes' tasks for one exchange. Its three messages need fewer than ten
+/// yields.
+const YIELDS_PER_EXCHANGE: usize = 16;
 
-/// A runtime on this thread whose clock stands still until all wait for it.
-pub(crate) fn runtime() -> Runtime {
-    Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime can be had")
+/// Builds a single-threaded runtime whose clock is paused, and advances only when all tasks are idle.
+pub(crate) fn paused_runtime() -> Runtime {
+    Builder::new_current_thread().enable_time().start_paused(true).build().expect("the runtime builds")
 }
 
-/// What node `number` is called.
-pub(crate) fn id(number: usize) -> ChitchatId {
-    ChitchatId::new(data::node(number), STARTED, data::address(number))
+/// Returns the chitchat id of node `number`.
+pub(crate) fn chitchat_id(number: usize) -> ChitchatId {
+    ChitchatId::new(data::node_name(number), BASE_GENERATION, data::node_address(number))
 }
 
-/// The generation of a node: when it started, in microseconds.
-const STARTED: u64 = 1_800_000_000_000_000;
+/// The generation of a node that started at the earliest time, in microseconds since the Unix epoch.
+const BASE_GENERATION: u64 = 1_800_000_000_000_000;
 
-/// How node `number` gossips.
-pub(crate) fn config(number: usize, wire: ProtocolVersion, interval: Duration) -> ChitchatConfig {
+/// Returns the configuration of node `number`, without seeds and with the default failure detector.
+pub(crate) fn node_config(
+    number: usize,
+    protocol_version: ProtocolVersion,
+    interval: Duration,
+) -> ChitchatConfig {
     ChitchatConfig {
-        chitchat_id: id(number),
+        chitchat_id: chitchat_id(number),
         cluster_id: "bench".to_owned(),
         gossip_interval: interval,
-        listen_addr: data::address(number),
+        listen_addr: data::node_address(number),
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig::default(),
         marked_for_deletion_grace_period: Duration::from_secs(900),
         catchup_callback: None,
         extra_liveness_predicate: None,
-        protocol_version: wire,
+        protocol_version,
     }
 }
 
@@ -171,15 +196,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_exchange_takes_three_messages_and_brings_what_differs() {
+    fn exchange_takes_three_messages_and_transfers_the_difference() {
         let pair = ChitchatPair::new(ProtocolVersion::V0);
-        pair.teach(0, 50, 10, |_, _| 0);
-        pair.teach(1, 50, 10, |owner, key| u64::from(owner == 7 && key == 3));
-        let behind = pair.versions(0);
-        let ahead = pair.versions(1);
-        assert!(behind < ahead);
-        let (messages, bytes) = pair.exchange();
+        pair.preload(0, 50, 10, |_, _| 0);
+        pair.preload(1, 50, 10, |owner, key| u64::from(owner == 7 && key == 3));
+        let behind_sum = pair.version_sum(0);
+        let ahead_sum = pair.version_sum(1);
+        assert!(behind_sum < ahead_sum);
+        let PairTraffic { messages, bytes } = pair.run_exchange();
         assert!(messages == 3 && bytes > 4_000, "{messages} messages, {bytes} bytes");
-        assert_eq!(pair.versions(0), ahead);
+        assert_eq!(pair.version_sum(0), ahead_sum);
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster of foca nodes: its bare state machines, driven by a queue of what will happen in virtual time.
+//! Implements `Cluster` for foca, as a discrete-event simulation around its state machines.
 
 use std::cell::RefCell;
 use std::cmp::{Ordering, Reverse};
@@ -9,184 +9,200 @@ use std::time::Duration;
 use foca::{AccumulatingRuntime, Member, OwnedNotification, Timer};
 use tidings_core::Rng;
 
-use crate::cluster::{Cluster, Conviction, Heard, LATENCY, ROUND, Setup, Traffic};
+use crate::cluster::{
+    Cluster, ClusterSetup, Conviction, LATENCY_RANGE_MICROS, ROUND_INTERVAL, Traffic, UpdateArrival,
+};
 use crate::data;
-use crate::peers::foca_node::{Id, Node, node};
+use crate::peers::foca_node::{FocaId, FocaNode, new_foca_node};
 
-/// A cluster of foca nodes.
+/// A simulated cluster of foca nodes.
 pub(crate) struct FocaCluster {
-    nodes: Vec<Machine>,
-    queue: BinaryHeap<Reverse<Happening>>,
-    put: u64,
+    nodes: Vec<SimulatedNode>,
+    queue: BinaryHeap<Reverse<ScheduledEvent>>,
+    /// A counter that keeps events with the same due time in the order in which they were scheduled.
+    last_sequence: u64,
     now: Duration,
     rng: Rng,
-    loss: u16,
+    loss_per_mille: u16,
     counts_copies: bool,
-    /// The update whose copies are counted.
-    marker: Option<String>,
+    /// The payload of the update whose copies are counted. `None` if copies are not counted.
+    tracked_payload: Option<String>,
     traffic: Traffic,
-    heard: Vec<Heard>,
+    arrivals: Vec<UpdateArrival>,
     convictions: Vec<Conviction>,
     is_warm: bool,
 }
 
-struct Machine {
-    foca: Node,
-    heard: Rc<RefCell<Vec<u64>>>,
+struct SimulatedNode {
+    foca: FocaNode,
+    received_updates: Rc<RefCell<Vec<u64>>>,
     is_up: bool,
     stalled_until: Duration,
 }
 
-struct Happening {
-    at: Duration,
-    number: u64,
-    to: usize,
-    what: What,
+struct ScheduledEvent {
+    due_at: Duration,
+    sequence: u64,
+    node: usize,
+    kind: NodeEvent,
 }
 
-enum What {
+enum NodeEvent {
     /// The node starts.
     Start,
-    /// The node, if it is still alone, announces itself to the first.
+    /// The node announces itself to node 0 if it still knows no members.
     Join,
-    /// A timer of its runs out.
-    Timer(Timer<Id>),
-    /// A packet comes in.
+    /// One of the node's timers fires.
+    Timer(Timer<FocaId>),
+    /// The node receives this packet.
     Packet(Vec<u8>),
 }
 
 impl FocaCluster {
-    fn put(&mut self, at: Duration, to: usize, what: What) {
-        self.put += 1;
-        self.queue.push(Reverse(Happening { at, number: self.put, to, what }));
+    fn schedule(&mut self, due_at: Duration, node: usize, kind: NodeEvent) {
+        self.last_sequence += 1;
+        self.queue.push(Reverse(ScheduledEvent { due_at, sequence: self.last_sequence, node, kind }));
     }
 
-    fn up_to(&mut self, span: Duration) -> Duration {
-        let micros = usize::try_from(span.as_micros()).expect("a short span");
+    fn random_duration(&mut self, max_duration: Duration) -> Duration {
+        let micros = usize::try_from(max_duration.as_micros()).expect("the duration fits in usize");
         Duration::from_micros(self.rng.random_below(micros + 1) as u64)
     }
 
-    fn happen(&mut self, Happening { to, what, .. }: Happening) {
-        let machine = &self.nodes[to];
-        if !machine.is_up {
+    fn handle_event(&mut self, ScheduledEvent { node, kind, .. }: ScheduledEvent) {
+        let sim_node = &self.nodes[node];
+        if !sim_node.is_up {
             return;
         }
-        if machine.stalled_until > self.now {
-            let until = machine.stalled_until;
-            return self.put(until, to, what);
+        if sim_node.stalled_until > self.now {
+            let resume_at = sim_node.stalled_until;
+            self.schedule(resume_at, node, kind);
+            return;
         }
-        match what {
-            What::Start if self.is_warm => {
-                let others: Vec<_> = (0..self.nodes.len()).filter(|&other| other != to).collect();
-                self.tell(to, |foca, runtime| {
-                    let members = others.into_iter().map(|other| Member::alive(Id::new(other)));
+        match kind {
+            NodeEvent::Start if self.is_warm => {
+                let others: Vec<_> = (0..self.nodes.len()).filter(|&other| other != node).collect();
+                self.drive_node(node, |foca, runtime| {
+                    let members = others.into_iter().map(|other| Member::alive(FocaId::new(other)));
                     foca.apply_many(members, false, runtime)
                 });
             }
-            What::Start => self.put(self.now, to, What::Join),
-            What::Join => {
-                if to != 0 && self.nodes[to].foca.num_members() == 0 {
-                    self.tell(to, |foca, runtime| foca.announce(Id::new(0), runtime));
-                    self.put(self.now + ROUND, to, What::Join);
+            NodeEvent::Start => self.schedule(self.now, node, NodeEvent::Join),
+            NodeEvent::Join => {
+                if node != 0 && self.nodes[node].foca.num_members() == 0 {
+                    self.drive_node(node, |foca, runtime| foca.announce(FocaId::new(0), runtime));
+                    self.schedule(self.now + ROUND_INTERVAL, node, NodeEvent::Join);
                 }
             }
-            What::Timer(timer) => self.tell(to, |foca, runtime| foca.handle_timer(timer, runtime)),
-            What::Packet(bytes) => self.tell(to, |foca, runtime| foca.handle_data(&bytes, runtime)),
+            NodeEvent::Timer(timer) => {
+                self.drive_node(node, |foca, runtime| foca.handle_timer(timer, runtime));
+            }
+            NodeEvent::Packet(bytes) => {
+                self.drive_node(node, |foca, runtime| foca.handle_data(&bytes, runtime));
+            }
         }
     }
 
-    /// Tells a node something, and does all that it says then.
-    fn tell(
+    /// Calls `action` on the foca instance of `node`, and then processes the timers, packets and
+    /// notifications that result.
+    fn drive_node(
         &mut self,
-        to: usize,
-        something: impl FnOnce(&mut Node, &mut AccumulatingRuntime<Id>) -> Result<(), foca::Error>,
+        node: usize,
+        action: impl FnOnce(&mut FocaNode, &mut AccumulatingRuntime<FocaId>) -> Result<(), foca::Error>,
     ) {
         let mut runtime = AccumulatingRuntime::new();
-        // What it refuses is its own affair: it says so of packets for an identity that it no longer has.
-        let _ = something(&mut self.nodes[to].foca, &mut runtime);
-        while let Some((after, timer)) = runtime.to_schedule() {
-            self.put(self.now + after, to, What::Timer(timer));
+        // Errors are expected: foca returns one for a packet that is addressed to an identity that it has
+        // since renewed.
+        let _ = action(&mut self.nodes[node].foca, &mut runtime);
+        while let Some((delay, timer)) = runtime.to_schedule() {
+            self.schedule(self.now + delay, node, NodeEvent::Timer(timer));
         }
         while let Some((id, bytes)) = runtime.to_send() {
             self.send(id.number(), &bytes);
         }
         while let Some(notification) = runtime.to_notify() {
-            self.notice(to, &notification);
+            self.record_conviction(node, &notification);
         }
-        let heard = self.nodes[to].heard.take();
-        let at = self.now;
-        self.heard.extend(heard.into_iter().map(|update| Heard { update, at }));
+        let received_updates = self.nodes[node].received_updates.take();
+        let arrived_at = self.now;
+        self.arrivals
+            .extend(received_updates.into_iter().map(|update_id| UpdateArrival { update_id, arrived_at }));
     }
 
     fn send(&mut self, to: usize, bytes: &[u8]) {
         self.traffic.bytes += bytes.len() as u64;
-        if let Some(marker) = &self.marker {
-            let marker = marker.as_bytes();
-            self.traffic.copies += bytes.windows(marker.len()).filter(|part| *part == marker).count() as u64;
+        if let Some(tracked_payload) = &self.tracked_payload {
+            let tracked_payload = tracked_payload.as_bytes();
+            self.traffic.update_copies +=
+                bytes.windows(tracked_payload.len()).filter(|window| *window == tracked_payload).count()
+                    as u64;
         }
-        if self.loss > 0 && self.rng.random_ratio(self.loss.into(), 1_000) {
+        if self.loss_per_mille > 0 && self.rng.random_ratio(self.loss_per_mille.into(), 1_000) {
             return;
         }
-        let (least, most) = LATENCY;
-        let more = self.up_to(Duration::from_micros(u64::from(most - least)));
-        let at = self.now + Duration::from_micros(least.into()) + more;
-        self.put(at, to, What::Packet(bytes.to_vec()));
+        let (min_latency, max_latency) = LATENCY_RANGE_MICROS;
+        let jitter = self.random_duration(Duration::from_micros(u64::from(max_latency - min_latency)));
+        let due_at = self.now + Duration::from_micros(min_latency.into()) + jitter;
+        self.schedule(due_at, to, NodeEvent::Packet(bytes.to_vec()));
     }
 
-    /// A member is down, or this node itself was told that it is.
-    fn notice(&mut self, by: usize, notification: &OwnedNotification<Id>) {
-        let of = match notification {
+    /// Records a conviction if `notification` says that a member is down, or that `observer` itself was
+    /// declared down.
+    fn record_conviction(&mut self, observer: usize, notification: &OwnedNotification<FocaId>) {
+        let subject = match notification {
             OwnedNotification::MemberDown(id) => id.number(),
-            OwnedNotification::Rejoin(_) | OwnedNotification::Defunct => by,
+            OwnedNotification::Rejoin(_) | OwnedNotification::Defunct => observer,
             OwnedNotification::MemberUp(_)
             | OwnedNotification::Rename(..)
             | OwnedNotification::Active
             | OwnedNotification::Idle => return,
         };
-        self.convictions.push(Conviction { by, of, at: self.now });
+        self.convictions.push(Conviction { observer, subject, convicted_at: self.now });
     }
 }
 
 impl Cluster for FocaCluster {
-    fn begin(setup: &Setup) -> Self {
-        let machine = |number| {
-            let (foca, heard) = node(number, setup.nodes, setup.patience, setup.seed + number as u64);
-            Machine { foca, heard, is_up: true, stalled_until: Duration::ZERO }
+    fn start(setup: &ClusterSetup) -> Self {
+        let sim_node = |number| {
+            let (foca, received_updates) =
+                new_foca_node(number, setup.node_count, setup.patience, setup.seed + number as u64);
+            SimulatedNode { foca, received_updates, is_up: true, stalled_until: Duration::ZERO }
         };
         let mut cluster = Self {
-            nodes: (0..setup.nodes).map(machine).collect(),
+            nodes: (0..setup.node_count).map(sim_node).collect(),
             queue: BinaryHeap::new(),
-            put: 0,
+            last_sequence: 0,
             now: Duration::ZERO,
             rng: Rng::new(setup.seed),
-            loss: 0,
+            loss_per_mille: 0,
             counts_copies: setup.counts_copies,
-            marker: None,
+            tracked_payload: None,
             traffic: Traffic::default(),
-            heard: Vec::new(),
+            arrivals: Vec::new(),
             convictions: Vec::new(),
             is_warm: setup.is_warm,
         };
-        for number in 0..setup.nodes {
-            let at = if setup.is_warm { cluster.up_to(ROUND) } else { Duration::ZERO };
-            cluster.put(at, number, What::Start);
+        for number in 0..setup.node_count {
+            let start_at =
+                if setup.is_warm { cluster.random_duration(ROUND_INTERVAL) } else { Duration::ZERO };
+            cluster.schedule(start_at, number, NodeEvent::Start);
         }
         if setup.is_warm {
-            cluster.run(2 * ROUND);
+            cluster.run_for(2 * ROUND_INTERVAL);
         }
-        cluster.loss = setup.loss;
+        cluster.loss_per_mille = setup.loss_per_mille;
         cluster
     }
 
-    fn run(&mut self, span: Duration) {
-        let end = self.now + span;
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while let Some(Reverse(next)) = self.queue.peek() {
-            if next.at > end {
+            if next.due_at > end {
                 break;
             }
             let Some(Reverse(next)) = self.queue.pop() else { break };
-            self.now = next.at;
-            self.happen(next);
+            self.now = next.due_at;
+            self.handle_event(next);
         }
         self.now = end;
     }
@@ -195,28 +211,28 @@ impl Cluster for FocaCluster {
         self.now
     }
 
-    fn write(&mut self, node: usize, update: u64) {
-        let bytes = data::update(update);
-        self.tell(node, |foca, _| foca.add_broadcast(bytes.as_bytes()).map(|_| ()));
-        self.heard.retain(|heard| heard.update != update);
+    fn write_update(&mut self, node: usize, update_id: u64) {
+        let payload = data::update_payload(update_id);
+        self.drive_node(node, |foca, _| foca.add_broadcast(payload.as_bytes()).map(|_| ()));
+        self.arrivals.retain(|arrival| arrival.update_id != update_id);
         if self.counts_copies {
-            self.marker = Some(bytes);
+            self.tracked_payload = Some(payload);
         }
     }
 
-    fn heard(&mut self) -> Vec<Heard> {
-        std::mem::take(&mut self.heard)
+    fn take_arrivals(&mut self) -> Vec<UpdateArrival> {
+        std::mem::take(&mut self.arrivals)
     }
 
     fn crash(&mut self, node: usize) {
         self.nodes[node].is_up = false;
     }
 
-    fn stall(&mut self, node: usize, span: Duration) {
-        self.nodes[node].stalled_until = self.now + span;
+    fn stall(&mut self, node: usize, duration: Duration) {
+        self.nodes[node].stalled_until = self.now + duration;
     }
 
-    fn convictions(&mut self) -> Vec<Conviction> {
+    fn take_convictions(&mut self) -> Vec<Conviction> {
         std::mem::take(&mut self.convictions)
     }
 
@@ -224,28 +240,28 @@ impl Cluster for FocaCluster {
         self.traffic
     }
 
-    fn is_complete(&mut self) -> bool {
-        let all = self.nodes.len() - 1;
-        self.nodes.iter().filter(|node| node.is_up).all(|node| node.foca.num_members() >= all)
+    fn has_full_membership(&mut self) -> bool {
+        let other_node_count = self.nodes.len() - 1;
+        self.nodes.iter().filter(|node| node.is_up).all(|node| node.foca.num_members() >= other_node_count)
     }
 }
 
-impl PartialEq for Happening {
+impl PartialEq for ScheduledEvent {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Happening {}
+impl Eq for ScheduledEvent {}
 
-impl PartialOrd for Happening {
+impl PartialOrd for ScheduledEvent {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Happening {
+impl Ord for ScheduledEvent {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
+        (self.due_at, self.sequence).cmp(&(other.due_at, other.sequence))
     }
 }

@@ -1,4 +1,5 @@
-//! One foca node: who it is, and what it makes of broadcasts.
+//! Builds a foca node for the benchmarks: its identity, and a broadcast handler that spreads the workloads'
+//! updates.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,37 +15,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::data;
 
-/// A foca node.
-pub(crate) type Node = Foca<Id, PostcardCodec, SmallRng, Updates>;
+/// A foca instance with the benchmark's identity type and broadcast handler.
+pub(crate) type FocaNode = Foca<FocaId, PostcardCodec, SmallRng, UpdateHandler>;
 
-/// Who a node is: an address of IPv4, and how often it had to be renewed.
+/// The identity of a foca node: its IPv4 address and port, and how many times it has rejoined after being
+/// declared down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Id {
+pub(crate) struct FocaId {
     address: [u8; 4],
     port: u16,
-    renewed: u16,
+    renewal_count: u16,
 }
 
-impl Id {
-    /// Node `number`, as it begins.
+impl FocaId {
+    /// Returns the initial identity of node `number`.
     pub(crate) fn new(number: usize) -> Self {
-        let number = u32::try_from(number).expect("a benchmark has fewer nodes than that");
-        Self { address: (BASE + number).to_be_bytes(), port: 8434, renewed: 0 }
+        let number = u32::try_from(number).expect("the node number fits in 32 bits");
+        Self { address: (FIRST_NODE_IP + number).to_be_bytes(), port: 8434, renewal_count: 0 }
     }
 
-    /// Which node it is.
+    /// Returns the number of the node that has this identity.
     pub(crate) fn number(self) -> usize {
-        (u32::from_be_bytes(self.address) - BASE) as usize
+        (u32::from_be_bytes(self.address) - FIRST_NODE_IP) as usize
     }
 }
 
-const BASE: u32 = 0x0a00_0001;
+const FIRST_NODE_IP: u32 = 0x0a00_0001;
 
-impl Identity for Id {
+impl Identity for FocaId {
     type Addr = ([u8; 4], u16);
 
     fn renew(&self) -> Option<Self> {
-        Some(Self { renewed: self.renewed.wrapping_add(1), ..*self })
+        Some(Self { renewal_count: self.renewal_count.wrapping_add(1), ..*self })
     }
 
     fn addr(&self) -> Self::Addr {
@@ -52,64 +54,69 @@ impl Identity for Id {
     }
 
     fn win_addr_conflict(&self, other: &Self) -> bool {
-        self.renewed > other.renewed
+        self.renewal_count > other.renewal_count
     }
 }
 
-/// What a node holds of updates, which are broadcasts to foca: the newest of each writer.
+/// A broadcast handler that remembers each writer's newest update, so that foca forwards only new ones.
 #[derive(Debug, Default)]
-pub(crate) struct Updates {
-    newest: BTreeMap<u32, u32>,
-    /// What became known since somebody looked.
-    heard: Rc<RefCell<Vec<u64>>>,
+pub(crate) struct UpdateHandler {
+    /// The sequence number of the newest update from each writer.
+    newest_sequences: BTreeMap<u32, u32>,
+    /// The ids of the new updates received since the cluster last drained this list.
+    received_updates: Rc<RefCell<Vec<u64>>>,
 }
 
-/// An update: whose, and which.
+/// The key of a broadcast. A writer's later update invalidates its earlier ones.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Update {
+pub(crate) struct UpdateKey {
     writer: u32,
-    count: u32,
+    sequence: u32,
 }
 
-impl Invalidates for Update {
+impl Invalidates for UpdateKey {
     fn invalidates(&self, other: &Self) -> bool {
-        self.writer == other.writer && self.count > other.count
+        self.writer == other.writer && self.sequence > other.sequence
     }
 }
 
-impl BroadcastHandler<Id> for Updates {
-    type Key = Update;
+impl BroadcastHandler<FocaId> for UpdateHandler {
+    type Key = UpdateKey;
     type Error = Infallible;
 
-    fn receive_item(&mut self, bytes: &[u8], _sender: Option<&Id>) -> Result<Option<Update>, Infallible> {
-        let number = std::str::from_utf8(bytes).ok().and_then(data::number_of);
-        let Some(number) = number else { return Ok(None) };
-        let [writer, count] = [number >> 32, number & u64::from(u32::MAX)]
-            .map(|half| u32::try_from(half).expect("half of a word"));
-        if self.newest.get(&writer).is_some_and(|&newest| newest >= count) {
+    fn receive_item(
+        &mut self,
+        bytes: &[u8],
+        _sender: Option<&FocaId>,
+    ) -> Result<Option<UpdateKey>, Infallible> {
+        let update_id = std::str::from_utf8(bytes).ok().and_then(data::parse_update_id);
+        let Some(update_id) = update_id else { return Ok(None) };
+        let writer = u32::try_from(update_id >> 32).expect("the high half fits in 32 bits");
+        let sequence = u32::try_from(update_id & u64::from(u32::MAX)).expect("the low half fits in 32 bits");
+        if self.newest_sequences.get(&writer).is_some_and(|&newest| newest >= sequence) {
             return Ok(None);
         }
-        self.newest.insert(writer, count);
-        self.heard.borrow_mut().push(number);
-        Ok(Some(Update { writer, count }))
+        self.newest_sequences.insert(writer, sequence);
+        self.received_updates.borrow_mut().push(update_id);
+        Ok(Some(UpdateKey { writer, sequence }))
     }
 }
 
-/// Node `number` of a cluster of `nodes`, and where it tells what it heard. As foca recommends for a local network, but for
-/// `patience`.
-pub(crate) fn node(
+/// Creates node `number` of a cluster of `node_count`, with foca's recommended LAN configuration apart from
+/// `patience`. Also returns the list to which the node adds the ids of new updates.
+pub(crate) fn new_foca_node(
     number: usize,
-    nodes: usize,
+    node_count: usize,
     patience: Option<Duration>,
     seed: u64,
-) -> (Node, Rc<RefCell<Vec<u64>>>) {
-    let size = u32::try_from(nodes).ok().and_then(NonZeroU32::new).expect("a cluster has nodes");
-    let mut config = Config::new_lan(size);
+) -> (FocaNode, Rc<RefCell<Vec<u64>>>) {
+    let cluster_size = u32::try_from(node_count).ok().and_then(NonZeroU32::new).expect("a cluster has nodes");
+    let mut config = Config::new_lan(cluster_size);
     if let Some(patience) = patience {
         config.suspect_to_down_after = patience;
     }
-    let updates = Updates::default();
-    let heard = Rc::clone(&updates.heard);
+    let handler = UpdateHandler::default();
+    let received_updates = Rc::clone(&handler.received_updates);
     let rng = SmallRng::seed_from_u64(seed);
-    (Foca::with_custom_broadcast(Id::new(number), config, rng, PostcardCodec, updates), heard)
+    (Foca::with_custom_broadcast(FocaId::new(number), config, rng, PostcardCodec, handler), received_updates)
 }

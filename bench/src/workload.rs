@@ -1,0 +1,117 @@
+//! The list of workloads, and what they share: the options of a run, and a small thread pool.
+//!
+//! Each submodule defines one workload as its constant `WORKLOAD`.
+
+mod changed_exchange;
+mod cold_join;
+mod crash;
+mod encryption;
+mod false_positives;
+mod idle_cluster;
+mod idle_exchange;
+pub(crate) mod instructions;
+mod join;
+mod largest_cluster;
+mod load;
+mod memory;
+mod ring;
+mod update;
+
+use std::num::NonZero;
+use std::sync::Mutex;
+use std::thread;
+
+use crate::row::Row;
+
+/// A benchmark that runs on Tidings and on its peer libraries.
+///
+/// The comment on each workload says what it measures, where a peer does less work, and why Tidings is behind
+/// or misses its goal.
+#[derive(Clone, Copy)]
+pub(crate) struct Workload {
+    /// The name that selects the workload on the command line, and starts the name of each of its rows.
+    pub(crate) name: &'static str,
+    /// The function that runs the workload and returns its results.
+    pub(crate) run: fn(&BenchContext<'_>) -> Vec<Row>,
+}
+
+/// The options of a benchmark run, and its progress reporter.
+pub(crate) struct BenchContext<'a> {
+    /// Whether to use the smallest sizes and fewest repetitions, only to check that the workloads run.
+    pub(crate) is_quick: bool,
+    /// Whether to include the cases that take many minutes.
+    pub(crate) includes_slow: bool,
+    /// The callback that shows the user which case is running.
+    pub(crate) on_progress: &'a (dyn Fn(&str) + Sync),
+}
+
+impl BenchContext<'_> {
+    /// Returns `quick` in a `--quick` run, and `full` otherwise.
+    pub(crate) fn full_or_quick<T>(&self, full: T, quick: T) -> T {
+        if self.is_quick { quick } else { full }
+    }
+
+    /// Shows `status` to the user as the case that is now running.
+    pub(crate) fn report_progress(&self, status: &str) {
+        (self.on_progress)(status);
+    }
+}
+
+/// A unit of work for [`run_in_parallel`].
+pub(crate) type Job<'a, T> = Box<dyn FnOnce() -> T + Send + 'a>;
+
+/// Runs `jobs` on all cores, starting them in order, and returns their results in the same order.
+///
+/// Use this only for simulations in virtual time, which cannot affect each other. Parallel jobs would distort
+/// measurements of CPU time.
+pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
+    let mut results: Vec<Option<T>> = jobs.iter().map(|_| None).collect();
+    let queue = Mutex::new(jobs.into_iter().zip(&mut results));
+    let next_job = || queue.lock().expect("the mutex is not poisoned").next();
+    let run_worker = || {
+        while let Some((job, result)) = next_job() {
+            *result = Some(job());
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 1..thread::available_parallelism().map_or(1, NonZero::get) {
+            scope.spawn(run_worker);
+        }
+        run_worker();
+    });
+    drop(queue);
+    results.into_iter().map(|result| result.expect("every job has run")).collect()
+}
+
+/// The workload whose section on the manual's page is followed by the chart.
+pub(crate) const FALSE_POSITIVES: Workload = false_positives::WORKLOAD;
+
+/// All workloads, in the order in which they run and appear in the table.
+pub(crate) const ALL_WORKLOADS: [Workload; 14] = [
+    idle_exchange::WORKLOAD,
+    changed_exchange::WORKLOAD,
+    instructions::WORKLOAD,
+    idle_cluster::WORKLOAD,
+    cold_join::WORKLOAD,
+    memory::WORKLOAD,
+    update::WORKLOAD,
+    load::WORKLOAD,
+    crash::WORKLOAD,
+    FALSE_POSITIVES,
+    join::WORKLOAD,
+    largest_cluster::WORKLOAD,
+    ring::WORKLOAD,
+    encryption::WORKLOAD,
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_keep_the_order_of_the_jobs() {
+        let jobs = (0..20).map(|number| -> Job<'_, u32> { Box::new(move || number * number) }).collect();
+        let squares: Vec<u32> = (0..20).map(|number| number * number).collect();
+        assert_eq!(run_in_parallel(jobs), squares);
+    }
+}

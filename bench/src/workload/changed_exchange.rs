@@ -1,0 +1,149 @@
+//! The `changed-exchange` workload: the cost of reconciling two nodes when one has updates that the other
+//! lacks.
+
+use chitchat::ProtocolVersion;
+use tidings_core::Version;
+
+use crate::data;
+use crate::peers::chitchat_pair::ChitchatPair;
+use crate::row::{BetterDirection, Row};
+use crate::sample::Sample;
+use crate::stopwatch::{as_micros_f64, measure_cpu_time};
+use crate::tidings_nodes::group::NodeGroup;
+use crate::tidings_nodes::prebuilt::{self, PrebuiltCluster};
+use crate::versions;
+use crate::workload::{BenchContext, Workload};
+
+/// Measures the bytes, and the CPU time of both nodes, that it takes to reconcile a change to 1 % of all
+/// keys.
+///
+/// In a cluster of a thousand owners, either a hundred owners change one key each, or ten owners change ten
+/// keys each. One of two nodes has the changes, and the two exchange until they agree. The Tidings node
+/// receives the changes from the owners one by one, and needs as many exchanges as its datagrams of 1,200
+/// bytes require. chitchat needs one exchange of up to 65 kB.
+///
+/// Tidings misses the goal of 100 µs with a hundred owners, because the two nodes together spend 3 µs per
+/// owner. They send and compare its digest entry, and build, encode, decode, validate and apply its delta.
+/// The receiver then updates its recent changes, summary and sketch, and emits events. With ten owners of ten
+/// keys each, the cost is 11 µs per owner.
+pub(crate) const WORKLOAD: Workload = Workload { name: "changed-exchange", run };
+
+/// One case of the workload: the cluster size, and how many owners change how many keys.
+struct ChangeCase {
+    node_count: usize,
+    changed_owners: usize,
+    changed_keys_per_owner: usize,
+}
+
+fn run(bench: &BenchContext<'_>) -> Vec<Row> {
+    let node_count = bench.full_or_quick(1_000, 50);
+    let cases = [
+        ChangeCase { node_count, changed_owners: bench.full_or_quick(100, 5), changed_keys_per_owner: 1 },
+        ChangeCase { node_count, changed_owners: bench.full_or_quick(10, 1), changed_keys_per_owner: 10 },
+    ];
+    cases.iter().flat_map(|case| run_case(bench, case)).collect()
+}
+
+fn run_case(bench: &BenchContext<'_>, case: &ChangeCase) -> Vec<Row> {
+    bench.report_progress(&format!("changed exchange, {} owners", case.changed_owners));
+    let protocol_versions = [ProtocolVersion::V0, ProtocolVersion::V1];
+    let mut ours = Vec::new();
+    let mut theirs = [Vec::new(), Vec::new()];
+    for _ in 0..bench.full_or_quick(5, 1) {
+        ours.push(measure_tidings(PrebuiltCluster::new(case.node_count, 10), case));
+        for (index, protocol_version) in protocol_versions.into_iter().enumerate() {
+            theirs[index].push(measure_chitchat(case, protocol_version));
+        }
+    }
+    let median = |costs: &[ReconciliationCost], metric: fn(&ReconciliationCost) -> f64| {
+        Sample::new(costs.iter().map(metric)).median()
+    };
+    let mut rows = Vec::new();
+    for (protocol_version, theirs) in protocol_versions.into_iter().zip(&theirs) {
+        let row = |measure, unit, metric: fn(&ReconciliationCost) -> f64, goal| {
+            Row::new(measure, unit, BetterDirection::Less, median(&ours, metric))
+                .with_param("nodes", case.node_count)
+                .with_param("owners", case.changed_owners)
+                .with_param("keys", case.changed_keys_per_owner)
+                .with_param("wire", format!("{protocol_version:?}"))
+                .with_peer(versions::chitchat(), median(theirs, metric), 0.0)
+                .with_goal(goal)
+        };
+        rows.push(row("changed-exchange/bytes", "B", |cost| cost.bytes, Some(12_000.0)));
+        rows.push(row("changed-exchange/cpu", "µs", |cost| cost.cpu_micros, Some(100.0)));
+        rows.push(row("changed-exchange/exchanges", "exchanges", |cost| cost.exchanges, None));
+    }
+    rows
+}
+
+/// The traffic and CPU time that two nodes needed to agree again.
+struct ReconciliationCost {
+    bytes: f64,
+    cpu_micros: f64,
+    exchanges: f64,
+}
+
+fn measure_tidings(cluster: PrebuiltCluster, case: &ChangeCase) -> ReconciliationCost {
+    // Node 1 receives the changes. Meanwhile node 0 gossips with a third node that does not have them.
+    let behind = 0;
+    let ahead = 1;
+    let bystander = 2;
+    let owners = 3..3 + case.changed_owners;
+    let mut group = NodeGroup::new([
+        (behind, cluster.member_with_neighbour(behind, bystander)),
+        (bystander, cluster.member_with_neighbour(bystander, behind)),
+    ]);
+    group.nodes.insert(ahead, cluster.member_with_neighbour(ahead, owners.start));
+    for owner in owners.clone() {
+        let mut node = cluster.member_with_neighbour(owner, ahead);
+        for key in 0..case.changed_keys_per_owner {
+            prebuilt::write_key(&mut node, prebuilt::start_time(), owner, key, 1);
+        }
+        group.nodes.insert(owner, node);
+    }
+    let changed_version = Version(10 + case.changed_keys_per_owner as u64);
+    let has_all_changes = |group: &NodeGroup, number: usize| {
+        owners.clone().all(|owner| {
+            let replica = group.nodes[&number].replica(prebuilt::node_name(owner).id());
+            replica.is_some_and(|replica| replica.max_version() == changed_version)
+        })
+    };
+    group.run_until(4_000, |group| has_all_changes(group, ahead)).expect("the node receives all changes");
+    group.nodes.retain(|&number, _| number == behind || number == ahead);
+    // Real processes share no memory, so drop the prebuilt state that shares its allocations with the two
+    // nodes.
+    drop(cluster);
+    group.set_neighbour(behind, ahead);
+    group.set_neighbour(ahead, behind);
+    let bytes_before = group.total_bytes;
+    let exchanges_before = group.exchange_count;
+    let cpu_time = group.run_until(1_000, NodeGroup::has_converged).expect("the nodes converge");
+    assert!(has_all_changes(&group, behind), "the nodes converged on the written changes");
+    ReconciliationCost {
+        bytes: (group.total_bytes - bytes_before) as f64,
+        cpu_micros: as_micros_f64(cpu_time),
+        exchanges: (group.exchange_count - exchanges_before) as f64,
+    }
+}
+
+fn measure_chitchat(case: &ChangeCase, protocol_version: ProtocolVersion) -> ReconciliationCost {
+    let pair = ChitchatPair::new(protocol_version);
+    let base_round = |owner: usize| data::write_rounds(owner);
+    pair.preload(0, case.node_count, 10, |owner, _| base_round(owner));
+    pair.preload(1, case.node_count, 10, |owner, key| {
+        let has_changed = (2..2 + case.changed_owners).contains(&owner) && key < case.changed_keys_per_owner;
+        base_round(owner) + u64::from(has_changed)
+    });
+    let target_version_sum = pair.version_sum(1);
+    let mut bytes = 0;
+    let mut cpu_micros = 0.0;
+    let mut exchanges = 0;
+    while pair.version_sum(0) < target_version_sum {
+        let (traffic, cpu_time) = measure_cpu_time(|| pair.run_exchange());
+        bytes += traffic.bytes;
+        exchanges += 1;
+        cpu_micros += as_micros_f64(cpu_time);
+        assert!(exchanges < 100, "the node receives all changes");
+    }
+    ReconciliationCost { bytes: bytes as f64, cpu_micros, exchanges: f64::from(exchanges) }
+}

@@ -1,0 +1,103 @@
+//! The `cold-join` workload: the cost for a new node to receive the state of a large cluster.
+
+use chitchat::ProtocolVersion;
+
+use crate::data;
+use crate::peers::chitchat_pair::ChitchatPair;
+use crate::row::{BetterDirection, Row};
+use crate::sample::Sample;
+use crate::stopwatch::{as_micros_f64, measure_cpu_time};
+use crate::tidings_nodes::group::NodeGroup;
+use crate::tidings_nodes::prebuilt::PrebuiltCluster;
+use crate::versions;
+use crate::workload::{BenchContext, Workload};
+
+/// Measures the bytes, and the CPU time of both nodes, that a new node needs to get the whole state from one
+/// member.
+///
+/// The state is a thousand nodes with ten keys of 32 bytes each. Bytes are counted in both directions, and
+/// divided by the size of that state as one Tidings message. With chitchat, the new node starts every
+/// exchange.
+///
+/// chitchat compresses its messages, which halves these hexadecimal values, so it can send less than the size
+/// of the state, and V1 sends less than Tidings. Tidings does not compress, because a compressible value is
+/// better compressed once by its writer than at every hop.
+pub(crate) const WORKLOAD: Workload = Workload { name: "cold-join", run };
+
+fn run(bench: &BenchContext<'_>) -> Vec<Row> {
+    let node_count = bench.full_or_quick(1_000, 50);
+    bench.report_progress(&format!("cold join, {node_count} nodes"));
+    let cluster = PrebuiltCluster::new(node_count, 10);
+    let state_bytes = cluster.encoded_state_len() as f64;
+    let protocol_versions = [ProtocolVersion::V0, ProtocolVersion::V1];
+    let mut ours = Vec::new();
+    let mut theirs = [Vec::new(), Vec::new()];
+    for _ in 0..bench.full_or_quick(5, 1) {
+        ours.push(measure_tidings(&cluster));
+        for (index, protocol_version) in protocol_versions.into_iter().enumerate() {
+            theirs[index].push(measure_chitchat(node_count, protocol_version));
+        }
+    }
+    let median = |costs: &[ColdJoinCost], metric: &dyn Fn(&ColdJoinCost) -> f64| {
+        Sample::new(costs.iter().map(metric)).median()
+    };
+    let mut rows = Vec::new();
+    for (protocol_version, theirs) in protocol_versions.into_iter().zip(&theirs) {
+        let row = |measure, unit, metric: &dyn Fn(&ColdJoinCost) -> f64, goal| {
+            Row::new(measure, unit, BetterDirection::Less, median(&ours, metric))
+                .with_param("nodes", node_count)
+                .with_param("keys", 10)
+                .with_param("wire", format!("{protocol_version:?}"))
+                .with_peer(versions::chitchat(), median(theirs, metric), 0.0)
+                .with_goal(goal)
+        };
+        rows.push(row("cold-join/bytes", "x the data", &|cost| cost.bytes / state_bytes, Some(1.2)));
+        rows.push(row("cold-join/cpu", "ms", &|cost| cost.cpu_micros / 1_000.0, Some(5.0)));
+        rows.push(row("cold-join/exchanges", "exchanges", &|cost| cost.exchanges, None));
+    }
+    rows
+}
+
+/// The traffic and CPU time that a new node needed to get the whole state.
+struct ColdJoinCost {
+    bytes: f64,
+    cpu_micros: f64,
+    exchanges: f64,
+}
+
+fn measure_tidings(cluster: &PrebuiltCluster) -> ColdJoinCost {
+    let member = 0;
+    let new_node = cluster.node_count;
+    let total_node_count = cluster.node_count + 1;
+    let mut group = NodeGroup::new([
+        (member, cluster.member_with_neighbour(member, new_node)),
+        (new_node, cluster.isolated_node(new_node)),
+    ]);
+    group.set_neighbour(new_node, member);
+    let is_done = |group: &NodeGroup| {
+        group.has_converged() && group.nodes[&new_node].node_ids().len() >= total_node_count
+    };
+    let cpu_time = group.run_until(1_000, is_done).expect("the new node receives the whole state");
+    ColdJoinCost {
+        bytes: group.total_bytes as f64,
+        cpu_micros: as_micros_f64(cpu_time),
+        exchanges: group.exchange_count as f64,
+    }
+}
+
+fn measure_chitchat(node_count: usize, protocol_version: ProtocolVersion) -> ColdJoinCost {
+    let pair = ChitchatPair::new(protocol_version);
+    pair.preload(1, node_count, 10, |owner, _| data::write_rounds(owner));
+    let target_version_sum = pair.version_sum(1);
+    let mut bytes = 0;
+    let mut cpu_micros = 0.0;
+    let mut exchanges = 0;
+    while pair.version_sum(0) < target_version_sum {
+        let (traffic, cpu_time) = measure_cpu_time(|| pair.run_exchange());
+        bytes += traffic.bytes;
+        exchanges += 1;
+        cpu_micros += as_micros_f64(cpu_time);
+        assert!(exchanges < 1_000, "the new node receives the whole state");
+    }
+    ColdJoinCost { bytes: bytes as f64, cpu_micros, exchanges: f64::from(exchanges) }
+}

@@ -3,8 +3,8 @@
 
 use std::net::SocketAddr;
 
-use tidings::services::Registration;
 use tidings::Node;
+use tidings::services::Registration;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {

@@ -49,7 +49,7 @@ pub struct ClientArgs {
           help_heading = CONNECTION_HELP_HEADING)]
     pub api_ca: Option<PathBuf>,
     #[command(flatten)]
-    pub print: OutputArgs,
+    pub output_args: OutputArgs,
 }
 
 impl ClientArgs {
@@ -426,7 +426,7 @@ mod tests {
                 api: endpoint_text.parse().expect("a valid endpoint"),
                 api_token_file: None,
                 api_ca: None,
-                print: OutputArgs { output: OutputFormat::Json },
+                output_args: OutputArgs { output: OutputFormat::Json },
             };
             let client = Client::new(&client_args, Duration::from_secs(1)).expect("nothing is read");
             let CliError::Message { exit_kind, .. } =

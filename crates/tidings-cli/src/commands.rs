@@ -65,7 +65,7 @@ pub(crate) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
 /// Runs `tidings state`, which lists the keys of one node or of all nodes.
 pub fn run_state(node: Option<&str>, live_only: bool, client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client(client_args)?;
-    let format = client_args.print.output;
+    let format = client_args.output_args.output;
     let path = format!("/v1/kv?live={live_only}");
     let body = match node {
         Some(node) => {
@@ -89,7 +89,7 @@ pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Resu
     let client = new_client(client_args)?;
     let (_, body) = client
         .request_resolving_short_name(owner.unwrap_or("@self"), |owner| client.get(&key_path(owner, key)))?;
-    if !client_args.print.output.is_human_readable() {
+    if !client_args.output_args.output.is_human_readable() {
         return output::print_line(&body);
     }
     let entry: KeyEntryBody = output::parse_response(&body)?;
@@ -118,7 +118,7 @@ pub fn run_set(
     let path = write_request_path(write_args, key, lifetime);
     let expected_etag = if lifetime.if_absent { Some(ETag(ABSENT_REVISION)) } else { write_args.if_version };
     let body = new_client_for_write(write_args, client_args)?.put(&path, &value, expected_etag)?;
-    output::print_object(client_args.print.output, &body, |receipt: WriteReceiptBody| {
+    output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
         Ok(format_write_receipt(&receipt, "set"))
     })
 }
@@ -127,7 +127,7 @@ pub fn run_set(
 pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client_for_write(write_args, client_args)?
         .delete(&write_request_path(write_args, key, &KeyLifetimeArgs::default()), write_args.if_version)?;
-    output::print_object(client_args.print.output, &body, |receipt: WriteReceiptBody| {
+    output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
         Ok(format_write_receipt(&receipt, "deleted"))
     })
 }
@@ -136,7 +136,7 @@ pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -
 /// the command fail.
 pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.get("/v1/status")?;
-    let format = client_args.print.output;
+    let format = client_args.output_args.output;
     output::print_object(format, &body, |status| {
         Ok(format_status_table(&status, verbose || format == OutputFormat::Wide))
     })?;
@@ -154,7 +154,7 @@ pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Resul
 /// Runs `tidings leave`, which makes the agent's node leave the cluster.
 pub fn run_leave(client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.post("/v1/leave")?;
-    output::print_object(client_args.print.output, &body, |response: LeaveResponseBody| {
+    output::print_object(client_args.output_args.output, &body, |response: LeaveResponseBody| {
         Ok(format!("{} has left the cluster", response.name))
     })
 }

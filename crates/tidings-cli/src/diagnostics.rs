@@ -28,7 +28,7 @@ pub fn run_why(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let (node, body) = client.request_resolving_short_name(node, |node| {
         client.get(&format!("/v1/members/{}/history", percent_encode(node)))
     })?;
-    let format = client_args.print.output;
+    let format = client_args.output_args.output;
     let body =
         if format.is_human_readable() { body } else { insert_implied_live_entries(&body, &node, &client)? };
     output::print_list(format, &body, |changes: Vec<NodeChangeBody>| {
@@ -162,7 +162,7 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
     let client = new_client(client_args)?;
     let body = client.get("/v1/views")?;
     let Some(requested_name) = node else {
-        return output::print_object(client_args.print.output, &body, |views| {
+        return output::print_object(client_args.output_args.output, &body, |views| {
             Ok(format_view_comparison(&views, &fetch_members(&client)?))
         });
     };
@@ -186,7 +186,7 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
             fix,
         ));
     };
-    if client_args.print.output.is_human_readable() {
+    if client_args.output_args.output.is_human_readable() {
         return output::print_line(&format_node_view(view, &views, &fetch_members(&client)?));
     }
     let single_view = ClusterViewsBody { nodes: vec![view.clone()], ..views.clone() };

@@ -47,7 +47,7 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
             format!("{}/drain?wait={}ms", instance_path(&selector.name, &id), saturating_millis(remaining));
         let body = client.post(&path)?;
         let result: DrainResultBody = output::parse_response(&body)?;
-        output::print_object(selector.client_args.print.output, &body, |result| {
+        output::print_object(selector.client_args.output_args.output, &body, |result| {
             Ok(describe_drain_result(&result))
         })?;
         silent_nodes.extend(result.silent);

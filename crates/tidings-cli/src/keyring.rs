@@ -66,7 +66,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
         })?),
         KeyringCommand::List { client_args } => {
             let body = new_client(client_args)?.get("/v1/keyring")?;
-            output::print_list(client_args.print.output, &body, |keyrings: Vec<KeyringBody>| {
+            output::print_list(client_args.output_args.output, &body, |keyrings: Vec<KeyringBody>| {
                 Ok(format_keyring_table(&keyrings))
             })
         }
@@ -76,7 +76,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             client.put("/v1/keyring", key_file_text.as_bytes(), None)?;
             let fingerprints = tidings::config::fingerprints(&key_file_text)
                 .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
-            wait_for_propagation(&client, client_args.print.output, |keys| {
+            wait_for_propagation(&client, client_args.output_args.output, |keys| {
                 fingerprints.iter().all(|fingerprint| keys.contains(fingerprint))
             })
         }
@@ -84,7 +84,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             let client = new_client(&selector.client_args)?;
             let fingerprint = selector.fingerprint()?;
             client.put(&selector.request_path(&fingerprint), b"", None)?;
-            wait_for_propagation(&client, selector.client_args.print.output, |keys| {
+            wait_for_propagation(&client, selector.client_args.output_args.output, |keys| {
                 keys.first() == Some(&fingerprint)
             })
         }
@@ -92,7 +92,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             let client = new_client(&selector.client_args)?;
             let fingerprint = selector.fingerprint()?;
             client.delete(&selector.request_path(&fingerprint), None)?;
-            wait_for_propagation(&client, selector.client_args.print.output, |keys| {
+            wait_for_propagation(&client, selector.client_args.output_args.output, |keys| {
                 !keys.contains(&fingerprint)
             })
         }

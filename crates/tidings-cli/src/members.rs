@@ -21,11 +21,11 @@ pub fn run_members(include_forgotten: bool, client_args: &ClientArgs) -> Result<
     } else {
         "/v1/members"
     })?;
-    output::print_list(client_args.print.output, &body, |members| {
+    output::print_list(client_args.output_args.output, &body, |members| {
         Ok(format_member_table(
             &members,
             include_forgotten,
-            client_args.print.output == OutputFormat::Wide,
+            client_args.output_args.output == OutputFormat::Wide,
             output::should_use_colour(),
         ))
     })
@@ -34,7 +34,7 @@ pub fn run_members(include_forgotten: bool, client_args: &ClientArgs) -> Result<
 /// Runs `tidings remove`, which makes the cluster forget a node that is unreachable or has left.
 pub fn run_remove(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.delete(&format!("/v1/members/{}", percent_encode(node)), None)?;
-    output::print_object(client_args.print.output, &body, |removed| Ok(describe_removal(&removed)))
+    output::print_object(client_args.output_args.output, &body, |removed| Ok(describe_removal(&removed)))
 }
 
 /// Formats the member table and a summary line. A `wide` table adds protocol details, such as the heartbeat

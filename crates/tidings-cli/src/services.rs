@@ -184,7 +184,7 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
                 requests.to_string().as_bytes(),
                 None,
             )?;
-            output::print_object(selector.client_args.print.output, &body, |instance: InstanceName| {
+            output::print_object(selector.client_args.output_args.output, &body, |instance: InstanceName| {
                 Ok(format!("{instance} handles {}", format_count(*requests as usize, "request")))
             })
         }
@@ -214,7 +214,7 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     let body = Value::Object(body).to_string();
     let response =
         new_client(&args.client_args)?.put(&instance_path(&args.name, &id), body.as_bytes(), None)?;
-    output::print_object(args.client_args.print.output, &response, |instance: InstanceBody| {
+    output::print_object(args.client_args.output_args.output, &response, |instance: InstanceBody| {
         if let Some(warning) = &instance.warning {
             // The warning is best effort, because stderr may be closed.
             let _ = writeln!(io::stderr(), "warning: {}", escape_for_terminal(warning));
@@ -231,7 +231,7 @@ fn for_each_local_instance(
 ) -> Result<(), CliError> {
     let (client, ids) = select_local_instances(selector)?;
     ids.iter().try_for_each(|id| {
-        action(&client, &instance_path(&selector.name, id), selector.client_args.print.output)
+        action(&client, &instance_path(&selector.name, id), selector.client_args.output_args.output)
     })
 }
 
@@ -286,7 +286,7 @@ fn tag_query_params(tags: &[String]) -> String {
 pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
     let name = args.name.as_deref().map_or_else(String::new, |name| format!("/{}", percent_encode(name)));
     let path = format!("/v1/services{name}?live={}{}", args.live, tag_query_params(&args.tag));
-    let format = args.client_args.print.output;
+    let format = args.client_args.output_args.output;
     let client = new_client(&args.client_args)?;
     if !args.watch {
         let path = if args.checks { format!("{path}&checks=true") } else { path };
@@ -358,7 +358,7 @@ pub fn run_pick(
         tag_query_params(tags)
     );
     let body = new_client(client_args)?.get(&path)?;
-    output::print_object(client_args.print.output, &body, |instance: InstanceBody| {
+    output::print_object(client_args.output_args.output, &body, |instance: InstanceBody| {
         if instance.doubtful
             && let Some(reason) = &instance.reason
         {
@@ -385,7 +385,7 @@ pub fn run_route(
     let service = service.map_or_else(String::new, |service| format!("&service={}", percent_encode(service)));
     let body = new_client(client_args)?
         .get(&format!("/v1/route/{}?n={node_count}{service}", percent_encode(key)))?;
-    output::print_list(client_args.print.output, &body, |assigned_nodes: Vec<AssignedNodeBody>| {
+    output::print_list(client_args.output_args.output, &body, |assigned_nodes: Vec<AssignedNodeBody>| {
         let columns =
             [Column::LeftAligned("NODE"), Column::LeftAligned("ID"), Column::LeftAligned("ADDRESS")];
         let to_row = |assigned: &AssignedNodeBody| {

@@ -28,7 +28,7 @@ pub fn run(args: &TimelineArgs) -> Result<(), CliError> {
     let since = humantime::format_duration(args.since).to_string();
     let body =
         new_client(&args.client_args)?.get(&format!("/v1/timeline?since={}", percent_encode(&since)))?;
-    output::print_object(args.client_args.print.output, &body, |timeline| {
+    output::print_object(args.client_args.output_args.output, &body, |timeline| {
         Ok(format_timeline_table(&timeline, args.since))
     })
 }

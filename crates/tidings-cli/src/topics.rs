@@ -76,7 +76,7 @@ pub struct QueryArgs {
 /// Runs `tidings topics`, which lists the topics on which nodes have published.
 pub fn run_topics(client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.get("/v1/topics")?;
-    output::print_list(client_args.print.output, &body, |topics: Vec<TopicBody>| {
+    output::print_list(client_args.output_args.output, &body, |topics: Vec<TopicBody>| {
         Ok(format_topics_table(&topics))
     })
 }
@@ -148,7 +148,7 @@ fn publish_message(
     client_args: &ClientArgs,
 ) -> Result<(), CliError> {
     let body = client.post_bytes(&topic_path(topic), message)?;
-    output::print_object(client_args.print.output, &body, |receipt: PublishReceiptBody| {
+    output::print_object(client_args.output_args.output, &body, |receipt: PublishReceiptBody| {
         Ok(format!("published on {}", escape_for_terminal(&receipt.topic)))
     })
 }
@@ -175,7 +175,7 @@ pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
             });
             return Ok(ControlFlow::Continue(()));
         }
-        match args.client_args.print.output {
+        match args.client_args.output_args.output {
             OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_delivery(&delivery))?,
             OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
         }
@@ -234,7 +234,7 @@ pub fn run_query(args: QueryArgs) -> Result<(), CliError> {
     let wait = humantime::format_duration(wait).to_string();
     let body = client
         .post_bytes(&format!("{}/query?wait={}", topic_path(&topic), percent_encode(&wait)), &payload)?;
-    output::print_object(client_args.print.output, &body, |result| Ok(format_answers_table(&result)))
+    output::print_object(client_args.output_args.output, &body, |result| Ok(format_answers_table(&result)))
 }
 
 fn format_answers_table(result: &QueryResultBody) -> String {

@@ -47,7 +47,7 @@ pub fn run(args: TraceArgs) -> Result<(), CliError> {
         format!("/v1/trace/{}?wait={}{rewrite_param}", percent_encode(&key), percent_encode(&wait_text));
     let client = new_client(&client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
     let body = client.post_bytes(&path, &content)?;
-    output::print_object(client_args.print.output, &body, |trace| Ok(format_trace_table(&trace)))
+    output::print_object(client_args.output_args.output, &body, |trace| Ok(format_trace_table(&trace)))
 }
 
 fn format_trace_table(trace: &TraceBody) -> String {

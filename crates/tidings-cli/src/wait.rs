@@ -263,11 +263,11 @@ fn describe_unmet_conditions(conditions: &[ConditionResult]) -> String {
 
 fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError> {
     let WaitOutcome { met, after_ms, conditions } = outcome;
-    if !args.client_args.print.output.is_human_readable() {
+    if !args.client_args.output_args.output.is_human_readable() {
         output::print_line(&serde_json::to_string(outcome).expect("text and numbers are JSON"))?;
     }
     if *met {
-        if !args.client_args.print.output.is_human_readable() {
+        if !args.client_args.output_args.output.is_human_readable() {
             return Ok(());
         }
         let found: Vec<_> = conditions.iter().map(|condition| condition.found.as_str()).collect();

@@ -26,7 +26,7 @@ pub fn run(prefix: &str, only_changes: bool, client_args: &ClientArgs) -> Result
     let mut phase = None;
     follow_events(&client, &path, |json| {
         let event: EventBody = output::parse_response(json)?;
-        match client_args.print.output {
+        match client_args.output_args.output {
             // Setting a key to the value that it already had is not a change.
             _ if only_changes && event.changed == Some(false) => {}
             OutputFormat::Table | OutputFormat::Wide => print_event(&event, &client, &mut phase)?,

@@ -233,9 +233,9 @@ impl DemoCluster {
     ) -> Result<String, Problem> {
         let Some(name) = requested else {
             let hint = "do something else, or heal all";
-            return candidates
-                .pop()
-                .ok_or_else(|| Problem::new(ProblemKind::NotNow, format!("no node {requirement}"), hint));
+            return candidates.pop().ok_or_else(|| {
+                Problem::new(ProblemKind::InvalidState, format!("no node {requirement}"), hint)
+            });
         };
         if candidates.contains(&name) {
             return Ok(name);
@@ -244,8 +244,11 @@ impl DemoCluster {
             "name one that {requirement}: {}",
             if candidates.is_empty() { "there is none now".to_owned() } else { candidates.join(", ") }
         );
-        let kind =
-            if self.node_names().contains(&name) { ProblemKind::NotNow } else { ProblemKind::NoSuchNode };
+        let kind = if self.node_names().contains(&name) {
+            ProblemKind::InvalidState
+        } else {
+            ProblemKind::NoSuchNode
+        };
         Err(Problem::new(kind, format!("that can't be done to {name:?}"), hint))
     }
 

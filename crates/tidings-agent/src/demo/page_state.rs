@@ -140,7 +140,11 @@ impl DemoPageState {
         })?;
         if !lock(&self.snapshot).over {
             let hint = "wait until it is over; `tidings demo --stay` lets the cluster run on after it";
-            return Err(Problem::new(ProblemKind::NotNow, "the demo has not finished its explanation", hint));
+            return Err(Problem::new(
+                ProblemKind::InvalidState,
+                "the demo has not finished its explanation",
+                hint,
+            ));
         }
         let (result_sender, result_receiver) = oneshot::channel();
         let stopped_problem = || Problem::from(tidings::Error::Stopped);

@@ -440,8 +440,7 @@ fn five_hundred_stalled_readers_do_not_delay_gossip() {
     let first_agent = Agent::start("api-1", &[]);
     let second_agent = Agent::join("api-2", &first_agent, &[]);
     first_agent.wait_for_members(2);
-    let stalled_readers: Vec<_> =
-        (0..500).map(|_| EventStream::open(&first_agent, "", None)).collect();
+    let stalled_readers: Vec<_> = (0..500).map(|_| EventStream::open(&first_agent, "", None)).collect();
     let large_value = "x".repeat(60_000);
     for number in 0..100 {
         put_key(&first_agent, &format!("large/{}", number % 10), &large_value);

@@ -217,7 +217,7 @@ fn routes_that_always_ignored_unknown_parameters_still_do() {
 #[test]
 fn a_target_that_its_owner_marks_as_doubtful_is_not_live_for_prometheus() {
     let agent = Agent::start("api-1", &[]);
-    let doubtful_registration = tidings::Registration::new(80).doubtful("no answer").to_value();
+    let doubtful_registration = tidings::services::Registration::new(80).doubtful("no answer").to_value();
     assert_eq!(
         agent.request("PUT", "/v1/kv/@self/service/web/1", doubtful_registration.as_bytes()).status,
         200

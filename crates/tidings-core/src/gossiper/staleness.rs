@@ -182,7 +182,7 @@ impl MissingUpdates<'_> {
 
     /// Returns the owners to fetch over a stream after `ack`: the large ones, and rejected ones whose delta
     /// was truncated. A rejected owner may fit the limits again only as a whole, not datagram by datagram.
-    /// See [`Backlog`](crate::protocol::transfer::backlog::Backlog).
+    /// See [`DeltaBacklog`](crate::protocol::transfer::backlog::DeltaBacklog).
     pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
         let is_rejected = |delta: &&Delta| {
             delta.through < delta.max

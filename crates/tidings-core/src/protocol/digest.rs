@@ -518,7 +518,7 @@ fn truncate_to_fit<T>(items: &mut Vec<T>, item_len: impl Fn(&T) -> usize, remain
 mod tests {
     use super::*;
     use crate::state::cluster::endpoint::{EndpointState, NodeRecord};
-    use crate::state::cluster::endpoints::tests::touched;
+    use crate::state::cluster::endpoints::tests::take_access_count;
     use crate::state::cluster::warm_start::PreloadedMembers;
     use crate::state::phi::HeartbeatHistory;
     use crate::state::replica::Replica;
@@ -573,7 +573,7 @@ mod tests {
                 [(DigestScope::RecentChanges, 0), (DigestScope::Sketch(Sketch::MAX_CELLS), 10)]
             {
                 let options = SynOptions { is_pull: false, cookie: None, digest_scope };
-                touched();
+                take_access_count();
                 let syn = build_syn(&older_cluster, LivenessPiggyback::default(), options, 1_200);
                 let sender_entry = older_cluster.digest_entry(older_cluster.local_id());
                 let rng = &mut Rng::new(9);
@@ -591,7 +591,7 @@ mod tests {
                 );
                 assert_eq!(response.ack.deltas.len(), difference_count);
                 let max_visited = 5 + 12 * difference_count;
-                let visited = touched();
+                let visited = take_access_count();
                 assert!(
                     visited <= max_visited,
                     "{visited} among {node_count}, {difference_count} of whom differ"

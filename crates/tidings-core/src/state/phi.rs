@@ -255,7 +255,7 @@ mod tests {
 
     /// R49: the mean interval neither drifts over ten million heartbeats nor stays high after an outlier.
     #[test]
-    fn r49_mean_interval_does_not_drift_and_recovers_from_an_outlier() {
+    fn mean_interval_does_not_drift_and_recovers_from_an_outlier() {
         let mut history = HeartbeatHistory::new(Moment::default(), SECOND);
         for _ in 0..10_000_000 {
             history.record_heartbeat(SECOND, Duration::ZERO);

@@ -285,7 +285,7 @@ mod tests {
     /// R25: a forgotten node is brought back only by a heartbeat that is higher than the certificate's, and
     /// that is either more recent than the certificate or from a later incarnation.
     #[test]
-    fn r25_only_a_higher_and_more_recent_heartbeat_escapes_a_certificate() {
+    fn only_a_higher_and_more_recent_heartbeat_escapes_a_certificate() {
         let death_certificate = certificate(heartbeat_state(5, 100), 50, 90);
         for (heartbeat, authored_at, is_covered) in [
             (heartbeat_state(5, 100), 60, true),
@@ -305,7 +305,7 @@ mod tests {
 
     /// R31: merging a node's certificates gives the same result in any order.
     #[test]
-    fn r31_merging_is_commutative_associative_and_idempotent() {
+    fn merging_is_commutative_associative_and_idempotent() {
         let mut rng = crate::types::rng::Rng::new(31);
         let mut random_certificate = || {
             let generation = 1 + rng.random_below(2) as u64;

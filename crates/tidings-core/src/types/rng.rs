@@ -74,7 +74,7 @@ mod tests {
     /// R45: a biased choice of peers would neglect some of them. This is a chi-squared test over 80,000
     /// draws, with p = 0.001.
     #[test]
-    fn r45_every_item_is_picked_equally_often() {
+    fn every_item_is_picked_equally_often() {
         const CRITICAL_VALUES: [f64; 9] = [0.0, 0.0, 10.83, 13.82, 16.27, 18.47, 20.52, 22.46, 24.32];
         for (item_count, critical_value) in CRITICAL_VALUES.iter().enumerate().skip(2) {
             let mut rng = Rng::new(item_count as u64);

@@ -61,7 +61,7 @@ pub enum ProblemKind {
     AgentStarting,
     Overloaded,
     /// The action is not possible in the current state. Only the demo returns this kind.
-    NotNow,
+    InvalidState,
 }
 
 impl ProblemKind {
@@ -79,7 +79,7 @@ impl ProblemKind {
 
     /// Returns all kinds that an agent can respond with, which excludes the one that only the demo uses.
     pub(super) fn agent_kinds() -> impl Iterator<Item = Self> {
-        Self::value_variants().iter().copied().filter(|kind| *kind != Self::NotNow)
+        Self::value_variants().iter().copied().filter(|kind| *kind != Self::InvalidState)
     }
 
     /// Returns the HTTP status, the machine-readable name (the last part of `type`) and the human-readable
@@ -118,7 +118,7 @@ impl ProblemKind {
             Self::NodeStopped => (StatusCode::SERVICE_UNAVAILABLE, "stopped", "Stopped"),
             Self::AgentStarting => (StatusCode::SERVICE_UNAVAILABLE, "starting", "Not started yet"),
             Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Too many readers"),
-            Self::NotNow => (StatusCode::CONFLICT, "not-now", "Not possible now"),
+            Self::InvalidState => (StatusCode::CONFLICT, "not-now", "Not possible now"),
         }
     }
 }

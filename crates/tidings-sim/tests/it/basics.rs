@@ -33,7 +33,7 @@ fn trace_is_determined_by_the_random_seed() {
 /// Keys that are written in one batch become visible together on every node, even when deltas are truncated
 /// to fit a datagram.
 #[test]
-fn r16_keys_written_in_one_batch_become_visible_atomically() {
+fn keys_written_in_one_batch_become_visible_atomically() {
     let mut sim = Simulation::new(16);
     let nodes = start_cluster(&mut sim, 6, &config());
     sim.network.loss = PerMille(200);

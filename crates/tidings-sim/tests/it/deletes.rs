@@ -63,7 +63,7 @@ fn gc_version_and_tombstone_count(sim: &Simulation, viewer: NodeIndex, owner: No
 /// That node learns of the delete from a third node, which must not truncate the reset delta that this
 /// requires. Afterwards the owner becomes reachable again.
 #[test]
-fn r21_large_reset_does_not_resurrect_a_deleted_key() {
+fn large_reset_does_not_resurrect_a_deleted_key() {
     for (seed, fault) in
         [tidings_sim::StreamFault::None, tidings_sim::StreamFault::Refused].into_iter().enumerate()
     {
@@ -105,7 +105,7 @@ fn r21_large_reset_does_not_resurrect_a_deleted_key() {
 /// Fifty nodes restart one after another, and fetch tombstones and expiring values from each other. Neither
 /// is kept longer as a result.
 #[test]
-fn r22_rolling_restart_does_not_extend_ttls_or_tombstones() {
+fn rolling_restart_does_not_extend_ttls_or_tombstones() {
     let mut sim = checked_simulation(22);
     let nodes = start_cluster(&mut sim, 50, &short_grace_config());
     let owner = nodes[0];
@@ -142,7 +142,7 @@ fn r22_rolling_restart_does_not_extend_ttls_or_tombstones() {
 /// A node is paused for ten times the grace period, so the tombstone is collected before the node can receive
 /// it.
 #[test]
-fn r23_node_that_missed_a_tombstone_drops_the_deleted_key() {
+fn node_that_missed_a_tombstone_drops_the_deleted_key() {
     for paused_delivery in [PausedDelivery::Wait, PausedDelivery::AreLost] {
         let mut sim = checked_simulation(23);
         let nodes = start_cluster(&mut sim, 4, &short_grace_config());
@@ -163,7 +163,7 @@ fn r23_node_that_missed_a_tombstone_drops_the_deleted_key() {
 /// When an owner leaves, each node drops the owner's ephemeral keys locally, without a write. A value that
 /// the next incarnation writes under the same key, even in the same round, therefore still applies.
 #[test]
-fn r24_dropping_ephemeral_keys_on_leave_does_not_affect_the_next_incarnation() {
+fn dropping_ephemeral_keys_on_leave_does_not_affect_the_next_incarnation() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
         let mut sim = checked_simulation(24 + seed as u64);
         let nodes = start_cluster(&mut sim, 8, &durable_config());
@@ -196,7 +196,7 @@ fn r24_dropping_ephemeral_keys_on_leave_does_not_affect_the_next_incarnation() {
 /// The wall clock of each node jumps ten years forward or back while a TTL is running and a tombstone is
 /// ageing.
 #[test]
-fn r51_wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
+fn wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
     let mut sim = checked_simulation(51);
     let nodes = start_cluster(&mut sim, 5, &short_grace_config());
     sim.set(nodes[0], "deleted", "v");

@@ -37,7 +37,7 @@ fn state_transitions(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) ->
 /// No node emits an older value of a key after a newer one, despite delayed, duplicated and lost datagrams
 /// and restarts of the owner and of other nodes.
 #[test]
-fn r17_older_value_is_never_emitted_after_a_newer_one() {
+fn older_value_is_never_emitted_after_a_newer_one() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
         let mut sim = checked_simulation(1_700 + seed as u64);
         let nodes = start_cluster(&mut sim, 5, &durable_config());
@@ -75,7 +75,7 @@ fn r17_older_value_is_never_emitted_after_a_newer_one() {
 /// With a data directory, the owner's versions continue after a restart, both on the owner and in the events
 /// of all other nodes.
 #[test]
-fn r18_versions_do_not_decrease_after_a_restart() {
+fn versions_do_not_decrease_after_a_restart() {
     let mut sim = checked_simulation(18);
     let nodes = start_cluster(&mut sim, 4, &durable_config());
     let mut previous_version = Version(0);
@@ -105,7 +105,7 @@ fn r18_versions_do_not_decrease_after_a_restart() {
 /// A node that missed a collected tombstone has its replica of the owner reset long after the owner has died.
 /// The reset must not make the owner appear live.
 #[test]
-fn r27_resetting_the_replica_of_a_dead_node_does_not_mark_it_live() {
+fn resetting_the_replica_of_a_dead_node_does_not_mark_it_live() {
     let grace = 10 * SECOND;
     let mut sim = checked_simulation(27);
     let nodes = start_cluster(&mut sim, 3, &tidings_core::Config { grace, ..config() });
@@ -141,7 +141,7 @@ fn r27_resetting_the_replica_of_a_dead_node_does_not_mark_it_live() {
 /// Links fail, and nodes pause, crash, leave and return. No two consecutive membership events about a node
 /// report the same state, and the last one matches the member list.
 #[test]
-fn r50_r56_membership_events_alternate_without_duplicates() {
+fn membership_events_alternate_without_duplicates() {
     for seed in 0..6 {
         let mut sim = checked_simulation(5_000 + seed);
         let nodes = start_cluster(&mut sim, 6, &config());

@@ -129,7 +129,7 @@ fn graceful_leave_is_not_reported_as_a_crash() {
 /// A node that was paused does not mark its peers as unreachable for the silence, whether their datagrams
 /// were queued or lost.
 #[test]
-fn r46_resumed_node_marks_no_peer_unreachable() {
+fn resumed_node_marks_no_peer_unreachable() {
     for paused_delivery in [PausedDelivery::Wait, PausedDelivery::AreLost] {
         for (seed, seconds) in [1, 3, 10, 30, 60, 300].into_iter().enumerate() {
             let mut sim = Simulation::new(460 + seed as u64);

@@ -157,7 +157,7 @@ fn cluster_with_forged_counters(
 
 /// A peer with corrupt memory claims that a node has a generation far in the future.
 #[test]
-fn r01_implausibly_high_generation_is_rejected() {
+fn implausibly_high_generation_is_rejected() {
     let (mut sim, nodes) = cluster_with_forged_counters(1, |heartbeat_state, max_version| {
         (heartbeat_state.generation.0 + (1 << 30), 1, max_version.0)
     });
@@ -167,7 +167,7 @@ fn r01_implausibly_high_generation_is_rejected() {
 
 /// The forged generation is plausible, so the victim refutes it by moving to a higher one.
 #[test]
-fn r01_plausible_forged_generation_is_refuted() {
+fn plausible_forged_generation_is_refuted() {
     let (mut sim, nodes) = cluster_with_forged_counters(2, |heartbeat_state, max_version| {
         (heartbeat_state.generation.0 + 3_600_000, 1, max_version.0 + 1)
     });
@@ -179,7 +179,7 @@ fn r01_plausible_forged_generation_is_refuted() {
 
 /// A peer sends a node a version of the node's own state that the node never wrote.
 #[test]
-fn r04_peers_cannot_overwrite_a_nodes_own_keys() {
+fn peers_cannot_overwrite_a_nodes_own_keys() {
     let (mut sim, nodes) = cluster_with_forged_counters(4, |heartbeat_state, max_version| {
         (heartbeat_state.generation.0, heartbeat_state.heartbeat.0, max_version.0 + 7)
     });
@@ -194,7 +194,7 @@ fn r04_peers_cannot_overwrite_a_nodes_own_keys() {
 /// Forged counters at or just below `u64::MAX` do not overflow, have no lasting effect, and exclude no node
 /// from the cluster.
 #[test]
-fn r05_r06_r07_counters_near_their_maximum_do_no_harm() {
+fn counters_near_their_maximum_do_no_harm() {
     for offset in 0..4 {
         let near_max = u64::MAX - offset;
         for counter in ["generation", "version", "heartbeat", "all"] {
@@ -216,7 +216,7 @@ fn r05_r06_r07_counters_near_their_maximum_do_no_harm() {
 
 /// The forged heartbeat is very high but still plausible, so the victim continues counting above it.
 #[test]
-fn r07_node_advances_past_a_plausible_forged_heartbeat() {
+fn node_advances_past_a_plausible_forged_heartbeat() {
     let (mut sim, nodes) = cluster_with_forged_counters(70, |heartbeat_state, max_version| {
         (heartbeat_state.generation.0, heartbeat_state.heartbeat.0 + 1_000_000, max_version.0)
     });
@@ -227,7 +227,7 @@ fn r07_node_advances_past_a_plausible_forged_heartbeat() {
 
 /// The leave announcement of an earlier incarnation arrives after the node has restarted.
 #[test]
-fn r09_delayed_leave_of_an_earlier_incarnation_is_ignored() {
+fn delayed_leave_of_an_earlier_incarnation_is_ignored() {
     let mut sim = Simulation::new(9);
     let nodes = start_cluster(&mut sim, 5, &config());
     let old_generation = sim.core(nodes[2]).generation();

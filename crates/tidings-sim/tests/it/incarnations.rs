@@ -63,7 +63,7 @@ fn cluster_converges_after_a_restart_a_lost_disk_and_a_join() {
 /// The plausibility bound on generations does not go stale: a node that restarts after running for 400 days
 /// is accepted.
 #[test]
-fn r02_a_restart_after_more_than_a_year_is_accepted() {
+fn a_restart_after_more_than_a_year_is_accepted() {
     let mut sim = Simulation::new(2);
     let config = Config { interval: Duration::from_secs(3_600), ..config() };
     let nodes: Vec<_> =
@@ -80,7 +80,7 @@ fn r02_a_restart_after_more_than_a_year_is_accepted() {
 
 /// A node restarts with its clock set back by an hour, once with its data directory and once without.
 #[test]
-fn r03_a_restart_with_an_older_clock_is_accepted() {
+fn a_restart_with_an_older_clock_is_accepted() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
         let mut sim = Simulation::new(30 + seed as u64);
         let nodes = start_cluster(&mut sim, 5, &durable_config());
@@ -136,7 +136,7 @@ fn node_with_a_wrong_clock_rejoins_when_only_one_peer_responds() {
 /// A node leaves, restarts 50 milliseconds later, and rejoins through peers that may or may not know that it
 /// left.
 #[test]
-fn r08_rejoining_right_after_a_leave_starts_a_new_incarnation() {
+fn rejoining_right_after_a_leave_starts_a_new_incarnation() {
     for seed in 0..20 {
         let mut sim = Simulation::new(800 + seed);
         sim.network.latency = (SECOND / 1_000, SECOND / 5);
@@ -244,7 +244,7 @@ fn replicas_keep_up_with_an_owner_at_its_size_limit() {
 /// An owner restarts between a SYN and its ACK2, and each incarnation writes keys with low versions. No
 /// replica ends up with keys from several incarnations.
 #[test]
-fn r14_restart_during_an_exchange_does_not_mix_incarnations() {
+fn restart_during_an_exchange_does_not_mix_incarnations() {
     for seed in 0..20_u64 {
         let mut sim = Simulation::new(1_400 + seed);
         let nodes = start_cluster(&mut sim, 5, &config());
@@ -279,7 +279,7 @@ fn r14_restart_during_an_exchange_does_not_mix_incarnations() {
 /// Owners write during every phase of every exchange. A replica whose highest version covers the latest write
 /// of a key must hold that write, so no delta may claim a version ahead of its entries.
 #[test]
-fn r15_replica_version_never_runs_ahead_of_its_entries() {
+fn replica_version_never_runs_ahead_of_its_entries() {
     let mut sim = Simulation::new(15);
     let nodes = start_cluster(&mut sim, 4, &config());
     sim.network.latency = (SECOND / 1_000, SECOND / 5);

@@ -39,7 +39,7 @@ fn islands_stay_apart_without_the_few_live_peers_rule() {
 
 /// 64 nodes start within one second with several seeds, while 30 % of all messages are lost.
 #[test]
-fn r32_simultaneous_start_forms_one_cluster() {
+fn simultaneous_start_forms_one_cluster() {
     for seed_count in 2..=5 {
         let mut sim = Simulation::new(32 + seed_count as u64);
         sim.network.loss = PerMille(300);
@@ -57,7 +57,7 @@ fn r32_simultaneous_start_forms_one_cluster() {
 /// The first seed lists only itself, and every other node has a different seed list. Together the lists
 /// connect all nodes.
 #[test]
-fn r33_different_seed_lists_form_one_cluster() {
+fn different_seed_lists_form_one_cluster() {
     let mut sim = Simulation::new(33);
     let a = NodeIndex(0);
     let b = NodeIndex(1);
@@ -71,7 +71,7 @@ fn r33_different_seed_lists_form_one_cluster() {
 
 /// A partition heals even if it lasts ten times as long as each side needs to mark the other as unreachable.
 #[test]
-fn r34_a_long_partition_heals() {
+fn a_long_partition_heals() {
     for seed in 0..10 {
         let mut sim = Simulation::new(340 + seed);
         let nodes = start_cluster(&mut sim, 10, &config());
@@ -94,7 +94,7 @@ fn r34_a_long_partition_heals() {
 /// A node that has lost contact with all its peers, and has no seed but itself, rejoins when the partition
 /// heals.
 #[test]
-fn r34_a_node_that_lost_all_its_peers_returns() {
+fn a_node_that_lost_all_its_peers_returns() {
     let mut sim = Simulation::new(34);
     let nodes = start_cluster(&mut sim, 4, &config());
     sim.network.partition(&nodes[..1], &nodes[1..]);
@@ -108,7 +108,7 @@ fn r34_a_node_that_lost_all_its_peers_returns() {
 /// One seed has crashed, one drops all traffic, and latency may be high. A new node joins through the
 /// remaining seed or, if that is cut off too, through the first seed that becomes reachable.
 #[test]
-fn r36_new_node_joins_through_any_working_seed() {
+fn new_node_joins_through_any_working_seed() {
     for seed in 0..8_u64 {
         let mut sim = Simulation::new(360 + seed);
         sim.network.latency = (SECOND / 1_000, SECOND * u32::try_from(seed % 3).unwrap() + SECOND / 100);

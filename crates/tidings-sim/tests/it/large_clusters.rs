@@ -9,7 +9,7 @@ use crate::{MINUTE, SECOND, config, live_count};
 /// At this size a full digest would not fit in a datagram, which has made nodes of other systems stop
 /// responding.
 #[test]
-fn r57_join_and_write_reach_three_thousand_nodes() {
+fn join_and_write_reach_three_thousand_nodes() {
     let mut sim = Simulation::new(3_000);
     sim.network.latency = (SECOND / 100, SECOND / 10);
     let nodes = sim.start_with_known_members(3_000, &config());

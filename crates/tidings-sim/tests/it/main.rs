@@ -1,7 +1,6 @@
 //! Tests of the protocol on simulated clusters, in virtual time.
 //!
-//! Each module covers one area of the protocol, and this file holds the helpers that they share. A test whose
-//! name starts with `rNN_` reproduces a failure that another gossip system has had.
+//! Each module covers one area of the protocol, and this file holds the helpers that they share.
 
 mod address_validation;
 mod announcements;

@@ -59,7 +59,7 @@ fn assert_invariants_hold(search: &SearchResult) {
 }
 
 #[test]
-fn r14_delta_for_another_incarnation_loses_no_data() {
+fn delta_for_another_incarnation_loses_no_data() {
     for search in [
         &TWO_INCARNATIONS_SEARCH,
         &THREE_INCARNATIONS_SEARCH,
@@ -75,7 +75,7 @@ fn r14_delta_for_another_incarnation_loses_no_data() {
 }
 
 #[test]
-fn r21_reset_replica_gets_no_deleted_key_from_an_older_replica() {
+fn reset_replica_gets_no_deleted_key_from_an_older_replica() {
     for search in [&ONE_INCARNATION_SEARCH, &PARTIAL_GC_SEARCH, &FOUR_NODES_SEARCH] {
         assert_invariants_hold(search);
         let stats = &search.tally;
@@ -84,7 +84,7 @@ fn r21_reset_replica_gets_no_deleted_key_from_an_older_replica() {
 }
 
 #[test]
-fn r23_replica_catches_up_after_missing_collected_tombstones() {
+fn replica_catches_up_after_missing_collected_tombstones() {
     for search in [&ONE_INCARNATION_SEARCH, &PARTIAL_GC_SEARCH, &ONE_DELAYED_DELTA_SEARCH, &FOUR_NODES_SEARCH]
     {
         assert_invariants_hold(search);
@@ -104,7 +104,7 @@ fn independent_expiry_on_each_node_violates_no_invariant() {
 }
 
 #[test]
-fn r24_only_the_owner_creates_tombstones() {
+fn only_the_owner_creates_tombstones() {
     // The search checks every state for tombstones that the owner did not write.
     for search in
         [&ONE_INCARNATION_SEARCH, &TWO_INCARNATIONS_SEARCH, &ONE_DELAYED_DELTA_SEARCH, &FOUR_NODES_SEARCH]
@@ -115,7 +115,7 @@ fn r24_only_the_owner_creates_tombstones() {
 }
 
 #[test]
-fn r16_keys_written_in_one_batch_become_visible_together() {
+fn keys_written_in_one_batch_become_visible_together() {
     for search in
         [&ONE_INCARNATION_SEARCH, &TWO_INCARNATIONS_SEARCH, &ONE_DELAYED_DELTA_SEARCH, &FOUR_NODES_SEARCH]
     {
@@ -127,7 +127,7 @@ fn r16_keys_written_in_one_batch_become_visible_together() {
 /// Applies deltas with every combination of small versions, including those that no owner would produce and
 /// the decoder would reject.
 #[test]
-fn r26_no_combination_of_gc_and_max_versions_panics() {
+fn no_combination_of_gc_and_max_versions_panics() {
     let mut applied_count = 0;
     for (generation, max_version, gc_version) in version_combinations(3) {
         for (delta_generation, through, delta_gc) in version_combinations(3) {
@@ -338,7 +338,6 @@ mod planted {
         );
     }
 
-    /// A truncated reset is the failure that the `r21_` tests reproduce.
     #[test]
     fn detects_truncated_resets() {
         assert_detected(PlantedFault::TruncatesReset, Invariant::OnlyDeleted);

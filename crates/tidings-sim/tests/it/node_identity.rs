@@ -27,7 +27,7 @@ fn restart_count(sim: &Simulation, viewer: NodeIndex, name: &str) -> usize {
 /// A new node checks whether its name is in use before it joins. If so, it reports the holder's address, and
 /// no member sees a restart.
 #[test]
-fn r10_new_node_with_a_duplicate_name_does_not_join() {
+fn new_node_with_a_duplicate_name_does_not_join() {
     for seed in 0..10 {
         let mut sim = Simulation::new(seed);
         let nodes = start_cluster(&mut sim, 6, &config());
@@ -49,7 +49,7 @@ fn r10_new_node_with_a_duplicate_name_does_not_join() {
 /// Two processes with one name miss each other at startup, because the seed is unreachable. Once they can
 /// communicate, exactly one of them stops, and the member does not flap between them.
 #[test]
-fn r44_name_conflict_is_resolved_when_the_seed_was_down_at_startup() {
+fn name_conflict_is_resolved_when_the_seed_was_down_at_startup() {
     for seed in 0..10 {
         let mut sim = Simulation::new(100 + seed);
         let nodes = start_cluster(&mut sim, 6, &config());
@@ -169,7 +169,7 @@ fn returning_node_yields_its_name_to_its_replacement() {
 /// A process started from a copy of another node's disk has the same saved generation and versions, but could
 /// write different values.
 #[test]
-fn r10_node_started_from_a_cloned_disk_reports_a_name_conflict() {
+fn node_started_from_a_cloned_disk_reports_a_name_conflict() {
     let mut sim = Simulation::new(10);
     let nodes = start_cluster(&mut sim, 4, &durable_config());
     sim.set(nodes[2], "color", "green");
@@ -203,7 +203,7 @@ fn node_can_restart_at_a_new_address() {
 
 /// A node that restarts twenty times appears once in every member list.
 #[test]
-fn r12_twenty_restarts_leave_one_member() {
+fn twenty_restarts_leave_one_member() {
     let mut sim = Simulation::new(12);
     let nodes = start_cluster(&mut sim, 5, &config());
     for turn in 0..20 {
@@ -221,7 +221,7 @@ fn r12_twenty_restarts_leave_one_member() {
 /// Two nodes swap their addresses. Each is found at its new address under its own name, and their state is
 /// not mixed up.
 #[test]
-fn r40_two_nodes_that_swap_addresses_are_not_mistaken_for_each_other() {
+fn two_nodes_that_swap_addresses_are_not_mistaken_for_each_other() {
     for seed in 0..10 {
         let mut sim = Simulation::new(400 + seed);
         let nodes = start_cluster(&mut sim, 6, &config());
@@ -249,7 +249,7 @@ fn r40_two_nodes_that_swap_addresses_are_not_mistaken_for_each_other() {
 
 /// A node with a different name starts at the address of a crashed node. The cluster keeps the two apart.
 #[test]
-fn r11_new_node_at_a_reused_address_is_a_separate_member() {
+fn new_node_at_a_reused_address_is_a_separate_member() {
     let mut sim = Simulation::new(13);
     let nodes = start_cluster(&mut sim, 5, &config());
     sim.crash(nodes[3]);
@@ -273,7 +273,7 @@ fn r11_new_node_at_a_reused_address_is_a_separate_member() {
 
 /// Nodes of two different clusters swap addresses. No state crosses from one cluster to the other.
 #[test]
-fn r38_clusters_whose_addresses_are_reused_stay_apart() {
+fn clusters_whose_addresses_are_reused_stay_apart() {
     let mut sim = Simulation::new(38);
     let our_nodes = start_cluster(&mut sim, 4, &config());
     let other_config = Config::new("other");
@@ -300,7 +300,7 @@ fn r38_clusters_whose_addresses_are_reused_stay_apart() {
 /// A node advertises an address at which it cannot be reached. Its peers try the source address of its
 /// datagrams, and use that instead.
 #[test]
-fn r39_wrong_advertised_address_is_replaced_by_the_observed_one() {
+fn wrong_advertised_address_is_replaced_by_the_observed_one() {
     let mut sim = Simulation::new(39);
     let nodes = start_cluster(&mut sim, 4, &config());
     sim.restart_advertising(nodes[3], NodeIndex(77).address());

@@ -134,7 +134,7 @@ fn running_node_refutes_its_removal() {
 /// A node is removed while a peer is partitioned, in some runs for longer than death certificates last. The
 /// peer does not resurrect the node when the partition heals (CASSANDRA-2371, 2961, 5216).
 #[test]
-fn r19_node_removed_during_a_partition_never_reappears() {
+fn node_removed_during_a_partition_never_reappears() {
     for (seed, partition_duration) in
         (0..6).zip([MINUTE, 3 * MINUTE / 2, 3 * MINUTE, 5 * MINUTE, 8 * MINUTE, 12 * MINUTE])
     {
@@ -179,7 +179,7 @@ fn r19_node_removed_during_a_partition_never_reappears() {
 /// Two hundred nodes join and then crash or leave. All are forgotten, none is resurrected, and the member
 /// table returns to its original size (piko 314, chitchat 155).
 #[test]
-fn r20_member_table_shrinks_back_after_two_hundred_transient_nodes() {
+fn member_table_shrinks_back_after_two_hundred_transient_nodes() {
     let mut sim = Simulation::new(20);
     sim.enable_checker();
     let nodes = start_cluster(&mut sim, 8, &short_forget_config());
@@ -249,7 +249,7 @@ fn churn_keeps_only_live_and_recently_departed_nodes_in_memory() {
 
 /// Departed nodes are eventually purged, and idle traffic returns to its earlier level (memberlist 254).
 #[test]
-fn r28_departed_nodes_are_purged() {
+fn departed_nodes_are_purged() {
     let mut sim = Simulation::new(28);
     let nodes = start_cluster(&mut sim, 12, &short_forget_config());
     let idle_bytes_per_minute = |sim: &mut Simulation| {
@@ -340,7 +340,7 @@ fn node_paused_during_a_partition_forgets_no_running_node() {
 /// A restart starts a new incarnation of the same member and never adds a member, even under 20 % loss (foca
 /// 31, 15).
 #[test]
-fn r29_restarts_do_not_inflate_the_member_count() {
+fn restarts_do_not_inflate_the_member_count() {
     let mut sim = Simulation::new(29);
     let nodes = sim.start_with_known_members(100, &short_forget_config());
     sim.network.loss = PerMille(200);

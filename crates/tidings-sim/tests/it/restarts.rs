@@ -80,7 +80,7 @@ fn events_since(sim: &Simulation, viewer: NodeIndex, name: &str, start_time: Dur
 /// A node restarts right after leaving. Only one of its two seeds knows that it left, and one of them replies
 /// late.
 #[test]
-fn r08_node_rejoins_through_seeds_that_disagree_about_its_leave() {
+fn node_rejoins_through_seeds_that_disagree_about_its_leave() {
     for (seed, disk) in
         [DiskAfterCrash::Kept, DiskAfterCrash::Lost, DiskAfterCrash::Kept, DiskAfterCrash::Lost]
             .into_iter()
@@ -113,7 +113,7 @@ fn r08_node_rejoins_through_seeds_that_disagree_about_its_leave() {
 /// The leave messages of one incarnation arrive after the next incarnation is known. No node marks the new
 /// incarnation as departed.
 #[test]
-fn r09_delayed_leave_does_not_affect_the_next_incarnation() {
+fn delayed_leave_does_not_affect_the_next_incarnation() {
     for seed in 0..10 {
         let mut sim = checked_simulation(900 + seed);
         let nodes = start_cluster(&mut sim, 6, &durable_config());
@@ -154,7 +154,7 @@ fn r09_delayed_leave_does_not_affect_the_next_incarnation() {
 /// Until then, each may raise its generation above the other's once or twice (rule G2). An observer therefore
 /// sees the shared value change at most four times.
 #[test]
-fn r10_values_stop_flapping_after_a_name_conflict() {
+fn values_stop_flapping_after_a_name_conflict() {
     let mut slowest = Duration::ZERO;
     for seed in 0..40 {
         let mut sim = Simulation::new(1_000 + seed);
@@ -194,7 +194,7 @@ fn r10_values_stop_flapping_after_a_name_conflict() {
 
 /// Two processes with one name know no peers, until a third node starts with both as its seeds.
 #[test]
-fn r10_older_process_wins_a_name_conflict_revealed_by_a_third_node() {
+fn older_process_wins_a_name_conflict_revealed_by_a_third_node() {
     for seed in 0..200 {
         let mut sim = Simulation::new(1_200 + seed);
         let older = sim.start("twin", config(), &[]);
@@ -212,7 +212,7 @@ fn r10_older_process_wins_a_name_conflict_revealed_by_a_third_node() {
 /// A node with a new name takes over a known address. The previous node's last messages arrive either before
 /// or after the new node's.
 #[test]
-fn r11_delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
+fn delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
     for seed in 0..10 {
         let mut sim = checked_simulation(1_100 + seed);
         let nodes = start_cluster(&mut sim, 5, &config());
@@ -254,7 +254,7 @@ fn r11_delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
 /// A node that lost its disk returns, at the same address or a new one. It is still one member, with a new
 /// incarnation and none of its old keys.
 #[test]
-fn r13_wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
+fn wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
     for (seed, at_new_address) in [false, true, false, true].into_iter().enumerate() {
         let mut sim = checked_simulation(1_300 + seed as u64);
         let mut nodes = start_cluster(&mut sim, 5, &durable_config());
@@ -283,7 +283,7 @@ fn r13_wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
 
 /// Replies to an earlier incarnation's requests arrive at the next incarnation, which must ignore them.
 #[test]
-fn r35_replies_to_an_earlier_incarnation_do_not_affect_the_next() {
+fn replies_to_an_earlier_incarnation_do_not_affect_the_next() {
     for seed in 0..10 {
         let mut sim = checked_simulation(3_500 + seed);
         let mut nodes = start_cluster(&mut sim, 5, &durable_config());
@@ -309,7 +309,7 @@ fn r35_replies_to_an_earlier_incarnation_do_not_affect_the_next() {
 
 /// A new node crashes at each step of its startup, and another node immediately starts at its address.
 #[test]
-fn r42_crash_during_startup_does_not_block_the_next_node_at_that_address() {
+fn crash_during_startup_does_not_block_the_next_node_at_that_address() {
     let mut undiscovered_count = 0;
     let mut discovered_count = 0;
     for step in 0..250 {

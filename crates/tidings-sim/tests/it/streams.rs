@@ -20,7 +20,7 @@ fn large_value(letter: &str) -> String {
 
 /// A value of the maximum size arrives under every kind of stream fault, and so does a later write.
 #[test]
-fn r61_value_larger_than_a_datagram_arrives_despite_stream_faults() {
+fn value_larger_than_a_datagram_arrives_despite_stream_faults() {
     let faults = [
         (StreamFault::None, None),
         (StreamFault::Slow(SECOND), None),

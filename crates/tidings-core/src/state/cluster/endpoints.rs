@@ -230,7 +230,7 @@ pub(crate) mod tests {
     }
 
     /// Returns how many endpoint states were read on this thread since the last call, and resets the counter.
-    pub(crate) fn touched() -> usize {
+    pub(crate) fn take_access_count() -> usize {
         ACCESS_COUNT.replace(0)
     }
 

@@ -93,7 +93,7 @@ impl<M> BoundedLoadRing<M> {
     /// ```
     /// use tidings_services::{BoundedLoadRing, Instance};
     ///
-    /// Copies the loads from the service's current `instances` into the ring.
+    /// // Copies the loads from the service's current `instances` into the ring.
     /// fn refresh_loads(bounded: &mut BoundedLoadRing<Instance>, instances: &[Instance]) {
     ///     bounded.update_loads(|member| {
     ///         instances.iter().find(|instance| instance.has_same_identity(member))?.load

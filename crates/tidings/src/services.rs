@@ -34,7 +34,7 @@ pub use crate::live_service::LiveService;
 /// A reader of the instances of all services in the cluster. Created by [`Node::services`].
 ///
 /// Reading is cheap, because the reader caches the instances and asks the node again only if they may have
-/// changed. To follow a single service from any thread, use [`LiveService`](crate::services::LiveService) instead.
+/// changed. To follow a single service from any thread, use [`LiveService`] instead.
 ///
 /// The reader keeps the node running, unless it is [detached](Self::detached).
 ///

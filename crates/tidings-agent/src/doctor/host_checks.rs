@@ -188,5 +188,5 @@ fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<Client,
     let output_args = OutputArgs { output: OutputFormat::Json };
     let api_token_file = config.api_token_file.clone();
     let api_ca = config.api_cert.clone();
-    Client::new(&ClientArgs { api, api_token_file, api_ca, print: output_args }, timeout)
+    Client::new(&ClientArgs { api, api_token_file, api_ca, output_args }, timeout)
 }

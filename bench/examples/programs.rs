@@ -33,7 +33,7 @@ struct NodeProcess {
     stdout_lines: Receiver<String>,
     /// The text that identifies this node in the output of the others: its address, the value of its setting,
     /// or the port of its service instance.
-    marker: String,
+    identifying_text: String,
 }
 
 impl Drop for NodeProcess {
@@ -74,7 +74,7 @@ impl NodeProcess {
             stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
         let marker = if takes_marker_arg { marker } else { address.clone() };
-        Ok((Self { child, stdout_lines, marker }, address))
+        Ok((Self { child, stdout_lines, identifying_text: marker }, address))
     }
 
     /// Waits until the node prints a line for which `is_expected` is true. Returns the time at which the line
@@ -101,12 +101,12 @@ fn measure_after_kill(program: &str) -> anyhow::Result<Option<Duration>> {
     for _ in 1..NODE_COUNT {
         nodes.push(NodeProcess::start(program, Some(&seed))?.0);
     }
-    let markers: Vec<_> = nodes.iter().map(|node| node.marker.clone()).collect();
+    let markers: Vec<_> = nodes.iter().map(|node| node.identifying_text.clone()).collect();
     let is_settings_program = program.starts_with("settings");
     for node in &nodes {
         // The settings programs print one line per setting. The others print all nodes on one line.
         let mut missing = BTreeSet::new();
-        missing.extend(markers.iter().filter(|marker| **marker != node.marker));
+        missing.extend(markers.iter().filter(|marker| **marker != node.identifying_text));
         let has_all_markers = |line: &str| {
             if !is_settings_program {
                 missing.extend(&markers);
@@ -122,7 +122,7 @@ fn measure_after_kill(program: &str) -> anyhow::Result<Option<Duration>> {
         while node.stdout_lines.try_recv().is_ok() {}
     }
     let killed = nodes.pop().context("there are some")?;
-    let marker = killed.marker.clone();
+    let marker = killed.identifying_text.clone();
     drop(killed);
     let killed_at = Instant::now();
     if is_settings_program {

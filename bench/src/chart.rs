@@ -9,7 +9,7 @@ use tidings_sim::lab::{Axis, Figure, Series, SeriesStyle};
 use crate::row::Row;
 use crate::workload::Workload;
 
-/// The file name of the chart, in the folder next to the page.
+/// The file name of the chart, which is written to a folder next to the manual's benchmark page.
 pub(crate) const FILE_NAME: &str = "false-positives.svg";
 
 /// The caption that the page shows below the chart.

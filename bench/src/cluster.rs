@@ -16,33 +16,35 @@ pub(crate) struct ClusterSetup {
     /// How long an unresponsive node is given before it is declared failed. `None` uses the library's
     /// default.
     pub(crate) patience: Option<Duration>,
-    /// Whether to count the copies of an update on the network. Counting is slow for the peer libraries.
-    pub(crate) counts_copies: bool,
-    /// Whether the workload needs [`Cluster::take_convictions`], for which chitchat has to be polled.
+    /// Whether to count how many times an update is sent over the network. Counting is slow for chitchat and
+    /// foca.
+    pub(crate) counts_update_copies: bool,
+    /// Whether the workload calls [`Cluster::take_convictions`] to learn which nodes were declared failed.
+    /// chitchat has to be polled for that.
     pub(crate) tracks_convictions: bool,
     /// Whether the nodes already know each other when the workload begins. Otherwise they all start at once,
     /// with node 0 as their seed.
-    pub(crate) is_warm: bool,
+    pub(crate) starts_with_full_membership: bool,
 }
 
 impl ClusterSetup {
-    /// Returns the setup for `node_count` nodes that already know each other, with no loss, the default
-    /// patience and no tracking.
+    /// Returns the setup for `node_count` nodes that already know each other. It has no message loss and the
+    /// library's default failure timeout, and tracks neither update copies nor convictions.
     pub(crate) fn warm_start(node_count: usize, seed: u64) -> Self {
         Self {
             node_count,
             seed,
             loss_per_mille: 0,
             patience: None,
-            counts_copies: false,
+            counts_update_copies: false,
             tracks_convictions: false,
-            is_warm: true,
+            starts_with_full_membership: true,
         }
     }
 }
 
-/// Returns the id of the update with the number `sequence` that `node` writes. The node is in the high 32
-/// bits.
+/// Returns the id of the update that `node` writes with the sequence number `sequence`. The high 32 bits of
+/// the id are the node's index.
 pub(crate) fn update_id(node: usize, sequence: u32) -> u64 {
     (node as u64) << 32 | u64::from(sequence)
 }
@@ -71,7 +73,7 @@ pub(crate) struct Conviction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Traffic {
     /// The payload bytes of all messages, without UDP and IP headers.
-    pub(crate) bytes: u64,
+    pub(crate) payload_bytes: u64,
     /// The number of times that an update was included in a message.
     pub(crate) update_copies: u64,
 }
@@ -102,7 +104,7 @@ pub(crate) trait Cluster {
     /// Pauses `node` for `duration`. Its incoming messages are queued until it resumes.
     fn stall(&mut self, node: usize, duration: Duration);
 
-    /// Returns the convictions that nodes have made since the previous call.
+    /// Returns the convictions (one node declaring another failed) since the previous call.
     fn take_convictions(&mut self) -> Vec<Conviction>;
 
     /// Returns the total traffic since the cluster started.

@@ -36,7 +36,7 @@ pub(crate) fn key_value(node: usize, key: usize, round: u64) -> String {
 
 /// Returns how many times `node` has rewritten all its keys. The count varies between nodes, as versions and
 /// heartbeats do in a real cluster, because that affects how well digests compress.
-pub(crate) fn write_rounds(node: usize) -> u64 {
+pub(crate) fn key_rewrite_count(node: usize) -> u64 {
     splitmix64(node as u64) % 1_000
 }
 

@@ -15,7 +15,8 @@ use crate::workload::{self, Workload};
 /// One section of the page: a heading, a paragraph and a table.
 struct Section {
     title: &'static str,
-    /// The paragraph above the table. It says what is measured, and why a peer is better if one is.
+    /// The paragraph above the table. It says what is measured and, where a peer library beats Tidings,
+    /// explains why.
     description: &'static str,
     table_rows: &'static [TableRowSpec],
 }

@@ -5,10 +5,12 @@
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// One measure of one workload, for Tidings and for at most one peer library.
+/// One row of the benchmark results: one metric of one workload, for Tidings and for at most one peer
+/// library.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Row {
-    /// The name of the workload, and of the measure if it has several, for example `crash/median`.
+    /// The name of the workload. If the workload has several metrics, the metric's name follows, as in
+    /// `crash/median`.
     pub(crate) work: String,
     /// The parameters of the run, for example the number of nodes and the loss rate.
     pub(crate) params: Map<String, Value>,
@@ -74,10 +76,10 @@ impl Row {
         self.params.get(name) == Some(&value.into())
     }
 
-    /// Adds a peer's measurement and computes the ratio.
+    /// Adds a peer library's measurement and computes its ratio to the measurement of Tidings.
     ///
-    /// `resolution` is the smallest value that the workload can distinguish from zero. Lower measurements are
-    /// raised to it for the ratio, so two of them count as equal.
+    /// `resolution` is the smallest value that the workload can distinguish from zero. The ratio treats any
+    /// lower measurement as `resolution`, so two such measurements count as equal.
     pub(crate) fn with_peer(mut self, peer: String, theirs: Option<f64>, resolution: f64) -> Self {
         self.peer = Some(peer);
         self.theirs = theirs.map(round_to_four_digits);

@@ -5,22 +5,22 @@
 const LOCK_FILE: &str = include_str!("../Cargo.lock");
 
 /// Returns the label `chitchat VERSION`.
-pub(crate) fn chitchat() -> String {
+pub(crate) fn chitchat_label() -> String {
     name_with_version("chitchat")
 }
 
 /// Returns the label `foca VERSION`.
-pub(crate) fn foca() -> String {
+pub(crate) fn foca_label() -> String {
     name_with_version("foca")
 }
 
 /// Returns the label `hrw-hash VERSION`.
-pub(crate) fn hrw_hash() -> String {
+pub(crate) fn hrw_hash_label() -> String {
     name_with_version("hrw-hash")
 }
 
 /// Returns the label `hashring VERSION`.
-pub(crate) fn hashring() -> String {
+pub(crate) fn hashring_label() -> String {
     name_with_version("hashring")
 }
 
@@ -45,7 +45,7 @@ mod tests {
                     [[package]]\nname = \"foca\"\nversion = \"2.0.1\"\n";
         assert_eq!(find_version(lock_file, "foca"), Some("2.0.1"));
         assert_eq!(find_version(lock_file, "swim"), None);
-        assert!(chitchat().starts_with("chitchat 0."));
-        assert!(foca().starts_with("foca "));
+        assert!(chitchat_label().starts_with("chitchat 0."));
+        assert!(foca_label().starts_with("foca "));
     }
 }

@@ -12,7 +12,7 @@ mod idle_exchange;
 pub(crate) mod instructions;
 mod join;
 mod largest_cluster;
-mod load;
+mod write_load;
 mod memory;
 mod ring;
 mod update;
@@ -23,10 +23,10 @@ use std::thread;
 
 use crate::row::Row;
 
-/// A benchmark that runs on Tidings and on its peer libraries.
+/// A benchmark that runs on Tidings and on the libraries that it is compared with.
 ///
-/// The comment on each workload says what it measures, where a peer does less work, and why Tidings is behind
-/// or misses its goal.
+/// The doc comment of each workload says what it measures and where another library does less work. If
+/// Tidings is slower or misses its target value, the comment explains why.
 #[derive(Clone, Copy)]
 pub(crate) struct Workload {
     /// The name that selects the workload on the command line, and starts the name of each of its rows.
@@ -83,7 +83,7 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
     results.into_iter().map(|result| result.expect("every job has run")).collect()
 }
 
-/// The workload whose section on the manual's page is followed by the chart.
+/// The false-positives workload. The manual's benchmark page shows the chart after this workload's section.
 pub(crate) const FALSE_POSITIVES: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.
@@ -95,7 +95,7 @@ pub(crate) const ALL_WORKLOADS: [Workload; 14] = [
     cold_join::WORKLOAD,
     memory::WORKLOAD,
     update::WORKLOAD,
-    load::WORKLOAD,
+    write_load::WORKLOAD,
     crash::WORKLOAD,
     FALSE_POSITIVES,
     join::WORKLOAD,

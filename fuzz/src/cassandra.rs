@@ -11,7 +11,7 @@ use tidings_cassandra::{
 
 /// Frames captured from real Cassandra nodes, one per line, with the name first and the hex bytes last.
 const CAPTURED_FRAMES: &str = include_str!("../../crates/tidings-cassandra/tests/it/captured.txt");
-/// The names of the captured frames that serve as seeds.
+/// The names of the captured frames that form the fuzzer's seed corpus.
 const SEED_NAMES: [&str; 10] = [
     "node_ack_full_state",
     "node_ack_to_observer_2",

@@ -2,16 +2,16 @@
 
 use tidings_core::{MessageCodec, Mode};
 
-use crate::harness::{CLUSTER, NodeHarness, PEER_ADDRESS, UNKNOWN_ADDRESS};
+use crate::harness::{CLUSTER_NAME, NodeHarness, PEER_ADDRESS, UNKNOWN_ADDRESS};
 
-/// Treats `bytes` as a datagram whose checksum is then corrected, and returns whether it decodes.
+/// Fixes up the checksum of `bytes`, delivers them to a node as a datagram, and returns whether they decode.
 ///
 /// # Panics
-/// Panics if the message does not round-trip, or if it makes the node panic, lose its own key or send an
-/// oversized message. Also panics if the node sends an unvalidated address more than three times the bytes
-/// that it received.
+/// Panics if the message does not round-trip, or if it makes the node panic, lose a key that it owns or send
+/// an oversized message. Also panics on amplification: if the node sends an unvalidated address more than
+/// three times the bytes that it received.
 pub fn fuzz_datagram(bytes: &[u8]) -> bool {
-    let codec = MessageCodec::new(CLUSTER);
+    let codec = MessageCodec::new(CLUSTER_NAME);
     let mut bytes = bytes.to_vec();
     codec.update_checksum(&mut bytes);
     let Ok(message) = codec.decode(&bytes) else { return false };
@@ -33,7 +33,7 @@ pub fn fuzz_datagram(bytes: &[u8]) -> bool {
     // Delivering the message as the response to an open exchange reaches the code that unsolicited responses
     // don't.
     let mut response = message.clone();
-    response.exchange = harness.latest_peer_exchange();
+    response.exchange = harness.latest_peer_exchange_id();
     harness.deliver_datagram(PEER_ADDRESS, bytes.len(), response);
     harness.deliver_datagram(PEER_ADDRESS, bytes.len(), message);
     harness.run_timers(20);

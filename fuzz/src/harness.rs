@@ -14,9 +14,11 @@ use tidings_core::{
     Version, WallClock,
 };
 
-/// The cluster name of the golden messages, which serve as seeds.
-pub(crate) const CLUSTER: &str = "golden";
-/// The node's wall clock at the start, chosen so that the generations in the golden messages are plausible.
+/// The cluster name used in the golden messages (reference encodings of the wire format), which form the
+/// fuzzer's seed corpus.
+pub(crate) const CLUSTER_NAME: &str = "golden";
+/// The node's wall clock at the start. It is close to the generation timestamps in the seed corpus, so that
+/// the node accepts them as plausible.
 const START_WALL_CLOCK: WallClock = WallClock(1_799_999_100_000);
 /// The generation of every node except the one under test.
 const PEER_GENERATION: Generation = Generation(1_799_999_000_000);
@@ -41,8 +43,8 @@ pub(crate) struct NodeHarness {
     pub(crate) node: Gossiper,
     pub(crate) now: Time,
     codec: MessageCodec,
-    /// The number of the latest exchange that the node started with each address.
-    latest_exchanges: BTreeMap<SocketAddr, u32>,
+    /// The ID of the latest gossip exchange that the node started with each address.
+    latest_exchange_ids: BTreeMap<SocketAddr, u32>,
     /// The latest stream that the node opened. `None` if it has opened none.
     pub(crate) opened_stream: Option<StreamId>,
 }
@@ -52,26 +54,28 @@ pub(crate) struct NodeHarness {
 pub(crate) struct NodeOutput {
     /// The total bytes of datagrams sent to each address.
     pub(crate) datagram_bytes: BTreeMap<SocketAddr, usize>,
-    /// The streams that are waiting for a written frame to be confirmed, once for each frame.
-    pub(crate) written_streams: Vec<StreamId>,
+    /// The streams on which the node wrote a frame and now waits for confirmation of the write. A stream is
+    /// listed once for each such frame.
+    pub(crate) streams_with_unconfirmed_frames: Vec<StreamId>,
 }
 
 impl NodeHarness {
     /// Starts a node that gossips in `mode`, and gives it state for fuzz input to interact with.
     ///
-    /// The node owns some keys, one of them with a TTL. It knows three members and has forgotten a fourth.
-    /// One member, the peer, has a validated address and a pending write request from the node.
+    /// The node owns some keys, one of them with a TTL. It knows three members, and has a death certificate
+    /// for a fourth. One of the members plays the peer. The node has validated the peer's address, and has a
+    /// pending request to write one of the peer's keys.
     pub(crate) fn new(mode: Mode) -> Self {
         let now = Time { moment: Moment::from_micros(5_000_000), wall: START_WALL_CLOCK };
         let identity = Identity { name: node_name("me"), address: LOCAL_ADDRESS, saved: None };
-        let config = Config { mode, max_keys: 64, max_bytes: 1 << 16, max_nodes: 64, ..Config::new(CLUSTER) };
+        let config = Config { mode, max_keys: 64, max_bytes: 1 << 16, max_nodes: 64, ..Config::new(CLUSTER_NAME) };
         let config = Config { requests: RequestPolicy::Keys(vec!["asked/*".to_owned()]), ..config };
         let node = Gossiper::new(config, identity, 1, now).expect("this configuration works");
         let mut harness = Self {
             node,
             now,
-            codec: MessageCodec::new(CLUSTER),
-            latest_exchanges: BTreeMap::new(),
+            codec: MessageCodec::new(CLUSTER_NAME),
+            latest_exchange_ids: BTreeMap::new(),
             opened_stream: None,
         };
         harness.node.set(now, [(key("own"), Value::from("mine"))]).expect("one small key");
@@ -94,11 +98,11 @@ impl NodeHarness {
         harness
     }
 
-    /// Lets the peer introduce the other members and respond to a few rounds, and then sends the peer a write
-    /// request.
+    /// Makes the peer tell the node about the other members and respond to a few gossip rounds. The node then
+    /// asks the peer to write a key.
     fn join_cluster(&mut self) {
         let deltas: Vec<Delta> = [("carl", PEER_ADDRESS), ("ann", ipv4_address(7)), ("bob", ipv4_address(8))]
-            .map(introduction_delta)
+            .map(new_member_delta)
             .into();
         let deltas = [deltas, vec![death_certificate_delta("dora")]].concat();
         let batch = tidings_core::DeltaBatch { deltas, ..tidings_core::DeltaBatch::default() };
@@ -113,8 +117,9 @@ impl NodeHarness {
         self.drain_output();
     }
 
-    /// Makes the peer respond to the node's latest exchange with an ACK that is empty apart from `has_much`
-    /// and `large`.
+    /// Makes the peer respond to the node's latest gossip exchange with an ACK that carries no updates.
+    /// `has_much` says that the peer has too many updates for datagrams. `large` lists the owners whose
+    /// updates are too large for a datagram.
     pub(crate) fn respond_with_ack(&mut self, has_much: bool, large: &[DigestEntry]) {
         self.respond_as_peer(Body::Ack(Ack {
             summary: Summary(7),
@@ -134,15 +139,15 @@ impl NodeHarness {
     }
 
     fn respond_as_peer(&mut self, body: Body) {
-        if let Some(&exchange) = self.latest_exchanges.get(&PEER_ADDRESS) {
+        if let Some(&exchange) = self.latest_exchange_ids.get(&PEER_ADDRESS) {
             self.deliver_datagram(PEER_ADDRESS, 1_200, message_from_peer(exchange, body));
         }
     }
 
-    /// Returns the number of the latest exchange that the node started with the peer, or zero if there is
+    /// Returns the ID of the latest gossip exchange that the node started with the peer, or zero if there is
     /// none.
-    pub(crate) fn latest_peer_exchange(&self) -> u32 {
-        self.latest_exchanges.get(&PEER_ADDRESS).copied().unwrap_or_default()
+    pub(crate) fn latest_peer_exchange_id(&self) -> u32 {
+        self.latest_exchange_ids.get(&PEER_ADDRESS).copied().unwrap_or_default()
     }
 
     /// Delivers `message` as a datagram of `len` bytes from the address `from`, and returns what the node
@@ -158,9 +163,9 @@ impl NodeHarness {
         let mut output = self.drain_output();
         // The bound detects a response that never ends.
         for _ in 0..1_000 {
-            let Some(stream) = output.written_streams.pop() else { return };
+            let Some(stream) = output.streams_with_unconfirmed_frames.pop() else { return };
             self.node.handle_stream_written(self.now, stream);
-            output.written_streams.extend(self.drain_output().written_streams);
+            output.streams_with_unconfirmed_frames.extend(self.drain_output().streams_with_unconfirmed_frames);
         }
         panic!("the response on a stream never ends");
     }
@@ -192,8 +197,8 @@ impl NodeHarness {
         );
     }
 
-    /// Drains the node's messages, events and saves, and asserts that each message is decodable and within
-    /// its size limit.
+    /// Drains the node's outgoing messages, events and requests to save state. Asserts that each message is
+    /// decodable and within its size limit.
     fn drain_output(&mut self) -> NodeOutput {
         let mut output = NodeOutput::default();
         while let Some(transmit) = self.node.poll_transmit() {
@@ -202,15 +207,15 @@ impl NodeHarness {
                     let len = self.checked_encoded_len(&message, self.node.config().datagram);
                     *output.datagram_bytes.entry(to).or_default() += len;
                     if matches!(message.body, Body::Syn(_) | Body::Who(_)) {
-                        self.latest_exchanges.insert(to, message.exchange);
+                        self.latest_exchange_ids.insert(to, message.exchange);
                     }
                 }
                 Transmit::Open { stream, .. } => self.opened_stream = Some(stream),
                 Transmit::Frame { stream, message } => {
                     self.checked_encoded_len(&message, self.node.config().max_stream_message_len());
-                    output.written_streams.push(stream);
+                    output.streams_with_unconfirmed_frames.push(stream);
                 }
-                Transmit::Close { stream } => output.written_streams.retain(|written| *written != stream),
+                Transmit::Close { stream } => output.streams_with_unconfirmed_frames.retain(|written| *written != stream),
             }
         }
         while self.node.poll_event().is_some() {}
@@ -260,7 +265,7 @@ pub(crate) fn far_ahead_digest_entry(owner: &str) -> DigestEntry {
     DigestEntry { id: node_name(owner).id(), generation: PEER_GENERATION, max: Version(900) }
 }
 
-fn introduction_delta((owner, address): (&str, SocketAddr)) -> Delta {
+fn new_member_delta((owner, address): (&str, SocketAddr)) -> Delta {
     let owner = node_name(owner);
     let version = Version(1);
     let entry = tidings_core::Entry::new(Some(Value::from("1")), version);

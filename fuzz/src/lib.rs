@@ -7,12 +7,12 @@
 mod cassandra;
 mod datagram;
 mod harness;
-mod keys;
+mod key_files;
 mod mutate;
-mod sealed;
-mod sealed_stream;
+mod encrypted_datagram;
+mod encrypted_stream;
 mod seeds;
-mod state;
+mod state_files;
 mod stream;
 
 /// The library's file formats. They are private to the library, so their source is compiled in here.
@@ -23,15 +23,16 @@ use std::path::{Path, PathBuf};
 
 pub use cassandra::fuzz_cassandra;
 pub use datagram::fuzz_datagram;
-pub use keys::fuzz_keys;
+pub use key_files::fuzz_keys;
 pub use mutate::{InputShape, mutate};
-pub use sealed::fuzz_sealed;
-pub use sealed_stream::fuzz_sealed_stream;
+pub use encrypted_datagram::fuzz_sealed;
+pub use encrypted_stream::fuzz_sealed_stream;
 pub use seeds::generate_seeds;
-pub use state::fuzz_state;
+pub use state_files::fuzz_state;
 pub use stream::fuzz_stream;
 
-/// A fuzz target, as the smoke run and the seed generator see it.
+/// The description of a fuzz target, for the short fuzz run in `bin/smoke.rs` and for the generator of the
+/// seed corpus.
 #[derive(Debug, Clone, Copy)]
 pub struct FuzzTarget {
     /// The name of the target, which is also the name of its folder in `fuzz/seeds`.
@@ -45,12 +46,12 @@ pub struct FuzzTarget {
 /// All fuzz targets.
 pub const TARGETS: [FuzzTarget; 7] = [
     FuzzTarget { name: "datagram", shape: InputShape::Message, run: fuzz_datagram },
-    FuzzTarget { name: "stream", shape: InputShape::Frames, run: fuzz_stream },
-    FuzzTarget { name: "state", shape: InputShape::Plain, run: fuzz_state },
-    FuzzTarget { name: "sealed", shape: InputShape::Plain, run: fuzz_sealed },
-    FuzzTarget { name: "sealed_stream", shape: InputShape::Plain, run: fuzz_sealed_stream },
-    FuzzTarget { name: "keys", shape: InputShape::Plain, run: fuzz_keys },
-    FuzzTarget { name: "cassandra", shape: InputShape::Plain, run: fuzz_cassandra },
+    FuzzTarget { name: "stream", shape: InputShape::FramedMessages, run: fuzz_stream },
+    FuzzTarget { name: "state", shape: InputShape::Unstructured, run: fuzz_state },
+    FuzzTarget { name: "sealed", shape: InputShape::Unstructured, run: fuzz_sealed },
+    FuzzTarget { name: "sealed_stream", shape: InputShape::Unstructured, run: fuzz_sealed_stream },
+    FuzzTarget { name: "keys", shape: InputShape::Unstructured, run: fuzz_keys },
+    FuzzTarget { name: "cassandra", shape: InputShape::Unstructured, run: fuzz_cassandra },
 ];
 
 impl FuzzTarget {

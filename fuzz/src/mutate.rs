@@ -1,4 +1,4 @@
-//! A structure-aware mutator for the smoke run.
+//! A structure-aware input mutator for the short fuzz run in `bin/smoke.rs`.
 //!
 //! Most mutations keep the length prefixes of frames and sections valid, so that the input gets past the
 //! outer parser and reaches the code behind it.
@@ -12,9 +12,9 @@ pub enum InputShape {
     /// One message: a header of twelve bytes, followed by tagged sections.
     Message,
     /// A stream of messages, each with a length prefix.
-    Frames,
+    FramedMessages,
     /// Bytes without a structure that the mutator knows.
-    Plain,
+    Unstructured,
 }
 
 /// The length in bytes of the message header, which precedes the sections.
@@ -33,12 +33,12 @@ const BOUNDARY_BYTES: [u8; 8] = [0, 1, 2, 0x7f, 0x80, 0x81, 0xfe, 0xff];
 pub fn mutate(rng: &mut Rng, shape: InputShape, pool: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = rng.pick(pool).expect("the pool is not empty").clone();
     for _ in 0..=rng.random_below(4) {
-        let donor = rng.pick(pool).expect("the pool is not empty").clone();
+        let splice_source = rng.pick(pool).expect("the pool is not empty").clone();
         match shape {
-            InputShape::Message if rng.random_ratio(3, 4) => bytes = mutate_message(rng, &bytes, &donor),
-            InputShape::Frames if rng.random_ratio(7, 8) => bytes = mutate_frames(rng, &bytes, &donor),
-            InputShape::Message | InputShape::Frames | InputShape::Plain => {
-                mutate_bytes(rng, &mut bytes, &donor);
+            InputShape::Message if rng.random_ratio(3, 4) => bytes = mutate_message(rng, &bytes, &splice_source),
+            InputShape::FramedMessages if rng.random_ratio(7, 8) => bytes = mutate_frames(rng, &bytes, &splice_source),
+            InputShape::Message | InputShape::FramedMessages | InputShape::Unstructured => {
+                mutate_bytes(rng, &mut bytes, &splice_source);
             }
         }
     }
@@ -98,10 +98,10 @@ fn mutate_message(rng: &mut Rng, bytes: &[u8], donor: &[u8]) -> Vec<u8> {
 }
 
 /// The tag and the content of each section of a message.
-type Sections = Vec<(u8, Vec<u8>)>;
+type MessageSections = Vec<(u8, Vec<u8>)>;
 
 /// Splits a message into its header and its sections. Returns `None` if the bytes are malformed.
-fn split_sections(bytes: &[u8]) -> Option<(Vec<u8>, Sections)> {
+fn split_sections(bytes: &[u8]) -> Option<(Vec<u8>, MessageSections)> {
     let (header, body) = bytes.split_at_checked(HEADER_LEN)?;
     let mut reader = Reader::new(body);
     let mut sections = Vec::new();
@@ -111,7 +111,7 @@ fn split_sections(bytes: &[u8]) -> Option<(Vec<u8>, Sections)> {
     Some((header.to_vec(), sections))
 }
 
-fn sections_or_empty(bytes: &[u8]) -> Sections {
+fn sections_or_empty(bytes: &[u8]) -> MessageSections {
     split_sections(bytes).map_or_else(Vec::new, |(_, sections)| sections)
 }
 

@@ -1,5 +1,5 @@
-//! Generates the seed corpus: the core's golden messages, and a few valid inputs for each of the other
-//! targets.
+//! Generates the fuzzer's seed corpus: the reference wire encodings ("golden messages") from `tidings-core`,
+//! and a few valid inputs for each of the other targets.
 
 use std::io;
 use std::path::Path;
@@ -10,10 +10,10 @@ use tidings_core::{
     Version, WallClock,
 };
 
-use crate::harness::{CLUSTER, message_from_peer};
-use crate::keys::{local_keyring, peer_keyring, sealed_peer_keyring};
-use crate::sealed::step;
-use crate::{cassandra, format, sealed_stream};
+use crate::harness::{CLUSTER_NAME, message_from_peer};
+use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
+use crate::encrypted_datagram::step;
+use crate::{cassandra, format, encrypted_stream};
 
 /// Returns the seeds of the target `target_name`, each with its file name.
 ///
@@ -23,15 +23,15 @@ pub fn generate_seeds(target_name: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
     match target_name {
         "datagram" => golden_messages(),
         "stream" => stream_seeds(),
-        "sealed" => Ok(scenario_seeds()),
-        "sealed_stream" => Ok(vec![("records".to_owned(), sealed_stream::recorded_stream())]),
+        "sealed" => Ok(encrypted_datagram_seeds()),
+        "sealed_stream" => Ok(vec![("records".to_owned(), encrypted_stream::recorded_stream())]),
         "keys" => Ok(keyring_seeds()),
         "cassandra" => Ok(cassandra::seeds()),
         _ => Ok(state_file_seeds()),
     }
 }
 
-/// Reads the name and the bytes of each of the core's golden messages.
+/// Reads the name and the bytes of each golden message (a reference wire encoding in `tidings-core`).
 fn golden_messages() -> io::Result<Vec<(String, Vec<u8>)>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/tidings-core/tests/golden");
     let mut messages = Vec::new();
@@ -47,7 +47,8 @@ fn golden_messages() -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(messages)
 }
 
-/// Returns three streams: a fetch request, the response to a fetch, and all golden messages in a row.
+/// Returns three seed inputs for the stream target: a request for missing state, the response to it, and all
+/// reference ("golden") messages in a row.
 fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
     let golden = golden_messages()?;
     let framed = |name: &str| {
@@ -55,7 +56,7 @@ fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
         message.map_or_else(Vec::new, |(_, bytes)| frame(bytes))
     };
     let final_frame =
-        frame(&MessageCodec::new(CLUSTER).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
+        frame(&MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
     Ok(vec![
         ("ask".to_owned(), framed("fetch")),
         ("answer".to_owned(), [framed("ack2"), framed("ack2"), final_frame].concat()),
@@ -63,8 +64,8 @@ fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
     ])
 }
 
-/// Returns files of the data directory: a set of changes, a state with entries, an empty state, and a list of
-/// peers.
+/// Returns seed inputs in the formats of an agent's data files: a set of changes, a state with entries, an
+/// empty state, and a list of peers.
 fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
     let name = NodeName::new("me").expect("the name is valid");
     let entry = |key, value: Option<&str>, version| {
@@ -94,9 +95,9 @@ fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
     ]
 }
 
-/// Returns scenarios in which two nodes connect, are attacked and connect again. They differ in which nodes
-/// accept plaintext.
-fn scenario_seeds() -> Vec<(String, Vec<u8>)> {
+/// Returns seed scripts in which two encrypting nodes connect, are attacked and connect again. The scripts
+/// differ in which nodes accept plaintext.
+fn encrypted_datagram_seeds() -> Vec<(String, Vec<u8>)> {
     let with_argument = |step: u8, argument: u8| step | argument << 3;
     let handshake =
         [&[step::SEND][..], &[step::DELIVER; 4], &[with_argument(step::SEND, 1), step::DELIVER]].concat();
@@ -105,11 +106,11 @@ fn scenario_seeds() -> Vec<(String, Vec<u8>)> {
         [&[with_argument(step::INJECT, 1), len], bytes].concat()
     };
     let fingerprint = local_keyring().fingerprints()[0].0;
-    let greeting = inject(&[&[b'E', 2], &fingerprint[..], &[1; 48]].concat());
+    let forged_handshake = inject(&[&[b'E', 2], &fingerprint[..], &[1; 48]].concat());
     let message = inject(&[&[b'E', 1], &fingerprint[..], &[1; 60]].concat());
-    let notice = inject(&[b'E', 3, 1, 2, 3, 4]);
+    let forged_key_hint = inject(&[b'E', 3, 1, 2, 3, 4]);
     let plaintext =
-        inject(&MessageCodec::new(CLUSTER).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
+        inject(&MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
     let disturbances = [
         &[
             step::LOSE,
@@ -134,7 +135,7 @@ fn scenario_seeds() -> Vec<(String, Vec<u8>)> {
     ];
     let flood = [&[with_argument(step::INJECT, 5)], &plaintext[1..]].concat();
     let steps =
-        [&handshake, &disturbances.concat(), &greeting, &message, &notice, &plaintext, &flood, &handshake];
+        [&handshake, &disturbances.concat(), &forged_handshake, &message, &forged_key_hint, &plaintext, &flood, &handshake];
     let steps = steps.map(Vec::as_slice).concat();
     let modes = [("encrypted", 0), ("accepted", 3), ("mixed", 1)];
     modes.map(|(name, plaintext_flags)| (name.to_owned(), [&[plaintext_flags][..], &steps].concat())).into()

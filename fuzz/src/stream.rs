@@ -4,17 +4,17 @@
 use tidings_core::wire::{FrameDecoder, WireError};
 use tidings_core::{Message, MessageCodec, Mode, StreamEnd, StreamId};
 
-use crate::harness::{CLUSTER, NodeHarness, far_ahead_digest_entry};
+use crate::harness::{CLUSTER_NAME, NodeHarness, far_ahead_digest_entry};
 
 /// The length in bytes of the longest message that the frame decoder accepts in this target.
 const MAX_MESSAGE_LEN: usize = 1 << 16;
 
-/// Treats `bytes` as the input of a stream whose checksums are then corrected, and returns whether a message
+/// Fixes up the checksums in `bytes`, delivers them to a node as a stream, and returns whether a message
 /// decodes.
 ///
 /// # Panics
-/// Panics if the frames depend on how the input is chunked, or if the messages make the node panic or lose
-/// its own key.
+/// Panics if the frames depend on how the input is chunked, or if the messages make the node panic or lose a
+/// key that it owns.
 pub fn fuzz_stream(bytes: &[u8]) -> bool {
     let unchunked = split_frames(bytes.chunks(bytes.len().max(1)));
     let chunk_len = 1 + crc32fast::hash(bytes) as usize % 13;
@@ -27,7 +27,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> bool {
     if frames.is_empty() {
         return false;
     }
-    let codec = MessageCodec::new(CLUSTER);
+    let codec = MessageCodec::new(CLUSTER_NAME);
     let mut messages = Vec::new();
     for mut frame in frames {
         codec.update_checksum(&mut frame);

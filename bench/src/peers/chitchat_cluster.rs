@@ -17,7 +17,7 @@ use crate::data;
 use crate::peers::chitchat_network::{ChitchatNetwork, NetworkState};
 use crate::peers::chitchat_pair::{MAX_UDP_PAYLOAD, node_config, paused_runtime};
 
-/// A simulated cluster of chitchat nodes. [`Cluster::start`] uses the wire format V0.
+/// A simulated cluster of chitchat nodes. [`Cluster::start`] uses chitchat's protocol version V0.
 pub(crate) struct ChitchatCluster {
     runtime: Runtime,
     started_at: Instant,
@@ -26,9 +26,9 @@ pub(crate) struct ChitchatCluster {
     arrivals: Arc<Mutex<Vec<UpdateArrival>>>,
     convictions: Vec<Conviction>,
     /// For each node, which nodes it considered live at the last poll.
-    live_views: Vec<Vec<bool>>,
+    liveness_by_observer: Vec<Vec<bool>>,
     tracks_convictions: bool,
-    counts_copies: bool,
+    counts_update_copies: bool,
 }
 
 /// The key under which every node writes its updates.
@@ -53,12 +53,12 @@ impl ChitchatCluster {
             handles: Vec::new(),
             arrivals: Arc::default(),
             convictions: Vec::new(),
-            live_views: vec![vec![false; setup.node_count]; setup.node_count],
+            liveness_by_observer: vec![vec![false; setup.node_count]; setup.node_count],
             tracks_convictions: setup.tracks_convictions,
-            counts_copies: setup.counts_copies,
+            counts_update_copies: setup.counts_update_copies,
         };
         cluster.spawn_nodes(protocol_version, setup);
-        if setup.is_warm {
+        if setup.starts_with_full_membership {
             // chitchat cannot be preloaded with live members, so the cluster runs until every node sees all
             // others as live.
             let mut rounds = 0;
@@ -77,7 +77,7 @@ impl ChitchatCluster {
         let round_micros = usize::try_from(ROUND_INTERVAL.as_micros()).expect("the duration fits in usize");
         let mut start_times: Vec<_> =
             (0..setup.node_count).map(|number| (rng.random_below(round_micros) as u64, number)).collect();
-        if !setup.is_warm {
+        if !setup.starts_with_full_membership {
             for (delay_micros, _) in &mut start_times {
                 *delay_micros = 0;
             }
@@ -130,7 +130,7 @@ impl ChitchatCluster {
         let convicted_at = self.now();
         for observer in 0..self.handles.len() {
             let Some(handle) = &self.handles[observer] else { continue };
-            let mut live_view = vec![false; self.live_views.len()];
+            let mut live_view = vec![false; self.liveness_by_observer.len()];
             self.runtime.block_on(handle.with_chitchat(|chitchat| {
                 for id in chitchat.live_nodes() {
                     if let Some(is_live) = data::node_index_at(id.gossip_advertise_addr)
@@ -140,9 +140,9 @@ impl ChitchatCluster {
                     }
                 }
             }));
-            let previous_view = std::mem::replace(&mut self.live_views[observer], live_view);
+            let previous_view = std::mem::replace(&mut self.liveness_by_observer[observer], live_view);
             for (subject, (was_live, is_live)) in
-                previous_view.into_iter().zip(&self.live_views[observer]).enumerate()
+                previous_view.into_iter().zip(&self.liveness_by_observer[observer]).enumerate()
             {
                 if was_live && !is_live {
                     self.convictions.push(Conviction { observer, subject, convicted_at });
@@ -175,7 +175,7 @@ impl Cluster for ChitchatCluster {
 
     fn write_update(&mut self, node: usize, update_id: u64) {
         let value = data::update_payload(update_id);
-        if self.counts_copies {
+        if self.counts_update_copies {
             self.network.state().tracked_payload = Some(value.clone());
         }
         let handle = self.handles[node].as_ref().expect("the node is up");
@@ -208,7 +208,7 @@ impl Cluster for ChitchatCluster {
 
     fn traffic(&self) -> Traffic {
         let state = self.network.state();
-        Traffic { bytes: state.bytes, update_copies: state.update_copies }
+        Traffic { payload_bytes: state.sent_bytes, update_copies: state.update_copies }
     }
 
     fn has_full_membership(&mut self) -> bool {
@@ -216,7 +216,7 @@ impl Cluster for ChitchatCluster {
         let is_up: Vec<_> = self.handles.iter().map(Option::is_some).collect();
         let sees_all_live = |observer: usize| {
             (0..is_up.len())
-                .all(|subject| subject == observer || !is_up[subject] || self.live_views[observer][subject])
+                .all(|subject| subject == observer || !is_up[subject] || self.liveness_by_observer[observer][subject])
         };
         (0..is_up.len()).filter(|&observer| is_up[observer]).all(sees_all_live)
     }

@@ -21,10 +21,11 @@ pub(crate) struct NetworkState {
     /// The minimum and maximum one-way latency of a message, in microseconds.
     pub(crate) latency_range_micros: (u32, u32),
     /// The number of messages sent so far.
-    pub(crate) messages: u64,
+    pub(crate) sent_message_count: u64,
     /// The total bytes of the messages sent so far.
-    pub(crate) bytes: u64,
-    /// The payload of the update whose copies are counted. `None` if copies are not counted.
+    pub(crate) sent_bytes: u64,
+    /// The payload of one update that is searched for in every message, to count how often the update is
+    /// sent. `None` turns the counting off.
     pub(crate) tracked_payload: Option<String>,
     /// The number of times that a tracked payload was included in a message.
     pub(crate) update_copies: u64,
@@ -39,8 +40,8 @@ impl NetworkState {
         Self {
             loss_per_mille: 0,
             latency_range_micros: (0, 0),
-            messages: 0,
-            bytes: 0,
+            sent_message_count: 0,
+            sent_bytes: 0,
             tracked_payload: None,
             update_copies: 0,
             stalled_nodes: Vec::new(),
@@ -69,8 +70,8 @@ impl NetworkState {
     }
 
     fn record_send(&mut self, bytes: usize, copies: usize) {
-        self.messages += 1;
-        self.bytes += bytes as u64;
+        self.sent_message_count += 1;
+        self.sent_bytes += bytes as u64;
         self.update_copies += copies as u64;
     }
 
@@ -126,7 +127,7 @@ struct DelayingSocket {
     network: ChitchatNetwork,
     address: SocketAddr,
     socket: Box<dyn Socket>,
-    /// The messages that are waiting out their latency on the way to this node, with the earliest on top.
+    /// The messages to this node that are held back to simulate latency. The one that is due first is on top.
     delayed: BinaryHeap<Reverse<DelayedMessage>>,
     last_sequence: u64,
 }

@@ -19,9 +19,9 @@ pub(crate) const MAX_UDP_PAYLOAD: usize = 65_507;
 /// The traffic between the two nodes of a [`ChitchatPair`].
 pub(crate) struct PairTraffic {
     /// The number of messages.
-    pub(crate) messages: u64,
+    pub(crate) message_count: u64,
     /// The total bytes of the messages.
-    pub(crate) bytes: u64,
+    pub(crate) total_bytes: u64,
 }
 
 /// Two chitchat nodes that never start a round on their own. The benchmark triggers each exchange.
@@ -39,7 +39,7 @@ impl ChitchatPair {
         let network = ChitchatNetwork::new(MAX_UDP_PAYLOAD, NetworkState::new(0));
         let handles = runtime.block_on(async {
             let start_node = |number| {
-                let config = node_config(number, protocol_version, ENDLESS_INTERVAL);
+                let config = node_config(number, protocol_version, NEVER_ELAPSING_GOSSIP_INTERVAL);
                 spawn_chitchat(config, Vec::new(), &network)
             };
             [start_node(0).await.expect("the node starts"), start_node(1).await.expect("the node starts")]
@@ -49,8 +49,8 @@ impl ChitchatPair {
         pair
     }
 
-    /// Loads the state of the members from 2 up to `node_count` into node `side`, with `keys_per_node` keys
-    /// each.
+    /// Loads the state of the members numbered `2..node_count`, with `keys_per_node` keys each, into one node
+    /// of the pair. `side` (0 or 1) selects that node.
     ///
     /// `write_round(owner, key)` returns how many times the key has been rewritten, which determines its
     /// value and version.
@@ -84,8 +84,8 @@ impl ChitchatPair {
         }));
     }
 
-    /// Starts each member from 2 up to `node_count` in turn, lets it run for `heartbeat_count` heartbeats,
-    /// makes it gossip with node 1, and stops it.
+    /// Makes node 1 learn the members numbered `2..node_count` by real gossip. Each member in turn starts,
+    /// runs for `heartbeat_count` heartbeats, gossips with node 1, and stops.
     pub(crate) fn introduce_members(&self, node_count: usize, keys_per_node: usize, heartbeat_count: u32) {
         let heartbeat_interval = Duration::from_millis(1);
         for owner in 2..node_count {
@@ -112,17 +112,17 @@ impl ChitchatPair {
         let _ = self.handles[0].gossip(data::node_address(1));
         self.run_until_idle();
         let after = self.total_traffic();
-        PairTraffic { messages: after.messages - before.messages, bytes: after.bytes - before.bytes }
+        PairTraffic { message_count: after.message_count - before.message_count, total_bytes: after.total_bytes - before.total_bytes }
     }
 
     /// Runs an exchange and returns whether it completed. With too many members, the digest exceeds a
     /// datagram and nothing is sent.
     pub(crate) fn can_exchange(&self) -> bool {
-        self.run_exchange().messages >= 3
+        self.run_exchange().message_count >= 3
     }
 
-    /// Returns the sum of the highest versions that node `side` has of all nodes. The sum grows with every
-    /// update that the node receives.
+    /// Sums the highest known version of every member, as seen by node `side` (0 or 1). The sum grows with
+    /// every update that this node receives.
     pub(crate) fn version_sum(&self, side: usize) -> u64 {
         self.runtime.block_on(
             self.handles[side].with_chitchat(|chitchat| {
@@ -138,7 +138,7 @@ impl ChitchatPair {
 
     fn total_traffic(&self) -> PairTraffic {
         let state = self.network.state();
-        PairTraffic { messages: state.messages, bytes: state.bytes }
+        PairTraffic { message_count: state.sent_message_count, total_bytes: state.sent_bytes }
     }
 
     /// Lets the tasks of both nodes process their pending messages, without advancing the clock.
@@ -152,7 +152,7 @@ impl ChitchatPair {
 }
 
 /// A gossip interval so long that no round starts during a benchmark.
-const ENDLESS_INTERVAL: Duration = Duration::from_secs(1 << 30);
+const NEVER_ELAPSING_GOSSIP_INTERVAL: Duration = Duration::from_secs(1 << 30);
 
 /// How many times to yield to the nodes' tasks for one exchange. Its three messages need fewer than ten
 /// yields.
@@ -203,7 +203,7 @@ mod tests {
         let behind_sum = pair.version_sum(0);
         let ahead_sum = pair.version_sum(1);
         assert!(behind_sum < ahead_sum);
-        let PairTraffic { messages, bytes } = pair.run_exchange();
+        let PairTraffic { message_count: messages, total_bytes: bytes } = pair.run_exchange();
         assert!(messages == 3 && bytes > 4_000, "{messages} messages, {bytes} bytes");
         assert_eq!(pair.version_sum(0), ahead_sum);
     }

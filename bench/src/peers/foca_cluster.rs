@@ -24,13 +24,14 @@ pub(crate) struct FocaCluster {
     now: Duration,
     rng: Rng,
     loss_per_mille: u16,
-    counts_copies: bool,
-    /// The payload of the update whose copies are counted. `None` if copies are not counted.
+    counts_update_copies: bool,
+    /// The payload of one update that is searched for in every message, to count how often the update is
+    /// sent. `None` turns the counting off.
     tracked_payload: Option<String>,
     traffic: Traffic,
     arrivals: Vec<UpdateArrival>,
     convictions: Vec<Conviction>,
-    is_warm: bool,
+    starts_with_full_membership: bool,
 }
 
 struct SimulatedNode {
@@ -80,7 +81,7 @@ impl FocaCluster {
             return;
         }
         match kind {
-            NodeEvent::Start if self.is_warm => {
+            NodeEvent::Start if self.starts_with_full_membership => {
                 let others: Vec<_> = (0..self.nodes.len()).filter(|&other| other != node).collect();
                 self.drive_node(node, |foca, runtime| {
                     let members = others.into_iter().map(|other| Member::alive(FocaId::new(other)));
@@ -130,7 +131,7 @@ impl FocaCluster {
     }
 
     fn send(&mut self, to: usize, bytes: &[u8]) {
-        self.traffic.bytes += bytes.len() as u64;
+        self.traffic.payload_bytes += bytes.len() as u64;
         if let Some(tracked_payload) = &self.tracked_payload {
             let tracked_payload = tracked_payload.as_bytes();
             self.traffic.update_copies +=
@@ -175,19 +176,19 @@ impl Cluster for FocaCluster {
             now: Duration::ZERO,
             rng: Rng::new(setup.seed),
             loss_per_mille: 0,
-            counts_copies: setup.counts_copies,
+            counts_update_copies: setup.counts_update_copies,
             tracked_payload: None,
             traffic: Traffic::default(),
             arrivals: Vec::new(),
             convictions: Vec::new(),
-            is_warm: setup.is_warm,
+            starts_with_full_membership: setup.starts_with_full_membership,
         };
         for number in 0..setup.node_count {
             let start_at =
-                if setup.is_warm { cluster.random_duration(ROUND_INTERVAL) } else { Duration::ZERO };
+                if setup.starts_with_full_membership { cluster.random_duration(ROUND_INTERVAL) } else { Duration::ZERO };
             cluster.schedule(start_at, number, NodeEvent::Start);
         }
-        if setup.is_warm {
+        if setup.starts_with_full_membership {
             cluster.run_for(2 * ROUND_INTERVAL);
         }
         cluster.loss_per_mille = setup.loss_per_mille;
@@ -215,7 +216,7 @@ impl Cluster for FocaCluster {
         let payload = data::update_payload(update_id);
         self.drive_node(node, |foca, _| foca.add_broadcast(payload.as_bytes()).map(|_| ()));
         self.arrivals.retain(|arrival| arrival.update_id != update_id);
-        if self.counts_copies {
+        if self.counts_update_copies {
             self.tracked_payload = Some(payload);
         }
     }

@@ -102,8 +102,9 @@ impl BroadcastHandler<FocaId> for UpdateHandler {
     }
 }
 
-/// Creates node `number` of a cluster of `node_count`, with foca's recommended LAN configuration apart from
-/// `patience`. Also returns the list to which the node adds the ids of new updates.
+/// Creates node `number` of a cluster of `node_count` nodes. It uses foca's recommended LAN configuration,
+/// except that `patience` overrides the suspicion timeout. Also returns the list to which the node adds the
+/// ids of new updates.
 pub(crate) fn new_foca_node(
     number: usize,
     node_count: usize,

@@ -71,7 +71,7 @@ impl Cluster for TidingsCluster {
         let (min_latency, max_latency) = LATENCY_RANGE_MICROS;
         sim.network.latency =
             (Duration::from_micros(min_latency.into()), Duration::from_micros(max_latency.into()));
-        let sim_nodes = if setup.is_warm {
+        let sim_nodes = if setup.starts_with_full_membership {
             sim.start_with_known_members(setup.node_count, &config)
         } else {
             let start_node = |number: usize| {
@@ -144,7 +144,7 @@ impl Cluster for TidingsCluster {
 
     fn traffic(&self) -> Traffic {
         let counts = self.sim.counts();
-        Traffic { bytes: counts.bytes + counts.stream_bytes, update_copies: counts.entries }
+        Traffic { payload_bytes: counts.bytes + counts.stream_bytes, update_copies: counts.entries }
     }
 
     fn has_full_membership(&mut self) -> bool {

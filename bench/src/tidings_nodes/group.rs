@@ -26,8 +26,9 @@ pub(crate) struct NodeGroup {
     /// The state with which two nodes impersonate a whole cluster. `None` if each node speaks only for
     /// itself.
     impersonation: Option<Impersonation>,
-    /// The remote end of each open stream end. An end is a node number and that node's id for the stream.
-    stream_ends: BTreeMap<(usize, StreamId), (usize, StreamId)>,
+    /// Maps each end of an open stream to the opposite end. An end is a pair of a node number and that node's
+    /// id for the stream.
+    remote_end_by_stream_end: BTreeMap<(usize, StreamId), (usize, StreamId)>,
     /// The number of exchanges started so far.
     pub(crate) exchange_count: u64,
     /// The total encoded bytes of all messages so far.
@@ -41,14 +42,14 @@ impl NodeGroup {
         let now = prebuilt::start_time();
         let codec = MessageCodec::new("bench");
         let stream_ends = BTreeMap::new();
-        Self { nodes, now, codec, impersonation: None, stream_ends, exchange_count: 0, total_bytes: 0 }
+        Self { nodes, now, codec, impersonation: None, remote_end_by_stream_end: stream_ends, exchange_count: 0, total_bytes: 0 }
     }
 
-    /// Creates a group of nodes 0 and 1 of an idle `cluster`. Each impersonates all other members towards the
-    /// other node, so that every member's heartbeat advances.
+    /// Creates a group of nodes 0 and 1 of an idle `cluster`. The two nodes send messages to each other under
+    /// the ids of all the other members, so that every member's heartbeat advances.
     pub(crate) fn impersonating_pair(cluster: &PrebuiltCluster) -> Self {
         let impersonation = Some(Impersonation::new(cluster.node_count));
-        Self { impersonation, ..Self::new([(0, cluster.member(0)), (1, cluster.member(1))]) }
+        Self { impersonation, ..Self::new([(0, cluster.node_with_full_state(0)), (1, cluster.node_with_full_state(1))]) }
     }
 
     /// Creates a group like [`Self::impersonating_pair`], but in which node 1 knows no members and has node 0
@@ -151,22 +152,22 @@ impl NodeGroup {
                     self.node_at(from, to).and_then(|to| Some((to, self.node_mut(to).handle_stream(now)?)));
                 match accepted {
                     Some(remote_end) => {
-                        self.stream_ends.insert((from, stream), remote_end);
-                        self.stream_ends.insert(remote_end, (from, stream));
+                        self.remote_end_by_stream_end.insert((from, stream), remote_end);
+                        self.remote_end_by_stream_end.insert(remote_end, (from, stream));
                     }
                     None => self.node_mut(from).handle_stream_closed(now, stream, StreamEnd::Refused),
                 }
             }
             Transmit::Frame { stream, message } => {
-                let Some(&(to, remote_stream)) = self.stream_ends.get(&(from, stream)) else { return };
+                let Some(&(to, remote_stream)) = self.remote_end_by_stream_end.get(&(from, stream)) else { return };
                 let bytes = self.codec.encode(&message);
                 self.total_bytes += bytes.len() as u64;
                 self.deliver(to, &bytes, MessageSource::Stream { stream: remote_stream, len: bytes.len() });
                 self.node_mut(from).handle_stream_written(now, stream);
             }
             Transmit::Close { stream } => {
-                if let Some((to, remote_stream)) = self.stream_ends.remove(&(from, stream)) {
-                    self.stream_ends.remove(&(to, remote_stream));
+                if let Some((to, remote_stream)) = self.remote_end_by_stream_end.remove(&(from, stream)) {
+                    self.remote_end_by_stream_end.remove(&(to, remote_stream));
                     self.node_mut(to).handle_stream_closed(now, remote_stream, StreamEnd::Broken);
                 }
             }

@@ -16,7 +16,7 @@ pub(crate) struct Impersonation {
     /// The id of each member, by node number.
     member_ids: Vec<NodeId>,
     /// The number of the member that each of the two nodes impersonates in the current exchange.
-    speaks_as: [usize; 2],
+    impersonated_members: [usize; 2],
     rng: Rng,
 }
 
@@ -24,12 +24,12 @@ impl Impersonation {
     /// Creates the state for nodes 0 and 1 of a cluster of `node_count` members.
     pub(crate) fn new(node_count: usize) -> Self {
         let member_ids = (0..node_count).map(|number| prebuilt::node_name(number).id()).collect();
-        Self { member_ids, speaks_as: [0, 1], rng: Rng::new(1) }
+        Self { member_ids, impersonated_members: [0, 1], rng: Rng::new(1) }
     }
 
-    /// Replaces the sender of `message`, which node `from` sends to member `to`, with the member that the
-    /// node impersonates. Returns the number of that member, and which of the two real nodes receives the
-    /// message.
+    /// Rewrites the sender of `message`, which the real node `from` sends to member `to`. The new sender is
+    /// the member that `from` currently impersonates. Returns the number of that member and the number of the
+    /// real node that receives the message.
     pub(crate) fn rewrite_sender(
         &mut self,
         from: usize,
@@ -39,10 +39,10 @@ impl Impersonation {
     ) -> (usize, usize) {
         let receiver = 1 - from;
         if is_syn {
-            self.speaks_as[receiver] = to;
-            self.speaks_as[from] = 2 + self.rng.random_below(self.member_ids.len() - 2);
+            self.impersonated_members[receiver] = to;
+            self.impersonated_members[from] = 2 + self.rng.random_below(self.member_ids.len() - 2);
         }
-        let apparent_sender = self.speaks_as[from];
+        let apparent_sender = self.impersonated_members[from];
         message.sender.id = self.member_ids[apparent_sender];
         (apparent_sender, receiver)
     }

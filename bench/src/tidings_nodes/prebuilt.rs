@@ -12,8 +12,8 @@ use tidings_core::{
 
 use crate::data;
 
-/// The state of a cluster in which every node owns the same number of keys. Any of its nodes can be
-/// instantiated.
+/// The precomputed state of a cluster in which every node owns the same number of keys. A running `Gossiper`
+/// can be created from it for any node.
 #[derive(Debug)]
 pub(crate) struct PrebuiltCluster {
     /// The number of nodes in the cluster.
@@ -39,7 +39,7 @@ impl PrebuiltCluster {
     }
 
     /// Returns node `number` with the state of all members.
-    pub(crate) fn member(&self, number: usize) -> Gossiper {
+    pub(crate) fn node_with_full_state(&self, number: usize) -> Gossiper {
         let mut node = self.isolated_node(number);
         node.warm_start(start_time(), &self.members);
         node
@@ -47,13 +47,13 @@ impl PrebuiltCluster {
 
     /// Returns node `number` with the state of all members, set to gossip only with node `neighbour`.
     pub(crate) fn member_with_neighbour(&self, number: usize, neighbour: usize) -> Gossiper {
-        let mut node = self.member(number);
+        let mut node = self.node_with_full_state(number);
         node.handle_neighbours(start_time(), vec![data::node_address(neighbour)]);
         node
     }
 
-    /// Returns the size in bytes of the whole cluster state, with all introductions and keys, encoded as one
-    /// message.
+    /// Returns the size in bytes of the whole cluster state when encoded as one message. It includes every
+    /// node's introduction (name, address and heartbeat state) and keys.
     pub(crate) fn encoded_state_len(&self) -> usize {
         let deltas = (0..self.node_count).map(|number| full_delta(&self.isolated_node(number))).collect();
         let body = Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() });
@@ -63,7 +63,7 @@ impl PrebuiltCluster {
     }
 }
 
-/// Builds a delta with the introduction of `node` and all its keys.
+/// Builds a delta with all keys of `node` and its introduction (name, address and heartbeat state).
 fn full_delta(node: &Gossiper) -> Delta {
     let state = node.state(node.name(), start_time().moment).expect("a node has its own state");
     let mut entries: Vec<_> = state.entries.into_iter().collect();
@@ -93,10 +93,10 @@ fn full_delta(node: &Gossiper) -> Delta {
 fn start_isolated_node(config: &Config, number: usize, keys_per_node: usize) -> Gossiper {
     let identity = Identity { name: node_name(number), address: data::node_address(number), saved: None };
     let mut node =
-        Gossiper::new(config.clone(), identity, number as u64 + 1, at(0)).expect("the configuration works");
+        Gossiper::new(config.clone(), identity, number as u64 + 1, time_from_micros(0)).expect("the configuration works");
     // The node needs this time to check that its name is unused and to start its first round.
     for tick in 1..=STARTUP_TICKS {
-        node.handle_timeout(at(tick * 100_000));
+        node.handle_timeout(time_from_micros(tick * 100_000));
         while node.poll_event().is_some() || node.poll_transmit().is_some() {}
     }
     assert!(node.has_started(), "a node without seeds starts on its own");
@@ -106,7 +106,8 @@ fn start_isolated_node(config: &Config, number: usize, keys_per_node: usize) -> 
     node
 }
 
-/// Makes `node`, which is node `number`, set key number `key` to its generated value for `round`.
+/// Writes one generated key-value pair on `node`. `number` is the node's number, `key` is the key's number,
+/// and `round` selects the value.
 pub(crate) fn write_key(node: &mut Gossiper, now: Time, number: usize, key: usize, round: u64) {
     let value = data::key_value(number, key, round);
     let pair = (Key::new(&data::key_name(key)).expect("the key is valid"), Value::from(value.as_str()));
@@ -120,12 +121,12 @@ pub(crate) fn node_name(number: usize) -> NodeName {
 
 /// Returns the time at which measurements begin, when every node has had its first round.
 pub(crate) fn start_time() -> Time {
-    at(STARTUP_TICKS * 100_000)
+    time_from_micros(STARTUP_TICKS * 100_000)
 }
 
 /// The number of 100 ms ticks in which a node completes its startup.
 const STARTUP_TICKS: i64 = 20;
 
-fn at(micros: i64) -> Time {
+fn time_from_micros(micros: i64) -> Time {
     Time { moment: Moment::from_micros(micros), wall: WallClock(1_800_000_000_000) }
 }

@@ -66,21 +66,21 @@ fn run_case(bench: &BenchContext<'_>, case: &ChangeCase) -> Vec<Row> {
                 .with_param("owners", case.changed_owners)
                 .with_param("keys", case.changed_keys_per_owner)
                 .with_param("wire", format!("{protocol_version:?}"))
-                .with_peer(versions::chitchat(), median(theirs, metric), 0.0)
+                .with_peer(versions::chitchat_label(), median(theirs, metric), 0.0)
                 .with_goal(goal)
         };
-        rows.push(row("changed-exchange/bytes", "B", |cost| cost.bytes, Some(12_000.0)));
+        rows.push(row("changed-exchange/bytes", "B", |cost| cost.traffic_bytes, Some(12_000.0)));
         rows.push(row("changed-exchange/cpu", "µs", |cost| cost.cpu_micros, Some(100.0)));
-        rows.push(row("changed-exchange/exchanges", "exchanges", |cost| cost.exchanges, None));
+        rows.push(row("changed-exchange/exchanges", "exchanges", |cost| cost.exchange_count, None));
     }
     rows
 }
 
 /// The traffic and CPU time that two nodes needed to agree again.
 struct ReconciliationCost {
-    bytes: f64,
+    traffic_bytes: f64,
     cpu_micros: f64,
-    exchanges: f64,
+    exchange_count: f64,
 }
 
 fn measure_tidings(cluster: PrebuiltCluster, case: &ChangeCase) -> ReconciliationCost {
@@ -120,15 +120,15 @@ fn measure_tidings(cluster: PrebuiltCluster, case: &ChangeCase) -> Reconciliatio
     let cpu_time = group.run_until(1_000, NodeGroup::has_converged).expect("the nodes converge");
     assert!(has_all_changes(&group, behind), "the nodes converged on the written changes");
     ReconciliationCost {
-        bytes: (group.total_bytes - bytes_before) as f64,
+        traffic_bytes: (group.total_bytes - bytes_before) as f64,
         cpu_micros: as_micros_f64(cpu_time),
-        exchanges: (group.exchange_count - exchanges_before) as f64,
+        exchange_count: (group.exchange_count - exchanges_before) as f64,
     }
 }
 
 fn measure_chitchat(case: &ChangeCase, protocol_version: ProtocolVersion) -> ReconciliationCost {
     let pair = ChitchatPair::new(protocol_version);
-    let base_round = |owner: usize| data::write_rounds(owner);
+    let base_round = |owner: usize| data::key_rewrite_count(owner);
     pair.preload(0, case.node_count, 10, |owner, _| base_round(owner));
     pair.preload(1, case.node_count, 10, |owner, key| {
         let has_changed = (2..2 + case.changed_owners).contains(&owner) && key < case.changed_keys_per_owner;
@@ -140,10 +140,10 @@ fn measure_chitchat(case: &ChangeCase, protocol_version: ProtocolVersion) -> Rec
     let mut exchanges = 0;
     while pair.version_sum(0) < target_version_sum {
         let (traffic, cpu_time) = measure_cpu_time(|| pair.run_exchange());
-        bytes += traffic.bytes;
+        bytes += traffic.total_bytes;
         exchanges += 1;
         cpu_micros += as_micros_f64(cpu_time);
         assert!(exchanges < 100, "the node receives all changes");
     }
-    ReconciliationCost { bytes: bytes as f64, cpu_micros, exchanges: f64::from(exchanges) }
+    ReconciliationCost { traffic_bytes: bytes as f64, cpu_micros, exchange_count: f64::from(exchanges) }
 }

@@ -19,9 +19,9 @@ use crate::workload::{BenchContext, Workload};
 /// divided by the size of that state as one Tidings message. With chitchat, the new node starts every
 /// exchange.
 ///
-/// chitchat compresses its messages, which halves these hexadecimal values, so it can send less than the size
-/// of the state, and V1 sends less than Tidings. Tidings does not compress, because a compressible value is
-/// better compressed once by its writer than at every hop.
+/// chitchat compresses its messages, which halves the workload's hexadecimal values. It can therefore send
+/// less than the size of the state, and its protocol version V1 sends less than Tidings. Tidings does not
+/// compress, because a compressible value is better compressed once by its writer than at every hop.
 pub(crate) const WORKLOAD: Workload = Workload { name: "cold-join", run };
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
@@ -48,21 +48,21 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
                 .with_param("nodes", node_count)
                 .with_param("keys", 10)
                 .with_param("wire", format!("{protocol_version:?}"))
-                .with_peer(versions::chitchat(), median(theirs, metric), 0.0)
+                .with_peer(versions::chitchat_label(), median(theirs, metric), 0.0)
                 .with_goal(goal)
         };
-        rows.push(row("cold-join/bytes", "x the data", &|cost| cost.bytes / state_bytes, Some(1.2)));
+        rows.push(row("cold-join/bytes", "x the data", &|cost| cost.traffic_bytes / state_bytes, Some(1.2)));
         rows.push(row("cold-join/cpu", "ms", &|cost| cost.cpu_micros / 1_000.0, Some(5.0)));
-        rows.push(row("cold-join/exchanges", "exchanges", &|cost| cost.exchanges, None));
+        rows.push(row("cold-join/exchanges", "exchanges", &|cost| cost.exchange_count, None));
     }
     rows
 }
 
 /// The traffic and CPU time that a new node needed to get the whole state.
 struct ColdJoinCost {
-    bytes: f64,
+    traffic_bytes: f64,
     cpu_micros: f64,
-    exchanges: f64,
+    exchange_count: f64,
 }
 
 fn measure_tidings(cluster: &PrebuiltCluster) -> ColdJoinCost {
@@ -79,25 +79,25 @@ fn measure_tidings(cluster: &PrebuiltCluster) -> ColdJoinCost {
     };
     let cpu_time = group.run_until(1_000, is_done).expect("the new node receives the whole state");
     ColdJoinCost {
-        bytes: group.total_bytes as f64,
+        traffic_bytes: group.total_bytes as f64,
         cpu_micros: as_micros_f64(cpu_time),
-        exchanges: group.exchange_count as f64,
+        exchange_count: group.exchange_count as f64,
     }
 }
 
 fn measure_chitchat(node_count: usize, protocol_version: ProtocolVersion) -> ColdJoinCost {
     let pair = ChitchatPair::new(protocol_version);
-    pair.preload(1, node_count, 10, |owner, _| data::write_rounds(owner));
+    pair.preload(1, node_count, 10, |owner, _| data::key_rewrite_count(owner));
     let target_version_sum = pair.version_sum(1);
     let mut bytes = 0;
     let mut cpu_micros = 0.0;
     let mut exchanges = 0;
     while pair.version_sum(0) < target_version_sum {
         let (traffic, cpu_time) = measure_cpu_time(|| pair.run_exchange());
-        bytes += traffic.bytes;
+        bytes += traffic.total_bytes;
         exchanges += 1;
         cpu_micros += as_micros_f64(cpu_time);
         assert!(exchanges < 1_000, "the new node receives the whole state");
     }
-    ColdJoinCost { bytes: bytes as f64, cpu_micros, exchanges: f64::from(exchanges) }
+    ColdJoinCost { traffic_bytes: bytes as f64, cpu_micros, exchange_count: f64::from(exchanges) }
 }

@@ -17,21 +17,22 @@ use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 /// Crashes nodes of a converged cluster one after another, and measures when the first, the median and the
 /// last of the other nodes detect each crash.
 ///
-/// Each row is the median over the crashes that this many nodes detected. Crashes that not all nodes detect
-/// within 60 s are reported separately. chitchat is polled every 50 ms.
+/// Each result is the median over all crashes that enough nodes detected. Crashes that some node does not
+/// detect within 60 s are reported separately. chitchat is polled every 50 ms.
 ///
-/// Each case runs with each library's default and with a patience of two seconds. foca then declares a
-/// suspect down after two seconds. chitchat's closest setting is a phi threshold of two mean heartbeat
-/// intervals, with an initial interval of one second instead of five. With that threshold chitchat convicts
-/// so many running nodes that its first detection is a matter of chance: see `false-convictions`.
+/// Each case runs with each library's default failure timeout, and with a timeout (`patience`) of two
+/// seconds. foca then declares a suspect down after two seconds. chitchat's closest setting is a phi
+/// threshold of two mean heartbeat intervals, with an initial interval of one second instead of five. With
+/// that threshold, chitchat declares so many running nodes failed that its first detection is a matter of
+/// chance: see the `false-convictions` workload.
 pub(crate) const WORKLOAD: Workload = Workload { name: "crash", run };
 
 /// How long a run waits for the last node to detect a crash.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The patience that every library gets in the cases that don't use its default.
-pub(crate) const COMMON_PATIENCE: Duration = Duration::from_secs(2);
+/// The failure timeout (`patience`) that all libraries share in the cases that don't use their defaults.
+pub(crate) const COMMON_FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut cases = Vec::new();
@@ -40,7 +41,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     for (node_count, loss_per_mille) in
         bench.full_or_quick(vec![(128, 0), (128, 250), (1_000, 0)], vec![(8, 0)])
     {
-        for patience in [Some(COMMON_PATIENCE), None] {
+        for patience in [Some(COMMON_FAILURE_TIMEOUT), None] {
             cases.push(ClusterSetup {
                 loss_per_mille,
                 patience,
@@ -83,9 +84,9 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     for (setup, case_results) in cases.iter().zip(results.chunks(3)) {
         let [chitchat, ours, foca] = case_results else { continue };
         if chitchat.crash_count > 0 {
-            rows.extend(comparison_rows(setup, ours, versions::chitchat(), chitchat));
+            rows.extend(comparison_rows(setup, ours, versions::chitchat_label(), chitchat));
         }
-        rows.extend(comparison_rows(setup, ours, versions::foca(), foca));
+        rows.extend(comparison_rows(setup, ours, versions::foca_label(), foca));
     }
     rows
 }
@@ -121,8 +122,8 @@ fn median(measurements: &[f64]) -> Option<f64> {
     Sample::new(measurements.iter().copied()).median()
 }
 
-/// For each crash, the seconds until the first, the median and the last node detected it. A crash is left out
-/// of a list if too few nodes detected it.
+/// The seconds from each crash until the first, the median and the last of the other nodes detected it. A
+/// crash is left out of a list if too few nodes detected it.
 #[derive(Default)]
 struct DetectionTimes {
     first_seconds: Vec<f64>,

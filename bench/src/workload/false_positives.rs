@@ -11,20 +11,22 @@ use crate::peers::foca_cluster::FocaCluster;
 use crate::row::{BetterDirection, Row};
 use crate::tidings_nodes::cluster::TidingsCluster;
 use crate::versions;
-use crate::workload::crash::{COMMON_PATIENCE, format_patience};
+use crate::workload::crash::{COMMON_FAILURE_TIMEOUT, format_patience};
 use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 
 /// Measures false positives per node-hour in a cluster in which no node crashes.
 ///
 /// A false positive is a node that another node declares failed, or that learns of being declared failed. All
-/// convictions of one node within five seconds count as one, however many nodes make them. The cases have
-/// message loss, or stalls: every second one node pauses for 1.5 s and then finds its messages queued. As in
-/// `crash`, each case runs with a patience of two seconds and with each library's default.
+/// such declarations about one node within five seconds count as one, however many nodes make them. Each case
+/// has either message loss or stalls. With stalls, one node per second pauses for 1.5 s and then finds its
+/// messages queued. As in the `crash` workload, each case runs with a failure timeout (`patience`) of two
+/// seconds and with each library's default.
 ///
-/// A result of zero only means less than one in the simulated node-hours, which the row's parameters give.
+/// A result of zero only means that no false positive occurred in the simulated node-hours, which the row's
+/// parameters give.
 pub(crate) const WORKLOAD: Workload = Workload { name: "false-convictions", run };
 
-/// The time within which all convictions of one node count as one false positive.
+/// If a node is declared failed several times within this window, that counts as one false positive.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(5);
 /// The length of one pause of a node.
 const STALL_DURATION: Duration = Duration::from_millis(1_500);
@@ -32,7 +34,7 @@ const STALL_DURATION: Duration = Duration::from_millis(1_500);
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut cases = Vec::new();
     let node_count = bench.full_or_quick(64, 8);
-    for patience in [Some(COMMON_PATIENCE), None] {
+    for patience in [Some(COMMON_FAILURE_TIMEOUT), None] {
         let conditions = vec![(0, false), (100, false), (250, false), (0, true)];
         for (loss_per_mille, has_stalls) in bench.full_or_quick(conditions, vec![(250, true)]) {
             cases.push((
@@ -67,8 +69,8 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for ((setup, has_stalls), case_results) in cases.iter().zip(results.chunks(3)) {
         let [chitchat, ours, foca] = case_results else { continue };
-        rows.push(comparison_row(setup, *has_stalls, ours, versions::chitchat(), chitchat));
-        rows.push(comparison_row(setup, *has_stalls, ours, versions::foca(), foca));
+        rows.push(comparison_row(setup, *has_stalls, ours, versions::chitchat_label(), chitchat));
+        rows.push(comparison_row(setup, *has_stalls, ours, versions::foca_label(), foca));
     }
     rows
 }

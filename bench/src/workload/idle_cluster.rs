@@ -14,9 +14,10 @@ use crate::workload::{BenchContext, Workload};
 /// Measures the payload bytes and the CPU time per node and second in a converged, idle cluster. The CPU time
 /// includes the simulated network.
 ///
-/// Tidings compares its whole state with one node per second. chitchat does so with three, which is not
-/// configurable, so it is further behind here than in a single exchange. foca uses fewer bytes and less CPU
-/// time, but is not comparable, because it only probes one node and compares no state.
+/// A Tidings node compares its whole state with one node per second. A chitchat node does so with three,
+/// which is not configurable, so chitchat's disadvantage is larger here than in a single exchange. foca uses
+/// fewer bytes and less CPU time, but is not comparable, because it only probes one node and compares no
+/// state.
 pub(crate) const WORKLOAD: Workload = Workload { name: "idle-cluster", run };
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
@@ -30,11 +31,11 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
             for protocol_version in [ProtocolVersion::V0, ProtocolVersion::V1] {
                 let mut cluster = ChitchatCluster::with_protocol_version(protocol_version, &setup);
                 let cost = measure_idle_cost(&mut cluster, &setup, bench.full_or_quick(10, 5));
-                peer_results.push((versions::chitchat(), Some(format!("{protocol_version:?}")), cost));
+                peer_results.push((versions::chitchat_label(), Some(format!("{protocol_version:?}")), cost));
             }
         }
         peer_results.push((
-            versions::foca(),
+            versions::foca_label(),
             None,
             measure_idle_cost(&mut FocaCluster::start(&setup), &setup, bench.full_or_quick(60, 5)),
         ));
@@ -49,7 +50,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
                 }
             };
             let goal = (node_count == 128).then_some(128.0);
-            rows.push(row("idle-cluster/bytes", "B/node-s", ours.bytes, theirs.bytes, goal));
+            rows.push(row("idle-cluster/bytes", "B/node-s", ours.payload_bytes, theirs.payload_bytes, goal));
             rows.push(row("idle-cluster/cpu", "µs/node-s", ours.cpu_micros, theirs.cpu_micros, None));
         }
     }
@@ -58,7 +59,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 
 /// The cost of an idle cluster, per node and second.
 struct IdleCost {
-    bytes: f64,
+    payload_bytes: f64,
     cpu_micros: f64,
 }
 
@@ -68,7 +69,7 @@ fn measure_idle_cost(cluster: &mut impl Cluster, setup: &ClusterSetup, seconds: 
     let ((), cpu_time) = measure_cpu_time(|| cluster.run_for(seconds * ROUND_INTERVAL));
     let node_seconds = setup.node_count as f64 * f64::from(seconds);
     IdleCost {
-        bytes: (cluster.traffic().bytes - traffic_before.bytes) as f64 / node_seconds,
+        payload_bytes: (cluster.traffic().payload_bytes - traffic_before.payload_bytes) as f64 / node_seconds,
         cpu_micros: as_micros_f64(cpu_time) / node_seconds,
     }
 }

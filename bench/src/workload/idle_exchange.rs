@@ -40,8 +40,8 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
     let cluster = PrebuiltCluster::new(node_count, 10);
     let chitchat_pairs = [ProtocolVersion::V0, ProtocolVersion::V1].map(|protocol_version| {
         let pair = ChitchatPair::new(protocol_version);
-        pair.preload(0, node_count, 10, |owner, _| data::write_rounds(owner));
-        pair.preload(1, node_count, 10, |owner, _| data::write_rounds(owner));
+        pair.preload(0, node_count, 10, |owner, _| data::key_rewrite_count(owner));
+        pair.preload(1, node_count, 10, |owner, _| data::key_rewrite_count(owner));
         (protocol_version, pair.can_exchange().then_some(pair))
     });
     let mut our_bytes = Vec::new();
@@ -63,7 +63,7 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
             let exchange_count =
                 if node_count > 500 { exchanges_per_batch.div_ceil(4) } else { exchanges_per_batch };
             let (sent_bytes, cpu_time) =
-                measure_cpu_time(|| (0..exchange_count).map(|_| pair.run_exchange().bytes).sum::<u64>());
+                measure_cpu_time(|| (0..exchange_count).map(|_| pair.run_exchange().total_bytes).sum::<u64>());
             their_cpu_micros[index].push(as_micros_f64(cpu_time) / exchange_count as f64);
             their_bytes[index] = Some(sent_bytes as f64 / exchange_count as f64);
         }
@@ -78,7 +78,7 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
                 .with_param("nodes", node_count)
                 .with_param("keys", 10);
             let row = row.with_param("wire", format!("{protocol_version:?}")).with_peer(
-                versions::chitchat(),
+                versions::chitchat_label(),
                 theirs,
                 0.0,
             );

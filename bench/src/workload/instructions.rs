@@ -12,11 +12,12 @@ use crate::tidings_nodes::prebuilt::PrebuiltCluster;
 use crate::versions;
 use crate::workload::{BenchContext, Workload};
 
-/// Counts the instructions of one idle exchange, set up as in `idle-exchange`.
+/// Counts the CPU instructions of one exchange between two nodes that already agree, set up as in the
+/// `idle-exchange` workload.
 ///
-/// The benchmark runs itself under valgrind twice, with different numbers of exchanges, and divides the
-/// difference. Unlike CPU time, the result does not change on a busy machine. Without valgrind, the rows have
-/// no measurement.
+/// The benchmark runs itself under valgrind twice, with different numbers of exchanges. It divides the
+/// difference in instructions by the difference in exchanges. Unlike CPU time, the result does not change on
+/// a busy machine. Without valgrind, the rows have no measurement.
 pub(crate) const WORKLOAD: Workload = Workload { name: "instructions", run };
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
@@ -32,7 +33,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
             ours.as_ref().ok().copied(),
         );
         let row = row.with_param("nodes", node_count).with_param("keys", 10).with_param("wire", "V0");
-        let row = row.with_peer(versions::chitchat(), theirs.as_ref().ok().copied(), 0.0);
+        let row = row.with_peer(versions::chitchat_label(), theirs.as_ref().ok().copied(), 0.0);
         rows.push(match ours.and(theirs) {
             Ok(_) => row,
             Err(error) => row.with_note(error),
@@ -79,7 +80,7 @@ pub(crate) fn run_idle_exchanges(implementation: &str, node_count: usize, exchan
         "chitchat" => {
             let pair = ChitchatPair::new(ProtocolVersion::V0);
             for side in 0..2 {
-                pair.preload(side, node_count, 10, |owner, _| data::write_rounds(owner));
+                pair.preload(side, node_count, 10, |owner, _| data::key_rewrite_count(owner));
             }
             for _ in 0..exchanges {
                 pair.run_exchange();

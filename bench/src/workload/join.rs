@@ -29,14 +29,14 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in bench.full_or_quick(vec![128, 1_000], vec![8]) {
         bench.report_progress(&format!("join, {node_count} nodes"));
-        let setup = ClusterSetup { is_warm: false, ..ClusterSetup::warm_start(node_count, 1) };
+        let setup = ClusterSetup { starts_with_full_membership: false, ..ClusterSetup::warm_start(node_count, 1) };
         let ours = measure_join::<TidingsCluster>(&setup);
         let mut peer_results = Vec::new();
         if node_count < 500 || bench.includes_slow {
-            peer_results.push((versions::chitchat(), measure_join::<ChitchatCluster>(&setup)));
+            peer_results.push((versions::chitchat_label(), measure_join::<ChitchatCluster>(&setup)));
         }
         bench.report_progress(&format!("join, {node_count} nodes, foca"));
-        peer_results.push((versions::foca(), measure_join::<FocaCluster>(&setup)));
+        peer_results.push((versions::foca_label(), measure_join::<FocaCluster>(&setup)));
         for (peer, theirs) in peer_results {
             let row = |measure, unit, metric: fn(&JoinCost) -> f64, goal| {
                 let row = Row::new(measure, unit, BetterDirection::Less, ours.as_ref().map(metric))
@@ -69,6 +69,6 @@ fn measure_join<C: Cluster>(setup: &ClusterSetup) -> Option<JoinCost> {
         }
         cluster.run_for(POLL_INTERVAL);
     }
-    let bytes_per_node = cluster.traffic().bytes as f64 / setup.node_count as f64;
+    let bytes_per_node = cluster.traffic().payload_bytes as f64 / setup.node_count as f64;
     Some(JoinCost { rounds: (cluster.now() - started_at).as_secs_f64(), bytes_per_node })
 }

@@ -17,15 +17,16 @@ use crate::workload::{BenchContext, Workload};
 /// Finds the largest number of known members, up to a limit, with which two nodes can still complete an
 /// exchange.
 ///
-/// chitchat's digest has an entry for each node and must fit a datagram of 65,507 bytes. With one node more,
-/// a node sends nothing, and fails when it has to respond. foca's packets do not grow with the cluster. It
-/// only has to gossip once with that many members, which is less work than comparing their state.
+/// chitchat's digest has an entry for each node and must fit a datagram of 65,507 bytes. Once the digest is
+/// larger, a chitchat node sends nothing, and fails when it has to respond. foca's packets do not grow with
+/// the cluster. foca passes if it gossips once while it knows that many members, which is less work than
+/// comparing their state.
 pub(crate) const WORKLOAD: Workload = Workload { name: "largest", run };
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let max_nodes = bench.full_or_quick(50_000, 2_000);
     bench.report_progress(&format!("largest, up to {max_nodes} nodes"));
-    let ours = tidings_working_size(max_nodes);
+    let ours = node_count_if_tidings_can_exchange(max_nodes);
     let mut rows = Vec::new();
     for protocol_version in [ProtocolVersion::V0, ProtocolVersion::V1] {
         let theirs = without_panic_output(|| {
@@ -33,17 +34,17 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         });
         let row = Row::new("largest", "nodes", BetterDirection::More, ours.map(|ours| ours as f64));
         let row = row.with_param("tried", max_nodes).with_param("wire", format!("{protocol_version:?}"));
-        rows.push(row.with_peer(versions::chitchat(), Some(theirs as f64), 0.0));
+        rows.push(row.with_peer(versions::chitchat_label(), Some(theirs as f64), 0.0));
     }
     let theirs = foca_can_gossip(max_nodes).then_some(max_nodes as f64);
     let row = Row::new("largest", "nodes", BetterDirection::More, ours.map(|ours| ours as f64))
         .with_param("tried", max_nodes);
-    rows.push(row.with_peer(versions::foca(), theirs, 0.0).not_comparable());
+    rows.push(row.with_peer(versions::foca_label(), theirs, 0.0).not_comparable());
     rows
 }
 
 /// Returns the largest size up to `max_nodes` for which `works_with` is true, by binary search. The predicate
-/// must be true for 1, and for every size below one for which it is true.
+/// must be true for 1. If it is true for a size, it must also be true for all smaller sizes.
 fn find_largest(max_nodes: usize, works_with: impl Fn(usize) -> bool) -> usize {
     if works_with(max_nodes) {
         return max_nodes;
@@ -61,7 +62,7 @@ fn find_largest(max_nodes: usize, works_with: impl Fn(usize) -> bool) -> usize {
     low
 }
 
-fn tidings_working_size(node_count: usize) -> Option<usize> {
+fn node_count_if_tidings_can_exchange(node_count: usize) -> Option<usize> {
     let cluster = PrebuiltCluster::new(node_count, 1);
     let mut pair =
         NodeGroup::new([(0, cluster.member_with_neighbour(0, 1)), (1, cluster.member_with_neighbour(1, 0))]);
@@ -72,7 +73,7 @@ fn tidings_working_size(node_count: usize) -> Option<usize> {
 fn chitchat_can_exchange(node_count: usize, protocol_version: ProtocolVersion) -> bool {
     let pair = ChitchatPair::new(protocol_version);
     for side in 0..2 {
-        pair.preload(side, node_count, 1, |owner, _| data::write_rounds(owner));
+        pair.preload(side, node_count, 1, |owner, _| data::key_rewrite_count(owner));
     }
     pair.can_exchange()
 }

@@ -15,17 +15,18 @@ use crate::workload::{BenchContext, Workload};
 /// Measures the bytes allocated per known member, for 500 members with ten keys of 32 bytes each, and with no
 /// keys. The allocator's own overhead is not counted.
 ///
-/// The Tidings node learns the members from messages and runs among them for half an hour, and everything
-/// that it holds afterwards is counted. For chitchat, the growth while it learns the members is counted. That
-/// leaves out the copy of all states that chitchat keeps for watchers of the live nodes, because no member is
-/// live here. foca gets all members in one call, and keeps an address of eight bytes and no state for each.
+/// The Tidings node learns the members from messages and gossips with them for half an hour. All memory that
+/// it holds afterwards is counted. For chitchat, the growth in memory while it learns the members is counted.
+/// That leaves out the copy of all states that chitchat keeps for watchers of the live nodes, because no
+/// member is live here. foca gets all members in one call. For each member it keeps an address of eight bytes
+/// and no state.
 ///
-/// Tidings misses the goals. A member without keys takes 150 bytes for its record (name, address, generation
-/// and an empty map) and 80 for its heartbeat and failure detection. It also has entries in the index by id
-/// and the list of live nodes, and the validation of its address. A key is shared by all members that have
-/// it, and a value by all that hold or watch it. With handles, reference counts, version and expiry, a value
-/// of 32 bytes takes 105. foca's twelve bytes are only an address and a number, without state, name or
-/// heartbeat.
+/// Tidings misses its target values. A member without keys takes 150 bytes for its record (name, address,
+/// generation and an empty map) and 80 for its heartbeat and failure detection. It also has entries in the
+/// index by id, in the list of live nodes and in the address validation state. Each key string is shared by
+/// all members that have the key, and each value by all that hold or watch it. With handles, reference
+/// counts, version and expiry, a value of 32 bytes takes 105 bytes. foca's twelve bytes are only an address
+/// and a number, without state, name or heartbeat.
 pub(crate) const WORKLOAD: Workload = Workload { name: "memory", run };
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
@@ -43,12 +44,12 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         rows.push(row(
             keys_per_node,
             ours,
-            versions::chitchat(),
+            versions::chitchat_label(),
             chitchat_bytes_per_node(node_count, keys_per_node),
         ));
         if keys_per_node == 0 {
             rows.push(
-                row(keys_per_node, ours, versions::foca(), foca_bytes_per_node(node_count)).not_comparable(),
+                row(keys_per_node, ours, versions::foca_label(), foca_bytes_per_node(node_count)).not_comparable(),
             );
         }
     }

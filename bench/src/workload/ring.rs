@@ -22,7 +22,8 @@ use crate::workload::{BenchContext, Workload};
 /// platform and every later release finds the same owner.
 pub(crate) const WORKLOAD: Workload = Workload { name: "ring", run };
 
-/// The number of virtual nodes per node on the `hashring` ring, as in ketama.
+/// The number of virtual nodes per node on the `hashring` crate's ring. ketama, memcached's consistent
+/// hashing, uses the same number.
 const VIRTUAL_NODES: usize = 160;
 
 /// A node's number and name, as a type that `hrw-hash` accepts.
@@ -56,11 +57,11 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
     let ours = measure_ring(bench, node_count, |key| *tidings_ring.owners(key, 1)[0]);
     let peers = [
         (
-            versions::hrw_hash(),
+            versions::hrw_hash_label(),
             measure_ring(bench, node_count, |key| hrw_nodes.sorted(&key).next().map_or(0, |node| node.0)),
         ),
         (
-            versions::hashring(),
+            versions::hashring_label(),
             measure_ring(bench, node_count, |key| hash_ring.get(&key).map_or(0, |(number, _)| *number)),
         ),
     ];

@@ -44,14 +44,14 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         for loss_per_mille in bench.full_or_quick(vec![0, 100, 250], vec![0]) {
             cases.push(ClusterSetup {
                 loss_per_mille,
-                counts_copies: true,
+                counts_update_copies: true,
                 ..ClusterSetup::warm_start(node_count, 1)
             });
         }
     }
     let mut jobs: Vec<Job<'_, SpreadResults>> = Vec::new();
     for setup in &cases {
-        for implementation in [Implementation::Chitchat, Implementation::Ours, Implementation::Foca] {
+        for implementation in [Implementation::Chitchat, Implementation::Tidings, Implementation::Foca] {
             jobs.push(Box::new(move || implementation.measure(bench, setup)));
         }
     }
@@ -59,8 +59,8 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (setup, case_results) in cases.iter().zip(results.chunks(3)).rev() {
         let [chitchat, ours, foca] = case_results else { continue };
-        rows.extend(comparison_rows(setup, ours, chitchat, versions::chitchat(), true));
-        rows.extend(comparison_rows(setup, ours, foca, versions::foca(), false));
+        rows.extend(comparison_rows(setup, ours, chitchat, versions::chitchat_label(), true));
+        rows.extend(comparison_rows(setup, ours, foca, versions::foca_label(), false));
     }
     rows
 }
@@ -68,7 +68,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 /// The library whose cluster is measured.
 #[derive(Debug, Clone, Copy)]
 enum Implementation {
-    Ours,
+    Tidings,
     Chitchat,
     Foca,
 }
@@ -77,8 +77,8 @@ impl Implementation {
     fn measure(self, bench: &BenchContext<'_>, setup: &ClusterSetup) -> SpreadResults {
         let is_large = setup.node_count > 500;
         let runs = match (self, is_large) {
-            (Self::Ours, false) => 100,
-            (Self::Ours, true) => 30,
+            (Self::Tidings, false) => 100,
+            (Self::Tidings, true) => 30,
             (Self::Foca, false) if setup.loss_per_mille < 250 => 50,
             // With loss, most foca runs miss a node, and each of those lasts the full 30 seconds.
             (Self::Foca, _) => 12,
@@ -95,15 +95,15 @@ impl Implementation {
             ));
         }
         match self {
-            Self::Ours => measure_spread::<TidingsCluster>(setup, runs),
+            Self::Tidings => measure_spread::<TidingsCluster>(setup, runs),
             Self::Chitchat => measure_spread::<ChitchatCluster>(setup, runs),
             Self::Foca => measure_spread::<FocaCluster>(setup, runs),
         }
     }
 }
 
-/// The measurements of all runs of one case. A run adds no time for a share of the nodes that the write never
-/// reached.
+/// The measurements of all runs of one case. If a run's write never reached half, 99 % or all of the nodes,
+/// the corresponding list of times has no entry for that run.
 #[derive(Default)]
 struct SpreadResults {
     seconds_to_half: Vec<f64>,
@@ -112,11 +112,11 @@ struct SpreadResults {
     copies_per_node: Vec<f64>,
     bytes_per_node: Vec<f64>,
     incomplete_runs: u32,
-    runs: u32,
+    run_count: u32,
 }
 
 fn measure_spread<C: Cluster>(setup: &ClusterSetup, runs: u32) -> SpreadResults {
-    let mut results = SpreadResults { runs, ..SpreadResults::default() };
+    let mut results = SpreadResults { run_count: runs, ..SpreadResults::default() };
     if runs == 0 {
         return results;
     }
@@ -153,7 +153,7 @@ fn measure_one_update(
         }
         let elapsed = cluster.now() - written_at;
         if elapsed >= TRAFFIC_WINDOW {
-            window_bytes.get_or_insert(cluster.traffic().bytes - traffic_before.bytes);
+            window_bytes.get_or_insert(cluster.traffic().payload_bytes - traffic_before.payload_bytes);
         }
         if elapsed >= SPREAD_TIMEOUT
             || (elapsed >= TRAFFIC_WINDOW && arrival_seconds.len() >= setup.node_count)
@@ -192,8 +192,8 @@ fn comparison_rows(
             metric(theirs),
             resolution,
         );
-        let row = row.with_param("our runs", ours.runs).with_param("their runs", theirs.runs).with_goal(goal);
-        match (is_comparable, theirs.runs) {
+        let row = row.with_param("our runs", ours.run_count).with_param("their runs", theirs.run_count).with_goal(goal);
+        match (is_comparable, theirs.run_count) {
             (true, 0) => row.with_note(SLOW_ONLY_NOTE),
             (true, _) => row,
             (false, _) => row.not_comparable(),
@@ -229,7 +229,7 @@ impl SpreadResults {
     /// Returns the percentage of runs in which the write did not reach every node, or `None` if there were no
     /// runs.
     fn incomplete_percent(&self) -> Option<f64> {
-        (self.runs > 0).then(|| 100.0 * f64::from(self.incomplete_runs) / f64::from(self.runs))
+        (self.run_count > 0).then(|| 100.0 * f64::from(self.incomplete_runs) / f64::from(self.run_count))
     }
 }
 

@@ -28,10 +28,10 @@ const DAEMON_LAYERS: &[&str] = &[
 ];
 
 /// The path of a module within its crate.
-type Module = Vec<String>;
+type ModulePath = Vec<String>;
 
 /// The modules that each module of a crate imports.
-struct ImportGraph(BTreeMap<Module, BTreeSet<Module>>);
+struct ImportGraph(BTreeMap<ModulePath, BTreeSet<ModulePath>>);
 
 impl ImportGraph {
     fn from_crate(crate_name: &str) -> Self {
@@ -50,7 +50,7 @@ impl ImportGraph {
 
     /// Returns a description of each import that points to a higher layer.
     fn upward_imports(&self, layers: &[&str]) -> Vec<String> {
-        let layer_index = |module: &Module| {
+        let layer_index = |module: &ModulePath| {
             let layer = layers.iter().position(|layer| layer.split(' ').any(|name| name == module[0]));
             layer.unwrap_or_else(|| panic!("add `{}` to a layer, here and in ARCHITECTURE.md", module[0]))
         };
@@ -63,7 +63,7 @@ impl ImportGraph {
         upward
     }
 
-    fn reachable_from<'a>(&'a self, start: &'a Module) -> BTreeSet<&'a Module> {
+    fn reachable_from<'a>(&'a self, start: &'a ModulePath) -> BTreeSet<&'a ModulePath> {
         let mut reached = BTreeSet::new();
         let mut pending = vec![start];
         while let Some(module) = pending.pop() {
@@ -91,7 +91,7 @@ fn crates_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<Module, PathBuf>) {
+fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<ModulePath, PathBuf>) {
     for entry in fs::read_dir(folder).expect("the folder can be read") {
         let path = entry.expect("the folder can be read").path();
         let name = path.file_stem().and_then(|name| name.to_str()).expect("a name in UTF-8");
@@ -104,8 +104,9 @@ fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<Module, P
     }
 }
 
-/// Returns the module that `path` leads into when it is used in `module`, or `None` if it leaves the crate.
-fn resolve_import(module: &Module, path: &[String], files: &BTreeMap<Module, PathBuf>) -> Option<Module> {
+/// Returns the module that `path` refers to when `path` appears in `module`, or `None` if `path` points
+/// outside the crate.
+fn resolve_import(module: &ModulePath, path: &[String], files: &BTreeMap<ModulePath, PathBuf>) -> Option<ModulePath> {
     let super_count = path.iter().take_while(|segment| *segment == "super").count();
     let (base, rest) = match path[0].as_str() {
         "crate" => (&module[..0], &path[1..]),
@@ -120,7 +121,8 @@ fn resolve_import(module: &Module, path: &[String], files: &BTreeMap<Module, Pat
 #[derive(Default)]
 struct PathCollector {
     paths: Vec<Vec<String>>,
-    /// The segments before the part of a `use` tree that is being visited.
+    /// The path segments leading up to the part of the `use` tree that is being visited, such as `a::b`
+    /// inside `use a::b::{c, d}`.
     prefix: Vec<String>,
 }
 
@@ -186,7 +188,7 @@ fn the_daemon_and_the_client_do_not_depend_on_each_other() {
 
 #[test]
 fn detects_upward_imports_and_cycles_across_modules() {
-    let module = |path: &str| path.split("::").map(str::to_owned).collect::<Module>();
+    let module = |path: &str| path.split("::").map(str::to_owned).collect::<ModulePath>();
     let imports = [("low::a", "high::b"), ("high::b", "low::a")];
     let graph = ImportGraph(imports.map(|(from, to)| (module(from), BTreeSet::from([module(to)]))).into());
     assert_eq!(graph.upward_imports(&["low", "high"]), ["low::a imports high::b"]);

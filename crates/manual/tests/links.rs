@@ -11,12 +11,12 @@ const CHECKED_FOLDERS: [&str; 3] = [".", "docs", "bench"];
 
 /// The links and anchors of a Markdown page.
 #[derive(Default)]
-struct Page {
+struct MarkdownPage {
     links: Vec<String>,
     anchors: BTreeSet<String>,
 }
 
-impl Page {
+impl MarkdownPage {
     fn parse(markdown: &str) -> Self {
         let mut page = Self::default();
         let mut heading = None::<String>;
@@ -62,7 +62,7 @@ fn is_broken(source: &Path, link: &str) -> bool {
     if fragment.is_empty() {
         return !target.exists();
     }
-    !target.is_file() || !Page::read(&target).anchors.contains(fragment)
+    !target.is_file() || !MarkdownPage::read(&target).anchors.contains(fragment)
 }
 
 fn repository_root() -> PathBuf {
@@ -79,7 +79,7 @@ fn all_relative_links_resolve() {
             if path.extension().is_none_or(|extension| extension != "md") {
                 continue;
             }
-            for link in Page::read(&path).links {
+            for link in MarkdownPage::read(&path).links {
                 link_count += 1;
                 if is_broken(&path, &link) {
                     broken_links.push(format!("{folder}/{}: {link}", path.file_name().unwrap().display()));

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the busy loop occupies a core once the agents are idle.
 const CPU_LOAD_DURATION: Duration = Duration::from_secs(60);
-/// The machine's CPU usage, in cores, below which the agents count as idle.
+/// The agents count as idle when the whole machine uses fewer CPU cores than this.
 const MAX_IDLE_CORES: f64 = 0.5;
 
 /// The running agent processes, which are killed on drop.

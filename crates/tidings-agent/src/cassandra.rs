@@ -46,7 +46,7 @@ pub(crate) fn run(command: &CassandraCommand) -> Result<(), CliError> {
 /// Connects an observer to the Cassandra cluster, and warns on stderr about seeds that do not resolve.
 async fn connect(config: &CassandraConfig) -> Result<ObserverDriver, CliError> {
     let driver = ObserverDriver::connect(config).await?;
-    for error in driver.lookup_errors() {
+    for error in driver.seed_lookup_errors() {
         // With stderr closed there is nobody to warn.
         let _ = writeln!(io::stderr(), "warning: {}", escape_for_terminal(error));
     }

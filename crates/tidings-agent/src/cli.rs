@@ -11,7 +11,7 @@ use tidings_cli::client::ClientArgs;
 use tidings_cli::commands::{KeyLifetimeArgs, WriteArgs};
 use tidings_cli::keyring::KeyringCommand;
 use tidings_cli::output::OutputArgs;
-use tidings_cli::services::{ServiceCommand, ServicesArgs, parse_label};
+use tidings_cli::services::{ServiceCommand, ServicesArgs, parse_service_label};
 use tidings_cli::timeline::TimelineArgs;
 use tidings_cli::topics::{PublishArgs, QueryArgs, SubscribeArgs};
 use tidings_cli::trace::TraceArgs;
@@ -28,7 +28,7 @@ use crate::sim::SimCommand;
 
 #[cfg(not(all(feature = "cassandra", feature = "sim")))]
 pub(crate) mod disabled;
-pub(crate) mod serf;
+pub(crate) mod serf_hints;
 
 /// Gossip for clusters: membership, failure detection, shared keys and services.
 #[derive(Debug, Parser)]
@@ -183,7 +183,7 @@ pub(crate) enum Command {
     /// Print the address of a live instance of a service
     Pick {
         /// The service
-        #[arg(value_parser = parse_label)]
+        #[arg(value_parser = parse_service_label)]
         service: String,
         /// How to choose; adaptive considers the load of each instance
         #[arg(long, default_value = "adaptive", ignore_case = true, value_parser = balancing_strategy_parser())]
@@ -209,7 +209,7 @@ pub(crate) enum Command {
         #[arg(short = 'n', long = "owners", value_name = "NUMBER", default_value = "3", value_parser = value_parser!(u16).range(1..))]
         owners: u16,
         /// Assign live instances of this service instead of live nodes
-        #[arg(long, value_name = "NAME", value_parser = parse_label)]
+        #[arg(long, value_name = "NAME", value_parser = parse_service_label)]
         service: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,

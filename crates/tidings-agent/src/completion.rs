@@ -13,7 +13,7 @@ use clap::{Arg, Args as _, Command, FromArgMatches as _};
 use clap_complete::Shell;
 use serde::Deserialize;
 use tidings_api::body::NodeStateBody;
-use tidings_cli::client::{Client, ClientArgs, RequestError, percent_encode};
+use tidings_cli::client::{AgentClient, ClientArgs, RequestError, percent_encode};
 
 use crate::help;
 
@@ -178,19 +178,19 @@ impl PartialCommandLine {
 /// The kind of name to complete at the cursor, and the arguments needed to fetch the candidates.
 #[derive(Debug)]
 struct CompletionContext {
-    candidate_kind: CandidateKind,
+    completion_kind: CompletionKind,
     /// The values of the arguments before the cursor, keyed by clap's argument ID.
     argument_values: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CandidateKind {
+enum CompletionKind {
     Nodes,
-    Keys,
+    KeysOfOneOwner,
     /// The keys of all nodes, rather than those of one owner.
     AllKeys,
-    /// Both node names and keys, because the first argument of `get` is a key when alone and a node
-    /// otherwise.
+    /// Both node names and keys. The first argument of `tidings get` is a key if it is the only argument, and
+    /// a node name if a second one follows.
     NodesOrKeys,
     Services,
 }
@@ -246,56 +246,56 @@ impl CompletionContext {
         }
         let arg = pending_option.or_else(|| command.get_positionals().nth(positional_index))?;
         let candidate_kind = match (top_level_command, arg.get_id().as_str()) {
-            ("get", "owner") => CandidateKind::NodesOrKeys,
+            ("get", "owner") => CompletionKind::NodesOrKeys,
             ("why" | "views" | "state" | "remove", "node") | ("set" | "delete", "owner") => {
-                CandidateKind::Nodes
+                CompletionKind::Nodes
             }
-            ("get" | "set" | "delete" | "trace", "key") => CandidateKind::Keys,
-            ("watch", "prefix") => CandidateKind::AllKeys,
+            ("get" | "set" | "delete" | "trace", "key") => CompletionKind::KeysOfOneOwner,
+            ("watch", "prefix") => CompletionKind::AllKeys,
             ("pick" | "route" | "wait", "service") | ("service" | "services", "name") => {
-                CandidateKind::Services
+                CompletionKind::Services
             }
             _ => return None,
         };
-        Some(Self { candidate_kind, argument_values })
+        Some(Self { completion_kind: candidate_kind, argument_values })
     }
 
-    /// Fetches the sorted candidates from the agent that the command line addresses. Returns `None` if the
-    /// request fails.
+    /// Fetches the sorted completion candidates from the agent that the typed command line would connect to.
+    /// Returns `None` if the request fails.
     fn fetch_candidates(&self) -> Option<Vec<String>> {
         let client = self.build_client()?;
         let fetch_names = |path: &str| -> Option<Vec<String>> {
             let items: Vec<NamedItem> = serde_json::from_str(&client.get(path).ok()?).ok()?;
             Some(items.into_iter().map(|item| item.name).collect())
         };
-        let mut names = match self.candidate_kind {
-            CandidateKind::Nodes => fetch_names("/v1/members")?,
-            CandidateKind::Keys | CandidateKind::AllKeys => self.fetch_keys(&client).ok()?,
-            CandidateKind::NodesOrKeys => {
+        let mut names = match self.completion_kind {
+            CompletionKind::Nodes => fetch_names("/v1/members")?,
+            CompletionKind::KeysOfOneOwner | CompletionKind::AllKeys => self.fetch_keys(&client).ok()?,
+            CompletionKind::NodesOrKeys => {
                 [self.fetch_keys(&client).ok()?, fetch_names("/v1/members")?].concat()
             }
-            CandidateKind::Services => fetch_names("/v1/services")?,
+            CompletionKind::Services => fetch_names("/v1/services")?,
         };
         names.sort_unstable();
         names.dedup();
         Some(names)
     }
 
-    fn fetch_keys(&self, client: &Client) -> Result<Vec<String>, RequestError> {
+    fn fetch_keys(&self, client: &AgentClient) -> Result<Vec<String>, RequestError> {
         let owner = self.argument_values.get("owner").map_or("@self", String::as_str);
         let fetch_owner_keys = |owner: &str| client.get(&format!("/v1/kv?owner={}", percent_encode(owner)));
-        let body = match self.candidate_kind {
-            CandidateKind::AllKeys => client.get("/v1/kv")?,
-            CandidateKind::Nodes
-            | CandidateKind::Keys
-            | CandidateKind::NodesOrKeys
-            | CandidateKind::Services => client.request_resolving_short_name(owner, fetch_owner_keys)?.1,
+        let body = match self.completion_kind {
+            CompletionKind::AllKeys => client.get("/v1/kv")?,
+            CompletionKind::Nodes
+            | CompletionKind::KeysOfOneOwner
+            | CompletionKind::NodesOrKeys
+            | CompletionKind::Services => client.request_resolving_short_name(owner, fetch_owner_keys)?.1,
         };
         let nodes: Vec<NodeStateBody> = serde_json::from_str(&body).unwrap_or_default();
         Ok(nodes.into_iter().flat_map(|node| node.entries).map(|entry| entry.key).collect())
     }
 
-    fn build_client(&self) -> Option<Client> {
+    fn build_client(&self) -> Option<AgentClient> {
         let mut args = vec!["tidings".to_owned()];
         for id in ["api", "api_token_file", "api_ca"] {
             if let Some(value) = self.argument_values.get(id) {
@@ -303,7 +303,7 @@ impl CompletionContext {
             }
         }
         let matches = ClientArgs::augment_args(Command::new("tidings")).try_get_matches_from(args).ok()?;
-        Client::new(&ClientArgs::from_arg_matches(&matches).ok()?, AGENT_REQUEST_TIMEOUT).ok()
+        AgentClient::new(&ClientArgs::from_arg_matches(&matches).ok()?, AGENT_REQUEST_TIMEOUT).ok()
     }
 }
 
@@ -311,32 +311,32 @@ impl CompletionContext {
 mod tests {
     use super::*;
 
-    fn candidate_kind(line: &str) -> Option<CandidateKind> {
+    fn completion_kind_at_end(line: &str) -> Option<CompletionKind> {
         CompletionContext::from_command_line(&help::build_command(), &PartialCommandLine::parse(line))
-            .map(|context| context.candidate_kind)
+            .map(|context| context.completion_kind)
     }
 
     #[test]
-    fn candidate_kind_depends_on_the_cursor_position() {
+    fn completion_kind_depends_on_the_cursor_position() {
         for (line, expected) in [
-            ("tidings why ", Some(CandidateKind::Nodes)),
+            ("tidings why ", Some(CompletionKind::Nodes)),
             ("tidings why api-1 ", None),
             ("tidings why -", None),
-            ("tidings get ", Some(CandidateKind::NodesOrKeys)),
-            ("tidings get --api 10.0.0.7 api-1 co", Some(CandidateKind::Keys)),
-            ("tidings set -o json --owner ", Some(CandidateKind::Nodes)),
+            ("tidings get ", Some(CompletionKind::NodesOrKeys)),
+            ("tidings get --api 10.0.0.7 api-1 co", Some(CompletionKind::KeysOfOneOwner)),
+            ("tidings set -o json --owner ", Some(CompletionKind::Nodes)),
             ("tidings set color ", None),
-            ("tidings service drain ", Some(CandidateKind::Services)),
-            ("tidings service maintenance ", Some(CandidateKind::Services)),
+            ("tidings service drain ", Some(CompletionKind::Services)),
+            ("tidings service maintenance ", Some(CompletionKind::Services)),
             ("tidings service maintenance web ", None),
-            ("tidings pick --by random ", Some(CandidateKind::Services)),
+            ("tidings pick --by random ", Some(CompletionKind::Services)),
             ("tidings route ", None),
             ("tidings keyring use ", None),
-            ("tidings watch ", Some(CandidateKind::AllKeys)),
+            ("tidings watch ", Some(CompletionKind::AllKeys)),
             ("tidings ", None),
             ("", None),
         ] {
-            assert_eq!(candidate_kind(line), expected, "{line}");
+            assert_eq!(completion_kind_at_end(line), expected, "{line}");
         }
     }
 

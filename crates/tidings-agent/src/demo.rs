@@ -201,13 +201,13 @@ impl Walkthrough {
             "All of it took {:.1} s, {} datagrams{} and {} bytes.\n\
              To start a node of your own: `tidings agent --name api-1`.",
             started_at.elapsed().as_secs_f64(),
-            traffic.datagrams,
+            traffic.sent_datagrams,
             if traffic.lost_datagrams == 0 {
                 String::new()
             } else {
                 format!(" ({} lost)", traffic.lost_datagrams)
             },
-            traffic.bytes,
+            traffic.sent_bytes,
         ))
     }
 
@@ -312,7 +312,7 @@ impl Walkthrough {
         let address = self.cluster.service_address(&victim);
         let has_service_address =
             |node: &NodeState| has_key_value(node, cluster::SERVICE_ADDRESS_KEY, &address);
-        if !self.cluster.holds_on_all_nodes(&victim, has_service_address).await {
+        if !self.cluster.all_replicas_satisfy(&victim, has_service_address).await {
             let failure = format!("{} of {victim} is not readable everywhere", cluster::SERVICE_ADDRESS_KEY);
             return Err(self.timeout_error(&failure));
         }
@@ -358,7 +358,7 @@ impl Walkthrough {
                     node.member.standing == MemberState::Live && node.member.generation == new_generation;
                 is_live && has_key_value(node, GREETING_KEY, "back")
             };
-            cluster.holds_on_all_nodes(&name, is_back).await
+            cluster.all_replicas_satisfy(&name, is_back).await
         })
         .await?;
         let others_find = format_all_others(other_count, "finds", "find");
@@ -409,7 +409,7 @@ impl Walkthrough {
         let build_note = if cfg!(debug_assertions) { " (debug build)" } else { "" };
         let description = format!(
             "a node and round: {:.0} bytes, {:.0} µs{build_note}",
-            per_node_and_round(measurement.sent.bytes as f64),
+            per_node_and_round(measurement.sent_traffic.sent_bytes as f64),
             per_node_and_round(cpu_time.as_secs_f64() * 1e6)
         );
         self.printer.print_step(
@@ -541,8 +541,8 @@ fn format_all_others(count: usize, singular_verb: &str, plural_verb: &str) -> St
     }
 }
 
-/// The upper limit on the walkthrough's duration, whatever `--seconds` says. A new user is unlikely to watch
-/// for longer.
+/// The upper limit on the duration of the demo's scripted walkthrough, whatever `--seconds` says. A new user
+/// is unlikely to watch for longer.
 const MAX_WALKTHROUGH_DURATION: Duration = Duration::from_secs(30);
 
 /// How long the walkthrough pauses after the crash, so that the user can see the unreachable node in the
@@ -553,8 +553,8 @@ const PAUSE_AFTER_CRASH: Duration = Duration::from_secs(1);
 /// little.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of rounds to wait before measuring the idle cluster. With a hundred nodes, gossip exchanges
-/// show the effects of a change for about this long.
+/// The number of gossip rounds to wait before measuring the idle cluster. With a hundred nodes, the traffic
+/// stays above its idle level for about this long after a change.
 const SETTLING_ROUNDS: u32 = 20;
 
 /// The number of gossip rounds over which the idle cluster is measured.
@@ -562,7 +562,8 @@ const IDLE_MEASUREMENT_ROUNDS: u32 = 10;
 
 /// The time between two background writes in interactive mode.
 const BACKGROUND_WRITE_INTERVAL: Duration = Duration::from_secs(2);
-/// The key that the background writes change.
+/// The key that a node writes periodically in interactive mode, so that the web page always has traffic to
+/// show.
 const BACKGROUND_WRITE_KEY: &str = "visits";
 
 /// The message shown on the web page and in the terminal when interactive mode begins.

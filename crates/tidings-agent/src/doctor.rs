@@ -18,7 +18,7 @@ use tidings_daemon::config::{AgentFlags, ResolvedConfig};
 use tidings_daemon::loopback::GossipAddressSettings;
 use tidings_daemon::{agent, limits, runtime};
 
-use host_checks::HostChecks;
+use host_checks::HostCheckResults;
 
 mod host_checks;
 mod key_file;
@@ -45,7 +45,8 @@ struct DoctorReport {
     listen: SocketAddr,
     /// The address at which other nodes reach this node.
     gossip: SocketAddr,
-    /// The explanation of why the node gossips on loopback only, or `None` if that is not the case.
+    /// The message that explains why the node gossips only on loopback. `None` if the node is not limited to
+    /// loopback.
     #[serde(skip_serializing_if = "Option::is_none")]
     loopback: Option<LoopbackNotice>,
     /// The size of the largest datagram that the node sends, in bytes.
@@ -91,7 +92,7 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
     let builder = agent::node_builder(config)?;
     let runtime = runtime::build_runtime(1)?;
     let (diagnosis, host_checks) =
-        runtime.block_on(async { tokio::join!(builder.diagnose(), HostChecks::run(config)) });
+        runtime.block_on(async { tokio::join!(builder.diagnose(), HostCheckResults::run(config)) });
     // A DNS lookup may still be blocking a thread, and must not delay the exit.
     runtime.shutdown_background();
     let diagnosis = diagnosis.map_err(|error| agent::node_error_to_cli_error(&error))?;
@@ -99,7 +100,7 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
     host_checks.add_findings(config, &diagnosis, &mut findings);
     let status = host_checks.running_agent_status(&diagnosis);
     let loopback = loopback_notice(&resolved, &diagnosis, status);
-    findings.notes.extend(seed_checks::no_peers_note(&diagnosis, status, loopback.is_some()));
+    findings.notes.extend(seed_checks::note_if_no_peers_found(&diagnosis, status, loopback.is_some()));
     seed_checks::add_seed_findings(config, &diagnosis, &mut findings);
     let report = DoctorReport {
         // The running agent may have other flags than this command.
@@ -121,9 +122,10 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
     Err(CliError::new(ExitKind::Failed, message, "see the end of each line above"))
 }
 
-/// Returns the notice that the node gossips on loopback only, or `None` if no notice applies.
+/// Returns the message that explains why the node gossips only on loopback, or `None` if no such message
+/// applies.
 ///
-/// If the agent is running, the notice comes from its `status`. Otherwise it is predicted from the
+/// If the agent is running, the message comes from its `status`. Otherwise it is predicted from the
 /// configuration.
 fn loopback_notice(
     resolved: &ResolvedConfig,

@@ -140,8 +140,9 @@ fn format_command_groups(root_command: &Command) -> String {
     text
 }
 
-/// Runs `tidings completions`. Prints the completion script for `shell`, or, when the script calls back with
-/// `words`, the candidates that complete them.
+/// Runs `tidings completions`. Without `words`, it prints the completion script for `shell`. The script
+/// itself calls this command with the `words` typed so far, and the command then prints the completion
+/// candidates.
 pub(crate) fn print_completions(shell: Shell, words: &[String]) -> Result<(), CliError> {
     if !words.is_empty() {
         let names = completion::completion_candidates(shell, words);

@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         Err(error) => {
             let args: Vec<_> =
                 std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
-            return cli::serf::translate_error(&error, &args).unwrap_or_else(|| error.exit()).report();
+            return cli::serf_hints::translate_error(&error, &args).unwrap_or_else(|| error.exit()).report();
         }
     };
     let result = match parsed.command {

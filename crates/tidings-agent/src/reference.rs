@@ -17,8 +17,8 @@ use crate::cli::Cli;
 /// of the page.
 const COMMAND_LIST_HEADING: &str = "## All commands\n";
 
-/// Returns the IDs of the options that nearly every command shares, taken from `members`. The page describes
-/// these options once instead of under each command.
+/// Returns the IDs of the options that nearly every command shares, taken from the `tidings members` command.
+/// `docs/command-line.md` describes these options once instead of under each command.
 fn common_option_ids(root_command: &Command) -> BTreeSet<String> {
     let members = root_command.find_subcommand("members").expect("the `members` command exists");
     members.get_arguments().map(|arg| arg.get_id().to_string()).filter(|id| id != "all").collect()
@@ -101,7 +101,8 @@ fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// To regenerate the list, run `UPDATE_DOCS=1 cargo test -p tidings-agent reference`.
+/// Checks that the command list in `docs/command-line.md` matches clap's definitions. To regenerate the list,
+/// run `UPDATE_DOCS=1 cargo test -p tidings-agent reference`.
 #[test]
 fn documented_command_list_is_up_to_date() {
     let mut command = Cli::command();

@@ -57,7 +57,7 @@ fn format_trace_hash(trace_hash: u64) -> String {
     format!("{trace_hash:016x}")
 }
 
-/// Converts a violation of one of the protocol's promises to JSON.
+/// Converts a violation of one of the protocol's promises (invariants) to JSON.
 fn violation_json(violation: &Violation) -> Value {
     json!({
         "promise": violation.promise.to_string(),
@@ -67,8 +67,8 @@ fn violation_json(violation: &Violation) -> Value {
     })
 }
 
-/// Formats a violation of one of the protocol's promises as one line: the promise, the time, the node and the
-/// details.
+/// Formats a violation of one of the protocol's promises (invariants) as one line: the promise, the time, the
+/// node and the details.
 fn format_violation(violation: &Violation) -> String {
     let node_suffix =
         violation.place.map_or_else(String::new, |node_index| format!(", node {}", node_index.0));

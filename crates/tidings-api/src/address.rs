@@ -21,9 +21,11 @@ pub struct ApiAddress {
 }
 
 impl ApiAddress {
-    /// Parses a string or a list that contains a TCP address, a Unix socket, or one of each.
+    /// Parses the `api` setting: a string or a list that contains a TCP address, a Unix socket, or one of
+    /// each.
     ///
-    /// The scheme `https://` is accepted only if `has_certificate` is true. Returns `None` for invalid input.
+    /// The scheme `https://` is accepted only if `has_certificate` is true, meaning that a TLS certificate is
+    /// configured. Returns `None` for invalid input.
     pub fn parse(setting: &Value, has_certificate: bool) -> Option<Self> {
         let mut api_address = Self { address: None, unix_socket: None };
         for text in parse_list(setting)? {
@@ -53,7 +55,7 @@ impl ApiAddress {
     }
 
     /// Returns whether every listener of `other` is also a listener of `self`.
-    pub fn includes(&self, other: &Self) -> bool {
+    pub fn includes_listeners_of(&self, other: &Self) -> bool {
         (other.address.is_none() || self.address == other.address)
             && (other.unix_socket.is_none() || self.unix_socket == other.unix_socket)
     }
@@ -113,15 +115,15 @@ mod tests {
     }
 
     #[test]
-    fn accepts_an_address_a_socket_or_both() {
-        let both = json!(["127.0.0.1:1", "unix:/run/t.sock"]);
+    fn accepts_a_tcp_address_a_unix_socket_or_both() {
+        let tcp_and_unix = json!(["127.0.0.1:1", "unix:/run/t.sock"]);
         for (setting, expected) in [
             (json!("127.0.0.1:1"), json!("127.0.0.1:1")),
             (json!("http://127.0.0.1:1/"), json!("127.0.0.1:1")),
             (json!("unix:/run/t.sock"), json!("unix:/run/t.sock")),
             (json!("unix:///run/t.sock"), json!("unix:/run/t.sock")),
-            (json!("unix:/run/t.sock, 127.0.0.1:1"), both.clone()),
-            (both.clone(), both.clone()),
+            (json!("unix:/run/t.sock, 127.0.0.1:1"), tcp_and_unix.clone()),
+            (tcp_and_unix.clone(), tcp_and_unix.clone()),
         ] {
             assert_eq!(parse_to_json(&setting), Some(expected), "{setting}");
         }
@@ -145,14 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn includes_only_subsets_of_its_listeners() {
+    fn includes_another_address_only_if_it_has_all_its_listeners() {
         let parse_address = |text: &str| ApiAddress::parse(&json!(text), false).expect("a valid address");
-        let both = parse_address("127.0.0.1:1,unix:/a");
+        let tcp_and_unix = parse_address("127.0.0.1:1,unix:/a");
         for (other, is_included) in
             [("unix:/a", true), ("127.0.0.1:1", true), ("unix:/b", false), ("127.0.0.1:2,unix:/a", false)]
         {
-            assert_eq!(both.includes(&parse_address(other)), is_included, "{other}");
+            assert_eq!(tcp_and_unix.includes_listeners_of(&parse_address(other)), is_included, "{other}");
         }
-        assert!(!parse_address("unix:/a").includes(&both));
+        assert!(!parse_address("unix:/a").includes_listeners_of(&tcp_and_unix));
     }
 }

@@ -29,8 +29,8 @@ pub struct MemberBody {
     pub address: SocketAddr,
     /// The number of the node's current incarnation, which increases with each restart.
     pub generation: u64,
-    /// The node's latest heartbeat known to this agent. It counts the node's gossip rounds in this
-    /// incarnation.
+    /// The node's latest heartbeat that this agent knows. The heartbeat counts the node's gossip rounds since
+    /// the node last started.
     pub heartbeat: u64,
     pub state: MemberStateBody,
     /// The failure detector's suspicion level (phi accrual). The higher it is, the more likely the node has
@@ -43,11 +43,12 @@ pub struct MemberBody {
     /// Whether this member is the agent's own node.
     #[serde(rename = "self")]
     pub is_self: bool,
-    /// Whether the node is live and responds to other nodes. A live node with `false` here is suspected.
-    /// Agents of earlier releases omit this field.
+    /// Whether the node is live and responds to other nodes. If a live node has `false` here, it is suspected
+    /// of having failed. Agents of earlier releases omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answers: Option<bool>,
-    /// The time in milliseconds until the node is forgotten, unless it returns. Absent if the node is live.
+    /// The time in milliseconds until the node is forgotten (dropped from the member list), unless it returns
+    /// first. Absent if the node is live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forgotten_in_ms: Option<u64>,
     /// The Tidings release that the node runs. Absent for nodes of early releases.
@@ -56,8 +57,8 @@ pub struct MemberBody {
     /// The node's zone (failure domain), if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// When the node entered its current state, if this agent knows. This can be earlier than the oldest
-    /// entry in the node's history.
+    /// When the node entered its current membership state, if this agent knows. The time can precede the
+    /// oldest state change that the agent still keeps for the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
     /// The time in milliseconds since the last contact with the node, either directly or as reported by
@@ -71,12 +72,13 @@ pub struct MemberBody {
     /// that API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
-    /// The node's zero-based position on the ring of node IDs.
+    /// The node's zero-based position when the nodes are arranged in a ring by node ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<usize>,
 }
 
-/// A former member that was removed or was gone for too long. Only its death certificate is kept.
+/// A former member that an operator removed, or that was gone for too long. The agent keeps only a death
+/// certificate: a record that stops stale gossip from bringing the node back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ForgottenBody")]
 pub struct ForgottenMemberBody {
@@ -86,13 +88,14 @@ pub struct ForgottenMemberBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<u64>,
     pub state: MemberStateBody,
-    /// The time in milliseconds since the node was forgotten.
+    /// The time in milliseconds since the node was forgotten (dropped from the member list).
     pub forgotten_for_ms: u64,
     /// The remaining time in milliseconds for which the agent keeps the node's death certificate.
     pub remembered_for_ms: u64,
 }
 
-/// An entry of the member list: either a current member or a forgotten one.
+/// An entry of the member list: either a current member, or a former member whose state was dropped
+/// ("forgotten").
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(rename = "AnyMember")]
@@ -124,9 +127,9 @@ pub struct InstanceBody {
     pub zone: Option<String>,
     /// The instance's health: `passing`, `failing` or `maintenance`.
     pub health: String,
-    /// Whether a health check determines `health`. Without a check, an instance is `passing` unless it was
-    /// registered with another health. Absent if the instance's node does not report this, as in earlier
-    /// releases.
+    /// Whether a health check determines `health`. An instance without a health check is `passing`, unless
+    /// its registration set another status. Absent if the instance's node does not report this field, as in
+    /// earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<bool>,
     /// When this agent saw the instance change to its current health. Absent if the agent did not see the
@@ -135,8 +138,8 @@ pub struct InstanceBody {
     pub since: Option<String>,
     /// Whether the instance can serve requests now: it is passing, and its node is live.
     pub live: bool,
-    /// Whether the instance was last known to be passing, but its node is unreachable, is suspected, or can
-    /// no longer observe the instance. Absent if false.
+    /// Whether the instance's health is in doubt: it was last known to be passing, but its node is
+    /// unreachable, is suspected, or can no longer observe the instance. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubtful: bool,
     /// The reason why the instance is not live.
@@ -146,8 +149,8 @@ pub struct InstanceBody {
     /// often that it would wake every blocking query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<f64>,
-    /// The definition of the health check. Only the agent that registered the instance reports this field,
-    /// `every`, `timeout`, `remove_after` and `error`.
+    /// The definition of the health check. This field, `every`, `timeout`, `remove_after` and `error` are
+    /// present only on the agent that registered the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<String>,
     /// The interval between health checks.
@@ -162,7 +165,8 @@ pub struct InstanceBody {
     /// The reason why the last health check failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// A warning about a likely mistake in the registration, which was accepted nevertheless.
+    /// A warning about a likely mistake in the instance's registration. The agent accepted the registration
+    /// despite the warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -185,7 +189,7 @@ impl fmt::Display for InstanceName {
 /// A node or service instance to which rendezvous hashing assigns a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PlaceBody")]
-pub struct AssignedNodeBody {
+pub struct KeyAssigneeBody {
     /// The name of the node.
     pub name: String,
     /// The ID of the instance. Present only if the key was assigned among the instances of a service.
@@ -222,7 +226,7 @@ impl From<&Instance> for InstanceBody {
     }
 }
 
-impl From<&Instance> for AssignedNodeBody {
+impl From<&Instance> for KeyAssigneeBody {
     fn from(instance: &Instance) -> Self {
         let name = instance.node.to_string();
         let id = Some(instance.id.to_string());
@@ -237,8 +241,8 @@ pub struct RemovedNodeBody {
     pub name: String,
     /// The node's state before the removal: `unreachable`, `departed` or `forgotten`.
     pub was: MemberStateBody,
-    /// The time in milliseconds since the last contact with the node or, if it was already forgotten, since
-    /// it was forgotten.
+    /// The time in milliseconds since the last contact with the node. If the node was already forgotten
+    /// (dropped from the member list), this is the time since then.
     pub quiet_ms: u64,
     /// The number of the node's keys that were dropped with it.
     pub keys: usize,
@@ -317,7 +321,7 @@ pub struct WriteReceiptBody {
     pub generation: u64,
 }
 
-/// The state of one node: its keys, and the failure detector's evidence about it.
+/// The state of one node: its keys, and how strongly the failure detector suspects that the node has failed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "StateBody")]
 pub struct NodeStateBody {
@@ -327,17 +331,19 @@ pub struct NodeStateBody {
     pub state: Option<MemberStateBody>,
     pub generation: u64,
     pub max_version: u64,
-    /// The failure detector's evidence about the node. Null for the agent's own node and for departed nodes.
+    /// The failure detector's suspicion level for the node, with its components. Null for the agent's own
+    /// node and for departed nodes.
     pub suspected: Option<SuspicionBody>,
     pub entries: Vec<KeyEntryBody>,
 }
 
-/// The failure detector's evidence about a node: its suspicion level (phi), the two components of phi, and
-/// the threshold.
+/// How strongly the failure detector suspects a node: the suspicion level (phi), its two components (time
+/// without contact, and failed probes), and the threshold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "SuspectedBody")]
 pub struct SuspicionBody {
-    /// The suspicion level, which is the larger of `silence` and `attempts`.
+    /// The suspicion level. It is the larger of its two components: `silence` (time without contact) and
+    /// `attempts` (failed probes).
     pub phi: f64,
     /// The component of phi that results from the time since the last contact with the node.
     pub silence: f64,
@@ -400,9 +406,11 @@ pub struct StatusBody {
     pub received: TrafficBody,
     /// The number of rejected datagrams, by reason.
     pub dropped: BTreeMap<String, u64>,
-    /// The same problems as in `reasons`, except for the entry about unreachable nodes.
+    /// The node's current problems. The list equals the field `reasons`, but leaves out the entry about
+    /// unreachable nodes.
     pub warnings: Vec<String>,
-    /// Whether the node is healthy, that is, `reasons` is empty. Agents of earlier releases omit this field.
+    /// Whether the node is healthy, which means that its list of problems (`reasons`) is empty. Agents of
+    /// earlier releases omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ok: Option<bool>,
     /// All current problems: the warnings, and an entry about unreachable nodes if there are any. Agents of
@@ -412,18 +420,19 @@ pub struct StatusBody {
     /// Whether the node encrypts all outgoing messages and rejects unencrypted ones.
     #[serde(default)]
     pub encrypted: bool,
-    /// The live nodes with which this node communicates unencrypted, although it has encryption keys.
+    /// The live nodes with which this node communicates unencrypted, even though this node has encryption
+    /// keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unencrypted: Vec<String>,
     /// Informational messages for the operator. They do not affect `ok`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// The node's seeds, or its neighbours if those are configured. Agents of earlier releases omit this
-    /// field.
+    /// The node's seeds. If the node is restricted to a fixed list of gossip peers (neighbours), these are
+    /// listed instead. Agents of earlier releases omit this field.
     #[serde(default)]
     pub seeds: Vec<SeedBody>,
     /// The live nodes whose recent replies did not arrive at this node, although other nodes reach them. The
-    /// agent tracks this only while the status is requested at least every ten seconds.
+    /// agent tracks these nodes only while some client requests the status at least every ten seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unanswered: Vec<OneWayNodeBody>,
     /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not affect `ok`.
@@ -443,7 +452,7 @@ pub struct OneWayNodeBody {
     pub since: String,
 }
 
-/// A configured seed or neighbour, with the outcome of the attempts to contact it.
+/// A configured seed or neighbour (a fixed gossip peer), with the outcome of the attempts to contact it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeedBody {
     /// The seed's host name or IP address as configured, with its port.
@@ -480,12 +489,13 @@ impl SeedBody {
 pub struct KeyringBody {
     pub node: String,
     pub state: MemberStateBody,
-    /// The fingerprints of the node's keys, starting with the key that it encrypts with. Empty if the node
-    /// has no keys or runs an earlier release.
+    /// The fingerprints of the node's encryption keys, starting with the key that it encrypts with. Empty if
+    /// the node has no keys or runs an earlier release.
     pub keys: Vec<String>,
-    /// Whether the node has saved its current keys.
+    /// Whether the node has saved its current encryption keys to disk.
     pub saved: bool,
-    /// Whether the node tried to save its keys and failed. Nodes of earlier releases do not report this.
+    /// Whether the node tried to save its encryption keys and failed. Nodes of earlier releases do not report
+    /// this.
     #[serde(default)]
     pub save_failed: bool,
 }
@@ -655,8 +665,8 @@ impl StatusBody {
 
 /// Lists the problems that make a node unhealthy: its `warnings`, and one entry if any nodes are unreachable.
 ///
-/// `unreachable_names` may be empty although `unreachable` is not zero, because the status of an older agent
-/// has only the count.
+/// `unreachable_names` may be empty even if the count `unreachable` is not zero, because agents of earlier
+/// releases report only the count.
 pub fn unhealthy_reasons(
     warnings: &[String],
     unreachable: usize,
@@ -678,7 +688,8 @@ pub fn unhealthy_reasons(
     reasons
 }
 
-/// The number of unreachable nodes that a status reason lists by name before it truncates the list.
+/// The maximum number of unreachable nodes that the status names in its list of problems. Further nodes are
+/// only counted.
 const MAX_LISTED_UNREACHABLE_NODES: usize = 3;
 
 impl ValueBody {
@@ -803,8 +814,10 @@ impl From<&PhiBreakdown> for SuspicionBody {
 }
 
 impl SuspicionBody {
-    /// Returns whether the evidence is strong enough to show by default: phi is at least 1, or a probe has
-    /// failed. By chance alone, one node in ten is silent for long enough to reach a phi of 1.
+    /// Returns whether the suspicion is strong enough to show by default: phi is at least 1, or a probe has
+    /// failed.
+    ///
+    /// Lower values mean little: by chance alone, one healthy node in ten has a phi of 1 or more.
     pub fn is_notable(&self) -> bool {
         self.phi >= 1.0 || !self.accusers.is_empty()
     }
@@ -814,12 +827,14 @@ impl SuspicionBody {
 /// to change that.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LoopbackNotice {
-    /// Whether loopback was configured explicitly, for example for a cluster on one machine. False if
-    /// loopback is merely the default.
+    /// Whether the user explicitly chose the loopback address for gossip, for example for a cluster on one
+    /// machine. False if loopback is merely the default.
     pub chosen: bool,
-    /// The addresses of this machine that other machines may reach, the most likely one first.
+    /// The IP addresses at which other machines may be able to reach this machine, starting with the most
+    /// promising address.
     pub addresses: Vec<IpAddr>,
-    /// The flags that select the first of these addresses, quoted for a shell. Absent if no address is known.
+    /// The command-line flags that make the node gossip on the first entry of `addresses`, quoted for a
+    /// shell. Absent if no address is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flags: Option<String>,
     /// A sentence for the operator that states the cause and the fix.

@@ -52,8 +52,8 @@ pub fn load_identity(certificate_path: &Path, key_path: &Path) -> Result<TlsIden
         let key_path = key_path.display();
         if let rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) = error {
             let message = format!("the key {key_path} does not fit the certificate {certificate_path}");
-            let fix = "give the key that the certificate was made for; where a file has several certificates, the agent's own comes first";
-            return CliError::new(ExitKind::Failed, message, fix);
+            let suggested_fix = "give the key that the certificate was made for; where a file has several certificates, the agent's own comes first";
+            return CliError::new(ExitKind::Failed, message, suggested_fix);
         }
         let message = format!("the certificate {certificate_path} with the key {key_path} can't be used: {error}");
         CliError::new(ExitKind::Failed, message, "make a key of ECDSA or RSA, and a certificate for it")
@@ -69,8 +69,8 @@ pub fn load_identity(certificate_path: &Path, key_path: &Path) -> Result<TlsIden
 /// Reads all certificates in the PEM file at `path`. Fails if the file has none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
     let file_error = |message: String| {
-        let fix = "give a PEM file, which has a line -----BEGIN CERTIFICATE-----";
-        CliError::new(ExitKind::Failed, format!("the certificate file {} {message}", path.display()), fix)
+        let suggested_fix = "give a PEM file, which has a line -----BEGIN CERTIFICATE-----";
+        CliError::new(ExitKind::Failed, format!("the certificate file {} {message}", path.display()), suggested_fix)
     };
     let pem = fs::read(path).map_err(|error| file_error(format!("can't be read: {error}")))?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(strip_bom(&pem)).collect();
@@ -89,12 +89,12 @@ fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CliError> {
         file_error(format!("can't be read: {error}"), "name a file that the agent's user may read")
     })?;
     if pem.windows(ENCRYPTED_KEY_MARKER.len()).any(|window| window == ENCRYPTED_KEY_MARKER) {
-        let fix = "write it without a passphrase: openssl pkey -in FILE -out NEW-FILE";
-        return Err(file_error("is encrypted".to_owned(), fix));
+        let suggested_fix = "write it without a passphrase: openssl pkey -in FILE -out NEW-FILE";
+        return Err(file_error("is encrypted".to_owned(), suggested_fix));
     }
     PrivateKeyDer::from_pem_slice(strip_bom(&pem)).map_err(|error| {
-        let fix = "give a PEM file, which has a line -----BEGIN PRIVATE KEY-----";
-        file_error(format!("is not a private key: {error}"), fix)
+        let suggested_fix = "give a PEM file, which has a line -----BEGIN PRIVATE KEY-----";
+        file_error(format!("is not a private key: {error}"), suggested_fix)
     })
 }
 

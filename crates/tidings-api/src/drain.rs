@@ -1,6 +1,7 @@
 //! The JSON response to draining a service instance.
 //!
-//! A drain takes the instance out of service, and waits until the other nodes confirm that they know.
+//! A drain takes the instance out of service, and waits until the other nodes confirm that they have received
+//! this change.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ pub struct DrainResultBody {
     pub known_by: usize,
     /// The live nodes that did not reply in time. They may or may not have received the update.
     pub silent: Vec<String>,
-    /// The live nodes that cannot confirm, because they run an earlier release.
+    /// The live nodes that cannot confirm the drain, because they run an earlier release.
     pub older: Vec<String>,
     /// How long the drain took, in milliseconds.
     pub took_ms: u64,

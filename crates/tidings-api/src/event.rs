@@ -44,7 +44,8 @@ pub struct EventBody {
     pub address: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// In a `forgotten` event, how long the node's death certificate is kept, in milliseconds.
+    /// In a `forgotten` event (a node was dropped from the member list), how long the node's death
+    /// certificate is kept, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remembered_for_ms: Option<u64>,
     /// In a `gap` event, the number of changes that the client missed, if known.

@@ -11,24 +11,24 @@ use crate::address::add_missing_ipv6_brackets;
 
 /// An error in a user's definition of a service instance, with a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DefinitionError {
+pub struct InstanceDefinitionError {
     pub message: String,
-    pub fix: String,
+    pub suggested_fix: String,
 }
 
-impl DefinitionError {
+impl InstanceDefinitionError {
     pub fn new(message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { message: message.into(), fix: fix.into() }
+        Self { message: message.into(), suggested_fix: fix.into() }
     }
 }
 
-impl fmt::Display for DefinitionError {
+impl fmt::Display for InstanceDefinitionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.message, self.fix)
+        write!(f, "{}: {}", self.message, self.suggested_fix)
     }
 }
 
-impl From<LabelError> for DefinitionError {
+impl From<LabelError> for InstanceDefinitionError {
     fn from(error: LabelError) -> Self {
         let prefix = "the name of a service, or the ID of an instance, can't";
         let message = match error {
@@ -40,7 +40,7 @@ impl From<LabelError> for DefinitionError {
     }
 }
 
-impl From<InvalidRegistration> for DefinitionError {
+impl From<InvalidRegistration> for InstanceDefinitionError {
     fn from(error: InvalidRegistration) -> Self {
         match error {
             InvalidRegistration::NoPort => Self::new("0 is no port", "give 1 to 65535"),
@@ -70,7 +70,7 @@ pub enum Host {
 }
 
 /// Parses `HOST:PORT`, `HOST`, `:PORT`, `PORT` or an empty string. Missing parts are returned as `None`.
-pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), DefinitionError> {
+pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), InstanceDefinitionError> {
     let text = text.trim();
     if let Some((_, after_scheme)) = text.split_once("://") {
         let authority = after_scheme.split('/').next().unwrap_or_default();
@@ -79,7 +79,7 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), De
         } else {
             ADDRESS_EXAMPLES
         };
-        return Err(DefinitionError::new(
+        return Err(InstanceDefinitionError::new(
             format!("{text:?} is a URL, and an address has no scheme"),
             format!("give {suggestion}"),
         ));
@@ -93,7 +93,7 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), De
         _ => (text, ""),
     };
     if host.parse::<Ipv6Addr>().is_ok() {
-        return Err(DefinitionError::new(
+        return Err(InstanceDefinitionError::new(
             format!("{text:?} has an IPv6 address without brackets"),
             address_syntax_hint(text),
         ));
@@ -114,23 +114,23 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), De
             Ok((Some(Host::Hostname(host.to_owned())), port))
         }
         Err(_) => {
-            Err(DefinitionError::new(format!("{host:?} is no host"), format!("give {ADDRESS_EXAMPLES}")))
+            Err(InstanceDefinitionError::new(format!("{host:?} is no host"), format!("give {ADDRESS_EXAMPLES}")))
         }
     }
 }
 
 /// Returns the port of `address`, or an error if it has none. The host is not resolved.
-pub fn parse_required_port(address: &str) -> Result<u16, DefinitionError> {
+pub fn parse_required_port(address: &str) -> Result<u16, InstanceDefinitionError> {
     parse_host_and_port(address)?.1.ok_or_else(|| missing_port_error(address))
 }
 
 /// Builds the error for an `address` that has no port.
-pub fn missing_port_error(address: &str) -> DefinitionError {
+pub fn missing_port_error(address: &str) -> InstanceDefinitionError {
     let address = address.trim();
     if address.is_empty() {
-        return DefinitionError::new("the port is missing", format!("give {ADDRESS_EXAMPLES}"));
+        return InstanceDefinitionError::new("the port is missing", format!("give {ADDRESS_EXAMPLES}"));
     }
-    DefinitionError::new(format!("the address {address} has no port"), address_syntax_hint(address))
+    InstanceDefinitionError::new(format!("the address {address} has no port"), address_syntax_hint(address))
 }
 
 /// Suggests how to correct an address that lacks a port, or lacks the brackets around an IPv6 address.
@@ -144,24 +144,24 @@ fn address_syntax_hint(text: &str) -> String {
 /// Examples of valid addresses, for error messages.
 const ADDRESS_EXAMPLES: &str = "10.0.0.7:8080, [::1]:8080, or :8080 for the node's own address";
 
-pub fn parse_port(text: &str) -> Result<u16, DefinitionError> {
+pub fn parse_port(text: &str) -> Result<u16, InstanceDefinitionError> {
     let port = text.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| DefinitionError::new(format!("{text:?} is no port"), "give 1 to 65535"))
+    port.ok_or_else(|| InstanceDefinitionError::new(format!("{text:?} is no port"), "give 1 to 65535"))
 }
 
 impl Host {
     /// Resolves the host to an IP address, blocking during the DNS lookup. Prefers IPv4, because more clients
     /// can use it.
-    pub fn resolve(self) -> Result<IpAddr, DefinitionError> {
+    pub fn resolve(self) -> Result<IpAddr, InstanceDefinitionError> {
         let name = match self {
             Self::Ip(ip) => return Ok(ip),
             Self::Hostname(name) => name,
         };
-        let fix = "give a name that this machine finds, or an IP address";
+        let suggested_fix = "give a name that this machine finds, or an IP address";
         let addresses = (name.as_str(), 0).to_socket_addrs();
         let addresses = addresses
-            .map_err(|error| DefinitionError::new(format!("the host {name} is not found ({error})"), fix))?;
+            .map_err(|error| InstanceDefinitionError::new(format!("the host {name} is not found ({error})"), suggested_fix))?;
         let preferred_ip = addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
-        preferred_ip.ok_or_else(|| DefinitionError::new(format!("the host {name} has no address"), fix))
+        preferred_ip.ok_or_else(|| InstanceDefinitionError::new(format!("the host {name} has no address"), suggested_fix))
     }
 }

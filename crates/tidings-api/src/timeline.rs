@@ -1,6 +1,7 @@
 //! The JSON bodies of the cluster timeline and of a single node's history.
 //!
-//! Both list the changes that this agent observed, with the failure detector's evidence for each.
+//! Both list the changes that this agent observed. A change of a node's state comes with the failure
+//! detector's reasons, such as failed probes or the time without contact.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use tidings::membership::UnreachableCause;
 use crate::body::AccuserBody;
 use crate::text::{escape_for_terminal, format_truncated_list};
 
-/// The recent changes of nodes and service instances, with a time series of write and node counts.
+/// The recent changes of nodes and service instances, with a time series of the number of writes and the
+/// number of nodes in each state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TimelineBody {
     pub at: String,
@@ -19,7 +21,7 @@ pub struct TimelineBody {
     pub began: String,
     /// The changes of nodes and instances, oldest first.
     pub changes: Vec<TimelineChangeBody>,
-    /// The number of further changes that the agent no longer keeps.
+    /// The number of additional changes that occurred, but that the agent has since discarded.
     pub omitted: u64,
     pub counts: CountSeriesBody,
 }
@@ -56,7 +58,8 @@ pub struct TimelineChangeBody {
     pub zone: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<BTreeMap<String, String>>,
-    /// The failure detector's evidence for a change of a node's state.
+    /// The failure detector's reasons for changing the node's state, such as failed probes or the time
+    /// without contact.
     #[serde(flatten)]
     pub evidence: EvidenceBody,
 }
@@ -71,7 +74,8 @@ pub struct CountSeriesBody {
     pub values: Vec<CountBucketBody>,
 }
 
-/// The write and node counts for one bucket of the time series. The last bucket is still in progress.
+/// One interval (bucket) of the time series, with the number of writes and the number of nodes in each state.
+/// The last bucket is still in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "CountBody")]
 pub struct CountBucketBody {
@@ -79,11 +83,12 @@ pub struct CountBucketBody {
     pub at: String,
     /// The number of writes, by any node, that this agent learned of during the bucket.
     pub writes: u32,
-    /// The number of live nodes, including suspected ones, at the worst moment of the bucket.
+    /// The number of live nodes, including suspected ones, at the moment in this interval when the cluster
+    /// was least healthy.
     pub live: u32,
-    /// The number of suspected nodes at the worst moment of the bucket.
+    /// The number of suspected nodes at the moment in this interval when the cluster was least healthy.
     pub suspected: u32,
-    /// The number of unreachable nodes at the worst moment of the bucket.
+    /// The number of unreachable nodes at the moment in this interval when the cluster was least healthy.
     pub unreachable: u32,
 }
 
@@ -106,11 +111,12 @@ pub struct NodeChangeBody {
     pub evidence: EvidenceBody,
 }
 
-/// The failure detector's evidence for a change of a node's state.
+/// The failure detector's reasons for changing a node's state, such as failed probes or the time without
+/// contact.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct EvidenceBody {
-    /// The kind of evidence that made the node unreachable: `silence`, or `unanswered attempts` for failed
-    /// probes.
+    /// Why the node was declared unreachable: `silence` (no contact for too long) or `unanswered attempts`
+    /// (failed probes).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -121,13 +127,14 @@ pub struct EvidenceBody {
     /// The time in milliseconds between the last known contact with the node and the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quiet_ms: Option<u64>,
-    /// If an unreachable node has returned, the node that had contact with it. This is the returning node's
-    /// own name if it replied directly.
+    /// For an unreachable node that has returned: the name of the node through which this agent learned of
+    /// the return. If the returning node replied directly, this is its own name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heard_through: Option<String>,
 }
 
-/// The number of reporting nodes that a description lists by name before it truncates the list.
+/// The maximum number of accusers (nodes that reported failed probes) that a description names. Further
+/// accusers are only counted.
 const MAX_LISTED_ACCUSERS: usize = 8;
 
 impl EvidenceBody {
@@ -138,18 +145,18 @@ impl EvidenceBody {
         size_of::<Self>() + string_bytes + self.accusers.iter().map(accuser_size).sum::<usize>()
     }
 
-    /// Describes the evidence about `node` as a list of phrases for the user.
+    /// Describes why the failure detector changed the state of `node`, as a list of phrases for the user.
     ///
-    /// The cause and phi are included if `verbose` is true, or if there is no other evidence.
+    /// The cause and phi are included if `verbose` is true, or if there is nothing else to report.
     pub fn describe(&self, node: &str, verbose: bool) -> Vec<String> {
         let mut phrases = Vec::new();
         if !self.accusers.is_empty() {
-            let probes: Vec<_> = self
+            let failed_probes_by_node: Vec<_> = self
                 .accusers
                 .iter()
                 .map(|accuser| format!("{} by {}", accuser.failed, accuser.name))
                 .collect();
-            phrases.push(format!("failed probes: {}", format_truncated_list(&probes, MAX_LISTED_ACCUSERS)));
+            phrases.push(format!("failed probes: {}", format_truncated_list(&failed_probes_by_node, MAX_LISTED_ACCUSERS)));
         }
         if let Some(quiet_ms) = self.quiet_ms {
             phrases.push(format!("last contact {:.1} s earlier", quiet_ms as f64 / 1_000.0));
@@ -161,16 +168,16 @@ impl EvidenceBody {
         }
         if verbose || phrases.is_empty() {
             phrases
-                .extend(self.cause.as_deref().map(|cause| format!("decided by {}", describe_cause(cause))));
+                .extend(self.cause.as_deref().map(|cause| format!("decided by {}", describe_unreachable_cause(cause))));
             phrases.extend(self.phi.map(|phi| format!("phi {phi:.1}")));
         }
         phrases
     }
 }
 
-/// Translates the cause of an unreachable verdict into the manual's wording. JSON and metrics keep an older
-/// name for "failed probes".
-pub fn describe_cause(cause: &str) -> String {
+/// Converts the reason why a node was declared unreachable to the wording that users see. The JSON API and
+/// the metrics still say "unanswered attempts" where the manual says "failed probes".
+pub fn describe_unreachable_cause(cause: &str) -> String {
     if cause == UnreachableCause::Attempts.to_string() {
         "failed probes".to_owned()
     } else {

@@ -131,7 +131,7 @@ pub struct QueryResultBody {
     pub missing: BTreeMap<String, u32>,
     /// The live nodes that did not reply at all, so that it is unknown whether they have subscribers.
     pub silent: Vec<String>,
-    /// The live nodes that run an earlier release without support for queries.
+    /// The live nodes that cannot answer, because their release does not support topic queries.
     pub older: Vec<String>,
 }
 

@@ -1,6 +1,6 @@
 //! The JSON response of `tidings trace`, which measures how one write spreads through the cluster.
 //!
-//! It has the measured arrival time at each node, and the times that a model of gossip predicts.
+//! The response has the measured arrival time at each node, and the times that a model of gossip predicts.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,15 +13,17 @@ pub struct TraceBody {
     pub key: String,
     pub generation: u64,
     pub version: u64,
-    /// The total number of copies of the key and value that all nodes received.
+    /// How many times the traced key and value were received in total, summed over all nodes.
     pub copies: u64,
-    /// The total size of those copies in bytes.
+    /// The total size in bytes of all copies of the traced write that the nodes received.
     pub bytes: u64,
     /// The median one-way latency from this node to the other nodes, in milliseconds.
     pub link_ms: f64,
-    /// The nodes in the order in which they received the write, followed by the nodes that did not report.
+    /// The nodes in the order in which they received the write, followed by the nodes that did not report an
+    /// arrival time.
     pub nodes: Vec<TracedNode>,
-    /// The arrival times that the gossip model predicts, by increasing number of nodes.
+    /// The times that a model of gossip predicts for the write to reach a given number of nodes, in ascending
+    /// order of that number.
     pub expected: Vec<ExpectedSpreadBody>,
 }
 
@@ -29,10 +31,11 @@ pub struct TraceBody {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TracedNode {
     pub name: String,
-    /// Whether the node reported: `answered`, `silent` if it did not reply, or `older` if its release does
-    /// not support tracing.
+    /// Whether the node reported when the write arrived: `answered`, `silent` if the node did not reply, or
+    /// `older` if its release does not support write tracing.
     pub state: String,
-    /// How the write first reached the node: `own` for the writer itself, `rumor`, `round` or `stream`.
+    /// How the write first reached the node: `own` (the node is the writer), `rumor` (pushed right after the
+    /// write), `round` (a regular gossip round) or `stream` (a TCP transfer).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The time in milliseconds from the write to its arrival at the node.
@@ -53,9 +56,9 @@ pub struct TracedNode {
 pub struct ExpectedSpreadBody {
     pub nodes: usize,
     pub after_ms: f64,
-    /// The lower end of the range in which the time nearly always falls, in milliseconds.
+    /// The lower bound of the predicted time, in milliseconds. The actual time is rarely shorter.
     pub least_ms: f64,
-    /// The upper end of the range in which the time nearly always falls, in milliseconds.
+    /// The upper bound of the predicted time, in milliseconds. The actual time is rarely longer.
     pub most_ms: f64,
 }
 

@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::MemberStateBody;
 
-/// The views that the live nodes have of the cluster, collected by one node.
+/// Each live node's view of the cluster (the updates it lacks and the members it considers down), as
+/// collected by one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ViewsBody")]
 pub struct ClusterViewsBody {
     pub at: String,
-    /// The name of the node that collected the views.
+    /// The name of the node that asked the other nodes for their views of the cluster.
     pub asker: String,
     pub nodes: Vec<NodeViewBody>,
 }
@@ -24,16 +25,17 @@ pub struct ClusterViewsBody {
 #[schemars(rename = "NodeView")]
 pub struct NodeViewBody {
     pub name: String,
-    /// Whether the node reported its view: `answered`, `silent` if it did not reply, or `older` if its
-    /// release does not support the request.
+    /// Whether the node reported its view of the cluster: `answered`, `silent` if it did not reply, or
+    /// `older` if its release does not support the request.
     pub state: String,
-    /// Whether the node has all updates that the collecting node had.
+    /// Whether this node has all the updates that the requesting node had.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agrees: Option<bool>,
-    /// The number of versions by which the node is behind, for each owner whose updates it lacks.
+    /// For each node whose updates this node lacks: the number of versions by which this node is behind.
     #[serde(default)]
     pub behind: BTreeMap<String, u64>,
-    /// The members that the node does not consider live, with the state in which it sees each.
+    /// The members that this node does not consider live, each with the membership state that this node has
+    /// for it.
     #[serde(default)]
     pub not_live: BTreeMap<String, MemberStateBody>,
 }

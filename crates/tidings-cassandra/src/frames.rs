@@ -1,8 +1,8 @@
 //! The framing layer of Cassandra's internode protocol, which carries messages after the handshake.
 //!
 //! A self-contained frame holds one or more whole messages, and a large message is split over several frames.
-//! The decoder reads all three framings. The encoder writes only self-contained frames with CRC framing,
-//! which is all that an observer needs.
+//! The decoder reads all three frame formats (unprotected, CRC and LZ4). The encoder writes only
+//! self-contained CRC frames, which is all that a read-only gossip observer needs.
 
 use crate::DecodeError;
 use crate::codec::{Reader, crc24, crc32};
@@ -32,8 +32,8 @@ pub fn encode_frame(message: &[u8]) -> Vec<u8> {
 
 /// An incremental decoder that turns the bytes received on one connection into messages.
 ///
-/// The decoder buffers the received part of the next frame, and of at most one message that spans several
-/// frames.
+/// The decoder buffers the incomplete next frame. It also buffers the fragments of at most one message that
+/// spans several frames.
 #[derive(Debug)]
 pub struct FrameDecoder {
     framing: Framing,

@@ -9,10 +9,11 @@ use std::net::SocketAddr;
 use crate::DecodeError;
 use crate::codec::{Reader, Writer, crc32};
 
-/// The lowest messaging version that an observer supports, which is that of Cassandra 4.0.
+/// The lowest version of Cassandra's messaging protocol that this crate supports. Cassandra 4.0 uses this
+/// version.
 pub const MIN_MESSAGING_VERSION: u8 = 12;
-/// The highest messaging version that an observer supports. Cassandra 5.0 uses this version unless it runs in
-/// compatibility mode for Cassandra 4.
+/// The highest version of Cassandra's messaging protocol that this crate supports. Cassandra 5.0 uses this
+/// version unless it runs in compatibility mode for Cassandra 4.
 pub const MAX_MESSAGING_VERSION: u8 = 13;
 
 const PROTOCOL_MAGIC: [u8; 4] = [0xca, 0x55, 0x2d, 0xfa];
@@ -51,14 +52,14 @@ impl Initiate {
     /// the handshake.
     pub const PREFIX_LEN: usize = 9;
 
-    /// Creates the handshake of an observer that listens at `from`. It opens an urgent connection with CRC
-    /// framing.
+    /// Creates the handshake for a gossip observer that listens at `from`. The handshake requests CRC framing
+    /// and Cassandra's "urgent" connection type.
     #[must_use]
     pub fn new(from: SocketAddr) -> Self {
-        let kind = 1;
+        let connection_type = 1;
         let framing = Framing::Crc;
         Self {
-            kind,
+            kind: connection_type,
             framing,
             requested: MIN_MESSAGING_VERSION,
             lowest: MIN_MESSAGING_VERSION,
@@ -116,11 +117,11 @@ impl Initiate {
         if flags & 0b1110_1000 != 0 {
             return Err(DecodeError::Malformed("a connection for a stream of data"));
         }
-        let from = reader.read_address()?;
+        let initiator_address = reader.read_address()?;
         if crc32(checked_bytes) != u32::from_be_bytes(*checksum) {
             return Err(DecodeError::Checksum);
         }
-        Ok(Self { kind: flags & 3, framing, requested, lowest, highest, from })
+        Ok(Self { kind: flags & 3, framing, requested, lowest, highest, from: initiator_address })
     }
 }
 

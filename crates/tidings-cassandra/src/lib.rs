@@ -14,7 +14,7 @@ mod handshake;
 mod member;
 mod message;
 mod observer;
-mod schedule;
+mod poll_schedule;
 
 pub use codec::JavaString;
 pub use frames::{FrameDecoder, encode_frame};

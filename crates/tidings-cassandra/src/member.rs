@@ -61,12 +61,13 @@ const STORED_APPLICATION_STATES: [i32; 11] = [
     STATUS_WITH_PORT,
 ];
 /// The maximum size of a stored application state. Longer values are dropped; real nodes do not send any.
-const MAX_VALUE_BYTES: usize = 256;
+const MAX_APPLICATION_STATE_BYTES: usize = 256;
 /// The maximum number of [`ReplicaLag`] entries stored for one member.
 const MAX_LAG_ENTRIES: usize = 64;
 /// The heartbeat that peers record for a node that announced its shutdown.
 const SHUTDOWN_HEARTBEAT: i32 = i32::MAX;
-/// The version of a placeholder state. See [`Member::generation`].
+/// The version of a placeholder state: the stub that restarted nodes gossip for a peer that has been down
+/// since before they started. See [`Member::generation`].
 const PLACEHOLDER_VERSION: i32 = -1;
 
 /// A member's status in the token ring, derived from its gossip state.
@@ -91,7 +92,7 @@ pub enum Status {
     Removing,
     /// Other nodes have removed the member from the ring, or another member has replaced it.
     Removed,
-    /// The member is in gossip but owns no tokens, for example because it has just started.
+    /// The member appears in gossip but owns no tokens in the ring, for example because it has just started.
     Outside,
 }
 
@@ -155,21 +156,22 @@ pub struct ReplicaLag {
 #[derive(Debug, Clone, Default)]
 pub struct Member {
     state: EndpointState,
-    /// When the member last sent a reply, or a new heartbeat of it arrived. `None` if neither has happened
-    /// yet.
+    /// When the observer last received a reply from the member, or learned of a new heartbeat of the member.
+    /// `None` if neither has happened yet.
     last_contact_at: Option<Duration>,
     /// Since when the observer has followed the member without interruption. `None` while the observer is disconnected.
     observed_since: Option<Duration>,
-    /// Whether the observer has a heartbeat to compare the next one with. The first heartbeat that it
-    /// receives, initially or after a disconnection, may be arbitrarily old and therefore does not show that
+    /// Whether the observer has a baseline heartbeat with which to compare the next heartbeat. The first
+    /// heartbeat after the observer connects or reconnects may be arbitrarily old, so it does not show that
     /// the member is up.
     has_baseline_heartbeat: bool,
-    /// Whether the member was reported as [silent](crate::Change::Silent).
+    /// Whether the observer has reported the member as down, with a [`Silent`](crate::Change::Silent) event.
     pub(crate) is_silent: bool,
     /// When a reply last showed that some node still has this member in its gossip state.
-    pub(crate) last_listed_at: Duration,
-    /// Whether the reply to the latest full fetch did not include the member.
-    pub(crate) is_missing_from_full_fetch: bool,
+    pub(crate) last_known_to_cluster_at: Duration,
+    /// Whether the member was missing from the reply to the latest full fetch (a request for the state of all
+    /// members).
+    pub(crate) is_missing_from_full_state_reply: bool,
     pub(crate) last_polled_at: Option<Duration>,
     has_answered: bool,
     pub(crate) replica_lags: Vec<ReplicaLag>,
@@ -184,12 +186,12 @@ struct EndpointState {
     max_version: i32,
     /// The value and version of each stored application state, by ID.
     application_states: BTreeMap<i32, (JavaString, i32)>,
-    /// The status in `application_states`, parsed once because handling a reply reads the status of every
-    /// member.
+    /// The member's ring status, parsed from `application_states`. It is cached because the observer reads
+    /// the status of every member for each reply.
     gossiped_status: Option<Status>,
     token_count: usize,
-    /// The member's lowest token. It identifies the position in the ring, so that a replacement of the member
-    /// can be recognised.
+    /// The member's lowest token, which identifies its position in the ring. If another member has the same
+    /// token, one of the two has replaced the other.
     lowest_token: Option<Vec<u8>>,
     /// Whether another member has taken over this member's tokens.
     is_replaced: bool,
@@ -230,7 +232,8 @@ impl Member {
     /// Returns the member's status in the ring.
     ///
     /// A member that owns tokens but has no status in gossip is [`Status::Normal`], as in `nodetool status`.
-    /// That is the case for a [placeholder](Self::generation), and for a moment after a restart.
+    /// This happens briefly after a restart, and for a down member of which the nodes have only a
+    /// [placeholder state](Self::generation).
     #[must_use]
     pub fn status(&self) -> Status {
         let gossiped_status = self.state.gossiped_status.unwrap_or(Status::Outside);
@@ -277,9 +280,9 @@ impl Member {
     /// Returns whether the member is up. A member counts as down if its status says so, or after
     /// `silence_timeout` without a new heartbeat or a reply.
     ///
-    /// Returns `None` if that is unknown: while the observer is disconnected, and after it connects until
-    /// either the member shows that it is running or `silence_timeout` has passed. A member that was down
-    /// before a disconnection stays down.
+    /// Returns `None` while the observer is disconnected. After the observer connects, the result stays
+    /// `None` until the member shows that it is running, or until `silence_timeout` has passed. A member that
+    /// was down before a disconnection stays down.
     #[must_use]
     pub fn is_up(&self, now: Duration, silence_timeout: Duration) -> Option<bool> {
         if !self.status().is_running() {
@@ -301,7 +304,8 @@ impl Member {
         self.has_answered
     }
 
-    /// Returns the other members whose state was out of date at this member when it last replied to a poll.
+    /// Returns the other members of which this member had an outdated copy, as of this member's last reply to
+    /// a poll.
     #[must_use]
     pub fn replica_lags(&self) -> &[ReplicaLag] {
         &self.replica_lags
@@ -344,7 +348,7 @@ impl Member {
 
     pub(crate) fn on_reconnect(&mut self, now: Duration) {
         self.observed_since = Some(now);
-        self.last_listed_at = now;
+        self.last_known_to_cluster_at = now;
     }
 
     /// Merges a received endpoint state, keeping whichever generation, heartbeat and values are newer.
@@ -371,7 +375,7 @@ impl Member {
                 .application_states
                 .get(state_id)
                 .is_none_or(|(_, stored_version)| version > stored_version);
-            if is_newer && STORED_APPLICATION_STATES.contains(state_id) && text.len() <= MAX_VALUE_BYTES {
+            if is_newer && STORED_APPLICATION_STATES.contains(state_id) && text.len() <= MAX_APPLICATION_STATE_BYTES {
                 self.state.application_states.insert(*state_id, (text.clone(), *version));
             }
         }
@@ -413,5 +417,5 @@ fn parse_token_count_and_lowest(tokens_value: &JavaString) -> (usize, Option<Vec
         count += 1;
         lowest_token = Some(lowest_token.map_or(token, |lowest_token| token.min(lowest_token)));
     }
-    (count, lowest_token.filter(|token| token.len() <= MAX_VALUE_BYTES).map(<[u8]>::to_vec))
+    (count, lowest_token.filter(|token| token.len() <= MAX_APPLICATION_STATE_BYTES).map(<[u8]>::to_vec))
 }

@@ -1,6 +1,6 @@
 //! The messages of Cassandra's internode protocol, and their encoding.
 //!
-//! Only the gossip messages (SYN, ACK, ACK2 and shutdown) and the echo, ping and schema version checks are
+//! Only the gossip messages (SYN, ACK, ACK2 and shutdown) and the echo, ping and schema version messages are
 //! decoded. The payload of any other message is kept as raw bytes.
 
 use std::net::SocketAddr;
@@ -42,8 +42,8 @@ pub enum Body {
     },
     /// The reply to a SYN.
     Ack {
-        /// The members whose newer state the sender of the ACK requests, each with the version that it
-        /// already has.
+        /// The members for which the sender of the ACK requests newer state. Each digest gives the version
+        /// that this sender already has.
         requests: Vec<Digest>,
         /// The endpoint states that the sender of the SYN lacks, by member address.
         states: Vec<(SocketAddr, State)>,
@@ -57,7 +57,8 @@ pub enum Body {
     EchoRequest,
     /// The reply to [`Body::EchoRequest`].
     EchoResponse,
-    /// A request for a reply over a connection of the given type.
+    /// A ping. It asks the receiver to reply over a connection of the given type (urgent, small messages or
+    /// large messages).
     PingRequest(u8),
     /// The reply to [`Body::PingRequest`].
     PingResponse,
@@ -74,7 +75,8 @@ pub enum Body {
     },
 }
 
-/// The generation and highest version that a node has of one member, like Cassandra's `GossipDigest`.
+/// The generation and highest version of one member's state that a node knows, like Cassandra's
+/// `GossipDigest`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
     /// The member's address.

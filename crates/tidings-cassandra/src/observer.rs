@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::codec::JavaString;
 use crate::member::{Member, ReplicaLag, Status};
 use crate::message::{Body, Digest, Message, State};
-use crate::schedule::PollSchedule;
+use crate::poll_schedule::PollSchedule;
 
 /// The maximum number of members that an observer tracks. Further members are ignored.
 pub const MAX_MEMBERS: usize = 4_096;
@@ -30,14 +30,16 @@ pub const DISCONNECT_AFTER: Duration = Duration::from_secs(10);
 /// The number of missing versions at which a node's copy of a member's state counts as lagging. A smaller lag
 /// is normal, because gossip takes several rounds to spread.
 const MAX_VERSION_LAG: i32 = 20;
-/// How long all polled nodes must report a member as unknown before the observer forgets it. One reply is not
-/// enough, because that node's state may be incomplete.
+/// How long all polled nodes must report a member as unknown before the observer forgets the member. One
+/// reply is not enough, because the replying node's state may be incomplete.
 const FORGET_AFTER: Duration = Duration::from_secs(5);
 
-/// A digest for an endpoint that cannot exist, which every poll includes.
+/// A digest for an endpoint that cannot exist. The observer adds it to every poll, so that it can recognise
+/// the reply.
 ///
-/// An ACK does not identify the SYN that it answers. A node requests the state of any endpoint that it does not know, and
-/// stores nothing about it. The reply to a poll therefore always has a request, and the reply to a full fetch never has one.
+/// An ACK does not identify the SYN that it answers. However, a Cassandra node requests the state of any
+/// endpoint that it does not know, and stores nothing about that endpoint. So the reply to a poll always
+/// contains a request. The reply to a full fetch (a SYN without digests) never contains one.
 const POLL_MARKER_DIGEST: Digest =
     Digest { node: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0), generation: 0, version: 0 };
 
@@ -50,7 +52,7 @@ pub struct Identity {
     pub cluster: String,
     /// The fully qualified class name of the cluster's partitioner.
     pub partitioner: String,
-    /// A host ID, which has no effect. The field remains so that programs written for 0.1.0 compile.
+    /// An unused host ID. The field remains so that programs written for release 0.1.0 still compile.
     #[deprecated(since = "0.1.1", note = "the observer never joins the cluster; use `Identity::new`")]
     pub host_id: Option<String>,
     /// The wall clock time at which the observer is created, in seconds since 1970. The observer compares it
@@ -93,7 +95,7 @@ pub enum Change {
     /// The member counts as down, because there was no new heartbeat or reply from it for
     /// [`SILENCE_TIMEOUT`].
     Silent,
-    /// The member was silent, and is now up again.
+    /// The member is up again, after it had counted as down for lack of heartbeats and replies.
     Heard,
     /// The observer has dropped the member, because it is down and the other nodes no longer gossip about it.
     Forgotten,
@@ -143,15 +145,17 @@ impl Observer {
         self.schedule.seeds = seeds;
     }
 
-    /// Polls every running member once, about 250 a second, and then continues with four polls a second.
+    /// Starts a survey: the observer polls every running member once, at about 250 members a second.
+    /// Afterwards it sends four polls a second.
     ///
-    /// This suits a short-lived observer that needs [`Member::has_answered`] and [`Member::replica_lags`] for the whole cluster.
+    /// This suits a short-lived observer that needs [`Member::has_answered`] and [`Member::replica_lags`] for
+    /// the whole cluster.
     pub fn start_survey(&mut self) {
         self.schedule.is_surveying = true;
     }
 
-    /// Returns the known members by address. The map is empty until the reply to the first full fetch has
-    /// arrived.
+    /// Returns the known members by address. The map is empty until a node has answered the observer's first
+    /// request for the state of all members.
     #[must_use]
     pub fn members(&self) -> &BTreeMap<SocketAddr, Member> {
         &self.members
@@ -195,10 +199,10 @@ impl Observer {
         }
         if self.is_connected {
             self.update_liveness(now);
-            self.forget_unlisted_members(now);
+            self.forget_members_unknown_to_cluster(now);
         }
         for node in self.schedule.begin_round(now, &mut self.members) {
-            self.send_syn(node, self.poll_digests());
+            self.send_syn(node, self.build_digests_for_poll());
         }
     }
 
@@ -222,7 +226,7 @@ impl Observer {
             member.on_reply(now);
         }
         if requests.is_empty() {
-            self.on_full_fetch(now, &states);
+            self.on_full_fetch_reply(now, &states);
         } else {
             self.on_poll_reply(now, sender, &requests);
         }
@@ -234,7 +238,7 @@ impl Observer {
         let is_expected = !self.is_connected
             || self.members.is_empty()
             || self.members.contains_key(&node)
-            || self.schedule.fetching_from == Some(node);
+            || self.schedule.pending_full_fetch_node == Some(node);
         is_expected && node != self.identity.address
     }
 
@@ -266,8 +270,9 @@ impl Observer {
         self.outbox.push_back((target, message));
     }
 
-    /// Returns the digests for a poll: one for each known member, followed by the poll marker.
-    fn poll_digests(&self) -> Vec<Digest> {
+    /// Returns the digests to send in a poll: one for each known member, followed by [`POLL_MARKER_DIGEST`],
+    /// which makes the reply recognisable.
+    fn build_digests_for_poll(&self) -> Vec<Digest> {
         let member_digests = self.members.iter().map(|(node, member)| Digest {
             node: *node,
             generation: member.generation(),
@@ -276,23 +281,23 @@ impl Observer {
         member_digests.chain([POLL_MARKER_DIGEST]).collect()
     }
 
-    fn on_full_fetch(&mut self, now: Duration, states: &[(SocketAddr, State)]) {
-        self.schedule.on_full_fetch(now);
+    fn on_full_fetch_reply(&mut self, now: Duration, states: &[(SocketAddr, State)]) {
+        self.schedule.on_full_fetch_reply(now);
         let listed_members: BTreeSet<_> = states.iter().map(|(node, _)| node).collect();
         for (node, member) in &mut self.members {
-            member.is_missing_from_full_fetch = !listed_members.contains(node);
+            member.is_missing_from_full_state_reply = !listed_members.contains(node);
         }
     }
 
-    /// Handles the reply to a poll. The responder's `requests` show which members it knows, and for which of
-    /// those its state is lagging.
+    /// Handles the reply to a poll. `requests` lists the states that the responder asks for. They reveal
+    /// which members the responder does not know, and which of its copies are out of date.
     fn on_poll_reply(&mut self, now: Duration, responder: SocketAddr, requests: &[Digest]) {
         // Version 0 requests the whole state: the responder does not know this generation of the member.
         let unknown_to_responder: BTreeSet<_> =
             requests.iter().filter(|request| request.version == 0).map(|request| request.node).collect();
         for (node, member) in &mut self.members {
             if !unknown_to_responder.contains(node) {
-                member.last_listed_at = now;
+                member.last_known_to_cluster_at = now;
             }
         }
         let lags = requests.iter().filter_map(|request| self.responder_lag(now, request)).collect();
@@ -304,8 +309,8 @@ impl Observer {
         }
     }
 
-    /// Returns how far the responder that sent `request` lags behind on the requested member, or `None` if
-    /// normal gossip delay explains the request.
+    /// Returns how far the responder's copy of a member's state is out of date, judging by the responder's
+    /// `request` for that state. Returns `None` if the lag is within normal gossip delay.
     fn responder_lag(&self, now: Duration, request: &Digest) -> Option<ReplicaLag> {
         let member = self.members.get(&request.node)?;
         let elapsed_secs = i32::try_from(now.saturating_sub(self.created_at).as_secs()).unwrap_or(i32::MAX);
@@ -336,12 +341,12 @@ impl Observer {
             let old_status = member.status();
             let old_generation = member.generation();
             member.merge(state, now);
-            member.last_listed_at = now;
+            member.last_known_to_cluster_at = now;
 
             let new_status = member.status();
-            let mut emit = |change| self.events.push_back(Event { node: *node, change });
+            let mut emit_event = |change| self.events.push_back(Event { node: *node, change });
             if is_new {
-                emit(Change::Met(new_status));
+                emit_event(Change::Met(new_status));
                 continue;
             }
             // A higher generation is not always a restart: `nodetool removenode` raises the generation too,
@@ -350,12 +355,12 @@ impl Observer {
                 member.generation() > old_generation && old_generation > 0 && new_status.is_running();
             if has_restarted {
                 member.is_silent = false;
-                emit(Change::Restarted);
+                emit_event(Change::Restarted);
             }
             let is_back_to_normal =
                 has_restarted && old_status == Status::Shutdown && new_status == Status::Normal;
             if old_status != new_status && !is_back_to_normal {
-                emit(Change::Status { from: old_status, to: new_status });
+                emit_event(Change::Status { from: old_status, to: new_status });
             }
         }
         if self.events.len() > earlier_event_count {
@@ -363,8 +368,8 @@ impl Observer {
         }
     }
 
-    /// Marks a member as replaced if a member with a later generation owns its tokens. Cassandra keeps
-    /// gossiping a replaced member as if it were only down.
+    /// Marks each member whose ring tokens are now owned by a member with a later generation as replaced.
+    /// This is necessary because Cassandra keeps gossiping a replaced member as if it were only down.
     fn mark_replaced_members(&mut self) {
         let mut latest_generation_by_token: BTreeMap<Vec<u8>, i32> = BTreeMap::new();
         for member in self.members.values() {
@@ -384,8 +389,8 @@ impl Observer {
         }
     }
 
-    /// Queues an event for each member that has gone silent or come back, and drops the replica lags that
-    /// involve a member that is down.
+    /// Queues an event for each member that has gone down or come back up. Also drops the recorded
+    /// [`ReplicaLag`]s that involve a member that is down.
     fn update_liveness(&mut self, now: Duration) {
         let mut down_members = BTreeSet::new();
         for (node, member) in &mut self.members {
@@ -407,11 +412,11 @@ impl Observer {
     }
 
     /// Forgets the members that are down and that the nodes no longer know.
-    fn forget_unlisted_members(&mut self, now: Duration) {
+    fn forget_members_unknown_to_cluster(&mut self, now: Duration) {
         let last_reply_at = self.schedule.last_reply_at().unwrap_or_default();
         self.members.retain(|node, member| {
-            let is_forgotten = member.is_missing_from_full_fetch
-                && last_reply_at.saturating_sub(member.last_listed_at) >= FORGET_AFTER
+            let is_forgotten = member.is_missing_from_full_state_reply
+                && last_reply_at.saturating_sub(member.last_known_to_cluster_at) >= FORGET_AFTER
                 && member.is_up(now, SILENCE_TIMEOUT) == Some(false);
             if is_forgotten {
                 self.events.push_back(Event { node: *node, change: Change::Forgotten });

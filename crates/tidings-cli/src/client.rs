@@ -27,25 +27,25 @@ use crate::client::unix_socket::UnixSocketConnector;
 use crate::output::OutputArgs;
 
 mod endpoint;
-mod short_names;
+mod short_hostnames;
 mod tls;
 mod unix_socket;
 
-pub(crate) use short_names::expand_short_name;
+pub(crate) use short_hostnames::expand_short_name;
 
 /// The flags that all client commands share: how to reach the agent, and the output format.
 #[derive(Debug, Args)]
 pub struct ClientArgs {
     /// The agent to ask: HOST, HOST:PORT, an http:// or https:// URL, or a Unix socket as unix:PATH
-    #[arg(long, value_name = "ADDRESS", env = non_empty_env_name("TIDINGS_API"), default_value = "127.0.0.1:8435",
+    #[arg(long, value_name = "ADDRESS", env = env_var_name_unless_empty("TIDINGS_API"), default_value = "127.0.0.1:8435",
           help_heading = CONNECTION_HELP_HEADING)]
     pub api: ApiEndpoint,
     /// A file with the token to send, if the agent requires one. Of several, the first one is sent
-    #[arg(long, value_name = "FILE", env = non_empty_env_name("TIDINGS_API_TOKEN_FILE"), value_parser = parse_file_arg,
+    #[arg(long, value_name = "FILE", env = env_var_name_unless_empty("TIDINGS_API_TOKEN_FILE"), value_parser = parse_file_arg,
           help_heading = CONNECTION_HELP_HEADING)]
     pub api_token_file: Option<PathBuf>,
     /// Use HTTPS, and trust the certificate authorities in this PEM file instead of those of this system
-    #[arg(long, value_name = "FILE", env = non_empty_env_name("TIDINGS_API_CA"), value_parser = parse_file_arg,
+    #[arg(long, value_name = "FILE", env = env_var_name_unless_empty("TIDINGS_API_CA"), value_parser = parse_file_arg,
           help_heading = CONNECTION_HELP_HEADING)]
     pub api_ca: Option<PathBuf>,
     #[command(flatten)]
@@ -64,7 +64,7 @@ const CONNECTION_HELP_HEADING: &str = "Connection";
 
 /// A blocking HTTP client for one agent.
 #[derive(Debug, Clone)]
-pub struct Client {
+pub struct AgentClient {
     endpoint: ApiEndpoint,
     http_agent: Agent,
     timeout: Duration,
@@ -92,7 +92,7 @@ pub enum RequestError {
     Tls { message: String, fix: String },
 }
 
-impl Client {
+impl AgentClient {
     /// Creates a client for the agent that `client_args` selects. Each request may take up to `timeout`.
     ///
     /// Fails if the token file or the CA certificates cannot be read.
@@ -313,9 +313,9 @@ impl From<RequestError> for CliError {
                 let message = format!("no agent answers at {endpoint}: {cause}");
                 match find_api_for_gossip_port(&endpoint) {
                     Some(api_endpoint) => {
-                        let fix =
+                        let suggested_fix =
                             format!("8434 is the port for gossip; the API is at 8435: --api {api_endpoint}");
-                        Self::new(ExitKind::AgentUnreachable, message, fix)
+                        Self::new(ExitKind::AgentUnreachable, message, suggested_fix)
                     }
                     None => Self::new(ExitKind::AgentUnreachable, message, START_AGENT_HINT),
                 }
@@ -353,10 +353,11 @@ impl From<RequestError> for CliError {
 /// The suggested fix when no agent is reachable.
 const START_AGENT_HINT: &str = "start one with `tidings agent`, or name another with --api or TIDINGS_API";
 
-/// Detects that the user gave the gossip port instead of the API port.
+/// Returns the agent's API endpoint if the user mistakenly gave the agent's gossip port, and `None`
+/// otherwise.
 ///
-/// If `endpoint` has the default gossip port, this requests the status on the default API port of the same
-/// host. It returns that API endpoint if the agent there confirms the gossip port, and `None` otherwise.
+/// If `endpoint` has the default gossip port, this function requests the status from the default API port of
+/// the same host. The agent there must confirm that it gossips on the given port.
 fn find_api_for_gossip_port(endpoint: &ApiEndpoint) -> Option<ApiEndpoint> {
     let api_endpoint = endpoint.swap_gossip_port_for_api_port()?;
     let http_agent =
@@ -370,7 +371,7 @@ fn find_api_for_gossip_port(endpoint: &ApiEndpoint) -> Option<ApiEndpoint> {
 
 /// Returns `name`, or `None` if that environment variable is set but empty. This makes clap treat an empty
 /// variable as unset, as the agent does.
-fn non_empty_env_name(name: &'static str) -> Option<&'static str> {
+fn env_var_name_unless_empty(name: &'static str) -> Option<&'static str> {
     let is_empty = std::env::var(name).is_ok_and(|text| trim_and_unquote(&text).is_empty());
     (!is_empty).then_some(name)
 }
@@ -382,7 +383,7 @@ fn parse_file_arg(text: &str) -> Result<PathBuf, String> {
 
 /// Returns the URL path of `owner`'s `key`. Slashes in the key are escaped, so that a key cannot be mistaken
 /// for another route.
-pub(crate) fn key_path(owner: &str, key: &str) -> String {
+pub(crate) fn key_url_path(owner: &str, key: &str) -> String {
     format!("/v1/kv/{}/{}", percent_encode(owner), percent_encode(key))
 }
 
@@ -406,8 +407,8 @@ const GATEWAY_TIMEOUT: u16 = 504;
 
 /// The HTTP status for a conditional request whose entity tag still matches.
 const NOT_MODIFIED: u16 = 304;
-/// How long an event stream may be idle before the client considers it broken. The agent sends a comment
-/// every [`KEEP_ALIVE_INTERVAL`] when there are no events, so this allows for three intervals.
+/// How long an event stream may be idle before the client considers it broken. The timeout is three times
+/// [`KEEP_ALIVE_INTERVAL`], the interval at which the agent sends keep-alives on an idle stream.
 const STREAM_IDLE_TIMEOUT: Duration = KEEP_ALIVE_INTERVAL.saturating_mul(3);
 
 /// The maximum size of a response body. It is enough for the state of any cluster, and keeps a server that is
@@ -428,7 +429,7 @@ mod tests {
                 api_ca: None,
                 output_args: OutputArgs { output: OutputFormat::Json },
             };
-            let client = Client::new(&client_args, Duration::from_secs(1)).expect("nothing is read");
+            let client = AgentClient::new(&client_args, Duration::from_secs(1)).expect("nothing is read");
             let CliError::Message { exit_kind, .. } =
                 client.classify_transport_error(&ureq::Error::Timeout(phase)).into()
             else {
@@ -447,6 +448,6 @@ mod tests {
 
     #[test]
     fn encodes_a_key_as_one_path_segment() {
-        assert_eq!(key_path("@self", "a/b c%"), "/v1/kv/@self/a%2Fb%20c%25");
+        assert_eq!(key_url_path("@self", "a/b c%"), "/v1/kv/@self/a%2Fb%20c%25");
     }
 }

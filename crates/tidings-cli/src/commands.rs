@@ -19,11 +19,11 @@ use tidings_api::text::{escape_for_terminal, format_count, format_duration, form
 use tidings_api::time::elapsed_since;
 use tidings_api::timeouts::MAX_WAIT;
 
-use crate::client::{Client, ClientArgs, key_path, percent_encode};
+use crate::client::{AgentClient, ClientArgs, key_url_path, percent_encode};
 use crate::loopback;
 use crate::members::MemberCounts;
 use crate::output::{self, Column, OutputFormat};
-use crate::suspicion;
+use crate::suspicion_table;
 
 /// The flags that `set` and `delete` share: the key's owner, a precondition and a timeout.
 #[derive(Debug, Args)]
@@ -88,7 +88,7 @@ pub fn run_state(node: Option<&str>, live_only: bool, client_args: &ClientArgs) 
 pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client(client_args)?;
     let (_, body) = client
-        .request_resolving_short_name(owner.unwrap_or("@self"), |owner| client.get(&key_path(owner, key)))?;
+        .request_resolving_short_name(owner.unwrap_or("@self"), |owner| client.get(&key_url_path(owner, key)))?;
     if !client_args.output_args.output.is_human_readable() {
         return output::print_line(&body);
     }
@@ -140,14 +140,14 @@ pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Resul
     output::print_object(format, &body, |status| {
         Ok(format_status_table(&status, verbose || format == OutputFormat::Wide))
     })?;
-    let reasons = if check { status_problems(&output::parse_response(&body)?) } else { Vec::new() };
-    if reasons.is_empty() {
+    let problems = if check { status_problems(&output::parse_response(&body)?) } else { Vec::new() };
+    if problems.is_empty() {
         return Ok(());
     }
     Err(CliError::new(
         ExitKind::Failed,
-        format!("{} found", format_count(reasons.len(), "problem")),
-        reasons.join("; "),
+        format!("{} found", format_count(problems.len(), "problem")),
+        problems.join("; "),
     ))
 }
 
@@ -160,13 +160,13 @@ pub fn run_leave(client_args: &ClientArgs) -> Result<(), CliError> {
 }
 
 /// Creates a client with the default [`REQUEST_TIMEOUT`].
-pub(crate) fn new_client(client_args: &ClientArgs) -> Result<Client, CliError> {
-    Client::new(client_args, REQUEST_TIMEOUT)
+pub(crate) fn new_client(client_args: &ClientArgs) -> Result<AgentClient, CliError> {
+    AgentClient::new(client_args, REQUEST_TIMEOUT)
 }
 
 /// Creates a client whose timeout covers both the wait for the key's owner (`--wait`) and the usual
 /// [`REQUEST_TIMEOUT`].
-fn new_client_for_write(write_args: &WriteArgs, client_args: &ClientArgs) -> Result<Client, CliError> {
+fn new_client_for_write(write_args: &WriteArgs, client_args: &ClientArgs) -> Result<AgentClient, CliError> {
     Ok(new_client(client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(write_args.wait)))
 }
 
@@ -175,7 +175,7 @@ fn write_request_path(write_args: &WriteArgs, key: &str, lifetime: &KeyLifetimeA
         |duration| percent_encode(&humantime::format_duration(duration).to_string()).to_string();
     let ttl = lifetime.ttl.map_or_else(String::new, |ttl| format!("&ttl={}", encode_duration(ttl)));
     let ephemeral = if lifetime.ephemeral { "&ephemeral=true" } else { "" };
-    format!("{}?wait={}{ttl}{ephemeral}", key_path(&write_args.owner, key), encode_duration(write_args.wait))
+    format!("{}?wait={}{ttl}{ephemeral}", key_url_path(&write_args.owner, key), encode_duration(write_args.wait))
 }
 
 /// Reads a value from stdin. Fails if the input is longer than [`Value::MAX_LEN`].
@@ -199,8 +199,8 @@ pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     ))
 }
 
-/// Formats the table of keys, followed by the failure detector's evidence. A `wide` table adds each key's
-/// version and generation.
+/// Formats the table of keys, followed by the failure detector's suspicion levels for the nodes. A `wide`
+/// table adds each key's version and generation.
 fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> String {
     let mut columns = ["OWNER", "KEY", "VALUE", "EXPIRES"].map(Column::LeftAligned).to_vec();
     if wide {
@@ -227,7 +227,7 @@ fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> 
     let key_count = format_count(entries.count(), "key");
     let table = output::format_table(&columns, rows);
     let table = table.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
-    let suspicion_table = suspicion::format_suspicion_table(nodes, wide)
+    let suspicion_table = suspicion_table::format_suspicion_table(nodes, wide)
         .map_or_else(String::new, |table| format!("\n{table}\n\n"));
     format!(
         "{table}\n{suspicion_table}{key_count} of {}, as seen by {local_name}",
@@ -238,13 +238,13 @@ fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> 
 /// Describes when a key expires: after its TTL, when its owner restarts, or never (`-`).
 fn format_expiry(entry: &KeyEntryBody) -> String {
     let ttl = entry.ttl_ms.map(|ttl_ms| format!("in {}", format_duration(Duration::from_millis(ttl_ms))));
-    let restart = entry.ephemeral.then(|| "on restart".to_owned());
-    let expiries: Vec<_> = ttl.into_iter().chain(restart).collect();
+    let restart_expiry = entry.ephemeral.then(|| "on restart".to_owned());
+    let expiries: Vec<_> = ttl.into_iter().chain(restart_expiry).collect();
     if expiries.is_empty() { "-".to_owned() } else { expiries.join(" or ") }
 }
 
-/// Returns the problems that `status` reports. Older agents do not send this list, so for them it is derived
-/// from the warnings and the number of unreachable nodes.
+/// Returns the list of problems in `status`. Older agents do not send this list, so it is then derived from
+/// the warnings and the number of unreachable nodes.
 pub fn status_problems(status: &StatusBody) -> Vec<String> {
     if status.ok.is_some() {
         return status.reasons.clone();
@@ -261,13 +261,13 @@ fn format_status_table(status: &StatusBody, verbose: bool) -> String {
         lines.push(format!("  - without encryption: {unencrypted_nodes}: give the key file to all nodes"));
     }
     for one_way_node in &status.unanswered {
-        let answers = format_count(one_way_node.answers, "answer");
+        let missed_reply_count = format_count(one_way_node.answers, "answer");
         lines.push(format!(
-            "  - {answers} in a row from {} did not arrive here; others reach it",
+            "  - {missed_reply_count} in a row from {} did not arrive here; others reach it",
             escape_for_terminal(&one_way_node.name)
         ));
     }
-    let encrypted = if status.encrypted { ", encrypted" } else { "" };
+    let encryption_suffix = if status.encrypted { ", encrypted" } else { "" };
     let member_counts = MemberCounts {
         live: status.live,
         suspected: status.silent,
@@ -275,7 +275,7 @@ fn format_status_table(status: &StatusBody, verbose: bool) -> String {
         departed: status.departed,
     };
     let mut rows = vec![
-        ("node", format!("{} in cluster {}{encrypted}", status.name, escape_for_terminal(&status.cluster))),
+        ("node", format!("{} in cluster {}{encryption_suffix}", status.name, escape_for_terminal(&status.cluster))),
         ("members", member_counts.to_string()),
         ("gossip", loopback::describe_gossip_address(status.gossip, status.loopback.as_ref())),
         ("api", format_api_addresses(status)),
@@ -370,8 +370,8 @@ pub(crate) fn format_value_preview(value: &ValueBody) -> String {
     }
 }
 
-/// The default timeout of a request. It is ample, because the agent serves reads from memory and needs one
-/// fsync for a write.
+/// The default timeout of an HTTP request to the agent. It is ample, because the agent serves reads from
+/// memory and needs one fsync for a write.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of characters of a value that a table shows.

@@ -1,7 +1,7 @@
 //! Implements the diagnostic commands `why` and `views`.
 //!
-//! `why` prints the history of one node's state, with the evidence for each change. `views` compares how the
-//! live nodes see the cluster, which reveals partitions and missing updates.
+//! `why` prints the history of one node's membership state, with the reason for each change. `views` compares
+//! how the live nodes see the cluster, which reveals partitions and missing updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use tidings_api::text::{closest_match, escape_for_terminal, format_count, format
 use tidings_api::timeline::NodeChangeBody;
 use tidings_api::views::{ClusterViewsBody, NodeViewBody};
 
-use crate::client::{Client, ClientArgs, expand_short_name, percent_encode};
+use crate::client::{AgentClient, ClientArgs, expand_short_name, percent_encode};
 use crate::commands::new_client;
 use crate::members::SUSPECTED_LABEL;
 use crate::output::{self, Column, OutputFormat};
@@ -51,12 +51,12 @@ pub fn run_why(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     })
 }
 
-/// Adds a `live` entry to the JSON `history` of `node` wherever the node became live without one, because
-/// scripts look for that entry.
+/// Inserts the `live` entries that the JSON `history` of `node` only implies, because scripts look for these
+/// entries.
 ///
-/// The agent records a join, or a return through a restart, as a single change. It records no change for a
-/// node that was already live when the agent started.
-fn insert_implied_live_entries(history: &str, node: &str, client: &Client) -> Result<String, CliError> {
+/// When a node joins, or returns by restarting, the agent records only `joined` or `restarted`, and no `live`
+/// entry. It records nothing for a node that was already live when the agent started.
+fn insert_implied_live_entries(history: &str, node: &str, client: &AgentClient) -> Result<String, CliError> {
     let to_raw_json = |entry| to_raw_value(&entry).expect("text and numbers are JSON");
     let changes: Vec<NodeChangeBody> = output::parse_response(history)?;
     // The agent's entries are passed on verbatim, since a later release may have more fields.
@@ -64,7 +64,7 @@ fn insert_implied_live_entries(history: &str, node: &str, client: &Client) -> Re
     let mut entries = Vec::new();
     for (index, (change, entry)) in changes.iter().zip(raw_entries).enumerate() {
         entries.push(entry);
-        if implies_live(change, changes.get(index + 1)) {
+        if needs_implied_live_entry(change, changes.get(index + 1)) {
             let mut live_entry = json!({"at": change.at, "state": "live", "was": change.state});
             if let Some(generation) = change.generation {
                 live_entry["generation"] = generation.into();
@@ -85,8 +85,9 @@ fn insert_implied_live_entries(history: &str, node: &str, client: &Client) -> Re
     Ok(serde_json::to_string(&entries).expect("text and numbers are JSON"))
 }
 
-/// Returns whether `change` made the node live, and `next_change` does not already record that.
-fn implies_live(change: &NodeChangeBody, next_change: Option<&NodeChangeBody>) -> bool {
+/// Returns whether a `live` entry must be inserted after `change`: the change made the node live, and
+/// `next_change` is not already a `live` entry.
+fn needs_implied_live_entry(change: &NodeChangeBody, next_change: Option<&NodeChangeBody>) -> bool {
     let was_gone = matches!(change.was.as_deref(), Some("unreachable" | "departed"));
     let has_arrived = change.state == "joined" || change.state == "restarted" && was_gone;
     // A node that was already gone when the agent learned of it has both changes at the same time.
@@ -94,8 +95,9 @@ fn implies_live(change: &NodeChangeBody, next_change: Option<&NodeChangeBody>) -
         && next_change.is_none_or(|next_change| next_change.state != "live" && next_change.at != change.at)
 }
 
-/// Fetches the agent's member list, which, unlike the views, shows which nodes are suspected.
-fn fetch_members(client: &Client) -> Result<Vec<MemberBody>, CliError> {
+/// Fetches the agent's member list. The list shows which nodes are suspected, which the response of
+/// `/v1/views` does not.
+fn fetch_members(client: &AgentClient) -> Result<Vec<MemberBody>, CliError> {
     output::parse_response(&client.get("/v1/members")?)
 }
 
@@ -129,11 +131,13 @@ fn describe_current_state(node: &str, views: &ClusterViewsBody, members: &[Membe
     (!parts.is_empty()).then(|| format!("{:<24}  {}", "now", parts.join("; ")))
 }
 
-/// Returns the state of `node` according to `view`. `member` is the entry for `node` in the member list of
-/// `requester`, the node that collected the views.
+/// Returns the membership state of `node` according to `view`, which is one node's report of how it sees the
+/// cluster. `requester` is the node that collected the reports, and `member` is the requester's own entry for
+/// `node`.
 ///
-/// A view lists only unreachable and departed nodes, so its sender may suspect any other node. That is likely
-/// if the requester suspects the node or cannot reach it, so such a node is reported as "live or suspected".
+/// A report lists only unreachable and departed nodes, so its sender may suspect a node without saying so.
+/// This is likely if the requester suspects `node` or cannot reach it. The result is then "live or
+/// suspected".
 fn state_in_view(
     view: &NodeViewBody,
     node: &str,
@@ -157,7 +161,8 @@ fn state_in_view(
     }
 }
 
-/// Runs `tidings views`, which compares the views of all nodes, or prints the view of `node` if one is given.
+/// Runs `tidings views`, which compares how all nodes see the cluster. If `node` is given, prints only how
+/// that node sees the cluster.
 pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client(client_args)?;
     let body = client.get("/v1/views")?;
@@ -193,7 +198,8 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
     output::print_line(&serde_json::to_string(&single_view).expect("text and numbers are JSON"))
 }
 
-/// Formats one node's view as a table, with the state and the missing updates of every other node.
+/// Formats how one node sees the cluster. The table has a row for every other node, with that node's
+/// membership state and the number of its updates that are missing.
 fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     if view.state != STATE_ANSWERED {
         return format!("{} {}", escape_for_terminal(&view.name), describe_missing_view(&view.state));
@@ -218,22 +224,22 @@ fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[Me
     )
 }
 
-/// Formats a table of the differences between the nodes' views, followed by a summary. If all views agree,
-/// the table is omitted.
+/// Formats a table of the differences in how the nodes see the cluster, followed by a summary. If all nodes
+/// agree, the table is omitted.
 fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> String {
-    let answered: Vec<_> = views.nodes.iter().filter(|view| view.state == STATE_ANSWERED).collect();
+    let reported_views: Vec<_> = views.nodes.iter().filter(|view| view.state == STATE_ANSWERED).collect();
     let mut disputed_nodes: BTreeSet<_> =
-        answered.iter().flat_map(|view| view.behind.keys().chain(view.not_live.keys())).collect();
+        reported_views.iter().flat_map(|view| view.behind.keys().chain(view.not_live.keys())).collect();
     let opinion_of = |view: &NodeViewBody, subject: &String| {
         (view.behind.get(subject).copied(), view.not_live.get(subject).copied())
     };
     // Keep only the nodes about which the views disagree.
     disputed_nodes.retain(|subject| {
-        answered.iter().any(|view| opinion_of(view, subject) != opinion_of(answered[0], subject))
+        reported_views.iter().any(|view| opinion_of(view, subject) != opinion_of(reported_views[0], subject))
     });
     // Nodes with identical views share a row.
     let mut rows = BTreeMap::<[String; 2], Vec<&str>>::new();
-    for view in &answered {
+    for view in &reported_views {
         let not_live = view.not_live.iter().filter(|(subject, _)| disputed_nodes.contains(subject));
         let not_live: Vec<_> = not_live
             .map(|(subject, state)| format!("{} ({})", escape_for_terminal(subject), state.as_str()))
@@ -255,37 +261,37 @@ fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> S
         });
         lines.push(output::format_table(&columns, rows));
     }
-    let consensus = answered.first().into_iter().flat_map(|first_view| &first_view.not_live);
-    let consensus: Vec<_> = consensus
+    let agreed_not_live = reported_views.first().into_iter().flat_map(|first_view| &first_view.not_live);
+    let agreed_not_live: Vec<_> = agreed_not_live
         .filter(|(subject, _)| !disputed_nodes.contains(subject))
         .map(|(subject, state)| format!("{} is {}", escape_for_terminal(subject), state.as_str()))
         .collect();
-    let caveats = list_caveats(views, members);
-    let node_count = format_count(answered.len(), "node");
-    let consensus = format_truncated_list(&consensus, MAX_LISTED_NODES);
-    lines.push(match (disputed_nodes.is_empty(), consensus.is_empty()) {
-        (true, true) if answered.len() == 1 => {
-            format!("only {} answered", escape_for_terminal(&answered[0].name))
+    let caveats = list_view_comparison_caveats(views, members);
+    let node_count = format_count(reported_views.len(), "node");
+    let agreed_not_live = format_truncated_list(&agreed_not_live, MAX_LISTED_NODES);
+    lines.push(match (disputed_nodes.is_empty(), agreed_not_live.is_empty()) {
+        (true, true) if reported_views.len() == 1 => {
+            format!("only {} answered", escape_for_terminal(&reported_views[0].name))
         }
-        (true, false) if answered.len() == 1 => {
-            format!("only {} answered: {consensus}", escape_for_terminal(&answered[0].name))
+        (true, false) if reported_views.len() == 1 => {
+            format!("only {} answered: {agreed_not_live}", escape_for_terminal(&reported_views[0].name))
         }
         (true, true) if caveats.is_empty() => {
             format!("{node_count} agree: all are live, and no updates are missing")
         }
         (true, true) => format!("the {node_count} that answered agree on who is live, and have all updates"),
-        (true, false) if caveats.is_empty() => format!("{node_count} agree: {consensus}"),
-        (true, false) => format!("the {node_count} that answered agree: {consensus}"),
+        (true, false) if caveats.is_empty() => format!("{node_count} agree: {agreed_not_live}"),
+        (true, false) => format!("the {node_count} that answered agree: {agreed_not_live}"),
         (false, true) => format!("{node_count} answered"),
-        (false, false) => format!("{node_count} answered, and agree only on this: {consensus}"),
+        (false, false) => format!("{node_count} answered, and agree only on this: {agreed_not_live}"),
     });
     lines.extend(caveats);
     lines.join("\n")
 }
 
-/// Lists the limits of the comparison: the nodes whose views are missing, and the nodes that the requesting
-/// node suspects.
-fn list_caveats(views: &ClusterViewsBody, members: &[MemberBody]) -> Vec<String> {
+/// Lists the caveats that `tidings views` prints below its comparison: the nodes that did not report how they
+/// see the cluster, and the nodes that the requesting node suspects.
+fn list_view_comparison_caveats(views: &ClusterViewsBody, members: &[MemberBody]) -> Vec<String> {
     let names_in_state = |state: &str| -> Vec<_> {
         views.nodes.iter().filter(|view| view.state == state).map(|view| &view.name).collect()
     };
@@ -295,26 +301,27 @@ fn list_caveats(views: &ClusterViewsBody, members: &[MemberBody]) -> Vec<String>
         not_live_locally.filter(|(_, state)| **state == MemberStateBody::Unreachable).map(|(name, _)| name);
     let suspected = members.iter().filter(|member| member.is_suspected()).map(|member| &member.name);
     let requester = escape_for_terminal(&views.asker);
-    let groups = [
+    let nodes_by_caveat = [
         (describe_missing_view("silent").to_owned(), names_in_state("silent")),
         (describe_missing_view("older").to_owned(), names_in_state("older")),
         (format!("not asked, because unreachable from {requester}"), unreachable.collect()),
         (format!("suspected by {requester}"), suspected.collect()),
     ];
-    let groups = groups.iter().filter(|(_, names)| !names.is_empty());
-    groups
+    let nodes_by_caveat = nodes_by_caveat.iter().filter(|(_, names)| !names.is_empty());
+    nodes_by_caveat
         .map(|(label, names)| format!("{label}: {}", format_truncated_list(names, MAX_LISTED_NODES)))
         .collect()
 }
 
-/// The label for a node that a view does not list as unreachable or departed, but that the view's sender
-/// probably suspects.
+/// The label for a node that another node probably suspects. The label is vague because the responses to
+/// `/v1/views` do not distinguish live from suspected nodes.
 const LIVE_OR_SUSPECTED: &str = "live or suspected";
 
-/// The value of [`NodeViewBody::state`] for a node that reported its view.
+/// The value of [`NodeViewBody::state`] for a node that reported how it sees the cluster.
 const STATE_ANSWERED: &str = "answered";
 
-/// Explains why a node's view is missing, given the view's `state` (`silent` or `older`).
+/// Explains why a node did not report how it sees the cluster. `state` is `silent` (no reply) or `older`
+/// (unsupported by the node's release).
 fn describe_missing_view(state: &str) -> &'static str {
     if state == "silent" { "did not answer" } else { "can't be asked, since its release is too old" }
 }
@@ -325,7 +332,7 @@ mod tests {
 
     use super::*;
 
-    fn answered_view(
+    fn reported_cluster_view(
         name: &str,
         not_live: &[(&str, MemberStateBody)],
         behind: &[(&str, u64)],
@@ -342,11 +349,11 @@ mod tests {
         }
     }
 
-    fn views_collected_by_a(nodes: Vec<NodeViewBody>) -> ClusterViewsBody {
+    fn views_collected_by_node_a(nodes: Vec<NodeViewBody>) -> ClusterViewsBody {
         ClusterViewsBody { at: String::new(), asker: "a".to_owned(), nodes }
     }
 
-    fn silent_view(name: &str) -> NodeViewBody {
+    fn view_of_unresponsive_node(name: &str) -> NodeViewBody {
         NodeViewBody { name: name.to_owned(), state: "silent".to_owned(), ..NodeViewBody::default() }
     }
 
@@ -360,25 +367,25 @@ mod tests {
     }
 
     #[test]
-    fn why_does_not_report_a_suspected_node_as_live() {
+    fn why_command_does_not_report_a_suspected_node_as_live() {
         let describe_d = |cluster_views: &ClusterViewsBody, state, is_responsive| {
             let line =
                 describe_current_state("d", cluster_views, &member_list_with_node_d(state, is_responsive))
                     .expect("d is known");
             line.strip_prefix("now").expect("a label").trim_start().to_owned()
         };
-        let mut cluster_views = views_collected_by_a(vec![
-            answered_view("a", &[], &[]),
-            answered_view("b", &[], &[]),
-            answered_view("c", &[], &[]),
-            silent_view("d"),
+        let mut cluster_views = views_collected_by_node_a(vec![
+            reported_cluster_view("a", &[], &[]),
+            reported_cluster_view("b", &[], &[]),
+            reported_cluster_view("c", &[], &[]),
+            view_of_unresponsive_node("d"),
         ]);
         assert_eq!(describe_d(&cluster_views, "live", false), "suspected, last contact 8 s ago");
         assert_eq!(
             describe_d(&cluster_views, "live", true),
             "live according to a, b, c; but it did not answer just now"
         );
-        cluster_views.nodes[2] = answered_view("c", &[("d", MemberStateBody::Unreachable)], &[]);
+        cluster_views.nodes[2] = reported_cluster_view("c", &[("d", MemberStateBody::Unreachable)], &[]);
         assert_eq!(
             describe_d(&cluster_views, "live", false),
             "suspected, last contact 8 s ago; unreachable according to c"
@@ -391,11 +398,11 @@ mod tests {
     }
 
     #[test]
-    fn views_do_not_report_a_suspected_node_as_live() {
-        let cluster_views = views_collected_by_a(vec![
-            answered_view("a", &[], &[]),
-            answered_view("b", &[], &[]),
-            silent_view("d"),
+    fn views_command_does_not_report_a_suspected_node_as_live() {
+        let cluster_views = views_collected_by_node_a(vec![
+            reported_cluster_view("a", &[], &[]),
+            reported_cluster_view("b", &[], &[]),
+            view_of_unresponsive_node("d"),
         ]);
         let members = member_list_with_node_d("live", false);
         expect![[r#"
@@ -414,15 +421,15 @@ mod tests {
     }
 
     #[test]
-    fn views_during_a_partition_list_the_nodes_that_were_not_asked() {
+    fn views_command_lists_the_nodes_it_could_not_ask_during_a_partition() {
         let far_side = [("c", MemberStateBody::Unreachable), ("d", MemberStateBody::Unreachable)];
         let mut cluster_views =
-            views_collected_by_a(["a", "b"].map(|name| answered_view(name, &far_side, &[])).to_vec());
+            views_collected_by_node_a(["a", "b"].map(|name| reported_cluster_view(name, &far_side, &[])).to_vec());
         expect![[r#"
             the 2 nodes that answered agree: c is unreachable, d is unreachable
             not asked, because unreachable from a: c, d"#]]
         .assert_eq(&format_view_comparison(&cluster_views, &[]));
-        cluster_views.nodes[1] = silent_view("b");
+        cluster_views.nodes[1] = view_of_unresponsive_node("b");
         expect![[r#"
             only a answered: c is unreachable, d is unreachable
             did not answer: b
@@ -433,13 +440,13 @@ mod tests {
     #[test]
     fn identical_views_are_summarised_in_one_line() {
         let converged_views = |names: &[&str]| {
-            views_collected_by_a(names.iter().map(|name| answered_view(name, &[], &[])).collect())
+            views_collected_by_node_a(names.iter().map(|name| reported_cluster_view(name, &[], &[])).collect())
         };
         expect!["3 nodes agree: all are live, and no updates are missing"]
             .assert_eq(&format_view_comparison(&converged_views(&["a", "b", "c"]), &[]));
         let departed = [("d", MemberStateBody::Departed)];
         let cluster_views =
-            views_collected_by_a(["a", "b"].map(|name| answered_view(name, &departed, &[])).to_vec());
+            views_collected_by_node_a(["a", "b"].map(|name| reported_cluster_view(name, &departed, &[])).to_vec());
         expect!["2 nodes agree: d is departed"].assert_eq(&format_view_comparison(&cluster_views, &[]));
     }
 
@@ -447,12 +454,12 @@ mod tests {
     fn view_comparison_shows_only_the_differences() {
         let unreachable_e = ("e", MemberStateBody::Unreachable);
         let departed_f = ("f", MemberStateBody::Departed);
-        let cluster_views = views_collected_by_a(vec![
-            answered_view("a", &[unreachable_e, departed_f], &[]),
-            answered_view("b", &[unreachable_e, departed_f], &[]),
-            answered_view("c", &[departed_f], &[("a", 3)]),
-            answered_view("d", &[departed_f], &[]),
-            silent_view("g"),
+        let cluster_views = views_collected_by_node_a(vec![
+            reported_cluster_view("a", &[unreachable_e, departed_f], &[]),
+            reported_cluster_view("b", &[unreachable_e, departed_f], &[]),
+            reported_cluster_view("c", &[departed_f], &[("a", 3)]),
+            reported_cluster_view("d", &[departed_f], &[]),
+            view_of_unresponsive_node("g"),
         ]);
         expect![[r#"
             SEEN BY  NOT LIVE         UPDATES MISSING

@@ -15,7 +15,7 @@ use tidings_api::time::saturating_millis;
 
 use crate::commands::{REQUEST_TIMEOUT, parse_wait_duration};
 use crate::output;
-use crate::services::{InstanceSelector, instance_path, select_local_instances};
+use crate::services::{InstanceSelector, instance_url_path, select_local_instances};
 
 /// The arguments of `tidings service drain`.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
     for id in ids {
         let remaining = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
         let path =
-            format!("{}/drain?wait={}ms", instance_path(&selector.name, &id), saturating_millis(remaining));
+            format!("{}/drain?wait={}ms", instance_url_path(&selector.name, &id), saturating_millis(remaining));
         let body = client.post(&path)?;
         let result: DrainResultBody = output::parse_response(&body)?;
         output::print_object(selector.client_args.output_args.output, &body, |result| {

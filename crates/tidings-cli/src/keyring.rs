@@ -14,7 +14,7 @@ use tidings_api::body::{KeyringBody, MemberStateBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text::format_count;
 
-use crate::client::{Client, ClientArgs, percent_encode};
+use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::commands::new_client;
 use crate::output::{self, Column, OutputFormat};
 
@@ -36,14 +36,14 @@ pub enum KeyringCommand {
         client_args: ClientArgs,
     },
     /// Make all nodes encrypt with a key that they have
-    Use(KeySelector),
+    Use(EncryptionKeySelector),
     /// Remove an encryption key from all nodes
-    Remove(KeySelector),
+    Remove(EncryptionKeySelector),
 }
 
 /// The arguments of `keyring use` and `keyring remove`, which select an installed encryption key.
 #[derive(Debug, Args)]
-pub struct KeySelector {
+pub struct EncryptionKeySelector {
     /// The key: its fingerprint as `list` shows it, or a file that has it
     key: String,
     /// Do it even if that locks out nodes
@@ -99,7 +99,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
     }
 }
 
-impl KeySelector {
+impl EncryptionKeySelector {
     /// Returns the fingerprint of the selected key. The argument is either a fingerprint, or the path of a
     /// file with exactly one key.
     fn fingerprint(&self) -> Result<String, CliError> {
@@ -137,10 +137,12 @@ fn unusable_key_file_error(file: &Path, reason: &str) -> CliError {
     CliError::new(ExitKind::Usage, format!("{} can't be used: {reason}", file.display()), fix)
 }
 
-/// Waits until every live node that has keys satisfies `is_applied` and has saved its keys, and then prints
-/// the keyrings. `is_applied` receives the fingerprints of one node's keys.
+/// Waits until a keyring change has reached every live node that has encryption keys, and then prints the
+/// keyrings.
+///
+/// A node is done once it has saved its keys and `is_applied` returns true for their fingerprints.
 fn wait_for_propagation(
-    client: &Client,
+    client: &AgentClient,
     format: OutputFormat,
     is_applied: impl Fn(&[String]) -> bool,
 ) -> Result<(), CliError> {
@@ -153,16 +155,16 @@ fn wait_for_propagation(
                 && !keyring.keys.is_empty()
                 && !(is_applied(&keyring.keys) && keyring.saved)
         };
-        let pending: Vec<_> = keyrings.iter().filter(is_pending).collect();
-        if pending.is_empty() {
+        let pending_keyrings: Vec<_> = keyrings.iter().filter(is_pending).collect();
+        if pending_keyrings.is_empty() {
             return output::print_list(format, &body, |keyrings: Vec<KeyringBody>| {
                 Ok(format_keyring_table(&keyrings))
             });
         }
         let pending_names =
-            pending.iter().map(|keyring| keyring.node.as_str()).collect::<Vec<_>>().join(", ");
-        let all_applied = pending.iter().all(|keyring| is_applied(&keyring.keys));
-        let all_saves_failed = pending.iter().all(|keyring| keyring.save_failed);
+            pending_keyrings.iter().map(|keyring| keyring.node.as_str()).collect::<Vec<_>>().join(", ");
+        let all_applied = pending_keyrings.iter().all(|keyring| is_applied(&keyring.keys));
+        let all_saves_failed = pending_keyrings.iter().all(|keyring| keyring.save_failed);
         if all_applied && (all_saves_failed || Instant::now() >= deadline) {
             let problem = if all_saves_failed { "can't save them" } else { "have not saved them" };
             let message = format!("the keys are changed, and these nodes {problem}: {pending_names}");

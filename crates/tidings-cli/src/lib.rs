@@ -14,7 +14,7 @@ pub mod loopback;
 pub mod members;
 pub mod output;
 pub mod services;
-mod suspicion;
+mod suspicion_table;
 pub mod timeline;
 pub mod topics;
 pub mod trace;

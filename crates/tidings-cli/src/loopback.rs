@@ -1,6 +1,6 @@
-//! Formats the notice that an agent gossips on loopback only, so that other machines cannot join it.
+//! Formats the warning that an agent gossips on loopback only, so that other machines cannot join it.
 //!
-//! The notice is prominent if loopback is merely the default, and a short remark if the user chose it.
+//! The warning is prominent if loopback is merely the default, and a short remark if the user chose it.
 
 use std::net::SocketAddr;
 
@@ -9,8 +9,9 @@ use tidings_api::text::escape_for_terminal;
 
 use crate::output;
 
-/// Formats the health summary like [`output::format_health_summary`], but adds the notice and does not print
-/// "all is well" if the default of loopback keeps other machines out.
+/// Formats the health summary like [`output::format_health_summary`], with one difference. If the node
+/// gossips on loopback only because that is the default, the summary warns that other machines cannot join,
+/// and omits "all is well".
 pub fn format_health_summary(
     reasons: &[String],
     notes: &[String],
@@ -27,7 +28,8 @@ pub fn format_health_summary(
     lines
 }
 
-/// Formats the gossip address for a table. A user who chose loopback gets this remark instead of the full notice.
+/// Formats the gossip address for a table. If the user explicitly chose a loopback address, appends a short
+/// remark that other machines cannot join.
 pub fn describe_gossip_address(gossip_address: SocketAddr, notice: Option<&LoopbackNotice>) -> String {
     match notice.filter(|notice| notice.chosen) {
         Some(notice) => {

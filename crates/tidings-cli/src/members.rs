@@ -12,7 +12,7 @@ use tidings_api::time::elapsed_since;
 
 use crate::client::{ClientArgs, percent_encode};
 use crate::commands::new_client;
-use crate::output::{self, Column, OutputFormat, colourise_state};
+use crate::output::{self, Column, OutputFormat, colourise_member_state};
 
 /// Runs `tidings members`, which lists the nodes of the cluster.
 pub fn run_members(include_forgotten: bool, client_args: &ClientArgs) -> Result<(), CliError> {
@@ -64,7 +64,7 @@ fn format_member_table(
         .iter()
         .find(|member| member.is_self)
         .map_or("an agent that is no member", |member| &member.name);
-    let lines: Vec<_> = table.lines().map(|line| colourise_state(line.trim_end(), use_colour)).collect();
+    let lines: Vec<_> = table.lines().map(|line| colourise_member_state(line.trim_end(), use_colour)).collect();
     let forgotten_count = if include_forgotten {
         format!(" · {} forgotten", members.len() - known_members.len())
     } else {
@@ -109,7 +109,7 @@ fn member_row(member: &KnownOrForgottenMember, include_forgotten: bool, wide: bo
             vec![
                 member.name.clone(),
                 if member.is_suspected() { SUSPECTED_LABEL } else { member.state.as_str() }.to_owned(),
-                format_state_age(member),
+                format_time_in_current_state(member),
                 member.address.to_string(),
                 text_cell(member.zone.as_deref()),
                 text_cell(member.release.as_deref()),
@@ -159,7 +159,7 @@ fn member_row(member: &KnownOrForgottenMember, include_forgotten: bool, wide: bo
 }
 
 /// Formats how long ago `member` entered the state that the table shows, or `-` if that is unknown.
-fn format_state_age(member: &MemberBody) -> String {
+fn format_time_in_current_state(member: &MemberBody) -> String {
     // For a suspected node, `since` is when it last became live.
     let since = if member.is_suspected() { &member.suspected_since } else { &member.since };
     match since.as_deref().and_then(elapsed_since) {
@@ -184,8 +184,8 @@ fn describe_removal(removed: &RemovedNodeBody) -> String {
     )
 }
 
-/// Formats the time since the last contact. Times under ten seconds include tenths, which matter for a live
-/// node.
+/// Formats the time since the last contact with a node. Times under ten seconds include tenths of a second,
+/// because a live node's times are that short.
 fn format_last_contact(millis: u64) -> String {
     let elapsed = Duration::from_millis(millis);
     if elapsed.as_secs() < 10 {

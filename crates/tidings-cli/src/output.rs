@@ -102,8 +102,9 @@ pub fn parse_response<'a, T: serde::Deserialize<'a>>(body: &'a str) -> Result<T,
     })
 }
 
-/// Formats a headline that says whether there are problems, followed by one line for each of `reasons` and
-/// `notes`. The texts are escaped, because they may come from other nodes.
+/// Formats a headline that says whether the node has problems, followed by one line for each problem in
+/// `reasons` and each informational message in `notes`. The texts are escaped, because they may come from
+/// other nodes.
 pub fn format_health_summary(reasons: &[String], notes: &[String]) -> Vec<String> {
     let mut lines = match reasons.len() {
         0 => vec!["all is well".to_owned()],
@@ -134,7 +135,7 @@ pub fn format_table(columns: &[Column], rows: impl IntoIterator<Item = Vec<Strin
 
 /// Colours the node state in the second column of a table row. Returns the line unchanged if `use_colour` is
 /// false.
-pub fn colourise_state(line: &str, use_colour: bool) -> String {
+pub fn colourise_member_state(line: &str, use_colour: bool) -> String {
     if !use_colour {
         return line.to_owned();
     }
@@ -179,8 +180,8 @@ mod tests {
 
     #[test]
     fn colours_only_the_state_column() {
-        assert_eq!(colourise_state("live-1   live  x", true), "live-1   \u{1b}[32mlive\u{1b}[0m  x");
-        assert_eq!(colourise_state("live  lively  live", true), "live  lively  live");
-        assert_eq!(colourise_state("live-1  live", false), "live-1  live");
+        assert_eq!(colourise_member_state("live-1   live  x", true), "live-1   \u{1b}[32mlive\u{1b}[0m  x");
+        assert_eq!(colourise_member_state("live  lively  live", true), "live  lively  live");
+        assert_eq!(colourise_member_state("live-1  live", false), "live-1  live");
     }
 }

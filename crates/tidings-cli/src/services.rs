@@ -1,7 +1,7 @@
 //! Implements the service discovery commands: `service`, `services`, `pick` and `route`.
 //!
-//! `service` manages the instances of the agent's own node. The others look up instances and nodes across the
-//! cluster, in the state that the agent already holds.
+//! `service` manages the instances of the agent's own node. The other three commands look up instances and
+//! nodes across the cluster. The agent answers them from its local copy of the cluster state.
 
 use std::io::{self, Write as _};
 use std::thread::sleep;
@@ -10,8 +10,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
 use tidings::services::{BalancingStrategy, Label};
-use tidings_api::body::{AssignedNodeBody, InstanceBody, InstanceName};
-use tidings_api::check::{CheckResultBody, InstanceWithCheck};
+use tidings_api::body::{KeyAssigneeBody, InstanceBody, InstanceName};
+use tidings_api::check::{HealthCheckResultBody, InstanceWithHealthCheck};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::instance::parse_required_port;
 use tidings_api::text::{
@@ -19,7 +19,7 @@ use tidings_api::text::{
 };
 use tidings_api::time::elapsed_since;
 
-use crate::client::{Client, ClientArgs, percent_encode};
+use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::commands::{REQUEST_TIMEOUT, new_client};
 use crate::drain::{self, DrainArgs};
 use crate::output::{self, Column, OutputFormat};
@@ -63,13 +63,13 @@ pub enum ServiceCommand {
 #[derive(Debug, Args)]
 pub struct RegisterArgs {
     /// The service: 1 to 63 of a-z, 0-9 and -
-    #[arg(value_parser = parse_label)]
+    #[arg(value_parser = parse_service_label)]
     name: String,
     /// The address of the instance, as 10.0.0.7:8080, or :8080 for the address of the node
     #[arg(long, value_name = "[HOST]:PORT")]
     address: String,
     /// An ID that is unique on this node; by default the port
-    #[arg(long, value_parser = parse_label)]
+    #[arg(long, value_parser = parse_service_label)]
     id: Option<String>,
     /// A tag. May be given several times
     #[arg(long, value_name = "KEY=VALUE")]
@@ -102,10 +102,10 @@ pub struct RegisterArgs {
 #[derive(Debug, Args)]
 pub struct InstanceSelector {
     /// The service
-    #[arg(value_parser = parse_label)]
+    #[arg(value_parser = parse_service_label)]
     pub(crate) name: String,
     /// Only the instance with this ID
-    #[arg(long, value_parser = parse_label)]
+    #[arg(long, value_parser = parse_service_label)]
     id: Option<String>,
     #[command(flatten)]
     pub(crate) client_args: ClientArgs,
@@ -122,7 +122,7 @@ pub enum MaintenanceMode {
 #[derive(Debug, Args)]
 pub struct ServicesArgs {
     /// Only this service
-    #[arg(value_parser = parse_label)]
+    #[arg(value_parser = parse_service_label)]
     name: Option<String>,
     /// Only instances that can serve now: passing, on a live node. If there are none, those whose nodes do not answer
     #[arg(long)]
@@ -180,7 +180,7 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
                 return Err(CliError::new(ExitKind::Usage, message, "say which one with --id"));
             };
             let body = client.put(
-                &format!("{}/load", instance_path(&selector.name, id)),
+                &format!("{}/load", instance_url_path(&selector.name, id)),
                 requests.to_string().as_bytes(),
                 None,
             )?;
@@ -193,7 +193,7 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
 
 fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     let port = parse_required_port(&args.address)
-        .map_err(|error| CliError::new(ExitKind::Usage, error.message, error.fix))?;
+        .map_err(|error| CliError::new(ExitKind::Usage, error.message, error.suggested_fix))?;
     let id = args.id.clone().unwrap_or_else(|| port.to_string());
     let mut body = Map::new();
     let mut insert_field = |name: &str, value: Value| body.insert(name.to_owned(), value);
@@ -213,7 +213,7 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     }
     let body = Value::Object(body).to_string();
     let response =
-        new_client(&args.client_args)?.put(&instance_path(&args.name, &id), body.as_bytes(), None)?;
+        new_client(&args.client_args)?.put(&instance_url_path(&args.name, &id), body.as_bytes(), None)?;
     output::print_object(args.client_args.output_args.output, &response, |instance: InstanceBody| {
         if let Some(warning) = &instance.warning {
             // The warning is best effort, because stderr may be closed.
@@ -227,17 +227,17 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
 /// matches. Stops at the first error.
 fn for_each_local_instance(
     selector: &InstanceSelector,
-    action: impl Fn(&Client, &str, OutputFormat) -> Result<(), CliError>,
+    action: impl Fn(&AgentClient, &str, OutputFormat) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let (client, ids) = select_local_instances(selector)?;
     ids.iter().try_for_each(|id| {
-        action(&client, &instance_path(&selector.name, id), selector.client_args.output_args.output)
+        action(&client, &instance_url_path(&selector.name, id), selector.client_args.output_args.output)
     })
 }
 
-/// Creates a client, and returns it with the IDs that `selector` matches: the one given by `--id`, or else
-/// those of all instances of the service on the agent's node.
-pub(crate) fn select_local_instances(selector: &InstanceSelector) -> Result<(Client, Vec<String>), CliError> {
+/// Creates a client, and returns it with the instance IDs that `selector` matches. That is the ID given by
+/// `--id` or, without that flag, the IDs of all instances of the service on the agent's node.
+pub(crate) fn select_local_instances(selector: &InstanceSelector) -> Result<(AgentClient, Vec<String>), CliError> {
     let client = new_client(&selector.client_args)?;
     if let Some(id) = &selector.id {
         return Ok((client, vec![id.clone()]));
@@ -251,8 +251,8 @@ pub(crate) fn select_local_instances(selector: &InstanceSelector) -> Result<(Cli
 }
 
 /// Builds the error for a service that is not registered on the agent's node. If other nodes have the
-/// service, the fix names them. Returns `Err` if the lookup itself fails.
-fn not_registered_locally_error(name: &str, client: &Client) -> Result<CliError, CliError> {
+/// service, the suggested fix names those nodes. Returns `Err` if the lookup of those nodes fails.
+fn not_registered_locally_error(name: &str, client: &AgentClient) -> Result<CliError, CliError> {
     let instances: Vec<InstanceBody> =
         output::parse_response(&client.get(&format!("/v1/services/{}", percent_encode(name)))?)?;
     let mut nodes: Vec<_> = instances.iter().map(|instance| instance.node.as_str()).collect();
@@ -272,7 +272,7 @@ fn not_registered_locally_error(name: &str, client: &Client) -> Result<CliError,
     ))
 }
 
-pub(crate) fn instance_path(name: &str, id: &str) -> String {
+pub(crate) fn instance_url_path(name: &str, id: &str) -> String {
     format!("/v1/services/{}/{}", percent_encode(name), percent_encode(id))
 }
 
@@ -293,7 +293,7 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
         return output::print_list(
             format,
             &client.get(&path)?,
-            |instances: Vec<InstanceWithCheck>| match &args.name {
+            |instances: Vec<InstanceWithHealthCheck>| match &args.name {
                 Some(name) if instances.is_empty() => describe_no_match(name, &client),
                 _ => Ok(format_instance_table(&instances)),
             },
@@ -319,7 +319,7 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
             Err(error) => return Err(error.into()),
         };
         if format.is_human_readable() {
-            let instances: Vec<InstanceWithCheck> = output::parse_response(&body)?;
+            let instances: Vec<InstanceWithHealthCheck> = output::parse_response(&body)?;
             let separator = if etag.is_some() { "\n" } else { "" };
             output::print_line(&format!("{separator}{}", format_instance_table(&instances)))?;
         } else {
@@ -331,7 +331,7 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
 
 /// Explains why a lookup of the service `name` returned nothing: either no node has the service, or the
 /// filters excluded all its instances.
-fn describe_no_match(name: &str, client: &Client) -> Result<String, CliError> {
+fn describe_no_match(name: &str, client: &AgentClient) -> Result<String, CliError> {
     let instances: Vec<InstanceBody> = output::parse_response(&client.get("/v1/services")?)?;
     if instances.iter().any(|instance| instance.service == name) {
         return Ok(format!("no instance of {name} fits: `tidings services {name}` lists all"));
@@ -385,10 +385,10 @@ pub fn run_route(
     let service = service.map_or_else(String::new, |service| format!("&service={}", percent_encode(service)));
     let body = new_client(client_args)?
         .get(&format!("/v1/route/{}?n={node_count}{service}", percent_encode(key)))?;
-    output::print_list(client_args.output_args.output, &body, |assigned_nodes: Vec<AssignedNodeBody>| {
+    output::print_list(client_args.output_args.output, &body, |assigned_nodes: Vec<KeyAssigneeBody>| {
         let columns =
             [Column::LeftAligned("NODE"), Column::LeftAligned("ID"), Column::LeftAligned("ADDRESS")];
-        let to_row = |assigned: &AssignedNodeBody| {
+        let to_row = |assigned: &KeyAssigneeBody| {
             vec![
                 assigned.name.clone(),
                 assigned.id.clone().unwrap_or_else(|| "-".to_owned()),
@@ -406,9 +406,9 @@ fn format_instance_address(instance: &InstanceBody) -> String {
 fn describe_instance(instance: &InstanceBody) -> String {
     let InstanceBody { service, id, node, health, check, every, error, checked, .. } = instance;
     let error = error.as_ref().map_or_else(String::new, |error| format!(": {}", escape_for_terminal(error)));
-    let every = every.as_ref().map_or_else(String::new, |every| format!(" every {every}"));
-    let check = match check {
-        Some(check) => format!("its check is {}{every}", escape_for_terminal(check)),
+    let interval_text = every.as_ref().map_or_else(String::new, |interval_text| format!(" every {interval_text}"));
+    let health_check_text = match check {
+        Some(check) => format!("its check is {}{interval_text}", escape_for_terminal(check)),
         None if *checked == Some(true) => "its checks came by Consul's API".to_owned(),
         // Point this out, because without a check a broken instance stays in service.
         None if health == "passing" => {
@@ -417,48 +417,48 @@ fn describe_instance(instance: &InstanceBody) -> String {
         None => "it has no check".to_owned(),
     };
     format!(
-        "{service} {id} of {node} at {} is {}{error}; {check}",
+        "{service} {id} of {node} at {} is {}{error}; {health_check_text}",
         format_instance_address(instance),
         escape_for_terminal(health)
     )
 }
 
 /// Validates a command-line argument that is a service name or an instance ID.
-pub fn parse_label(text: &str) -> Result<String, String> {
+pub fn parse_service_label(text: &str) -> Result<String, String> {
     Label::new(text).map(|label| label.to_string()).map_err(|error| error.to_string())
 }
 
-fn format_instance_table(instances: &[InstanceWithCheck]) -> String {
+fn format_instance_table(instances: &[InstanceWithHealthCheck]) -> String {
     let mut columns =
         ["SERVICE", "ID", "NODE", "ADDRESS", "HEALTH", "LIVE", "TAGS"].map(Column::LeftAligned).to_vec();
     let has_checks = instances.iter().any(|entry| entry.check.is_some());
     if has_checks {
         columns.push(Column::LeftAligned("LAST CHECK"));
     }
-    let to_row = |InstanceWithCheck { instance, check }: &InstanceWithCheck| {
+    let to_row = |InstanceWithHealthCheck { instance, check }: &InstanceWithHealthCheck| {
         let tags: Vec<_> = instance.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let InstanceBody { service, id, node, health, live, doubtful, reason, .. } = instance;
         let reason_suffix =
             reason.as_ref().map_or_else(String::new, |reason| format!(": {}", escape_for_terminal(reason)));
-        let live = match (live, doubtful) {
+        let liveness_text = match (live, doubtful) {
             (true, _) => "yes".to_owned(),
             (false, true) => format!("doubtful{reason_suffix}"),
             (false, false) => format!("no{reason_suffix}"),
         };
         let tags = if tags.is_empty() { "-".to_owned() } else { escape_for_terminal(&tags.join(",")) };
         let mut row = vec![service.clone(), id.clone(), node.clone(), format_instance_address(instance)];
-        row.extend([escape_for_terminal(health), live, tags]);
-        row.extend(check.as_ref().map(format_last_check));
+        row.extend([escape_for_terminal(health), liveness_text, tags]);
+        row.extend(check.as_ref().map(format_last_health_check));
         row
     };
     let live_count = instances.iter().filter(|entry| entry.instance.live).count();
     let table = output::format_table(&columns, instances.iter().map(to_row));
-    let check_outputs: String = instances.iter().filter_map(format_check_output).collect();
+    let check_outputs: String = instances.iter().filter_map(format_health_check_output).collect();
     format!("{table}\n{check_outputs}{}, {live_count} live", format_count(instances.len(), "instance"))
 }
 
 /// Summarises the result of an instance's last health check for a table cell.
-fn format_last_check(check: &CheckResultBody) -> String {
+fn format_last_health_check(check: &HealthCheckResultBody) -> String {
     let age_suffix = check
         .at
         .as_deref()
@@ -483,7 +483,7 @@ fn format_last_check(check: &CheckResultBody) -> String {
 
 /// Formats the output of an instance's last health check, under a heading that names the check and the
 /// instance. Returns `None` if there is no output.
-fn format_check_output(InstanceWithCheck { instance, check }: &InstanceWithCheck) -> Option<String> {
+fn format_health_check_output(InstanceWithHealthCheck { instance, check }: &InstanceWithHealthCheck) -> Option<String> {
     let check = check.as_ref()?;
     let output = check.output.as_deref()?;
     let lines: String = output.lines().map(|line| format!("  {}\n", escape_for_terminal(line))).collect();

@@ -63,7 +63,7 @@ fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
     lines.join("\n")
 }
 
-/// Describes a change of a node or an instance, in the manual's terms.
+/// Describes a change of a node's state or of a service instance's health as text for the user.
 fn describe_change(change: &TimelineChangeBody) -> String {
     let TimelineChangeBody { node, state, was, health, checked, reason, evidence, .. } = change;
     if let Some(state) = state {
@@ -80,8 +80,8 @@ fn describe_change(change: &TimelineChangeBody) -> String {
     }
 }
 
-/// Describes the change of `node` from `previous_state` to `state`, with the evidence for it. If `verbose` is
-/// true, the cause and phi are always included.
+/// Describes the change of `node` from `previous_state` to `state`, with the failure detector's reasons for
+/// the change. If `verbose` is true, the cause and phi are always included.
 pub(crate) fn describe_node_change(
     node: &str,
     state: &str,

@@ -17,7 +17,7 @@ use tidings_api::text::{escape_for_terminal, format_count, format_duration, form
 use tidings_api::time::elapsed_since;
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody};
 
-use crate::client::{Client, ClientArgs, percent_encode};
+use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::commands::{
     REQUEST_TIMEOUT, format_value_preview, new_client, parse_wait_duration, read_value_from_stdin,
 };
@@ -94,14 +94,14 @@ fn format_topics_table(topics: &[TopicBody]) -> String {
     let to_row = |TopicBody { topic, publishers }: &TopicBody| {
         let last_message_age =
             publishers.first().and_then(|publisher| elapsed_since(publisher.at.as_deref()?));
-        let kept: usize = publishers.iter().map(|publisher| publisher.kept).sum();
+        let retained_message_count: usize = publishers.iter().map(|publisher| publisher.kept).sum();
         let names: Vec<_> = publishers.iter().map(|publisher| &publisher.node).collect();
         let last_message =
             last_message_age.map_or_else(|| "-".to_owned(), |age| format!("{} ago", format_duration(age)));
         vec![
             escape_for_terminal(topic),
             last_message,
-            kept.to_string(),
+            retained_message_count.to_string(),
             format_truncated_list(&names, MAX_LISTED_PUBLISHERS),
         ]
     };
@@ -142,12 +142,12 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
 }
 
 fn publish_message(
-    client: &Client,
+    client: &AgentClient,
     topic: &str,
     message: &[u8],
     client_args: &ClientArgs,
 ) -> Result<(), CliError> {
-    let body = client.post_bytes(&topic_path(topic), message)?;
+    let body = client.post_bytes(&topic_url_path(topic), message)?;
     output::print_object(client_args.output_args.output, &body, |receipt: PublishReceiptBody| {
         Ok(format!("published on {}", escape_for_terminal(&receipt.topic)))
     })
@@ -159,7 +159,7 @@ pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
     let since = args.since.map_or_else(String::new, |since| {
         format!("&since={}", percent_encode(&humantime::format_duration(since).to_string()))
     });
-    let path = format!("{}?answer={}{since}", topic_path(&args.topic), args.answer.is_some());
+    let path = format!("{}?answer={}{since}", topic_url_path(&args.topic), args.answer.is_some());
     let client = Arc::new(new_client(&args.client_args)?);
     let mut remaining_messages = args.count;
     follow_events(&client, &path, |json| {
@@ -192,7 +192,7 @@ pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
 
 /// Runs the shell `command` with the query's payload on stdin, and sends its stdout as the answer.
 fn answer_query_with_command(
-    client: &Client,
+    client: &AgentClient,
     delivery: &DeliveryBody,
     command: &str,
 ) -> Result<(), CliError> {
@@ -222,7 +222,7 @@ fn answer_query_with_command(
         )));
     }
     let answer = child_output.stdout.strip_suffix(b"\n").unwrap_or(&child_output.stdout);
-    client.post_bytes(&format!("{}/answers/{}", topic_path(topic), percent_encode(query_id)), answer)?;
+    client.post_bytes(&format!("{}/answers/{}", topic_url_path(topic), percent_encode(query_id)), answer)?;
     Ok(())
 }
 
@@ -233,7 +233,7 @@ pub fn run_query(args: QueryArgs) -> Result<(), CliError> {
     let client = new_client(&client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
     let wait = humantime::format_duration(wait).to_string();
     let body = client
-        .post_bytes(&format!("{}/query?wait={}", topic_path(&topic), percent_encode(&wait)), &payload)?;
+        .post_bytes(&format!("{}/query?wait={}", topic_url_path(&topic), percent_encode(&wait)), &payload)?;
     output::print_object(client_args.output_args.output, &body, |result| Ok(format_answers_table(&result)))
 }
 
@@ -257,11 +257,12 @@ fn format_answers_table(result: &QueryResultBody) -> String {
     lines.join("\n")
 }
 
-fn topic_path(topic: &str) -> String {
+fn topic_url_path(topic: &str) -> String {
     format!("/v1/topics/{}", percent_encode(topic))
 }
 
-/// Formats a message, query or gap as one human-readable line.
+/// Formats one item of a subscription as a human-readable line: a message, a topic query, or a notice of
+/// missed messages.
 fn format_delivery(delivery: &DeliveryBody) -> String {
     let format_value = |value: &ValueBody| match value {
         ValueBody::Text(text) => escape_for_terminal(text),

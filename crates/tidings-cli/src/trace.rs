@@ -29,7 +29,7 @@ pub struct TraceArgs {
     client_args: ClientArgs,
 }
 
-/// The largest number of nodes for which the table has a row each.
+/// The maximum number of nodes that the table lists in full. With more nodes, the table is truncated.
 const MAX_ROWS_BEFORE_TRUNCATION: usize = 30;
 /// The number of rows in a truncated table, which shows the nodes that received the write last.
 const ROWS_WHEN_TRUNCATED: usize = 10;
@@ -57,9 +57,9 @@ fn format_trace_table(trace: &TraceBody) -> String {
         Column::LeftAligned("BY"),
         Column::RightAligned("COPIES"),
     ];
-    let answered: Vec<_> = trace.nodes.iter().filter(|node| node.state == "answered").collect();
+    let reporting_nodes: Vec<_> = trace.nodes.iter().filter(|node| node.state == "answered").collect();
     let omitted_rows =
-        if answered.len() > MAX_ROWS_BEFORE_TRUNCATION { answered.len() - ROWS_WHEN_TRUNCATED } else { 0 };
+        if reporting_nodes.len() > MAX_ROWS_BEFORE_TRUNCATION { reporting_nodes.len() - ROWS_WHEN_TRUNCATED } else { 0 };
     let to_row = |node: &&TracedNode| {
         let after_ms = node.after_ms.unwrap_or_default();
         let error_ms = node.error_ms.unwrap_or_default();
@@ -77,7 +77,7 @@ fn format_trace_table(trace: &TraceBody) -> String {
             node.copies.map_or_else(String::new, |copies| copies.to_string()),
         ]
     };
-    let mut lines = vec![output::format_table(&columns, answered.iter().skip(omitted_rows).map(to_row))];
+    let mut lines = vec![output::format_table(&columns, reporting_nodes.iter().skip(omitted_rows).map(to_row))];
     if omitted_rows > 0 {
         lines.push(format!("and {} before them; -o json has all", format_count(omitted_rows, "node")));
     }
@@ -89,11 +89,11 @@ fn format_trace_table(trace: &TraceBody) -> String {
             lines.push(format!("{label}: {}", nodes.join(", ")));
         }
     }
-    let half = trace.nodes.len().div_ceil(2);
+    let half_node_count = trace.nodes.len().div_ceil(2);
     for (label, node_count) in
-        [(format!("half of {} nodes", trace.nodes.len()), half), ("all".to_owned(), trace.nodes.len())]
+        [(format!("half of {} nodes", trace.nodes.len()), half_node_count), ("all".to_owned(), trace.nodes.len())]
     {
-        let measured_ms = answered.get(node_count.wrapping_sub(1)).and_then(|node| node.after_ms);
+        let measured_ms = reporting_nodes.get(node_count.wrapping_sub(1)).and_then(|node| node.after_ms);
         let expected = trace.expected.iter().find(|estimate| estimate.nodes >= node_count);
         if let (Some(measured_ms), Some(ExpectedSpreadBody { after_ms, .. })) = (measured_ms, expected) {
             lines.push(format!(
@@ -103,7 +103,7 @@ fn format_trace_table(trace: &TraceBody) -> String {
             ));
         }
     }
-    let other_node_count = answered.len().saturating_sub(1);
+    let other_node_count = reporting_nodes.len().saturating_sub(1);
     lines.push(match trace.nodes.len() - 1 {
         0 => format!("{} is alone: no other node has it", escape_for_terminal(&trace.owner)),
         _ => {

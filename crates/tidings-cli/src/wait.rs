@@ -13,7 +13,7 @@ use tidings_api::body::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, Val
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text::{escape_for_terminal, format_count};
 
-use crate::client::{Client, ClientArgs, RequestError, key_path, percent_encode};
+use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
 use crate::output;
 
 /// The arguments of `tidings wait`.
@@ -94,8 +94,8 @@ impl FromStr for KeyCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || "not of the form OWNER/KEY or OWNER/KEY=VALUE".to_owned();
-        let (owner, rest) = text.split_once('/').ok_or_else(invalid)?;
+        let syntax_error = || "not of the form OWNER/KEY or OWNER/KEY=VALUE".to_owned();
+        let (owner, rest) = text.split_once('/').ok_or_else(syntax_error)?;
         // The value starts after the first `=` that is not escaped with a backslash.
         let separator =
             rest.match_indices('=').map(|(index, _)| index).find(|index| !rest[..*index].ends_with('\\'));
@@ -105,7 +105,7 @@ impl FromStr for KeyCondition {
         };
         let key = key.replace("\\=", "=");
         if owner.is_empty() || key.is_empty() {
-            return Err(invalid());
+            return Err(syntax_error());
         }
         Ok(Self { owner: owner.to_owned(), key, expected_value: value.map(str::to_owned) })
     }
@@ -114,7 +114,7 @@ impl FromStr for KeyCondition {
 /// Runs `tidings wait`. Polls the agent until all conditions hold, and fails if the timeout expires first.
 pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     let started_at = Instant::now();
-    let client = Client::new(&args.client_args, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
+    let client = AgentClient::new(&args.client_args, args.timeout.max(MIN_REQUEST_TIMEOUT))?;
     let mut should_report_progress = io::stderr().is_terminal();
     loop {
         let remaining = args.timeout.saturating_sub(started_at.elapsed());
@@ -142,7 +142,8 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
     }
 }
 
-/// Describes the number of live nodes. The conditions count suspected nodes as live, so the text says how many there are.
+/// Describes the number of live nodes. `tidings wait` counts suspected nodes as live, so the text also says
+/// how many of the live nodes are suspected.
 fn describe_live_count(live: usize, suspected: usize) -> String {
     if suspected == 0 {
         format!("{live} live")
@@ -152,7 +153,7 @@ fn describe_live_count(live: usize, suspected: usize) -> String {
 }
 
 /// Fetches the current state from the agent, and evaluates each condition in `args` once.
-fn evaluate_conditions(args: &WaitArgs, client: &Client) -> Result<Vec<ConditionResult>, CliError> {
+fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<ConditionResult>, CliError> {
     let mut conditions = Vec::new();
     if args.members.is_some() || args.at_least.is_some() || args.converged {
         let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
@@ -198,9 +199,9 @@ fn evaluate_conditions(args: &WaitArgs, client: &Client) -> Result<Vec<Condition
             Err(RequestError::Refused(problem)) if problem.kind.ends_with(":starting") => 0,
             Err(error) => return Err(error.into()),
         };
-        let found = format!("{} of {}", format_count(live_count, "live instance"), escape_for_terminal(name));
-        let asked = format!("{} of {}", format_count(*min_count, "live instance"), escape_for_terminal(name));
-        conditions.push(ConditionResult { asked, holds: live_count >= *min_count, found });
+        let actual_text = format!("{} of {}", format_count(live_count, "live instance"), escape_for_terminal(name));
+        let expected_text = format!("{} of {}", format_count(*min_count, "live instance"), escape_for_terminal(name));
+        conditions.push(ConditionResult { asked: expected_text, holds: live_count >= *min_count, found: actual_text });
     }
     for condition in &args.keys {
         conditions.push(evaluate_key_condition(condition, client)?);
@@ -209,7 +210,7 @@ fn evaluate_conditions(args: &WaitArgs, client: &Client) -> Result<Vec<Condition
 }
 
 /// Requests `/readyz`. Returns the reported problem if the agent is not ready, and `None` if it is.
-fn fetch_readiness_problem(client: &Client) -> Result<Option<ProblemBody>, CliError> {
+fn fetch_readiness_problem(client: &AgentClient) -> Result<Option<ProblemBody>, CliError> {
     match client.get("/readyz") {
         Ok(_) => Ok(None),
         Err(RequestError::Refused(problem)) if problem.status == 503 => Ok(Some(problem)),
@@ -225,9 +226,9 @@ fn readiness_condition(problem: Option<ProblemBody>) -> ConditionResult {
     }
 }
 
-fn evaluate_key_condition(condition: &KeyCondition, client: &Client) -> Result<ConditionResult, CliError> {
+fn evaluate_key_condition(condition: &KeyCondition, client: &AgentClient) -> Result<ConditionResult, CliError> {
     let value = match client
-        .request_resolving_short_name(&condition.owner, |owner| client.get(&key_path(owner, &condition.key)))
+        .request_resolving_short_name(&condition.owner, |owner| client.get(&key_url_path(owner, &condition.key)))
     {
         Ok((_, body)) => Some(output::parse_response::<KeyEntryBody>(&body)?.value),
         Err(RequestError::Refused(problem)) if problem.status == 404 => None,
@@ -270,8 +271,8 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
         if !args.client_args.output_args.output.is_human_readable() {
             return Ok(());
         }
-        let found: Vec<_> = conditions.iter().map(|condition| condition.found.as_str()).collect();
-        return output::print_line(&format!("{}, after {after_ms} ms", found.join(" · ")));
+        let actual_states: Vec<_> = conditions.iter().map(|condition| condition.found.as_str()).collect();
+        return output::print_line(&format!("{}, after {after_ms} ms", actual_states.join(" · ")));
     }
     let mut unmet = conditions.iter().filter(|condition| !condition.holds);
     let lacks_service =
@@ -298,8 +299,8 @@ const PROGRESS_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 /// agent's response time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The minimum timeout of a request. It allows a last poll when the overall timeout has expired, so that the
-/// error can report the actual state.
+/// The minimum timeout of an HTTP request to the agent. It allows one last poll after the overall timeout has
+/// expired, so that the error can report the actual state.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

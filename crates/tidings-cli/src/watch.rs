@@ -14,7 +14,7 @@ use tidings_api::error::CliError;
 use tidings_api::event::EventBody;
 use tidings_api::text::escape_for_terminal;
 
-use crate::client::{Client, ClientArgs, EventStream, RequestError, percent_encode};
+use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_encode};
 use crate::commands::{REQUEST_TIMEOUT, format_value_preview};
 use crate::output::{self, OutputFormat};
 
@@ -22,7 +22,7 @@ use crate::output::{self, OutputFormat};
 /// soon.
 pub fn run(prefix: &str, only_changes: bool, client_args: &ClientArgs) -> Result<(), CliError> {
     let path = format!("/v1/events?prefix={}", percent_encode(prefix));
-    let client = Client::new(client_args, REQUEST_TIMEOUT)?;
+    let client = AgentClient::new(client_args, REQUEST_TIMEOUT)?;
     let mut phase = None;
     follow_events(&client, &path, |json| {
         let event: EventBody = output::parse_response(json)?;
@@ -36,11 +36,12 @@ pub fn run(prefix: &str, only_changes: bool, client_args: &ClientArgs) -> Result
     })
 }
 
-/// The part of the event stream that is being printed. A stream starts with a snapshot, and sends another
-/// after a gap.
+/// The part of the event stream that is being printed. A stream starts with a snapshot, and sends a new
+/// snapshot whenever the client has missed events.
 enum StreamPhase {
-    /// The snapshot of the current state. The map has, by node name, when each node entered its state, if the
-    /// agent knows.
+    /// The snapshot of the current state is being printed. The map holds the time at which each node entered
+    /// its membership state, keyed by node name. Nodes for which the agent does not know that time are
+    /// absent.
     Snapshot(BTreeMap<String, String>),
     /// The changes that follow the snapshot.
     Changes,
@@ -48,7 +49,7 @@ enum StreamPhase {
 
 /// Prints an event in human-readable form, with headings that separate the snapshot from later changes.
 /// `phase` is `None` before the first event.
-fn print_event(event: &EventBody, client: &Client, phase: &mut Option<StreamPhase>) -> Result<(), CliError> {
+fn print_event(event: &EventBody, client: &AgentClient, phase: &mut Option<StreamPhase>) -> Result<(), CliError> {
     if phase.is_none() || event.kind == "gap" {
         if event.kind == "gap" {
             output::print_line(&format_event(event))?;
@@ -82,7 +83,7 @@ fn print_event(event: &EventBody, client: &Client, phase: &mut Option<StreamPhas
 /// Passes the JSON of each server-sent event at `path` to `on_event`, until `on_event` returns `Break`.
 /// Reconnects whenever the stream ends.
 pub(crate) fn follow_events(
-    client: &Client,
+    client: &AgentClient,
     path: &str,
     mut on_event: impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
 ) -> Result<(), CliError> {
@@ -135,7 +136,7 @@ fn read_sse_events(
 }
 
 /// Reopens the event stream after `last_event_id`. Gives up after [`MAX_RECONNECT_ATTEMPTS`] retries.
-fn reconnect(client: &Client, path: &str, last_event_id: &str) -> Result<EventStream, RequestError> {
+fn reconnect(client: &AgentClient, path: &str, last_event_id: &str) -> Result<EventStream, RequestError> {
     let mut retries = 0;
     loop {
         // Wait before the first attempt too, because an agent that is shutting down would accept the request
@@ -167,8 +168,8 @@ fn format_event(event: &EventBody) -> String {
     parts.join("  ")
 }
 
-/// The maximum number of retries when the agent is unreachable. With [`RECONNECT_DELAY`], they span ten
-/// seconds, which is enough for a restart.
+/// The maximum number of retries when the agent is unreachable. With [`RECONNECT_DELAY`] between them, the
+/// retries take ten seconds, which is enough for the agent to restart.
 pub(crate) const MAX_RECONNECT_ATTEMPTS: u32 = 40;
 /// The delay before each attempt to reconnect.
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
@@ -178,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn named_events_only_advance_the_last_event_id() {
+    fn named_sse_events_update_the_last_event_id_but_are_not_delivered() {
         let named_events = ": here\n\nevent: here\nid: 7\ndata:\n\nevent: later\nid: 8\ndata: {}\n\n";
         let text = format!("{named_events}data: 1\n\nid: 9\ndata: 2");
         let mut last_event_id = String::new();

@@ -1,9 +1,9 @@
-//! The agent's view of all nodes' service instances, with the indexes that Consul's blocking queries wait on.
+//! The agent's catalog of all nodes' service instances, with the indexes that Consul's blocking queries wait
+//! on.
 //!
-//! Consul's indexes come from its Raft log. Here an index is the time in milliseconds at which this agent
-//! noticed a change, raised if necessary so that it always increases. It therefore needs no storage, and
-//! after a restart it is above those of the previous incarnation. Indexes from different agents cannot be
-//! compared.
+//! Consul's indexes come from its Raft log. Here, an index is the time in milliseconds at which this agent
+//! noticed a change, raised if necessary so that it always increases. Indexes therefore need no storage, and
+//! keep increasing across a restart of the agent. Indexes from different agents cannot be compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,11 +12,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidings_services::{Health, Registration};
 
-use crate::check::Status;
+use crate::health_check::Status;
 use crate::instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
-use crate::names;
+use crate::name_conversion;
 
-/// A cluster member that has not left, which Consul clients see as a node in the catalog.
+/// A node in the Consul catalog. Every cluster member that has not left appears as such a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// The node's IP address.
@@ -31,12 +31,12 @@ pub(crate) struct CatalogInstance {
     pub(crate) service: ConsulService,
     /// Whether the instance has no address of its own, so that responses show its node's address instead.
     pub(crate) uses_node_address: bool,
-    pub(crate) checks: Vec<CheckResult>,
+    pub(crate) checks: Vec<GossipedHealthCheckResult>,
 }
 
 /// The gossiped result of one health check of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct CheckResult {
+pub(crate) struct GossipedHealthCheckResult {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) status: Status,
@@ -45,9 +45,8 @@ pub(crate) struct CheckResult {
     pub(crate) notes: String,
 }
 
-/// The identity of an instance in the directory: its node's name, and the key under which that node
-/// registered it.
-type NodeAndKey = (String, String);
+/// The identity of a service instance: its node's name, and the gossip state key that holds its registration.
+type NodeAndRegistrationKey = (String, String);
 
 /// Returns the lower-case form under which a service's name is looked up. Consul ignores case in lookups, but
 /// shows each instance with the spelling that it was registered with.
@@ -55,12 +54,14 @@ pub(crate) fn fold_case(name: &str) -> String {
     name.to_lowercase()
 }
 
-/// The instances and the blocking-query index of one service, across all spellings of its name.
+/// One service's instances and its blocking-query index. Service names that differ only in case share one
+/// entry.
 #[derive(Debug, Default)]
-struct ServiceIndex {
+struct IndexedService {
     modify_index: u64,
-    /// The service's instances. An entry without instances is kept for the sake of its index.
-    instance_keys: BTreeSet<NodeAndKey>,
+    /// The service's instances. A service stays listed after its last instance is gone, so that its
+    /// blocking-query index is remembered.
+    instance_keys: BTreeSet<NodeAndRegistrationKey>,
 }
 
 /// An agent's view of all nodes and their service instances, from which it answers Consul's read requests.
@@ -70,19 +71,20 @@ pub struct Directory {
     pub(crate) datacenter: String,
     pub(crate) hosts: BTreeMap<String, Host>,
     /// Each instance, with the version of the write that it was parsed from.
-    instances: BTreeMap<NodeAndKey, (u64, CatalogInstance)>,
+    instances: BTreeMap<NodeAndRegistrationKey, (u64, CatalogInstance)>,
     /// The services, keyed by their names in lower case.
-    services: BTreeMap<String, ServiceIndex>,
-    /// The index reported for services that have no entry in `services`.
-    base_index: u64,
-    /// The index of the most recent change to any service or node.
+    services: BTreeMap<String, IndexedService>,
+    /// The blocking-query index that is reported for a service with no entry in `services`.
+    unknown_service_index: u64,
+    /// The blocking-query index of the most recent change to any service or node.
     latest_index: u64,
     /// The services that have changed since the last call to [`Self::take_changes`].
     changed_services: BTreeSet<String>,
 }
 
-/// The number of entries in `services`, beyond the number of instances, at which the services without
-/// instances are dropped. This bounds the memory used to remember their indexes.
+/// Bounds the memory for services without instances, which are kept only to remember their blocking-query
+/// indexes. These services are dropped once the number of services exceeds the number of instances by this
+/// much.
 const MAX_EMPTY_SERVICES: usize = 10_000;
 
 /// The data that a blocking query watches, which determines the changes that wake it.
@@ -92,7 +94,7 @@ pub enum WatchScope {
     Service(String),
     /// All services and nodes.
     All,
-    /// Data that Tidings does not have, such as Consul's key-value store, and that therefore never changes.
+    /// Data that never changes, because Tidings does not have it. An example is Consul's key-value store.
     Nothing,
 }
 
@@ -107,7 +109,7 @@ impl Directory {
             hosts: BTreeMap::new(),
             instances: BTreeMap::new(),
             services: BTreeMap::new(),
-            base_index: now_ms.max(1),
+            unknown_service_index: now_ms.max(1),
             latest_index: now_ms.max(1),
             changed_services: BTreeSet::new(),
         }
@@ -164,7 +166,7 @@ impl Directory {
             // Unknown services get the latest index from now on, so that no dropped service's index
             // decreases.
             self.services.retain(|_, service_index| !service_index.instance_keys.is_empty());
-            self.base_index = self.latest_index;
+            self.unknown_service_index = self.latest_index;
         }
     }
 
@@ -192,7 +194,7 @@ impl Directory {
         self.latest_index = now_ms.max(self.latest_index + 1);
     }
 
-    fn mark_service_changed(&mut self, name: &str) -> &mut ServiceIndex {
+    fn mark_service_changed(&mut self, name: &str) -> &mut IndexedService {
         let name = fold_case(name);
         self.changed_services.insert(name.clone());
         let service_index = self.services.entry(name).or_default();
@@ -202,8 +204,8 @@ impl Directory {
 
     /// Returns and clears the lower-case names of the services that have changed since the last call.
     ///
-    /// Watchers of [`WatchScope::All`] should compare its [index](Self::index) instead, because a node can
-    /// change without affecting any service.
+    /// A node can change without affecting any service. To watch [`WatchScope::All`], compare the
+    /// [index](Self::index) of that scope instead of using this list.
     pub fn take_changes(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.changed_services)
     }
@@ -215,7 +217,7 @@ impl Directory {
             WatchScope::Service(name) => self
                 .services
                 .get(&fold_case(name))
-                .map_or(self.base_index, |service_index| service_index.modify_index),
+                .map_or(self.unknown_service_index, |service_index| service_index.modify_index),
             WatchScope::All => self.latest_index,
             WatchScope::Nothing => 1,
         }
@@ -246,13 +248,13 @@ impl Directory {
         self.hosts.get_key_value(name).or_else(find_ignoring_case)
     }
 
-    /// Returns the instances of the service `service_name`, or of all services if it is `None`, each with its
-    /// node's name and host. Instances on nodes that have left are omitted.
+    /// Returns the instances of the service `service_name`, or of all services if it is `None`. Each instance
+    /// comes with its node's name and [`Host`] record. Instances on nodes that have left are omitted.
     pub(crate) fn instances_on_known_hosts<'a>(
         &'a self,
         service_name: Option<&str>,
     ) -> Vec<(&'a str, &'a Host, &'a CatalogInstance)> {
-        let with_host = |((node, _), (_, instance)): (&'a NodeAndKey, &'a (u64, CatalogInstance))| {
+        let with_host = |((node, _), (_, instance)): (&'a NodeAndRegistrationKey, &'a (u64, CatalogInstance))| {
             Some((node.as_str(), self.hosts.get(node)?, instance))
         };
         match service_name {
@@ -274,8 +276,8 @@ impl CatalogInstance {
     /// Parses an instance from a gossiped key and value, or returns `None` if they are not a valid
     /// registration.
     ///
-    /// An instance registered by a Consul client is reproduced exactly from its `consul` field. Any other is
-    /// translated from the Tidings registration.
+    /// If a Consul client registered the instance, the registration's `consul` field reproduces it exactly.
+    /// Otherwise the native Tidings registration is translated to Consul's form.
     fn from_key_value(key: &str, value: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
         struct ConsulExtension {
@@ -287,7 +289,7 @@ impl CatalogInstance {
         let mut instance = Self::from_consul_field(&consul_field)
             .or_else(|| Self::from_native_registration(key, &registration))?;
         if registration.health == Health::Maintenance {
-            instance.checks.push(CheckResult {
+            instance.checks.push(GossipedHealthCheckResult {
                 id: format!("_service_maintenance:{}", instance.service.id),
                 name: "Service Maintenance Mode".to_owned(),
                 status: Status::Critical,
@@ -303,7 +305,7 @@ impl CatalogInstance {
     fn from_consul_field(consul_field: &Value) -> Option<Self> {
         let service = ConsulService::deserialize(consul_field).ok()?;
         let checks =
-            consul_field.get("Checks").map_or(Ok(Vec::new()), Vec::<CheckResult>::deserialize).ok()?;
+            consul_field.get("Checks").map_or(Ok(Vec::new()), Vec::<GossipedHealthCheckResult>::deserialize).ok()?;
         Some(Self { service, uses_node_address: false, checks })
     }
 
@@ -315,7 +317,7 @@ impl CatalogInstance {
         let service = ConsulService {
             id: format!("{name}:{id}"),
             name: name.to_string(),
-            tags: names::to_consul_tags(tags),
+            tags: name_conversion::to_consul_tags(tags),
             meta,
             address: address.map_or_else(String::new, |ip| ip.to_string()),
             port: *port,
@@ -329,7 +331,7 @@ impl CatalogInstance {
             // Maintenance is reported as a separate check.
             Health::Passing | Health::Maintenance => Status::Passing,
         };
-        let check = CheckResult {
+        let check = GossipedHealthCheckResult {
             id: format!("service:{}", service.id),
             name: format!("Service '{name}' check"),
             status,
@@ -365,28 +367,28 @@ mod tests {
 
     const NATIVE_WEB_REGISTRATION: &[u8] =
         br#"{"port": 80, "tags": {"primary": "", "version": "2"}, "zone": "a", "weight": 3}"#;
-    const CONSUL_USER_REGISTRATION: &[u8] = br#"{"port": 90, "consul": {"ID": "u:1", "Service": "user.rpc", "Checks": [["ttl", "heartbeat", "warning", "slow"]]}}"#;
+    const USER_SERVICE_CONSUL_REGISTRATION: &[u8] = br#"{"port": 90, "consul": {"ID": "u:1", "Service": "user.rpc", "Checks": [["ttl", "heartbeat", "warning", "slow"]]}}"#;
 
     #[test]
     fn lists_both_native_and_consul_registrations() {
         let mut directory = directory_with_two_hosts();
         directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
-        directory.apply_key_update("b", "service/user-rpc/u-1", 2, Some(CONSUL_USER_REGISTRATION), 1_100);
+        directory.apply_key_update("b", "service/user-rpc/u-1", 2, Some(USER_SERVICE_CONSUL_REGISTRATION), 1_100);
         directory.apply_key_update("b", "service/web/80/load", 3, Some(b"7"), 1_100);
         assert_eq!(
             get_json(&directory, "catalog/services"),
             json!({"user.rpc": [], "web": ["primary", "version=2"]})
         );
-        let web = &get_json(&directory, "health/service/web")[0];
-        assert_eq!(web["Service"]["Address"], "10.0.0.2", "the instance has its node's address");
-        assert_eq!((&web["Service"]["ID"], &web["Service"]["Meta"]["zone"]), (&json!("web:80"), &json!("a")));
+        let web_entry = &get_json(&directory, "health/service/web")[0];
+        assert_eq!(web_entry["Service"]["Address"], "10.0.0.2", "the instance has its node's address");
+        assert_eq!((&web_entry["Service"]["ID"], &web_entry["Service"]["Meta"]["zone"]), (&json!("web:80"), &json!("a")));
         assert_eq!(
-            (&web["Checks"][0]["CheckID"], &web["Checks"][1]["Status"]),
+            (&web_entry["Checks"][0]["CheckID"], &web_entry["Checks"][1]["Status"]),
             (&json!("serfHealth"), &json!("passing"))
         );
-        let user = &get_json(&directory, "catalog/service/user.rpc")[0];
+        let user_entry = &get_json(&directory, "catalog/service/user.rpc")[0];
         assert_eq!(
-            (&user["ServiceID"], &user["ServiceAddress"], &user["ServicePort"]),
+            (&user_entry["ServiceID"], &user_entry["ServiceAddress"], &user_entry["ServicePort"]),
             (&json!("u:1"), &json!(""), &json!(0))
         );
         assert_eq!(get_json(&directory, "health/checks/user.rpc")[0]["Output"], "slow");
@@ -414,16 +416,16 @@ mod tests {
     #[test]
     fn service_index_never_decreases() {
         let mut directory = directory_with_two_hosts();
-        let web = WatchScope::Service("web".to_owned());
-        let mut last_index = directory.index(&web);
+        let web_scope = WatchScope::Service("web".to_owned());
+        let mut last_index = directory.index(&web_scope);
         let mut has_index_advanced = |directory: &Directory| {
-            let previous_index = std::mem::replace(&mut last_index, directory.index(&web));
+            let previous_index = std::mem::replace(&mut last_index, directory.index(&web_scope));
             last_index > previous_index
         };
         directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 500);
         assert!(has_index_advanced(&directory), "although the clock was put back");
         directory.apply_key_update("b", "service/web/80", 2, Some(NATIVE_WEB_REGISTRATION), 2_000);
-        directory.apply_key_update("b", "service/user-rpc/u-1", 3, Some(CONSUL_USER_REGISTRATION), 2_000);
+        directory.apply_key_update("b", "service/user-rpc/u-1", 3, Some(USER_SERVICE_CONSUL_REGISTRATION), 2_000);
         assert!(!has_index_advanced(&directory), "nothing has changed");
         directory.apply_key_update("b", "service/web/80", 4, None, 3_000);
         assert!(has_index_advanced(&directory) && get_json(&directory, "health/service/web") == json!([]));
@@ -456,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_registration_has_warning_status() {
+    fn instance_with_uncertain_health_has_warning_status() {
         let mut directory = directory_with_two_hosts();
         let value = Registration::new(9042).doubtful("no answer").to_value();
         directory.apply_key_update("b", "service/db/1", 1, Some(value.as_bytes()), 1_100);

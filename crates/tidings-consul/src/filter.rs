@@ -1,8 +1,9 @@
 //! Consul's filter expressions, such as `Service.Meta.owner == web and "a" in Service.Tags`.
 //!
-//! A selector that passes through a list matches if any item does. That also holds for negated operators, so
-//! `Checks.Status != critical` selects instances with any check that is not critical, and
-//! `not Checks.Status == critical` selects those without a critical check. Regular expressions are not supported.
+//! If a selector passes through a list, the comparison matches when any list item matches. This also holds
+//! for negated operators. So `Checks.Status != critical` selects instances with at least one non-critical
+//! check, whereas `not Checks.Status == critical` selects instances with no critical check. Regular
+//! expressions are not supported.
 
 mod parser;
 pub(crate) mod schema;
@@ -10,10 +11,11 @@ pub(crate) mod schema;
 use serde_json::Value;
 
 use crate::error::RequestError;
-use crate::fields;
+use crate::json_fields;
 use schema::FieldType;
 
-/// A parsed `?filter` expression, whose selectors and operators have been validated for one route's items.
+/// A parsed `?filter` expression. Its selectors and operators have been validated against the type of item
+/// that the requested endpoint returns.
 #[derive(Debug)]
 pub(crate) struct Filter {
     expression: Expression,
@@ -92,7 +94,7 @@ impl Comparison {
             (Operator::Equals(text), FieldType::Integer) if text.parse::<i64>().is_err() => {
                 Err(format!("selector {selector:?} needs an integer, not {text:?}"))
             }
-            (Operator::Equals(text), FieldType::Bool) if fields::parse_go_bool(text).is_none() => {
+            (Operator::Equals(text), FieldType::Bool) if json_fields::parse_go_bool(text).is_none() => {
                 Err(format!("selector {selector:?} needs true or false, not {text:?}"))
             }
             (Operator::Equals(_), FieldType::String | FieldType::Integer | FieldType::Bool)
@@ -105,8 +107,8 @@ impl Comparison {
         }
     }
 
-    /// Returns whether the comparison holds for the field that `path`, the remainder of the selector, leads
-    /// to from `value`.
+    /// Follows the field names in `path` from `value`, and returns whether the comparison holds for the field
+    /// that is reached. `path` is the part of the selector that has not been followed yet.
     fn matches(&self, value: &Value, value_type: FieldType, path: &[String]) -> bool {
         let Some((name, remaining_path)) = path.split_first() else {
             return self.operator.matches(value, value_type) != self.is_negated;
@@ -134,19 +136,19 @@ impl Operator {
     /// Returns whether `value` satisfies the operator. A field that the response omits arrives here as
     /// `null`, and counts as the zero value of its type, as it does in Go.
     fn matches(&self, value: &Value, value_type: FieldType) -> bool {
-        let string = value.as_str().unwrap_or_default();
+        let value_text = value.as_str().unwrap_or_default();
         match (self, value_type, value) {
             (Self::Equals(text), FieldType::Integer, _) => {
                 text.parse() == Ok(value.as_i64().unwrap_or_default())
             }
-            (Self::Equals(text), FieldType::Bool, _) => fields::parse_go_bool(text) == Some(value == true),
-            (Self::Equals(text), ..) => string == text,
+            (Self::Equals(text), FieldType::Bool, _) => json_fields::parse_go_bool(text) == Some(value == true),
+            (Self::Equals(text), ..) => value_text == text,
             (Self::Contains(text), _, Value::Array(items)) => items.iter().any(|item| item == text),
             (Self::Contains(text), _, Value::Object(entries)) => entries.contains_key(text),
-            (Self::Contains(text), ..) => string.contains(text),
+            (Self::Contains(text), ..) => value_text.contains(text),
             (Self::IsEmpty, _, Value::Array(items)) => items.is_empty(),
             (Self::IsEmpty, _, Value::Object(entries)) => entries.is_empty(),
-            (Self::IsEmpty, ..) => string.is_empty(),
+            (Self::IsEmpty, ..) => value_text.is_empty(),
         }
     }
 }
@@ -158,7 +160,7 @@ mod tests {
     use super::*;
 
     fn parse_health_filter(text: &str) -> Result<Filter, RequestError> {
-        Filter::parse(text, schema::HEALTH_ENTRY)
+        Filter::parse(text, schema::HEALTH_ENTRY_SCHEMA)
     }
 
     #[test]

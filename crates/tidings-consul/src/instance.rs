@@ -1,8 +1,8 @@
 //! A service instance that a Consul client registered with this agent, together with its health checks.
 //!
 //! This module parses Consul's registration requests, and converts an instance to a Tidings `Registration`.
-//! The data that only Consul clients need is gossiped in that registration's `consul` field, from which
-//! `directory.rs` reads it back on every node.
+//! Consul-specific data is gossiped in the registration's `consul` field. On every node, `directory.rs` reads
+//! that field back.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_services::{Health, Label, Registration};
 
-use crate::check::{Check, Status};
+use crate::health_check::{Check, Status};
 use crate::error::RequestError;
-use crate::fields::JsonFields;
-use crate::names;
+use crate::json_fields::JsonFields;
+use crate::name_conversion;
 
 /// A service instance's definition, exactly as a Consul client registered it. It is gossiped to all nodes in
 /// the `consul` field of the instance's registration.
@@ -68,13 +68,14 @@ pub struct Instance {
     pub(crate) service: ConsulService,
     #[serde(default)]
     checks: Vec<Check>,
-    /// The reason why Tidings clients cannot use the instance even if its checks pass, for example that it
-    /// has no port. `None` if they can use it.
+    /// Why clients of the native Tidings API cannot use the instance even if its health checks pass, for
+    /// example because it has no port. `None` if they can use it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unfit: Option<String>,
 }
 
-/// The note on the maintenance check of an instance that was put into maintenance without a reason.
+/// The default text that explains an instance's maintenance mode when the user gave no reason. Consul clients
+/// see it in the notes of the maintenance health check.
 const DEFAULT_MAINTENANCE_REASON: &str =
     "Maintenance mode is enabled for this service, but no reason was provided.";
 
@@ -158,8 +159,8 @@ impl Instance {
 
     /// Carries state over from `previous`, the instance with the same ID that this registration replaces.
     ///
-    /// The maintenance reason is kept, as are the results of checks with the same IDs. The previous
-    /// instance's other checks are kept too, unless `replace_checks` is true.
+    /// The maintenance reason is kept. A health check that both instances define keeps its latest result.
+    /// Checks that only `previous` defines are kept too, unless `replace_checks` is true.
     pub fn inherit_state_from(&mut self, previous: &Self, replace_checks: bool) {
         self.service.reason.clone_from(&previous.service.reason);
         for check in &mut self.checks {
@@ -235,14 +236,14 @@ impl Instance {
 
     /// Starts the countdown at `now_ms` for each newly registered TTL check that is not critical.
     pub fn start_ttls(&mut self, now_ms: u64) {
-        for check in self.checks.iter_mut().filter(|check| check.has_running_ttl()) {
+        for check in self.checks.iter_mut().filter(|check| check.has_active_ttl_countdown()) {
             check.heard.get_or_insert(now_ms);
         }
     }
 
     /// Restarts the countdown at `now_ms` for each TTL check that is not critical.
     pub fn renew_ttls(&mut self, now_ms: u64) {
-        for check in self.checks.iter_mut().filter(|check| check.has_running_ttl()) {
+        for check in self.checks.iter_mut().filter(|check| check.has_active_ttl_countdown()) {
             check.heard = Some(now_ms);
         }
     }
@@ -255,17 +256,17 @@ impl Instance {
         }
     }
 
-    /// Sets the reason shown while the instance is in maintenance. This does not turn maintenance on, which
-    /// the `health` field of the Tidings registration does.
+    /// Sets the reason shown while the instance is in maintenance. This does not turn maintenance on: the
+    /// `health` field of the Tidings registration controls that.
     pub fn set_maintenance_reason(&mut self, reason: &str) {
         reason.clone_into(&mut self.service.reason);
     }
 
-    /// Returns the service name and the instance ID, converted to the labels under which Tidings registers
-    /// the instance.
+    /// Returns the service name and the instance ID, converted to the DNS labels under which Tidings
+    /// registers the instance.
     #[must_use]
     pub fn labels(&self) -> (Label, Label) {
-        (names::service_label(&self.service.name), names::instance_label(&self.service.id))
+        (name_conversion::service_name_to_label(&self.service.name), name_conversion::service_id_to_label(&self.service.id))
     }
 
     /// Builds the Tidings registration for this instance.
@@ -282,7 +283,7 @@ impl Instance {
             Ok(address) => registration.address = address,
             Err(reason) => self.unfit = Some(reason),
         }
-        registration.tags = names::to_tidings_tags(&self.service.tags);
+        registration.tags = name_conversion::to_tidings_tags(&self.service.tags);
         registration.weight = self.service.weights.passing.max(1);
         let zone = self.service.meta.get("zone");
         registration.zone =
@@ -409,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn instance_without_a_port_fails_only_for_tidings_clients() {
+    fn instance_without_a_port_is_failing_in_the_native_api_but_not_in_the_consul_api() {
         let mut instance = parse_instance(
             r#"{"name": "ssh", "check": {}, "connect": {"native": false, "sidecar_service": null}}"#,
         );
@@ -430,10 +431,10 @@ mod tests {
         let mut merged = parse_instance(
             r#"{"Name": "user.rpc", "ID": "user.rpc-1", "Check": {"CheckID": "service:user.rpc-1:1", "TTL": "5s"}}"#,
         );
-        let mut replacing = merged.clone();
+        let mut with_replaced_checks = merged.clone();
         merged.inherit_state_from(&previous, false);
-        replacing.inherit_state_from(&previous, true);
-        assert_eq!((merged.checks().len(), replacing.checks().len()), (2, 1));
+        with_replaced_checks.inherit_state_from(&previous, true);
+        assert_eq!((merged.checks().len(), with_replaced_checks.checks().len()), (2, 1));
         assert_eq!((merged.checks()[0].status, merged.service.reason.as_str()), (Status::Passing, "upgrade"));
         merged.build_registration(Ok(None)).check().expect("a registration");
         let text = serde_json::to_string(&merged).expect("text and numbers are JSON");

@@ -1,23 +1,23 @@
 //! The service discovery part of Consul's HTTP API, so that Consul clients work with a Tidings agent.
 //!
 //! This crate does no I/O and reads no clock. [`ApiRequest`] is a parsed request, and [`RequestError`] is the
-//! response to a rejected one. An [`Instance`] is a service instance that a client registered, with its
-//! [`Check`]s. Each is gossiped as a Tidings registration with an extra field, `consul`, for the
-//! Consul-specific data. The [`Directory`] indexes the registrations of all nodes and answers each
+//! response to a rejected request. An [`Instance`] is a service instance that a client registered, with its
+//! health [`Check`]s. Each instance is gossiped as a Tidings registration with an extra field, `consul`, for
+//! the Consul-specific data. The [`Directory`] indexes the registrations of all nodes and answers each
 //! [`ReadRequest`].
 
-mod check;
+mod health_check;
 mod compat;
 mod directory;
 mod error;
-mod fields;
+mod json_fields;
 mod filter;
 mod instance;
-mod names;
+mod name_conversion;
 mod request;
 mod response;
 
-pub use check::{Check, CheckKind, HttpCheckRequest, Status};
+pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
 pub use directory::{Directory, Host, WatchScope};
 pub use error::RequestError;
 pub use instance::{Instance, parse_check_service_id};

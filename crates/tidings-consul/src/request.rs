@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::check::Status;
+use crate::health_check::Status;
 use crate::directory::{WatchScope, fold_case};
 use crate::error::RequestError;
-use crate::fields::{self, JsonFields};
+use crate::json_fields::{self, JsonFields};
 use crate::filter::Filter;
 use crate::filter::schema::{self, FieldType};
 
@@ -30,8 +30,8 @@ pub struct ReadRequest {
     /// The data that the request watches as a blocking query. `None` for endpoints that have no index and
     /// never block, such as those under `/v1/agent`.
     pub subject: Option<WatchScope>,
-    /// The last index that the client saw (`?index`). The request blocks until there is a later one, unless
-    /// this is 0.
+    /// The last blocking-query index that the client saw (`?index`). The request blocks until the data has a
+    /// higher index. With 0, the request does not block.
     pub index: u64,
     /// The longest time for which the request blocks (`?wait`).
     pub wait: Duration,
@@ -62,8 +62,9 @@ pub(crate) enum ReadEndpoint {
     CatalogServices,
     CatalogService(String),
     HealthService(String),
-    HealthChecks(CheckSelector),
-    /// An endpoint for something that Tidings does not have, such as sessions, which returns an empty list.
+    HealthChecks(HealthCheckSelector),
+    /// An endpoint that always returns an empty list, because Tidings lacks the feature. An example is
+    /// Consul's sessions.
     AlwaysEmptyList,
     /// A read from Consul's key-value store, in which no key ever exists.
     MissingKvKey,
@@ -74,11 +75,11 @@ impl ReadEndpoint {
     /// parameter.
     fn filter_item_type(&self) -> Option<FieldType> {
         match self {
-            Self::CatalogNodes => Some(schema::NODE),
-            Self::AgentServices | Self::CatalogNode(_) => Some(schema::SERVICE),
-            Self::AgentChecks | Self::HealthChecks(_) => Some(schema::CHECK),
-            Self::CatalogServices | Self::CatalogService(_) => Some(schema::CATALOG_ENTRY),
-            Self::HealthService(_) => Some(schema::HEALTH_ENTRY),
+            Self::CatalogNodes => Some(schema::NODE_SCHEMA),
+            Self::AgentServices | Self::CatalogNode(_) => Some(schema::SERVICE_SCHEMA),
+            Self::AgentChecks | Self::HealthChecks(_) => Some(schema::HEALTH_CHECK_SCHEMA),
+            Self::CatalogServices | Self::CatalogService(_) => Some(schema::CATALOG_ENTRY_SCHEMA),
+            Self::HealthService(_) => Some(schema::HEALTH_ENTRY_SCHEMA),
             Self::AgentSelf
             | Self::AgentHost
             | Self::AgentService(_)
@@ -93,7 +94,7 @@ impl ReadEndpoint {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CheckSelector {
+pub(crate) enum HealthCheckSelector {
     ByService(String),
     ByNode(String),
     ByStatus(Status),
@@ -157,7 +158,7 @@ impl QueryParams<'_> {
         match self.first_value(name) {
             None => Ok(false),
             Some("") => Ok(true),
-            Some(text) => fields::parse_go_bool(text)
+            Some(text) => json_fields::parse_go_bool(text)
                 .ok_or_else(|| RequestError::bad_request(format!("Invalid value for ?{name}"))),
         }
     }
@@ -253,7 +254,7 @@ fn parse_write_route(
             let Some(enable_param) = query.non_empty_value("enable") else {
                 return Err(RequestError::bad_request("Missing value for enable"));
             };
-            let is_enabled = fields::parse_go_bool(enable_param).ok_or_else(|| {
+            let is_enabled = json_fields::parse_go_bool(enable_param).ok_or_else(|| {
                 RequestError::bad_request(format!("Invalid value for enable: {enable_param:?}"))
             })?;
             WriteRequest::Maintain {
@@ -311,14 +312,14 @@ fn parse_read_route(
         ["catalog", "service", _, ..] => watch_service(ReadEndpoint::CatalogService),
         ["health", "service", _, ..] => watch_service(ReadEndpoint::HealthService),
         ["health", "checks", _, ..] => {
-            watch_service(|name| ReadEndpoint::HealthChecks(CheckSelector::ByService(name)))
+            watch_service(|name| ReadEndpoint::HealthChecks(HealthCheckSelector::ByService(name)))
         }
         ["health", "node", _, ..] => {
-            watch_all(ReadEndpoint::HealthChecks(CheckSelector::ByNode(join_path_from(2))))
+            watch_all(ReadEndpoint::HealthChecks(HealthCheckSelector::ByNode(join_path_from(2))))
         }
-        ["health", "state", "any"] => watch_all(ReadEndpoint::HealthChecks(CheckSelector::All)),
+        ["health", "state", "any"] => watch_all(ReadEndpoint::HealthChecks(HealthCheckSelector::All)),
         ["health", "state", status] => {
-            watch_all(ReadEndpoint::HealthChecks(CheckSelector::ByStatus(Status::from_name(status)?)))
+            watch_all(ReadEndpoint::HealthChecks(HealthCheckSelector::ByStatus(Status::from_name(status)?)))
         }
         ["health", "connect" | "ingress", _, ..] | ["catalog", "connect", _, ..] | ["session", ..] => {
             (ReadEndpoint::AlwaysEmptyList, Some(WatchScope::Nothing))
@@ -349,7 +350,7 @@ impl ReadRequest {
             .map_err(|_| RequestError::bad_request("Invalid index"))?;
         let wait = query
             .non_empty_value("wait")
-            .map_or(Some(DEFAULT_BLOCKING_WAIT), fields::parse_go_duration)
+            .map_or(Some(DEFAULT_BLOCKING_WAIT), json_fields::parse_go_duration)
             .ok_or_else(|| RequestError::bad_request("Invalid wait time"))?;
         let non_empty_values = |name: &str| {
             query
@@ -362,7 +363,7 @@ impl ReadRequest {
         // Consul ignores `node-meta` where the route already names a node.
         let route_names_a_node = matches!(
             endpoint,
-            ReadEndpoint::CatalogNode(_) | ReadEndpoint::HealthChecks(CheckSelector::ByNode(_))
+            ReadEndpoint::CatalogNode(_) | ReadEndpoint::HealthChecks(HealthCheckSelector::ByNode(_))
         );
         let has_node_meta = query.non_empty_value("node-meta").is_some() && !route_names_a_node;
         let filter = query.non_empty_value("filter").zip(endpoint.filter_item_type());

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use crate::check::Status;
-use crate::directory::{CatalogInstance, CheckResult, Directory, Host};
-use crate::names;
-use crate::request::{CheckSelector, ReadEndpoint, ReadRequest};
+use crate::health_check::Status;
+use crate::directory::{CatalogInstance, GossipedHealthCheckResult, Directory, Host};
+use crate::name_conversion;
+use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
 
 /// The Consul version that the agent reports. Clients compare it with the minimum version that they require.
 const CONSUL_VERSION: &str = "1.15.0";
 
-/// A service instance, with the name and host of its node.
+/// A service instance, with its node's name and that node's [`Host`] record.
 type InstanceRef<'a> = (&'a str, &'a Host, &'a CatalogInstance);
 
 impl Directory {
@@ -133,7 +133,7 @@ impl Directory {
             self.hosts.get(&self.local_node).map(|host| host.address.to_string()).unwrap_or_default();
         json!({
             "Config": {
-                "Datacenter": self.datacenter, "PrimaryDatacenter": self.datacenter, "NodeName": self.local_node, "NodeID": names::node_uuid(&self.local_node),
+                "Datacenter": self.datacenter, "PrimaryDatacenter": self.datacenter, "NodeName": self.local_node, "NodeID": name_conversion::node_uuid(&self.local_node),
                 "Revision": concat!("tidings-", env!("CARGO_PKG_VERSION")), "Server": false, "Version": CONSUL_VERSION,
             },
             "DebugConfig": {}, "Coord": null, "Stats": {}, "Meta": {},
@@ -151,7 +151,7 @@ impl Directory {
 
     fn node_json(&self, name: &str, host: &Host) -> Value {
         json!({
-            "ID": names::node_uuid(name), "Node": name, "Address": host.address, "Datacenter": self.datacenter,
+            "ID": name_conversion::node_uuid(name), "Node": name, "Address": host.address, "Datacenter": self.datacenter,
             "TaggedAddresses": {"lan": host.address, "wan": host.address}, "Meta": {}, "CreateIndex": 1, "ModifyIndex": 1,
         })
     }
@@ -204,19 +204,19 @@ impl Directory {
         entry_json
     }
 
-    fn checks_json(&self, request: &ReadRequest, selector: &CheckSelector) -> Value {
-        let name = if let CheckSelector::ByService(name) = selector { Some(name.as_str()) } else { None };
+    fn checks_json(&self, request: &ReadRequest, selector: &HealthCheckSelector) -> Value {
+        let name = if let HealthCheckSelector::ByService(name) = selector { Some(name.as_str()) } else { None };
         let node_checks = self.hosts.iter().filter(|_| name.is_none() && !request.has_node_meta_filter);
         let node_checks = node_checks.map(|(name, host)| serf_health_check_json(name, host));
         let instances = self.matching_instances(request, name);
         let service_checks = instances.into_iter().flat_map(|(node, _, instance)| {
             instance.checks.iter().map(move |check| check_json(node, check, Some(instance)))
         });
-        let node = if let CheckSelector::ByNode(name) = selector { self.find_host(name) } else { None };
+        let node = if let HealthCheckSelector::ByNode(name) = selector { self.find_host(name) } else { None };
         let is_selected = |check: &Value| match selector {
-            CheckSelector::ByService(_) | CheckSelector::All => true,
-            CheckSelector::ByNode(_) => node.is_some_and(|(node, _)| check["Node"] == **node),
-            CheckSelector::ByStatus(status) => check["Status"] == status.as_str(),
+            HealthCheckSelector::ByService(_) | HealthCheckSelector::All => true,
+            HealthCheckSelector::ByNode(_) => node.is_some_and(|(node, _)| check["Node"] == **node),
+            HealthCheckSelector::ByStatus(status) => check["Status"] == status.as_str(),
         };
         node_checks
             .chain(service_checks)
@@ -243,10 +243,10 @@ fn serf_health_check_json(node: &str, host: &Host) -> Value {
     };
     let id = "serfHealth".to_owned();
     let name = "Serf Health Status".to_owned();
-    check_json(node, &CheckResult { id, name, status, output: output.to_owned(), notes: String::new() }, None)
+    check_json(node, &GossipedHealthCheckResult { id, name, status, output: output.to_owned(), notes: String::new() }, None)
 }
 
-fn check_json(node: &str, check: &CheckResult, instance: Option<&CatalogInstance>) -> Value {
+fn check_json(node: &str, check: &GossipedHealthCheckResult, instance: Option<&CatalogInstance>) -> Value {
     let service = instance.map(|instance| &instance.service);
     json!({
         "Node": node, "CheckID": check.id, "Name": check.name, "Status": check.status, "Notes": check.notes, "Output": check.output,

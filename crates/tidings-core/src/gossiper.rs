@@ -6,7 +6,7 @@
 //! the fields it may change.
 
 // The public API. Rustdoc lists the methods in this order, and the blank lines keep rustfmt from sorting it.
-mod drive;
+mod driver_api;
 
 mod writes;
 
@@ -16,33 +16,33 @@ mod membership;
 
 mod persistence;
 
-mod network;
+mod network_events;
 
 mod status;
 
-pub(crate) mod simulation;
+pub(crate) mod simulator_hooks;
 
 // The protocol.
 mod addresses;
 mod call_hooks;
-mod diagnostic;
+mod connectivity_check;
 mod exchange;
 mod failure_detection;
 mod join;
-pub(crate) mod kernel;
+pub(crate) mod program_kernel;
 mod leave;
 mod leave_state;
 mod merge;
 mod name_check;
 mod own_state;
 mod program_dispatch;
-mod rejection;
-pub(crate) mod removal;
+mod rejected_owners;
+pub(crate) mod node_removal;
 mod round;
 mod rumors;
 mod socket_backlog;
-mod staleness;
-mod transfer;
+mod outdated_owners;
+mod state_transfer;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -134,8 +134,8 @@ pub struct Gossiper {
     owner: Owner,
     tombstone_collector: TombstoneCollector,
     detector: DetectorState,
-    exchanges: PendingExchanges,
-    round_trips: RttEstimator,
+    pending_exchanges: PendingExchanges,
+    rtt_estimator: RttEstimator,
     path_mtus: PathMtus,
     contacts: AddressBook,
     rumors: Rumors,
@@ -143,29 +143,32 @@ pub struct Gossiper {
     flow_control: FlowControl,
     address_validator: AddressValidator,
     streams: Streams,
-    joining: JoinProgress,
-    rejections: RejectedOwners,
-    staleness: StaleOwners,
+    join_progress: JoinProgress,
+    rejected_owners: RejectedOwners,
+    stale_owners: StaleOwners,
     displaced_addresses: DisplacedAddresses,
     name_check: NameCheck,
     schedule: Schedule,
     round_budget: RoundBudget,
     leave_state: Option<LeaveState>,
     socket_backlog: SocketBacklog,
-    /// Whether this node's state may differ from its peers' in more than the recently changed owners. If so,
-    /// the next SYN carries a deeper digest.
+    /// Whether this node may differ from its peers on owners that are not in its list of recent changes. If
+    /// so, the next SYN carries a deep digest: a sketch of all digest entries, or a window (an id range) of
+    /// the full digest.
     needs_deep_digest: bool,
-    /// The number of consecutive SYNs sent while a deep digest was needed. It selects the kind of deep digest,
-    /// and restarts once every kind has been tried.
+    /// The number of consecutive SYNs sent while a deep digest (one that covers more than the recent changes)
+    /// was needed. The count selects between a sketch and a digest window, and wraps to zero once every kind
+    /// has been tried.
     deep_digest_attempts: u8,
-    /// Whether this node has ever known its whole difference from a peer. After that, every update it
-    /// receives counts as new to the cluster rather than as catching up.
+    /// Whether an exchange has ever shown this node all its differences from a peer. From then on, this node
+    /// treats each update that it receives as new to the cluster, and not as part of its initial sync.
     has_caught_up: bool,
-    /// The node id at which the next digest window begins.
-    window_start: NodeId,
+    /// The first node id of the next digest window. A window is the id range of the full digest that one
+    /// message carries.
+    digest_window_start: NodeId,
     /// The position, among the live nodes, of the node whose heartbeat is relayed next.
     heartbeat_cursor: usize,
-    /// The position, among all nodes, of the node whose short heartbeat is relayed next.
+    /// The position, among all nodes, of the node whose short (compactly encoded) heartbeat is relayed next.
     short_heartbeat_cursor: usize,
     round_targets: RoundTargets,
     outbox: Outbox,
@@ -180,15 +183,17 @@ struct Schedule {
     wall: WallClock,
     /// When the next gossip exchange starts.
     next_exchange_at: Moment,
-    /// The index of the next exchange within its round, which has one exchange per unit of fanout.
+    /// The index of the next exchange within the current round. A round has `fanout` exchanges.
     fanout_slot: usize,
-    /// The delay between the first contact and the first regular round, or `None` once it has been applied.
-    /// It is random, so that nodes that start together do not gossip in lockstep.
+    /// The delay between this node's first contact with a peer and its first regular round, or `None` once
+    /// the delay has been applied. The delay is random, so that nodes that start together do not gossip in
+    /// lockstep.
     first_round_delay: Option<Duration>,
-    /// When an exchange last left this node with every update that the peer had.
+    /// The last time that this node finished an exchange holding every update that the peer had.
     last_caught_up_at: Moment,
-    new_nodes: NewNodeCounts,
-    /// The number of repairs so far. A repair is an extra pull of state that a message showed to be missing.
+    new_node_counts: NewNodeCounts,
+    /// The number of repairs so far. A repair is an extra pull, sent when a message reveals that this node
+    /// lacks some state.
     repair_count: u64,
 }
 
@@ -209,7 +214,7 @@ impl Schedule {
             fanout_slot: 0,
             first_round_delay: Some(rng.random_fraction_of(config.interval)),
             last_caught_up_at: now.moment,
-            new_nodes: NewNodeCounts::default(),
+            new_node_counts: NewNodeCounts::default(),
             repair_count: 0,
         }
     }
@@ -220,7 +225,7 @@ impl Schedule {
 struct RoundBudget {
     /// How many more times the node may immediately repeat an exchange that could not carry all updates.
     repeat_exchanges: u32,
-    /// How many more times the node may pull state that a message showed to be missing.
+    /// How many more extra pulls the node may send when a message reveals that it lacks some state.
     repair_pulls: u32,
     /// How many more datagrams the node may send for deltas that do not fit into an exchange's own datagram.
     extra_datagrams: usize,

@@ -35,33 +35,36 @@ mod enabled {
     /// PROTOCOL.md that the bug violates.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum PlantedFault {
-        /// Reuses a publication's slot before its retention has passed. Violates S12 (complete topics).
+        /// Overwrites a published message before its retention time has passed. Violates S12 (subscribers get
+        /// every message or a gap).
         ReusesTopicSlotEarly,
-        /// Does not report missed publications to a subscriber as a gap. Violates S12 (complete topics).
+        /// Does not tell a subscriber that it has missed published messages. Violates S12 (subscribers get
+        /// every message or a gap).
         OmitsTopicGap,
-        /// Restarts the sequence numbers of publications at one in a new incarnation. Violates S12 (complete
-        /// topics).
+        /// Restarts the sequence numbers of published messages at one in a new incarnation. Violates S12
+        /// (subscribers get every message or a gap).
         ReusesSequenceNumbers,
         /// Charges publications to the rumor budget of other updates. Violates B3 (bounded send rate).
         TopicsShareRumorBudget,
         /// Relays every entry with the replica's highest version instead of the entry's own. Violates S1 (no
         /// invented writes).
         RelayRewritesVersions,
-        /// Creates a tombstone for each local key that is missing from a reset delta. Violates S1 (no
-        /// invented writes).
+        /// Creates a tombstone for each local key that is missing from a reset delta (one that replaces the
+        /// whole replica). Violates S1 (no invented writes).
         ResetForgesTombstones,
         /// Applies a delta that ends below the replica's current version. Violates S2 (versions never
         /// decrease).
         AppliesStaleDelta,
-        /// Applies a reset delta to a replica that is already too recent to need one. Violates S2 (versions
-        /// never decrease).
+        /// Applies a reset delta (one that replaces the whole replica) although the replica is too recent to
+        /// need one. Violates S2 (versions never decrease).
         AppliesStaleReset,
         /// Gives two writes of an owner the same version. Violates S3 (one write per version).
         ReusesVersion,
         /// Omits tombstones from deltas. Violates S4 (deleted keys never return).
         OmitsTombstones,
-        /// Sends and accepts an incremental delta instead of a reset for a replica below the owner's
-        /// `gc_version`. Violates S4 (deleted keys never return).
+        /// Sends and accepts an incremental delta for a replica that may have missed collected tombstones
+        /// (one below the owner's `gc_version`), instead of replacing the whole replica. Violates S4 (deleted
+        /// keys never return).
         SkipsResetBelowGcVersion,
         /// Omits from deltas the version up to which tombstones were collected. Violates S4 (deleted keys
         /// never return).
@@ -75,14 +78,14 @@ mod enabled {
         KeepsEphemeralKeysAfterLeave,
         /// Marks a departed node as live on any contact. Violates S5 (removed nodes never return).
         RevivesDepartedNode,
-        /// Adds a forgotten node again on any introduction, despite its death certificate. Violates S5
-        /// (removed nodes never return).
+        /// Adds a forgotten node again whenever a peer gossips about it, despite its death certificate.
+        /// Violates S5 (removed nodes never return).
         RevivesForgottenNode,
-        /// Accepts introductions with very old heartbeats, so a long-paused node brings back forgotten nodes.
+        /// Adds unknown nodes with very old heartbeats, so a long-paused node brings back forgotten nodes.
         /// Violates S5 (removed nodes never return).
         AcceptsExpiredIntroduction,
-        /// Issues death certificates that do not cover the node's last known heartbeat. Violates S5 (removed
-        /// nodes never return).
+        /// Issues death certificates that are older than the node's last known heartbeat. Violates S5
+        /// (removed nodes never return).
         BackdatesDeathCertificate,
         /// Applies deltas from other nodes to this node's own state. Violates S6 (only the owner changes its
         /// state).
@@ -91,20 +94,20 @@ mod enabled {
         BumpsHeartbeatTwice,
         /// Occasionally decreases the heartbeat. Violates S6 (the heartbeat rises once per round).
         DecreasesHeartbeat,
-        /// Starts a new incarnation although no peer reported a newer state of this node. Violates S6
-        /// (self-authority).
+        /// Starts a new incarnation although no peer reported a newer state of this node. Violates S6 (a
+        /// running node changes its generation only in response to peers).
         BumpsGenerationWithoutClaim,
         /// Grants a node's write requests again each time the owner examines them. Violates S6 (a request is
         /// granted at most once).
         IgnoresRequestWatermark,
-        /// Publishes the outcome of a write request one version before the change itself. Violates S6
-        /// (self-authority).
+        /// Publishes the outcome of a write request one version before the change itself. Violates S6 (a
+        /// requested change and its outcome are written together).
         WritesOutcomeBeforeChange,
         /// Applies a delta although the versions that it builds on are missing. Violates S7 (replicas are
         /// complete up to their version).
         AppliesDeltaAcrossGap,
-        /// Truncates a reset delta like an incremental one. Violates S7 (replicas are complete up to their
-        /// version).
+        /// Truncates a reset delta (one that replaces the whole replica) like an incremental delta. Violates
+        /// S7 (replicas are complete up to their version).
         TruncatesReset,
         /// Builds and applies a delta on top of a version from another incarnation. Violates S7 (replicas are
         /// complete up to their version).
@@ -123,14 +126,15 @@ mod enabled {
         PersistsEphemeralKeys,
         /// Panics on an ACK that matches no pending exchange. Violates S10 (no panics).
         PanicsOnUnsolicitedAck,
-        /// Emits no events for the changes that a reset delta causes. Violates S11 (events match the state).
+        /// Emits no events for the changes caused by a reset delta (one that replaces the whole replica).
+        /// Violates S11 (events match the state).
         OmitsResetEvents,
         /// Emits no event when a node is marked as unreachable. Violates S11 (events match the state).
         OmitsUnreachableEvent,
         /// Emits no event when a node restarts in a new incarnation. Violates S11 (events match the state).
         OmitsRestartEvent,
-        /// Emits an event for every key in a reset delta, even for unchanged keys. Violates S11 (events match
-        /// the state).
+        /// Emits an event for every key in a reset delta (one that replaces the whole replica), even for
+        /// unchanged keys. Violates S11 (events match the state).
         DuplicatesResetEvents,
         /// Reports the version before the change as the outcome of a write request. Violates S11 (events
         /// match the state).
@@ -138,12 +142,13 @@ mod enabled {
         /// Delays announcements, such as service health, until they are saved to disk. Violates S13
         /// (announcements are visible within 300 ms).
         AnnouncementWaitsForDisk,
-        /// Gives up the node name when the process that this one replaced comes back soon. Violates S14
-        /// (replacement processes keep the name).
+        /// Makes a replacement process give up its node name when the process that it replaced comes back
+        /// soon. Violates S14 (replacement processes keep the name).
         YieldsNameToReplacedProcess,
         /// Never relays the updates of one owner in four. Violates L1 (convergence).
         NeverRelaysSomeOwners,
-        /// Stops updating the sketch, and never falls back to digest windows. Violates L1 (convergence).
+        /// Stops updating the sketch (the invertible Bloom lookup table of the digest), and never falls back
+        /// to sending the digest itself. Violates L1 (convergence).
         ReliesOnStaleSketch,
         /// Never contacts a seed once any other node is known. Violates L2 (partitions merge).
         StopsContactingSeeds,
@@ -151,26 +156,27 @@ mod enabled {
         NeverRevivesUnreachableNode,
         /// Delays small deltas until no other owner has updates. Violates L4 (no starvation).
         StarvesSmallDeltas,
-        /// Keeps the evidence against a node after the node has responded. Violates L5 (no leftover state).
+        /// Keeps the reports of failed probes against a node after the node has responded. Violates L5 (no
+        /// leftover state).
         KeepsRefutedEvidence,
         /// Does not reduce probes and rumors when the local node is overloaded. Violates L6 (overload ends).
         IgnoresLocalHealth,
         /// Never marks one node in three as unreachable. Violates F1 (every crash is detected).
         NeverConvictsSomeNodes,
-        /// Keeps waiting for reports from witnesses that have crashed. Violates F1 (every crash is detected).
+        /// Keeps waiting for crashed nodes to confirm a suspicion. Violates F1 (every crash is detected).
         WaitsForCrashedWitnesses,
-        /// Treats a newly introduced node as live although the introduction marks it as unreachable. Violates
-        /// F5 (liveness needs evidence).
+        /// Treats a newly discovered node as live, although the peer that gossiped it marks it as
+        /// unreachable. Violates F5 (a node is live only on proof that it runs).
         IgnoresIntroducedVerdicts,
         /// Marks a node as unreachable after a single failed probe. Violates F2 (no false positives).
         ConvictsAfterOneFailedProbe,
         /// Forgets a live node on receiving a death certificate for it. Violates F2 (no false positives).
         ForgetsLiveNode,
-        /// Does not notice that the local process was paused. Violates F3 (no verdicts right after a local
-        /// pause).
+        /// Does not notice that the local process was paused. Violates F3 (no node is marked as unreachable
+        /// right after a local pause).
         IgnoresLocalPause,
-        /// Counts the failed probes of nodes that have no contact with any other node. Violates F2 (no false
-        /// positives).
+        /// Counts failed probes that are reported by a node that has no contact with any other node. Violates
+        /// F2 (no false positives).
         TrustsIsolatedReporters,
         /// Marks a node that just came back as unreachable without the usual delay. Violates F4 (no
         /// flapping).
@@ -178,10 +184,11 @@ mod enabled {
         /// Marks a node as unreachable on the report of one node, even if others get responses. Violates F2
         /// (no false positives).
         ConvictsOnSingleReport,
-        /// Marks an unreachable node as live on any higher heartbeat, however old. Violates F5 (liveness
-        /// needs evidence).
+        /// Marks an unreachable node as live on any higher heartbeat, however old. Violates F5 (a node is
+        /// live only on proof that it runs).
         RevivesOnOldHeartbeat,
-        /// Counts an already known relayed heartbeat as new contact. Violates F5 (liveness needs evidence).
+        /// Counts an already known relayed heartbeat as new contact. Violates F5 (a node is live only on
+        /// proof that it runs).
         CountsKnownHeartbeatAsContact,
         /// Treats this node's departure as confirmed as soon as it is sent. Violates F6 (departures are
         /// confirmed).

@@ -22,7 +22,8 @@ use crate::programs::topic::state::TopicsState;
 use crate::types::name::NodeId;
 use crate::types::version::Generation;
 
-/// The local state of each program.
+/// The local state of each program (a feature built on gossip): requests, queries, topics and node
+/// descriptions.
 #[derive(Debug)]
 pub(crate) struct ProgramStates {
     pub requests: RequestsState,
@@ -32,8 +33,8 @@ pub(crate) struct ProgramStates {
 }
 
 impl ProgramStates {
-    /// Drops the programs' state for the forgotten node `id`, and notifies the readers of its
-    /// `unfinished_topics`.
+    /// Drops the programs' state for the forgotten node `id`. Notifies the readers of `unfinished_topics`, on
+    /// which that node may have published messages that never arrived.
     pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
         self.topics.forget_node(id, unfinished_topics);
         self.requests.forget_node(id);
@@ -46,7 +47,8 @@ impl ProgramStates {
     }
 }
 
-/// The local state of one program, which can be selected from [`ProgramStates`].
+/// The local state of one program (a feature built on gossip, such as topics), which can be selected from
+/// [`ProgramStates`].
 pub(crate) trait ProgramState {
     /// Returns this program's part of `states`.
     fn select(states: &mut ProgramStates) -> &mut Self;

@@ -10,7 +10,7 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::gossiper::removal::RemovedNode;
+use crate::gossiper::node_removal::RemovedNode;
 use crate::programs::query::{ArrivalPath, NodeView, TraceArrival};
 use crate::programs::topic::{Gap, Publication, Topic};
 use crate::protocol::failure::unresponsive::UnresponsiveNodes;

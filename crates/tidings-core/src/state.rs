@@ -1,12 +1,12 @@
 //! The data that a node holds: its own keys, its replicas of other nodes, and its pending output.
 //!
 //! `cluster` is the table of all known nodes, each with a `replica` of its keys. `owner` handles the local
-//! node's writes, `phi` and `evidence` hold the failure detector's data, and `outbox` queues messages and
-//! events for the driver.
+//! node's writes. `phi` and `suspicion` hold the failure detector's heartbeat statistics and failed probes.
+//! `outbox` queues messages and events for the driver.
 
 pub(crate) mod cluster;
 pub(crate) mod event;
-pub(crate) mod evidence;
+pub(crate) mod suspicion;
 pub(crate) mod outbox;
 pub(crate) mod owner;
 pub(crate) mod phi;

@@ -56,11 +56,12 @@ pub(crate) fn run(flags: &AgentFlags) -> Result<(), CliError> {
     result
 }
 
-/// The number of tokio worker threads. With two, one can gossip while the other writes a large response. More
-/// would only use memory.
+/// The number of tokio worker threads. With two threads, one can gossip while the other writes a large HTTP
+/// response. More threads would only use more memory.
 const WORKER_THREADS: usize = 2;
 
-/// Converts an error of the library into a message with an exit code and a suggested fix.
+/// Converts an error of the `tidings` library into a [`CliError`], which has a message, an exit code and a
+/// suggested fix.
 pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
     use tidings::Error::{Advertise, Config, LinkLocal, Name, OtherFamily, Seed, SeedsAndNeighbours};
     // Errors caused by the settings are usage errors. Errors from the system are not.
@@ -75,14 +76,14 @@ pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
             | OtherFamily { .. }
     );
     let exit_kind = if is_usage_error { ExitKind::Usage } else { ExitKind::Failed };
-    let fix = if let tidings::Error::NameTaken { there: other_address, .. } = error {
+    let suggested_fix = if let tidings::Error::NameTaken { there: other_address, .. } = error {
         format!(
             "give this node another name with --name (the default is the hostname), or stop the process at {other_address}"
         )
     } else {
         error.suggested_fix().unwrap_or_else(|| "see `tidings agent --help`".to_owned())
     };
-    CliError::new(exit_kind, error.to_string(), fix)
+    CliError::new(exit_kind, error.to_string(), suggested_fix)
 }
 
 /// Starts the node, and returns it with the service instances to register at startup.
@@ -117,12 +118,12 @@ async fn start_node(
             startup_instances.defer_publishing();
         }
         for instance in startup_instances.initially_published() {
-            let registered = builder.try_register(
+            let register_result = builder.try_register(
                 instance.service.as_str(),
                 instance.id.as_str(),
                 instance.initial_registration(),
             );
-            builder = registered.map_err(|error| node_error_to_cli_error(&error))?;
+            builder = register_result.map_err(|error| node_error_to_cli_error(&error))?;
         }
         match builder.start().await {
             Ok(node) => {
@@ -243,7 +244,7 @@ async fn serve(
         state: &state,
         registry: Arc::clone(&registry),
         flags,
-        log: log_handle,
+        log_handle: log_handle,
         running_config: settings.config,
     };
     let should_leave = handle_signals(&mut signals, &mut reloader).await;
@@ -254,7 +255,7 @@ async fn serve(
     }
     let has_left = state.is_leaving();
     stop_background_tasks(http_server, &registry, &event_log, deadline).await;
-    exit_result(&node, has_left)
+    exit_result_after_node_stop(&node, has_left)
 }
 
 /// Collects the settings and shared handles that the HTTP handlers need.
@@ -278,7 +279,7 @@ fn build_app_config(
         default_zone: config.zone.clone(),
         gossip_timing: GossipTiming::from(config),
         seeds_source: settings.describe_seeds_origin(),
-        gossip_settings: Some(GossipAddressSettings::new(settings)),
+        gossip_address_settings: Some(GossipAddressSettings::new(settings)),
     }
 }
 
@@ -328,9 +329,9 @@ async fn stop_background_tasks(
     let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, event_log.wait_until_saved()).await;
 }
 
-/// Returns the agent's exit result after its node has stopped: success only if the node left the cluster
-/// without a name conflict.
-fn exit_result(node: &Node, has_left: bool) -> Result<(), CliError> {
+/// Returns the agent's exit result after its node has stopped. The result is `Ok` only if the node left the
+/// cluster and no other node had a conflicting name.
+fn exit_result_after_node_stop(node: &Node, has_left: bool) -> Result<(), CliError> {
     if let Some(conflict) = node.name_conflict_error() {
         return Err(node_error_to_cli_error(&conflict));
     }
@@ -370,9 +371,9 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
         .flow_control(config.flow_control)
         .grace(config.tombstone_grace)
         .forget_after(config.forget_after)
-        .patience(config.patience)
+        .patience(config.patience_intervals)
         .datagram(config.max_datagram_bytes)
-        .state_limits(config.max_keys, config.max_bytes)
+        .state_limits(config.max_keys_per_node, config.max_state_bytes_per_node)
         .allow_requests(&config.remote_write_patterns)
         .weight(config.weight);
     if let Some(zone) = &config.zone {
@@ -399,19 +400,19 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
 /// Logs that the agent has started, and prints its addresses to stdout as one line of JSON.
 fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul: Option<SocketAddr>) {
     let name = node.name().to_string();
-    let gossip = node.address();
+    let gossip_address = node.address();
     let api_address = state.api_address();
-    let api = api_address.to_string();
+    let api_address_text = api_address.to_string();
     let api_socket = api_address.socket_url();
-    let ready = ReadyBody { ready: true, name, gossip, api, api_socket, dns, consul };
-    tracing::info!(name = %ready.name, gossip = %ready.gossip, api = %ready.api, "started");
+    let ready_body = ReadyBody { ready: true, name, gossip: gossip_address, api: api_address_text, api_socket, dns, consul };
+    tracing::info!(name = %ready_body.name, gossip = %ready_body.gossip, api = %ready_body.api, "started");
     if let Some(url) = state.ui_url() {
         tracing::info!("the web page is at {url}");
     }
     if let Some(notice) = state.loopback_notice() {
-        loopback::log_notice(&notice);
+        loopback::log_loopback_notice(&notice);
     }
-    let ready_json = serde_json::to_string(&ready).expect("text and numbers are JSON");
+    let ready_json = serde_json::to_string(&ready_body).expect("text and numbers are JSON");
     // Write from a separate thread, so that the agent keeps running if stdout is a full pipe that nobody
     // reads.
     let _ = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{ready_json}"));

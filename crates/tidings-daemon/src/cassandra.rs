@@ -1,7 +1,9 @@
-//! The Cassandra observer, which presents the nodes of a cluster as service instances and metrics.
+//! The Cassandra observer, which reads the gossip of a Cassandra cluster and presents its nodes as service
+//! instances and metrics.
 //!
-//! The protocol is in the crate `tidings-cassandra`. `driver` runs it over `transport`, and `bridge` publishes what it finds.
-//! `tidings cassandra` uses the same driver.
+//! The crate `tidings-cassandra` implements the protocol. The `driver` module runs the protocol on the
+//! sockets in `transport`. The `bridge` module publishes the Cassandra nodes that the driver finds. The
+//! command `tidings cassandra` uses the same driver.
 
 use std::net::SocketAddr;
 

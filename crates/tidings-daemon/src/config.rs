@@ -61,7 +61,8 @@ pub struct AgentConfig {
     /// The address of the DNS server. `None` if DNS is disabled.
     pub dns_address: Option<SocketAddr>,
     pub zone: Option<String>,
-    /// This node's share of the keys that rendezvous hashing assigns, relative to the weights of other nodes.
+    /// This node's weight in rendezvous hashing. A node's share of the hashed keys is proportional to its
+    /// weight.
     pub weight: u16,
     /// The service instances that the configuration file defines.
     pub services: Vec<LocalInstance>,
@@ -92,15 +93,15 @@ pub struct AgentConfig {
     pub topic_datagrams_per_second: u32,
     pub topic_bytes_per_second: u32,
     pub flow_control: bool,
-    pub patience: u32,
+    pub patience_intervals: u32,
     pub max_datagram_bytes: usize,
-    pub max_keys: usize,
-    pub max_bytes: usize,
+    pub max_keys_per_node: usize,
+    pub max_state_bytes_per_node: usize,
     pub tombstone_grace: Duration,
     pub forget_after: Duration,
     pub remote_write_patterns: Vec<String>,
-    /// How long after startup the node reports itself ready even though no seed has answered. `None` means
-    /// never.
+    /// How long after startup the node reports itself ready even though no seed has answered. If `None`, the
+    /// node keeps waiting for a seed.
     pub ready_alone_after: Option<Duration>,
     /// A log level such as `info`, or a filter with a level for each module.
     pub log_level: String,
@@ -108,8 +109,8 @@ pub struct AgentConfig {
 }
 
 impl Default for AgentConfig {
-    /// Returns defaults that suit a single machine as well as any network. The gossip defaults come from
-    /// [`Config`], which gives the reasons for them.
+    /// Returns defaults that work both on a single machine and on any network. The gossip defaults come from
+    /// [`Config`], whose documentation explains them.
     fn default() -> Self {
         let core_defaults = Config::new("tidings");
         Self {
@@ -156,10 +157,10 @@ impl Default for AgentConfig {
             topic_datagrams_per_second: core_defaults.topic_datagrams,
             topic_bytes_per_second: core_defaults.topic_rate,
             flow_control: core_defaults.flow_control,
-            patience: core_defaults.patience,
+            patience_intervals: core_defaults.patience,
             max_datagram_bytes: core_defaults.datagram,
-            max_keys: core_defaults.max_keys,
-            max_bytes: core_defaults.max_bytes,
+            max_keys_per_node: core_defaults.max_keys,
+            max_state_bytes_per_node: core_defaults.max_bytes,
             tombstone_grace: core_defaults.grace,
             forget_after: core_defaults.forget_after,
             remote_write_patterns: Vec::new(),
@@ -179,7 +180,7 @@ impl AgentConfig {
         false
     }
 
-    /// Returns the keys of the settings whose values differ between `self` and `other`.
+    /// Returns the names of the settings whose values differ between `self` and `other`.
     pub(crate) fn changed_settings(&self, other: &Self) -> Vec<&'static str> {
         let differs = |setting: &&settings::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
         settings::SETTINGS.iter().filter(differs).map(|setting| setting.key).collect()

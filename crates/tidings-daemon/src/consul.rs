@@ -14,19 +14,19 @@ use tokio::sync::oneshot;
 
 use crate::config::AgentConfig;
 use crate::http::state::AppState;
-use crate::http::{BindError, ConnectionTracker, Listeners, secondary_listener};
+use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
 use crate::services::{ServiceCatalog, ServiceRegistry};
 use check_runner::RunningChecks;
-use view::CatalogView;
+use catalog_view::CatalogView;
 
 mod check_runner;
 mod probe;
 mod routes;
-mod view;
+mod catalog_view;
 mod writes;
 
-/// The listener for the Consul API, which is bound early and serves nothing until [`Self::serve`] is called.
-/// Holds `None` if the Consul API is disabled.
+/// The listener for the Consul API. It is bound early in startup, but serves nothing until [`Self::serve`] is
+/// called. Holds `None` if the Consul API is disabled.
 pub(crate) struct ConsulListener(Option<BoundConsulListener>);
 
 struct BoundConsulListener {
@@ -37,16 +37,16 @@ struct BoundConsulListener {
     has_data_dir: bool,
 }
 
-/// The state that all Consul API requests and check tasks share.
+/// The state shared by all Consul API request handlers and health check tasks.
 struct ConsulApi {
     state: Arc<AppState>,
     registry: Arc<ServiceRegistry>,
     catalog: Arc<ServiceCatalog>,
     datacenter: String,
-    view: CatalogView,
+    catalog_view: CatalogView,
     running_checks: RunningChecks,
     /// The lock that serialises changes to instances, such as registration and deregistration.
-    change_lock: tokio::sync::Mutex<()>,
+    instance_change_lock: tokio::sync::Mutex<()>,
 }
 
 impl ConsulListener {
@@ -80,8 +80,8 @@ impl ConsulListener {
         self.0.as_ref()?.api_address.address
     }
 
-    /// Loads the catalog view, starts the checks of restored instances, and spawns a task that serves the
-    /// Consul API until the node stops.
+    /// Spawns a task that serves the Consul API until the node stops. First loads the [`CatalogView`], and
+    /// starts the health checks of the instances that were restored from disk.
     pub(crate) async fn serve(self, state: &Arc<AppState>) {
         let Some(BoundConsulListener { listeners, connections, api_address, datacenter, has_data_dir }) =
             self.0
@@ -104,14 +104,14 @@ impl ConsulListener {
         let consul = Arc::new(ConsulApi {
             registry: Arc::clone(registry),
             catalog: Arc::clone(catalog),
-            view: CatalogView::new(node.clone(), &datacenter),
+            catalog_view: CatalogView::new(node.clone(), &datacenter),
             datacenter,
             running_checks: RunningChecks::default(),
-            change_lock: tokio::sync::Mutex::default(),
+            instance_change_lock: tokio::sync::Mutex::default(),
             state: Arc::clone(state),
         });
         let (ready_sender, ready_receiver) = oneshot::channel();
-        tokio::spawn(view::run_sync_loop(Arc::clone(&consul), ready_sender));
+        tokio::spawn(catalog_view::run_sync_loop(Arc::clone(&consul), ready_sender));
         if ready_receiver.await.is_err() {
             // The node has stopped, so the agent is shutting down.
             return;
@@ -120,6 +120,6 @@ impl ConsulListener {
         let node = node.clone();
         let routes = routes::router(consul);
         let shutdown = async move { node.stopped().await };
-        tokio::spawn(secondary_listener::serve(routes, listeners, connections, Arc::clone(state), shutdown));
+        tokio::spawn(consul_server::serve(routes, listeners, connections, Arc::clone(state), shutdown));
     }
 }

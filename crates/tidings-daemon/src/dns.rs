@@ -28,7 +28,7 @@ use size_limits::LocalNetworks;
 use udp_socket::DnsUdpSocket;
 
 mod message;
-mod names;
+mod name_resolution;
 mod size_limits;
 mod udp_socket;
 
@@ -40,8 +40,8 @@ pub(crate) struct DnsServer {
 
 /// The bound UDP and TCP sockets of the DNS server, which share one address.
 pub struct DnsSockets {
-    udp: DnsUdpSocket,
-    tcp: TcpListener,
+    udp_socket: DnsUdpSocket,
+    tcp_listener: TcpListener,
     pub(crate) address: SocketAddr,
 }
 
@@ -63,7 +63,7 @@ impl DnsSockets {
             let address = udp.local_addr().map_err(bind_error)?;
             match bind_tcp(address).and_then(TcpListener::from_std) {
                 Ok(tcp) => {
-                    return Ok(Self { udp: DnsUdpSocket::new(udp).map_err(bind_error)?, tcp, address });
+                    return Ok(Self { udp_socket: DnsUdpSocket::new(udp).map_err(bind_error)?, tcp_listener: tcp, address });
                 }
                 Err(_) if retries < 32 && address.port() != 0 => retries += 1,
                 Err(error) => return Err(bind_error(error)),
@@ -75,7 +75,7 @@ impl DnsSockets {
 impl DnsServer {
     /// Answers queries over UDP and TCP until the agent exits.
     pub(crate) async fn serve(self, sockets: DnsSockets) {
-        let DnsSockets { udp, tcp, address } = sockets;
+        let DnsSockets { udp_socket: udp, tcp_listener: tcp, address } = sockets;
         if !address.ip().is_loopback() {
             tracing::warn!(%address, "everybody who reaches this address can look up all services and nodes");
         }

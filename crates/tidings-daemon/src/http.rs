@@ -1,8 +1,8 @@
 //! The agent's HTTP API.
 //!
 //! This module assembles the router and serves it. `routes` is the table of all routes, `state` holds what
-//! the handlers share, and `server` accepts connections. `guard` authorises each request before it reaches
-//! its handler.
+//! the handlers share, and `server` accepts connections. `auth_middleware` authorises each request before it
+//! reaches its handler.
 
 use std::sync::Arc;
 
@@ -19,16 +19,16 @@ pub(crate) use startup_gate::StartupGate;
 pub mod access;
 mod admission;
 mod connection_limit;
-mod deadline;
+mod stall_timeouts;
 mod diagnostics;
 mod drain;
 pub mod event_log;
 pub(crate) mod events;
-pub mod exchanges;
-mod extract;
+pub mod gossip_exchanges;
+mod extractors;
 mod fallback;
 pub mod gossip_timing;
-mod guard;
+mod auth_middleware;
 pub(crate) mod join_progress;
 mod keyring;
 mod kv_read;
@@ -37,30 +37,30 @@ mod listeners;
 mod members;
 mod memory_budget;
 mod metrics;
-mod node;
+mod agent_handlers;
 mod not_found;
 mod openapi;
-mod paths;
+mod exempt_paths;
 mod preconditions;
 pub mod problem;
 mod prometheus_sd;
 mod route;
 mod routes;
 #[cfg(feature = "consul")]
-pub(crate) mod secondary_listener;
+pub(crate) mod consul_server;
 mod server;
 mod services;
 mod startup_gate;
 pub mod state;
 mod timeline;
 mod topics;
-pub(crate) mod trace;
+pub(crate) mod propagation_trace;
 mod ui;
 mod unanswered_exchanges;
-mod views_cache;
+mod cluster_views_cache;
 
-/// Serves `routes` until `shutdown` completes, then finishes the responses in progress, including those on
-/// earlier connections that `connections` tracks.
+/// Serves `routes` until `shutdown` completes, and then finishes the responses in progress. That includes
+/// responses on connections that were accepted before this call and are tracked by `connections`.
 pub async fn serve(
     routes: Router,
     listeners: Listeners,
@@ -78,6 +78,6 @@ pub fn router(extra_routes: Router<Arc<AppState>>, state: Arc<AppState>) -> Rout
         .merge(extra_routes)
         .fallback(route_not_found)
         .method_not_allowed_fallback(method_not_allowed)
-        .layer(middleware::from_fn_with_state(Arc::clone(&state), guard::authorize_request))
+        .layer(middleware::from_fn_with_state(Arc::clone(&state), auth_middleware::authorize_request))
         .with_state(state)
 }

@@ -1,6 +1,6 @@
 //! Divides the process's file descriptor limit among the kinds of client connections.
 //!
-//! The shares leave enough descriptors for gossip, health checks and the disk, however many clients connect.
+//! However many clients connect, enough descriptors remain for gossip, health checks and files on disk.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -153,7 +153,8 @@ pub(crate) fn parse_log_filter(text: &str) -> Option<Targets> {
     directives.join(",").parse().ok().map(with_module_aliases)
 }
 
-/// The log targets of earlier releases whose modules have been renamed, with their current targets.
+/// Maps the log targets (module paths) of earlier releases to the current targets, for modules that have been
+/// renamed.
 const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::agent::addresses", "tidings_daemon::agent::address_monitor"),
     ("tidings::cassandra::link", "tidings_daemon::cassandra::driver"),
@@ -161,7 +162,7 @@ const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::chronicle", "tidings_daemon::timeline::logger"),
     ("tidings::config::places", "tidings_daemon::config::advertise"),
     ("tidings::consul::keeper", "tidings_daemon::consul::check_runner"),
-    ("tidings::decider", "tidings::request_handler"),
+    ("tidings::decider", "tidings::change_request_handler"),
     ("tidings::driver::home", "tidings::driver::local_address"),
     ("tidings::driver::keys", "tidings::driver::key_manager"),
     ("tidings::driver::saving", "tidings::driver::persistence"),

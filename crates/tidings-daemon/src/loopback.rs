@@ -1,7 +1,9 @@
-//! The notice that an agent gossips on loopback only, so that other machines cannot join it.
+//! Builds the message that tells the user that an agent gossips on loopback only, so other machines cannot
+//! join it.
 //!
-//! Loopback is the default for an agent without a seed on another machine. That is safe, but it surprises whoever starts
-//! the first node of a real cluster, so the log, the status, the web page and `tidings doctor` all carry this notice.
+//! Loopback is the default for an agent without a seed on another machine. That default is safe, but
+//! surprises whoever starts the first node of a real cluster. The log, the status, the web page and
+//! `tidings doctor` therefore all show this message.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -11,7 +13,8 @@ use tidings_api::text::format_truncated_list;
 
 use crate::config::{AdvertiseAddress, ResolvedConfig, SettingOrigin};
 
-/// The maximum number of this machine's addresses that a notice lists besides the suggested one.
+/// The maximum number of this machine's IP addresses that the loopback warning lists as alternatives to the
+/// suggested address.
 const MAX_LISTED_ADDRESSES: usize = 3;
 
 /// The settings that decide whether an agent gossips on loopback.
@@ -39,15 +42,15 @@ impl GossipAddressSettings {
         }
     }
 
-    /// Returns the notice for a running agent that advertises `gossip_address`, or `None` if the agent is not
-    /// confined to loopback.
+    /// Returns a message that other machines cannot join, if the running agent that advertises
+    /// `gossip_address` is confined to loopback. Otherwise returns `None`.
     pub fn loopback_notice(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
-        self.build_notice(gossip_address, "restart", external_addresses)
+        self.build_loopback_notice(gossip_address, "restart", external_addresses)
     }
 
     /// Like [`loopback_notice`](Self::loopback_notice), for an agent that has not been started yet.
     pub fn loopback_notice_before_start(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
-        self.build_notice(gossip_address, "start the agent", external_addresses)
+        self.build_loopback_notice(gossip_address, "start the agent", external_addresses)
     }
 
     /// Returns the keys of the settings that prevent other machines from joining: `listen`, `advertise`, both
@@ -65,7 +68,7 @@ impl GossipAddressSettings {
         listen.into_iter().chain(advertise).collect()
     }
 
-    fn build_notice(
+    fn build_loopback_notice(
         &self,
         gossip_address: SocketAddr,
         action: &str,
@@ -104,7 +107,7 @@ impl GossipAddressSettings {
         } else {
             "advertising a loopback address"
         };
-        let origin = self.origin(first_key).map_or_else(String::new, |origin| format!(" ({origin})"));
+        let origin = self.setting_origin(first_key).map_or_else(String::new, |origin| format!(" ({origin})"));
         let message = format!("{cause}{origin}, so other machines cannot join: {fix}");
         Some(LoopbackNotice {
             chosen: is_explicit,
@@ -114,15 +117,15 @@ impl GossipAddressSettings {
         })
     }
 
-    fn origin(&self, key: &str) -> Option<&SettingOrigin> {
+    fn setting_origin(&self, key: &str) -> Option<&SettingOrigin> {
         if key == "listen" { self.listen_origin.as_ref() } else { self.advertise_origin.as_ref() }
     }
 
-    /// Describes how to apply the fix through environment variables or the configuration file. Returns an
-    /// empty string if it has to be done with flags.
+    /// Describes how to switch the gossip address to `address` through environment variables or the
+    /// configuration file. Returns an empty string if the change has to be made with flags.
     fn describe_fix_without_flags(&self, setting_keys: &[&str], address: SocketAddr) -> String {
         let argument = address_argument(address);
-        let describe_edit = |key: &&str| match (self.origin(key), &self.config_file) {
+        let describe_edit = |key: &&str| match (self.setting_origin(key), &self.config_file) {
             (Some(SettingOrigin::Environment(variable)), _) => Some(format!("{variable}={argument}")),
             (Some(SettingOrigin::File { .. }) | None, Some(file)) => {
                 Some(format!("{key} = \"{}\" in {file}", argument.trim_matches('\'')))
@@ -134,8 +137,8 @@ impl GossipAddressSettings {
     }
 }
 
-/// Lists the machine's addresses other than the first, suggested one, because only the user knows which
-/// network the other machines are on.
+/// Formats this machine's IP addresses, except the first one, which is already suggested. Only the user knows
+/// which network the other machines are on.
 fn describe_other_addresses(addresses: &[IpAddr]) -> String {
     let other_addresses: Vec<_> =
         addresses.iter().skip(1).map(|ip| address_argument(SocketAddr::new(*ip, 0))).collect();
@@ -165,8 +168,9 @@ fn external_addresses() -> Option<Vec<IpAddr>> {
     Some(interfaces.iter().map(if_addrs::Interface::ip).collect())
 }
 
-/// Logs the notice. It is a warning unless the user chose loopback.
-pub(crate) fn log_notice(notice: &LoopbackNotice) {
+/// Logs that the agent gossips on loopback only. The message is a warning unless the user chose loopback
+/// explicitly.
+pub(crate) fn log_loopback_notice(notice: &LoopbackNotice) {
     if notice.chosen {
         tracing::info!("{}", notice.message);
     } else {
@@ -194,7 +198,7 @@ mod tests {
         addresses: &[&str],
     ) -> Option<LoopbackNotice> {
         let addresses = addresses.iter().map(|ip| ip.parse().unwrap()).collect();
-        settings.build_notice(gossip_address.parse().unwrap(), "restart", || Some(addresses))
+        settings.build_loopback_notice(gossip_address.parse().unwrap(), "restart", || Some(addresses))
     }
 
     fn suggested_fix(settings: &GossipAddressSettings, addresses: &[&str]) -> String {
@@ -211,12 +215,12 @@ mod tests {
             "restart with --listen 10.0.0.11 (this machine also has 172.17.0.1)"
         );
         assert!(suggested_fix(&DEFAULTS, &[]).starts_with("this machine has no network address yet; "));
-        let notice = DEFAULTS.build_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
+        let notice = DEFAULTS.build_loopback_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
         assert!(notice.message.ends_with("restart with --listen and an address of this machine"));
     }
 
     #[test]
-    fn the_fix_names_the_file_or_variable_and_keeps_the_port() {
+    fn suggested_fix_names_the_config_file_or_variable_and_keeps_the_port() {
         let with_file = GossipAddressSettings { config_file: Some("t.toml".to_owned()), ..DEFAULTS };
         assert_eq!(
             suggested_fix(&with_file, &["fd00::11"]),
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_notice_names_each_setting_that_keeps_other_machines_out() {
+    fn loopback_notice_names_each_setting_that_prevents_remote_joins() {
         for (listen, advertise, has_seeds, gossip_address, expected) in [
             ("", "", false, LOOPBACK, Some((false, "--listen 10.0.0.11"))),
             ("", "", true, LOOPBACK, Some((false, "--listen 10.0.0.11"))),

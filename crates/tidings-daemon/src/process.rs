@@ -14,15 +14,15 @@ use crate::agent;
 use crate::config::AgentFlags;
 use crate::log;
 
-mod init;
+mod container_init;
 
 /// How long printing the final error may block on stderr before the process exits anyway.
 const ERROR_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the agent until it ends, prints its error if it failed, and returns the exit code.
 pub fn run(flags: &AgentFlags) -> ExitCode {
-    if init::is_pid_1() {
-        match init::run() {
+    if container_init::is_pid_1() {
+        match container_init::run() {
             Ok(code) => return code,
             // The agent still works without an init, so run it in this process.
             Err(error) => eprintln!("warning: processes that end are not collected: {error}"),

@@ -4,12 +4,12 @@
 //! saves them for the next start. [`ServiceCatalog`] answers lookups about the instances of all nodes.
 
 pub(crate) mod catalog;
-mod check;
+mod health_check;
 mod definition;
-mod detached;
+mod detached_tasks;
 mod draining;
 mod health_state;
-mod heartbeat;
+mod ttl_heartbeat;
 mod registry;
 mod remote_checks;
 mod restart_detection;
@@ -21,13 +21,13 @@ mod warnings;
 
 pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
 #[cfg(feature = "consul")]
-pub(crate) use check::{CheckError, http, sleep_restarting_on_pause, tcp};
-pub(crate) use check::{CheckSchedule, HealthCheck};
+pub(crate) use health_check::{CheckError, http, sleep_restarting_on_pause, tcp};
+pub(crate) use health_check::{CheckSchedule, HealthCheck};
 pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition, parse_service_tables};
 #[cfg(feature = "consul")]
-pub(crate) use detached::DetachedTasks;
+pub(crate) use detached_tasks::DetachedTasks;
 #[cfg(feature = "consul")]
 pub(crate) use registry::UpdateEffect;
 pub use registry::{LocalInstanceStatus, ServiceRegistry};
-pub(crate) use remote_checks::RemoteChecks;
+pub(crate) use remote_checks::RemoteCheckCache;
 pub use startup::StartupInstances;

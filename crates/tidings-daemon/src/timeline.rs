@@ -1,9 +1,10 @@
-//! Records the recent history of the cluster: node state changes with their evidence, instance health
-//! changes, and write counts.
+//! Records the recent history of the cluster: node state changes with their causes, instance health changes,
+//! and write counts.
 //!
-//! The timeline is the single source for the change log, the metrics, `tidings why` and the web UI. It is fed
-//! by the node's events, and polls only for suspected nodes, which no event reports. It distinguishes real
-//! changes from states that already held when this agent first learned of them.
+//! The timeline is the single source for the change log, the metrics, `tidings why` and the web UI. The
+//! node's events feed the timeline. Only suspected nodes are found by polling, because no event reports them.
+//! The timeline distinguishes real changes from states that already existed when this agent first learned of
+//! them.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -17,24 +18,25 @@ use tidings_api::time::{format_timestamp, timestamp_now};
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tokio::sync::{mpsc, watch};
 
-use crate::timeline::changes::{ChangeHistory, ChangeSubject, InstanceDetail, TimelineChange};
-use crate::timeline::counts::{ActivityCounts, NodeCounts};
-use crate::timeline::logger::{ChangeCounts, NodeChangeRecord};
+use crate::timeline::change_history::{ChangeHistory, ChangeSubject, InstanceDetail, TimelineChange};
+use crate::timeline::activity_counts::{ActivityCounts, NodeCounts};
+use crate::timeline::logger::{NodeChangeCounts, NodeChangeRecord};
 use crate::timeline::store::SavedHistory;
 
-mod changes;
-mod counts;
-mod evidence;
+mod change_history;
+mod activity_counts;
+mod liveness_evidence;
 pub(crate) mod logger;
 mod store;
 mod suspicion;
 
-pub(crate) use changes::SubjectState;
+pub(crate) use change_history::NodeOrInstanceState;
 
 /// How long changes are retained.
 pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3_600);
-/// How long after a node is discovered its instances count as existing rather than newly registered, if the
-/// node started before this agent.
+/// How long the initial sync with a newly discovered node is assumed to take. If that node started before
+/// this agent, instances that appear within this time count as already existing rather than as newly
+/// registered.
 const DISCOVERY_WINDOW_MS: u64 = 5_000;
 
 /// The agent's record of recent node and instance changes, and of write counts.
@@ -42,7 +44,7 @@ const DISCOVERY_WINDOW_MS: u64 = 5_000;
 pub(crate) struct Timeline {
     inner: Mutex<TimelineState>,
     /// Signals that a node has changed, so that the history is saved.
-    node_changed: watch::Sender<()>,
+    node_change_sender: watch::Sender<()>,
     /// A channel that closes once the last change has been saved.
     saver_done: watch::Receiver<()>,
 }
@@ -53,16 +55,16 @@ struct TimelineState {
     started_at: WallClock,
     node_changes: ChangeHistory,
     instance_changes: ChangeHistory,
-    counts: ActivityCounts,
+    activity_counts: ActivityCounts,
     /// Whether the initial snapshot is being loaded. Nothing in that snapshot counts as a change.
     is_loading_initial_state: bool,
     /// The time at which the node joined its cluster, or `None` until then. States learned up to that time
     /// count as existing rather than as changes.
     joined_at: Option<WallClock>,
-    /// The nodes that this agent discovered recently, and that started before it.
+    /// The nodes that this agent discovered recently, and that started before this agent did.
     recently_discovered: HashMap<NodeName, DiscoveredNode>,
     /// The number of node changes of each kind, for the metrics.
-    change_counts: ChangeCounts,
+    change_counts: NodeChangeCounts,
     /// The channel to the task that logs node changes.
     log_sender: mpsc::UnboundedSender<NodeChangeRecord>,
 }
@@ -71,8 +73,8 @@ struct TimelineState {
 #[derive(Debug)]
 struct DiscoveredNode {
     discovered_at: WallClock,
-    /// Whether the timeline already knew the node, from an earlier run of the agent. If so, it can tell what
-    /// has changed since.
+    /// Whether the timeline already knew the node from an earlier run of the agent. If so, the timeline can
+    /// tell what has changed since that run.
     was_known_before: bool,
 }
 
@@ -93,7 +95,7 @@ impl Timeline {
         let local_subject = ChangeSubject { node: node.name().clone(), instance_key: None };
         node_changes.set_baseline_state(
             local_subject,
-            SubjectState::Live,
+            NodeOrInstanceState::Live,
             Some(WallClock(tidings_api::time::unix_time_ms())),
         );
         let inner = TimelineState {
@@ -101,16 +103,16 @@ impl Timeline {
             started_at: WallClock(tidings_api::time::unix_time_ms()),
             node_changes,
             instance_changes: ChangeHistory::default(),
-            counts: ActivityCounts::new(),
+            activity_counts: ActivityCounts::new(),
             is_loading_initial_state: true,
             joined_at: None,
             recently_discovered: HashMap::new(),
-            change_counts: ChangeCounts::default(),
+            change_counts: NodeChangeCounts::default(),
             log_sender: logger::spawn_change_logger(),
         };
         let (node_changed, change_receiver) = watch::channel(());
         let (done_sender, saver_done) = watch::channel(());
-        let timeline = Arc::new(Self { inner: Mutex::new(inner), node_changed, saver_done });
+        let timeline = Arc::new(Self { inner: Mutex::new(inner), node_change_sender: node_changed, saver_done });
         timeline.apply_snapshot(node, snapshot).await;
         timeline.lock().is_loading_initial_state = false;
         tokio::spawn(Arc::clone(&timeline).monitor_suspected_nodes(node.clone()));
@@ -132,10 +134,10 @@ impl Timeline {
     }
 
     /// Records an event of `node`. If the event changes another node's state, also fetches the evidence for
-    /// the change.
+    /// the change, such as the failed probes.
     pub(crate) async fn on_event(&self, node: &Node, event: &Event) {
         if matches!(event.kind, EventKind::Set { .. } | EventKind::Deleted { .. }) {
-            self.lock().counts.record_write();
+            self.lock().activity_counts.record_write();
         }
         self.apply_event(node, event).await;
     }
@@ -143,26 +145,26 @@ impl Timeline {
     async fn apply_event(&self, node: &Node, event: &Event) {
         let Some(change) = self.lock().record_event(event) else { return };
         let evidence =
-            evidence::gather_for_event(node, &event.node, &event.kind, change.previous_state).await;
-        self.lock().record_node_change(TimelineChange { evidence, ..change });
-        self.node_changed.send_replace(());
+            liveness_evidence::gather_evidence_for_event(node, &event.node, &event.kind, change.previous_state).await;
+        self.lock().record_node_change(TimelineChange { liveness_evidence: evidence, ..change });
+        self.node_change_sender.send_replace(());
     }
 
     /// Reconciles the timeline with a full snapshot of the state, at startup or after events were missed.
     pub(crate) async fn apply_snapshot(&self, node: &Node, snapshot: &[Event]) {
-        self.lock().remove_absent_subjects(snapshot);
+        self.lock().remove_absent_nodes_and_instances(snapshot);
         for event in snapshot {
             self.apply_event(node, event).await;
         }
     }
 
     /// Returns the number of node changes of each kind.
-    pub(crate) fn change_counts(&self) -> ChangeCounts {
+    pub(crate) fn change_counts(&self) -> NodeChangeCounts {
         self.lock().change_counts.clone()
     }
 
-    /// Returns the time since which `instance` has had its current health, or `None` if that began before
-    /// this agent saw the instance.
+    /// Returns the time since which `instance` has had its current health. Returns `None` if the instance
+    /// already had that health when this agent first saw it.
     pub(crate) fn instance_health_since(&self, instance: &Instance) -> Option<String> {
         let key = Some(Registration::key(&instance.service, &instance.id));
         self.lock()
@@ -212,7 +214,7 @@ impl Timeline {
             .collect();
         changes.sort_by_key(|change| change.changed_at);
         let changes = changes.into_iter().map(TimelineChange::to_timeline_change_body).collect();
-        let (counts, omitted) = inner.counts.report_recent_counts(period, now_ms);
+        let (counts, omitted) = inner.activity_counts.report_recent_counts(period, now_ms);
         TimelineBody { at, began: format_timestamp(inner.started_at), changes, omitted, counts }
     }
 
@@ -222,8 +224,8 @@ impl Timeline {
 }
 
 impl TimelineState {
-    /// Records an event. If the event changes another node's state, returns that change for the caller to
-    /// record with its evidence.
+    /// Records an event. If the event changes another node's state, returns that change instead. The caller
+    /// then attaches the evidence for the change (such as failed probes) and records it.
     fn record_event(&mut self, event: &Event) -> Option<TimelineChange> {
         let (EventKind::Set { key, .. } | EventKind::Deleted { key, .. }) = &event.kind else {
             return if event.node == self.local_name { None } else { self.record_node_event(event) };
@@ -238,15 +240,17 @@ impl TimelineState {
             // A value that is not a registration may have replaced one, so it counts as a deregistration.
             let (state, detail) = match registration {
                 Some((state, detail)) => (state, Some(detail)),
-                None => (SubjectState::Deregistered, None),
+                None => (NodeOrInstanceState::Deregistered, None),
             };
             self.record_instance_event(event, key, state, detail);
         }
         None
     }
 
-    /// Classifies a membership event. Returns the change if the event is one. If it only shows a state that
-    /// held before this agent discovered the node, records that state as the baseline and returns `None`.
+    /// Classifies a membership event, and returns the state change that it represents.
+    ///
+    /// An event may only show a state that the node already had before this agent discovered it. In that
+    /// case, records the state as the node's starting state and returns `None`.
     fn record_node_event(&mut self, event: &Event) -> Option<TimelineChange> {
         let Event { at, node, kind, generation } = event;
         let state = node_state_after_event(kind)?;
@@ -254,15 +258,15 @@ impl TimelineState {
         let previous_state = self.node_changes.state(&subject);
         let is_from_previous_run = self.node_changes.is_from_previous_run(&subject);
         let is_known = previous_state.is_some_and(|previous_state| !previous_state.is_removed());
-        let was_live = previous_state.is_some_and(SubjectState::is_live);
+        let was_live = previous_state.is_some_and(NodeOrInstanceState::is_live);
         // The node may also have restarted while this agent was down.
-        let has_restarted = state == SubjectState::Live
+        let has_restarted = state == NodeOrInstanceState::Live
             && (is_from_previous_run || !was_live)
             && self
                 .node_changes
                 .generation(&subject)
                 .is_some_and(|old_generation| old_generation != *generation);
-        let state = if has_restarted { SubjectState::Restarted } else { state };
+        let state = if has_restarted { NodeOrInstanceState::Restarted } else { state };
         let change_to = |state| {
             Some(TimelineChange {
                 previous_state,
@@ -270,7 +274,7 @@ impl TimelineState {
                 ..TimelineChange::new(*at, subject.clone(), state)
             })
         };
-        if state == SubjectState::Joined {
+        if state == NodeOrInstanceState::Joined {
             let predates_agent = self.node_predates_agent(event);
             if predates_agent {
                 self.recently_discovered.retain(|_, discovered| {
@@ -293,14 +297,14 @@ impl TimelineState {
         } else if state.is_change_from(previous_state) && !self.is_state_at_discovery(event, state) {
             return change_to(state);
         }
-        if state == SubjectState::Live
-            && (is_from_previous_run || previous_state == Some(SubjectState::Joined))
+        if state == NodeOrInstanceState::Live
+            && (is_from_previous_run || previous_state == Some(NodeOrInstanceState::Joined))
         {
             self.count_and_log_change(NodeChangeRecord {
                 node: node.clone(),
                 state,
                 unreachable_for: None,
-                evidence: None,
+                liveness_evidence: None,
             });
         }
         self.node_changes.set_baseline_state(subject, state, Some(*at));
@@ -309,14 +313,14 @@ impl TimelineState {
     }
 
     /// Returns whether the node of `event` was already in `state` when this agent discovered it.
-    fn is_state_at_discovery(&self, event: &Event, state: SubjectState) -> bool {
+    fn is_state_at_discovery(&self, event: &Event, state: NodeOrInstanceState) -> bool {
         let is_newly_discovered = |discovered: &&DiscoveredNode| {
             !discovered.was_known_before
                 && event.at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
         };
         self.recently_discovered.get(&event.node).filter(is_newly_discovered).is_some_and(|discovered| {
             // Part of a departed node's state can arrive later.
-            state == SubjectState::Departed
+            state == NodeOrInstanceState::Departed
                 || event.at == discovered.discovered_at
                 || self.joined_at.is_none_or(|joined_at| event.at <= joined_at)
         })
@@ -324,26 +328,26 @@ impl TimelineState {
 
     /// Stores a node change, and updates the log and the counts.
     fn record_node_change(&mut self, change: TimelineChange) {
-        let TimelineChange { changed_at, subject, state, previous_state, evidence, .. } = &change;
+        let TimelineChange { changed_at, subject, state, previous_state, liveness_evidence: evidence, .. } = &change;
         let node = subject.node.clone();
-        let has_recovered = *previous_state == Some(SubjectState::Unreachable) && state.is_live();
+        let has_recovered = *previous_state == Some(NodeOrInstanceState::Unreachable) && state.is_live();
         let unreachable_since = self.node_changes.state_since(subject).filter(|_| has_recovered);
         let unreachable_for =
             unreachable_since.map(|since| Duration::from_millis(changed_at.0.saturating_sub(since.0)));
         // The end of a suspicion is not logged, because its start is not logged either.
-        if *previous_state != Some(SubjectState::Suspected) || !state.is_live() {
+        if *previous_state != Some(NodeOrInstanceState::Suspected) || !state.is_live() {
             self.count_and_log_change(NodeChangeRecord {
                 node: node.clone(),
                 state: *state,
                 unreachable_for,
-                evidence: evidence.clone(),
+                liveness_evidence: evidence.clone(),
             });
         }
-        if *state == SubjectState::Forgotten {
+        if *state == NodeOrInstanceState::Forgotten {
             self.instance_changes.forget_node_instances(&node);
         }
         for evicted_change_at in self.node_changes.record_change(change) {
-            self.counts.record_evicted_change(evicted_change_at);
+            self.activity_counts.record_evicted_change(evicted_change_at);
         }
         self.record_node_counts();
     }
@@ -358,15 +362,15 @@ impl TimelineState {
         &mut self,
         event: &Event,
         key: &Key,
-        state: SubjectState,
+        state: NodeOrInstanceState,
         detail: Option<Box<InstanceDetail>>,
     ) {
         let subject = ChangeSubject { node: event.node.clone(), instance_key: Some(key.clone()) };
         let is_known = self
             .instance_changes
             .state(&subject)
-            .is_some_and(|known_state| known_state != SubjectState::Deregistered);
-        if !is_known && state == SubjectState::Deregistered {
+            .is_some_and(|known_state| known_state != NodeOrInstanceState::Deregistered);
+        if !is_known && state == NodeOrInstanceState::Deregistered {
             return;
         }
         if !is_known && self.is_preexisting_state(event) {
@@ -381,7 +385,7 @@ impl TimelineState {
 
     fn record_instance_change(&mut self, change: TimelineChange) {
         for evicted_change_at in self.instance_changes.record_change(change) {
-            self.counts.record_evicted_change(evicted_change_at);
+            self.activity_counts.record_evicted_change(evicted_change_at);
         }
     }
 
@@ -391,8 +395,8 @@ impl TimelineState {
             || event.node != self.local_name && event.generation.0 < self.started_at.0
     }
 
-    /// Returns whether `event` most likely shows an existing state rather than a change, because it arrived
-    /// while this agent was joining or just after the agent discovered the node.
+    /// Returns whether `event` most likely shows an existing state rather than a change. That is assumed if
+    /// the event arrived while this agent was joining, or just after this agent discovered the event's node.
     fn is_preexisting_state(&self, event: &Event) -> bool {
         let is_recently_discovered = |discovered: &DiscoveredNode| {
             event.at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
@@ -404,24 +408,24 @@ impl TimelineState {
 
     fn record_node_counts(&mut self) {
         let [live, suspected, unreachable] = self.node_changes.node_counts();
-        self.counts.record_node_counts(NodeCounts { live, suspected, unreachable });
+        self.activity_counts.record_node_counts(NodeCounts { live, suspected, unreachable });
     }
 
     /// Records nodes that are missing from `snapshot` as forgotten, and missing instances as deregistered.
-    fn remove_absent_subjects(&mut self, snapshot: &[Event]) {
+    fn remove_absent_nodes_and_instances(&mut self, snapshot: &[Event]) {
         let now = WallClock(tidings_api::time::unix_time_ms());
         let event_key = |event: &Event| {
             if let EventKind::Set { key, .. } = &event.kind { Some(key.clone()) } else { None }
         };
-        let present: HashSet<_> = snapshot
+        let present_subjects: HashSet<_> = snapshot
             .iter()
             .map(|event| ChangeSubject { node: event.node.clone(), instance_key: event_key(event) })
             .collect();
-        for subject in self.instance_changes.present_subjects().filter(|subject| !present.contains(subject)) {
-            self.record_instance_change(TimelineChange::new(now, subject, SubjectState::Deregistered));
+        for subject in self.instance_changes.present_subjects().filter(|subject| !present_subjects.contains(subject)) {
+            self.record_instance_change(TimelineChange::new(now, subject, NodeOrInstanceState::Deregistered));
         }
-        for subject in self.node_changes.present_subjects().filter(|subject| !present.contains(subject)) {
-            self.record_node_change(TimelineChange::new(now, subject, SubjectState::Forgotten));
+        for subject in self.node_changes.present_subjects().filter(|subject| !present_subjects.contains(subject)) {
+            self.record_node_change(TimelineChange::new(now, subject, NodeOrInstanceState::Forgotten));
         }
     }
 }
@@ -433,26 +437,26 @@ fn retention_cutoff() -> WallClock {
     )
 }
 
-/// Parses an instance's health, and the details that a change shows, from its registration. Returns `None` if
-/// the key and value are not a registration.
-fn parse_instance_health(key: &Key, value: &Value) -> Option<(SubjectState, Box<InstanceDetail>)> {
+/// Parses a gossiped service registration into the instance's health and the details to show with a health
+/// change. Returns `None` if the key and value are not a registration.
+fn parse_instance_health(key: &Key, value: &Value) -> Option<(NodeOrInstanceState, Box<InstanceDetail>)> {
     Registration::parse_key(key.as_str())?;
     let Registration { health, reason, zone, tags, checked, .. } = Registration::from_value(value)?;
     Some((
-        SubjectState::from(health),
-        Box::new(InstanceDetail { failure_reason: reason, zone, tags, has_check: checked }),
+        NodeOrInstanceState::from(health),
+        Box::new(InstanceDetail { failure_reason: reason, zone, tags, has_health_check: checked }),
     ))
 }
 
 /// Returns the state of a node after an event, or `None` if the event is not about membership.
-fn node_state_after_event(kind: &EventKind) -> Option<SubjectState> {
+fn node_state_after_event(kind: &EventKind) -> Option<NodeOrInstanceState> {
     Some(match kind {
-        EventKind::Joined => SubjectState::Joined,
-        EventKind::Live => SubjectState::Live,
-        EventKind::Unreachable { .. } => SubjectState::Unreachable,
-        EventKind::Departed => SubjectState::Departed,
-        EventKind::Forgotten { .. } => SubjectState::Forgotten,
-        EventKind::Restarted => SubjectState::Restarted,
+        EventKind::Joined => NodeOrInstanceState::Joined,
+        EventKind::Live => NodeOrInstanceState::Live,
+        EventKind::Unreachable { .. } => NodeOrInstanceState::Unreachable,
+        EventKind::Departed => NodeOrInstanceState::Departed,
+        EventKind::Forgotten { .. } => NodeOrInstanceState::Forgotten,
+        EventKind::Restarted => NodeOrInstanceState::Restarted,
         EventKind::StreamFailed { .. } | EventKind::Set { .. } | EventKind::Deleted { .. } => return None,
     })
 }

@@ -13,7 +13,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use tidings_core::{MessageCodec, Moment};
 
 use crate::handshake_queues::HandshakeQueues;
-use crate::keys::{Fingerprint, Keyring};
+use crate::keyring::{Fingerprint, Keyring};
 use crate::replay_filter::ReplayFilter;
 use crate::{DecryptError, MAGIC};
 
@@ -22,9 +22,9 @@ type SessionId = [u8; 8];
 
 /// A socket address packed into integers. Every datagram needs a lookup by address, and comparing
 /// `SocketAddr` values is several times slower.
-type AddressKey = (u128, u64);
+type PackedSocketAddr = (u128, u64);
 
-fn address_key(address: SocketAddr) -> AddressKey {
+fn pack_socket_addr(address: SocketAddr) -> PackedSocketAddr {
     let port = u64::from(address.port());
     match address {
         SocketAddr::V4(v4) => (v4.ip().to_ipv6_mapped().to_bits(), port),
@@ -34,11 +34,11 @@ fn address_key(address: SocketAddr) -> AddressKey {
 
 /// The kind byte of a datagram that carries an encrypted message.
 const KIND_MESSAGE: u8 = 1;
-/// The kind byte of a handshake datagram, which carries a challenge and, in a response, an echo of the
-/// receiver's challenge.
+/// The kind byte of a handshake datagram. A handshake carries the sender's challenge. A handshake response
+/// also echoes the challenge that it answers.
 const KIND_HANDSHAKE: u8 = 2;
-/// The kind byte of a key hint: an unencrypted datagram with the fingerprint of this node's primary key. It
-/// is sent to a node that used an unknown key, or none.
+/// The kind byte of a key hint: an unencrypted datagram with the fingerprint of this node's primary
+/// encryption key. A key hint is sent to a peer that used an unknown key or no encryption.
 const KIND_KEY_HINT: u8 = 3;
 
 /// The length of the unencrypted header: magic and kind bytes, key fingerprint, session id and packet number.
@@ -54,13 +54,13 @@ pub const DATAGRAM_OVERHEAD_BYTES: usize = HEADER_LEN + TAG_LEN - 9;
 /// How long a node that accepts plaintext waits for a handshake response before it sends to that address
 /// unencrypted.
 const PLAINTEXT_FALLBACK_TIMEOUT: Duration = Duration::from_millis(200);
-/// How often a peer that is sent plaintext is offered a handshake again.
+/// How often this node retries the encryption handshake with a peer to which it sends plaintext.
 const PLAINTEXT_REHANDSHAKE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a node that accepts plaintext trusts a peer's session without hearing from it. The peer may have
-/// been replaced by a process that cannot decrypt.
+/// How long a peer's encryption session stays valid without traffic from the peer, if this node also accepts
+/// plaintext. The time is short because the peer may have been replaced by a process that cannot decrypt.
 const MIXED_MODE_SESSION_TTL: Duration = Duration::from_secs(1);
-/// The maximum number of handshakes and key hints sent per second in response to received datagrams: (per
-/// address, in total).
+/// The rate limits for replies to received datagrams, as a pair: (per address, in total). The replies are
+/// handshakes and key hints (messages that name this node's encryption key).
 const MAX_REPLIES_PER_SECOND: (u32, u32) = (8, 4_096);
 /// The period after which handshake challenges change. A challenge stays valid for at least this long.
 const CHALLENGE_EPOCH: Duration = Duration::from_secs(60);
@@ -84,7 +84,7 @@ pub struct DatagramCipher {
     /// The packet number of the most recently encrypted datagram.
     last_packet_number: u64,
     /// The session id of the peer at each address, and when that peer last confirmed it.
-    peer_sessions: BTreeMap<AddressKey, (SessionId, Moment)>,
+    peer_sessions: BTreeMap<PackedSocketAddr, (SessionId, Moment)>,
     /// The packet numbers that were already accepted, for each sender's session.
     replay_filter: ReplayFilter,
     /// The maximum number of entries in each per-peer table: sessions, plaintext peers and the replay filter.
@@ -94,7 +94,8 @@ pub struct DatagramCipher {
     /// decrypt.
     accepts_plaintext: bool,
     plaintext_codec: MessageCodec,
-    /// The peers that are sent plaintext, each with the time at which it was last sent a handshake.
+    /// The peers to which this node sends plaintext, each with the time at which this node last sent the peer
+    /// a handshake.
     plaintext_peers: BTreeMap<SocketAddr, Moment>,
     reply_limiter: ReplyRateLimiter,
     key_hint: Option<KeyHint>,
@@ -113,7 +114,8 @@ pub struct KeyHint {
     pub at: Moment,
 }
 
-/// A rate limiter for handshake responses and key hints, which counts them in windows of one second.
+/// A rate limiter for handshake responses and key hints (messages that name this node's encryption key). It
+/// counts them in windows of one second.
 #[derive(Debug, Default)]
 struct ReplyRateLimiter {
     window_start: Moment,
@@ -139,8 +141,9 @@ impl ReplyRateLimiter {
 }
 
 impl KeyHint {
-    /// Parses `bytes` as a key hint, or returns `None` if they are something else. This needs no key, so a
-    /// node without encryption can use it too.
+    /// Parses `bytes` as a key hint (a peer's report of the encryption key that it uses), or returns `None`
+    /// if they are something else. Hints are unencrypted, so a node without encryption keys can parse them
+    /// too.
     #[must_use]
     pub fn parse(bytes: &[u8], peer: SocketAddr, received_at: Moment) -> Option<Self> {
         let &[MAGIC, KIND_KEY_HINT, a, b, c, d] = bytes else { return None };
@@ -197,16 +200,16 @@ impl DatagramCipher {
     /// accepts plaintext.
     #[must_use]
     pub fn is_encrypted_to(&self, peer: SocketAddr) -> bool {
-        !self.accepts_plaintext || self.peer_sessions.contains_key(&address_key(peer))
+        !self.accepts_plaintext || self.peer_sessions.contains_key(&pack_socket_addr(peer))
     }
 
-    /// Starts a new session. Call this after the process may have been cloned or rolled back, for example
-    /// from a virtual machine snapshot. `entropy` must be freshly random, because a clone shares all other
-    /// state with this process.
+    /// Starts a new encryption session. Call this after the process may have been cloned or rolled back, for
+    /// example from a virtual machine snapshot. `entropy` must be freshly random, because a clone shares all
+    /// other state with this process.
     ///
-    /// A peer learns the new session id from the next datagram that this node sends to it. Anything that the
-    /// peer sends before then cannot be decrypted, and is answered with a handshake. Messages that are
-    /// already queued here are still sent.
+    /// A peer learns the new session id from the next datagram that this node sends to it. Until then, this
+    /// node cannot decrypt the peer's datagrams, and answers them with a handshake. Messages that are already
+    /// queued here are still sent.
     pub fn renew_session(&mut self, entropy: [u8; 32]) {
         self.entropy = entropy;
         self.start_new_session();
@@ -227,7 +230,7 @@ impl DatagramCipher {
             !self.accepts_plaintext || now.since(confirmed_at) < MIXED_MODE_SESSION_TTL
         };
         if let Some(&(peer_session_id, _)) =
-            self.peer_sessions.get(&address_key(peer)).filter(|(_, confirmed_at)| is_fresh(*confirmed_at))
+            self.peer_sessions.get(&pack_socket_addr(peer)).filter(|(_, confirmed_at)| is_fresh(*confirmed_at))
         {
             let bytes = self.seal(KIND_MESSAGE, peer_session_id, &content);
             self.outbox.push_back((peer, bytes));
@@ -262,15 +265,15 @@ impl DatagramCipher {
             .unwrap_or(Moment::NEVER)
     }
 
-    /// Handles unanswered handshakes. Falls back to plaintext for those peers if this node accepts plaintext,
-    /// and drops messages that have been queued for too long.
+    /// Handles handshakes that have timed out. If this node accepts plaintext, it falls back to plaintext for
+    /// the peers that did not answer. Messages that have been queued for too long are dropped.
     pub fn handle_timeout(&mut self, now: Moment) {
         if self.accepts_plaintext {
-            let overdue = self
+            let overdue_peers = self
                 .handshake_queues
                 .oldest_queued_at()
                 .filter(|(_, queued_at)| *queued_at + PLAINTEXT_FALLBACK_TIMEOUT <= now);
-            let overdue_peers: Vec<_> = overdue.map(|(peer, _)| peer).collect();
+            let overdue_peers: Vec<_> = overdue_peers.map(|(peer, _)| peer).collect();
             for peer in overdue_peers {
                 self.fall_back_to_plaintext(now, peer, now);
             }
@@ -278,8 +281,8 @@ impl DatagramCipher {
         self.handshake_queues.expire(now);
     }
 
-    /// Returns one reason why queued messages were dropped unsent, with the number dropped since that reason
-    /// was last returned. Call this until it returns `None`.
+    /// Returns a reason why queued messages were dropped unsent, with the number of such drops, and resets
+    /// that number. Call this until it returns `None`.
     pub fn poll_dropped(&mut self) -> Option<(&'static str, u64)> {
         self.handshake_queues.poll_dropped()
     }
@@ -302,11 +305,11 @@ impl DatagramCipher {
     }
 
     /// Decrypts a datagram received from `peer`, and returns its content. Returns `Ok(None)` for handshakes
-    /// and key hints, which are handled internally.
+    /// and [`KeyHint`]s, which are handled internally.
     ///
     /// # Errors
     /// Returns an error if the datagram is malformed or replayed, or was not encrypted for this session with
-    /// a key in the keyring. Plaintext is an error unless this node accepts it.
+    /// a key in the keyring. A plaintext datagram is an error unless this node accepts plaintext.
     pub fn receive(
         &mut self,
         now: Moment,
@@ -319,7 +322,7 @@ impl DatagramCipher {
                 if !self.plaintext_peers.contains_key(&peer) {
                     // The peer may support encryption after all, so backdate the last handshake to send one
                     // with the next message.
-                    self.peer_sessions.remove(&address_key(peer));
+                    self.peer_sessions.remove(&pack_socket_addr(peer));
                     self.fall_back_to_plaintext(now, peer, now - PLAINTEXT_REHANDSHAKE_INTERVAL);
                 }
                 return Ok(Some(content));
@@ -389,14 +392,15 @@ impl DatagramCipher {
         }
     }
 
-    /// Returns the latest hint from a peer about a key that this node does not have, if any.
+    /// Returns the latest report from a peer that it uses an encryption key that this node does not have, if
+    /// any.
     #[must_use]
     pub fn key_hint(&self) -> Option<KeyHint> {
         self.key_hint
     }
 
-    /// Handles a decrypted handshake. Records the peer's session if `echo` is a valid challenge of this node,
-    /// and responds if the handshake contains a `challenge`.
+    /// Handles a decrypted handshake. If `echo` matches a challenge that this node issued, records the peer's
+    /// session id. If the peer sent a `challenge`, responds to it.
     fn on_handshake(
         &mut self,
         now: Moment,
@@ -419,7 +423,7 @@ impl DatagramCipher {
         }
         let is_known = self
             .peer_sessions
-            .get(&address_key(peer))
+            .get(&pack_socket_addr(peer))
             .is_some_and(|(known_session_id, _)| *known_session_id == peer_session_id);
         let own_challenge =
             if is_known { NO_CHALLENGE } else { self.compute_challenge(peer, challenge_epoch(now)) };
@@ -429,7 +433,7 @@ impl DatagramCipher {
 
     /// Records the session id of `peer`, and sends the messages that were waiting for it.
     fn record_peer_session(&mut self, now: Moment, peer: SocketAddr, peer_session_id: SessionId) {
-        let peer_key = address_key(peer);
+        let peer_key = pack_socket_addr(peer);
         if self.peer_sessions.len() >= self.max_peers && !self.peer_sessions.contains_key(&peer_key) {
             self.peer_sessions.pop_first();
         }
@@ -445,9 +449,9 @@ impl DatagramCipher {
         self.outbox.push_back((peer, bytes));
     }
 
-    /// Sends the fingerprint of this node's primary key to `peer`, whose datagram `bytes` used an unknown key
-    /// or none. To prevent amplification, the hint is never longer than `bytes`, and is sent at most once per
-    /// second.
+    /// Sends the fingerprint of this node's primary encryption key to `peer`, whose datagram `bytes` used an
+    /// unknown key or no encryption. To prevent amplification attacks, the reply is never longer than
+    /// `bytes`, and is sent at most once per second.
     fn send_key_hint(&mut self, now: Moment, peer: SocketAddr, bytes: &[u8]) {
         if bytes.len() >= KEY_HINT_LEN && self.reply_limiter.try_acquire(peer, 1, now) {
             let Fingerprint([a, b, c, d]) = self.keys[0].0;
@@ -573,11 +577,11 @@ mod tests {
         DatagramCipher::new("test", &keyring, [entropy; 32], 100)
     }
 
-    type Contents = Vec<Vec<u8>>;
+    type ReceivedPayloads = Vec<Vec<u8>>;
 
     /// Delivers all pending datagrams between two nodes at ports 1 and 2. Returns the contents that each node
     /// received, and every datagram with its destination port.
-    fn deliver_all(nodes: &mut [DatagramCipher; 2], now: Moment) -> ([Contents; 2], Vec<(u16, Vec<u8>)>) {
+    fn deliver_all(nodes: &mut [DatagramCipher; 2], now: Moment) -> ([ReceivedPayloads; 2], Vec<(u16, Vec<u8>)>) {
         let mut contents = [Vec::new(), Vec::new()];
         let mut datagrams = Vec::new();
         loop {
@@ -647,7 +651,7 @@ mod tests {
         nodes[0].send(at_millis(1), local_address(2), b"two".to_vec());
         let (_, captured) = nodes[0].poll_datagram().expect("a message");
         // The same entropy makes this an exact clone of the node at port 2.
-        let copy = || {
+        let clone_process = || {
             let mut copy = new_cipher(2, &[7]);
             assert!(
                 copy.session_id == nodes[1].session_id
@@ -655,23 +659,23 @@ mod tests {
             );
             copy
         };
-        let mut copies = [copy(), copy()];
-        for (entropy, copy) in (8..).zip(&mut copies) {
+        let mut clones = [clone_process(), clone_process()];
+        for (entropy, copy) in (8..).zip(&mut clones) {
             copy.renew_session([entropy; 32]);
             assert_eq!(
                 copy.receive(at_millis(3), local_address(1), &captured),
                 Err(DecryptError::Unauthentic)
             );
         }
-        assert_ne!(copies[0].session_id, copies[1].session_id);
-        for copy in &mut copies {
+        assert_ne!(clones[0].session_id, clones[1].session_id);
+        for copy in &mut clones {
             copy.start_new_session();
         }
-        assert_ne!(copies[0].session_id, copies[1].session_id, "also after their replay filters filled up");
+        assert_ne!(clones[0].session_id, clones[1].session_id, "also after their replay filters filled up");
     }
 
-    /// The only datagrams lost are those that a peer sends before it learns the new session id, from a
-    /// message or a handshake.
+    /// Checks which datagrams a session renewal loses: only those that a peer sends before it learns the new
+    /// session id. The peer learns the id from a message or a handshake.
     #[test]
     fn renewing_the_session_costs_at_most_one_handshake() {
         let mut nodes = [new_cipher(1, &[7]), new_cipher(2, &[7])];
@@ -693,7 +697,7 @@ mod tests {
         // The peer sends first.
         nodes[0].renew_session([10; 32]);
         nodes[1].send(at_millis(4), local_address(1), b"a longer one that is lost".to_vec());
-        assert_eq!(deliver_all(&mut nodes, at_millis(4)).0, [Contents::new(), vec![]]);
+        assert_eq!(deliver_all(&mut nodes, at_millis(4)).0, [ReceivedPayloads::new(), vec![]]);
         nodes[1].send(at_millis(5), local_address(1), b"next".to_vec());
         assert_eq!(deliver_all(&mut nodes, at_millis(5)).0[0], [b"next".to_vec()]);
     }
@@ -712,17 +716,17 @@ mod tests {
     }
 
     #[test]
-    fn sends_a_key_hint_to_a_node_without_the_key() {
+    fn tells_a_node_without_the_encryption_key_which_fingerprint_is_used() {
         let mut member = new_cipher(1, &[7]);
-        let mut outsider = new_cipher(2, &[9]);
-        outsider.send(at_millis(0), local_address(1), b"hello".to_vec());
-        let (_, handshake) = outsider.poll_datagram().expect("a handshake");
+        let mut node_without_key = new_cipher(2, &[9]);
+        node_without_key.send(at_millis(0), local_address(1), b"hello".to_vec());
+        let (_, handshake) = node_without_key.poll_datagram().expect("a handshake");
         let key = Key::new([9; 32]).fingerprint();
         assert_eq!(member.receive(at_millis(0), local_address(2), &handshake), Err(DecryptError::Key(key)));
         let (_, hint) = member.poll_datagram().expect("a key hint");
         assert!(hint.len() < handshake.len());
-        assert_eq!(outsider.receive(at_millis(0), local_address(1), &hint), Ok(None));
-        assert_eq!(outsider.key_hint().map(|hint| hint.key), Some(Key::new([7; 32]).fingerprint()));
+        assert_eq!(node_without_key.receive(at_millis(0), local_address(1), &hint), Ok(None));
+        assert_eq!(node_without_key.key_hint().map(|hint| hint.key), Some(Key::new([7; 32]).fingerprint()));
         assert_eq!(
             member.receive(at_millis(0), local_address(3), b"T plain message"),
             Err(DecryptError::Plain)
@@ -737,9 +741,9 @@ mod tests {
 
     /// While a cluster migrates to encryption, it has both encrypting and plaintext nodes.
     #[test]
-    fn mixed_mode_reaches_both_encrypting_and_plaintext_peers() {
+    fn node_that_accepts_plaintext_reaches_both_encrypting_and_plaintext_peers() {
         let codec = MessageCodec::new("test");
-        let unframed = tidings_core::wire::encode_bare(&message());
+        let unframed = tidings_core::wire::encode_bare(&sample_gossip_message());
         let mut nodes = [new_cipher(1, &[7]), new_cipher(2, &[7])];
         for node in &mut nodes {
             node.set_accept_plaintext(true);
@@ -760,16 +764,16 @@ mod tests {
         );
         assert_eq!(cipher.poll_timeout(), at_millis(210));
         cipher.handle_timeout(at_millis(210));
-        assert_eq!(cipher.poll_datagram(), Some((local_address(3), codec.encode(&message()))));
+        assert_eq!(cipher.poll_datagram(), Some((local_address(3), codec.encode(&sample_gossip_message()))));
         assert_eq!(
-            cipher.receive(at_millis(300), local_address(3), &codec.encode(&message())),
+            cipher.receive(at_millis(300), local_address(3), &codec.encode(&sample_gossip_message())),
             Ok(Some(unframed.clone()))
         );
         cipher.send(at_millis(301), local_address(3), unframed.clone());
-        assert_eq!(cipher.poll_datagram(), Some((local_address(3), codec.encode(&message()))));
+        assert_eq!(cipher.poll_datagram(), Some((local_address(3), codec.encode(&sample_gossip_message()))));
         // The node at port 2 is downgraded to a release without encryption.
         assert_eq!(
-            cipher.receive(at_millis(400), local_address(2), &codec.encode(&message())),
+            cipher.receive(at_millis(400), local_address(2), &codec.encode(&sample_gossip_message())),
             Ok(Some(unframed.clone()))
         );
         cipher.send(at_millis(401), local_address(2), unframed);
@@ -778,7 +782,7 @@ mod tests {
         assert!(!cipher.is_encrypted_to(local_address(2)));
     }
 
-    fn message() -> tidings_core::Message {
+    fn sample_gossip_message() -> tidings_core::Message {
         use tidings_core::{
             Body, Generation, Heartbeat, HeartbeatState, Message, NodeId, ProcessId, Sender, Version,
         };
@@ -840,8 +844,8 @@ mod tests {
         }
     }
 
-    /// Returns a receiver and a valid datagram for it: a message with `content_len` bytes of content, or a
-    /// handshake if that is `None`.
+    /// Returns a receiving cipher and a valid datagram for it. The datagram is a message with `content_len`
+    /// bytes of content, or a handshake if `content_len` is `None`.
     fn receiver_and_datagram(rng: &mut Rng, content_len: Option<usize>) -> (DatagramCipher, Vec<u8>) {
         let mut random_byte = || u8::try_from(rng.random_below(256)).expect("a byte");
         let key = random_byte();

@@ -1,7 +1,7 @@
 //! Queues for outgoing messages that are waiting for a handshake with their receiver.
 //!
-//! A message cannot be encrypted until the receiver's session id is known. The queues are bounded in length,
-//! number and time, and every dropped message is counted.
+//! A message cannot be encrypted until the receiver's session id is known. The length of each queue, the
+//! number of queues and the waiting time are all bounded. Every dropped message is counted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -29,8 +29,8 @@ const DROP_TOO_MANY_ADDRESSES: &str = "crowded";
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeQueues {
     queues: BTreeMap<SocketAddr, PeerQueue>,
-    /// The number of dropped messages for each reason that [`poll_dropped`](Self::poll_dropped) has not
-    /// returned yet.
+    /// The number of dropped messages, by reason. [`poll_dropped`](Self::poll_dropped) returns and resets
+    /// these counts.
     drop_counts: BTreeMap<&'static str, u64>,
 }
 

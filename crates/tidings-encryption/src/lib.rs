@@ -25,12 +25,12 @@
 mod compat;
 mod datagrams;
 mod handshake_queues;
-mod keys;
+mod keyring;
 mod replay_filter;
 mod streams;
 
 pub use datagrams::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher, KeyHint};
-pub use keys::{Fingerprint, Key, KeyError, Keyring, KeyringError};
+pub use keyring::{Fingerprint, Key, KeyError, Keyring, KeyringError};
 pub use streams::StreamCipher;
 
 #[doc(hidden)]

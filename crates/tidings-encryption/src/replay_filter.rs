@@ -6,24 +6,25 @@
 use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of packet numbers remembered per session, which is enough for the reordering on a busy
-/// network. A packet that is overtaken by more packets than its session's window holds is dropped.
+/// network. A packet is dropped if it arrives after a whole window of later packets.
 const MAX_WINDOW_LEN: usize = 1_024;
-/// The number of packet numbers remembered per session, however many sessions there are.
+/// The minimum size of a session's replay window, in packet numbers. It applies however many sessions there
+/// are.
 const MIN_WINDOW_LEN: usize = 32;
-/// The number of packet numbers that all sessions share. With many sessions, each window shrinks to its
-/// share.
+/// The total size of all sessions' replay windows, in packet numbers. With many sessions, each window shrinks
+/// to an equal share of this total.
 const TOTAL_WINDOW_CAPACITY: usize = 256 * MAX_WINDOW_LEN;
 
 /// The replay windows of all senders from which this node has accepted messages, by session id.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayFilter(BTreeMap<u64, ReplayWindow>);
 
-/// The packet numbers accepted from one session. Every number up to `seen_through` counts as already seen.
+/// The packet numbers accepted from one session. Every number up to `all_seen_up_to` counts as already seen.
 /// The numbers are sparse, because a sender uses one counter for all its peers.
 #[derive(Debug, Default)]
 struct ReplayWindow {
-    seen_through: u64,
-    /// The accepted packet numbers above `seen_through`, in ascending order.
+    all_seen_up_to: u64,
+    /// The accepted packet numbers above `all_seen_up_to`, in ascending order.
     recent_packet_numbers: VecDeque<u64>,
 }
 
@@ -37,10 +38,11 @@ impl ReplayFilter {
         self.0.contains_key(&session_id)
     }
 
-    /// Returns whether `packet_number` has not been seen from this session, and is not too old to tell.
+    /// Returns whether `packet_number` is certainly new for this session. A number that is older than the
+    /// replay window counts as already seen.
     pub(crate) fn is_new(&self, session_id: u64, packet_number: u64) -> bool {
         let is_unseen = |window: &ReplayWindow| {
-            packet_number > window.seen_through
+            packet_number > window.all_seen_up_to
                 && window.recent_packet_numbers.binary_search(&packet_number).is_err()
         };
         self.0.get(&session_id).is_none_or(is_unseen)
@@ -51,7 +53,7 @@ impl ReplayFilter {
     pub(crate) fn record_packet(&mut self, session_id: u64, packet_number: u64) {
         let max_window_len =
             (TOTAL_WINDOW_CAPACITY / self.0.len().max(1)).clamp(MIN_WINDOW_LEN, MAX_WINDOW_LEN);
-        let ReplayWindow { seen_through, recent_packet_numbers: recent } =
+        let ReplayWindow { all_seen_up_to: seen_through, recent_packet_numbers: recent } =
             self.0.entry(session_id).or_default();
         let excess = (recent.len() + 1).saturating_sub(max_window_len);
         *seen_through = recent.drain(..excess).next_back().unwrap_or(*seen_through);

@@ -1,12 +1,12 @@
 //! Encrypts a TCP stream as a sequence of length-prefixed records.
 //!
-//! Each side first sends a hello with its key's fingerprint and random bytes. Both random values go into the
-//! derived ciphers, and the record number is the nonce, so records cannot be reordered or replayed on another
-//! stream.
+//! Each side first sends a hello, which holds the fingerprint of its encryption key and some random bytes.
+//! The stream's ciphers are derived from the random bytes of both sides, so records cannot be replayed on
+//! another stream. The record number is the nonce, so records cannot be reordered.
 
 use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce};
 
-use crate::keys::{Fingerprint, Key, Keyring};
+use crate::keyring::{Fingerprint, Key, Keyring};
 use crate::{DecryptError, MAGIC};
 
 /// The kind byte that follows [`MAGIC`] at the start of an encrypted stream.
@@ -128,12 +128,12 @@ impl StreamCipher {
             let Some(sealed) = rest.get(..record_len + TAG_LEN) else { break };
             let record_start = content.len();
             content.extend(sealed);
-            let opened = receive_cipher.open_in_place(
+            let decrypted = receive_cipher.open_in_place(
                 record_nonce(self.records_received),
                 Aad::from(length_prefix),
                 &mut content[record_start..],
             );
-            opened.map_err(|_| DecryptError::Unauthentic)?;
+            decrypted.map_err(|_| DecryptError::Unauthentic)?;
             content.truncate(record_start + record_len);
             self.records_received += 1;
             consumed = consumed + LENGTH_PREFIX_LEN + record_len + TAG_LEN;

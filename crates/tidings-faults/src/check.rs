@@ -1,32 +1,34 @@
-//! Checks a history against the guarantees in `docs/guarantees.md`.
+//! Checks the recorded history of a test run against the guarantees in `docs/guarantees.md`.
 //!
-//! Gossip takes time, so an answer cannot be compared with the truth at one instant. Most rules therefore have this form:
-//! if something was true throughout a window that ends with the answer, and nothing kept the news from reaching the
-//! agent, then the answer must agree with it. Answers for which no such window exists are not judged.
+//! Gossip takes time, so an agent's response cannot be compared with the truth at one instant. Most rules
+//! therefore look at a time window that ends with the response. If a fact held throughout the window, and no
+//! fault kept it from reaching the agent, the response must agree with the fact. Responses without such a
+//! window are not checked.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::history::Condition::{
+use crate::history::ClusterCondition::{
     Ballast, Degraded, Isolated, LowLimits, PacketLoss, Paused, Rejecting, Running, Stall,
 };
 use crate::history::{ElapsedSecs, History, Node, Span};
 
-mod keys;
-mod lookups;
-mod messages;
-mod resources;
+mod key_reads;
+mod service_lookups;
+mod topic_messages;
+mod resource_usage;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use resources::resource_trends;
+pub(crate) use resource_usage::resource_trends;
 
-/// The number of seconds that an agent has to reflect a change in its answers. The longest reaction time in
-/// the manual is 13 s, for a service that hangs.
+/// The number of seconds within which an agent's responses must reflect a change. It leaves a margin over the
+/// slowest documented reaction, which is 13 s to detect a hung service.
 pub(crate) const PROPAGATION_WINDOW_SECS: f64 = 20.0;
-/// The number of seconds that an agent has to reflect a change over a link with low bandwidth or a low MTU.
-/// On such a link, a transfer has to stall before the agent tries another way to get the update.
-pub(crate) const DEGRADED_WINDOW_SECS: f64 = 60.0;
+/// The number of seconds within which an agent's responses must reflect a change, over a link with low
+/// bandwidth or a low MTU. It is long because the agent tries another way to get an update only after a
+/// transfer has stalled.
+pub(crate) const DEGRADED_LINK_WINDOW_SECS: f64 = 60.0;
 
 /// A property that the checker verifies. The first seven are the numbered guarantees in `docs/guarantees.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,20 +85,20 @@ pub(crate) struct Violation {
     pub(crate) description: String,
 }
 
-/// The number of checks and the violations found for one guarantee.
+/// The result for one guarantee: how often it was checked, and the violations found.
 #[derive(Debug, Default)]
 pub(crate) struct GuaranteeResult {
-    /// The number of times that the guarantee was checked. A run without violations only means something if
-    /// this is high enough.
+    /// The number of times that the guarantee was checked. If this count is low, a run without violations
+    /// proves little.
     pub(crate) check_count: usize,
     pub(crate) violations: Vec<Violation>,
 }
 
 /// The results of checking a history, by guarantee.
 #[derive(Debug, Default)]
-pub(crate) struct CheckResults(pub(crate) BTreeMap<Guarantee, GuaranteeResult>);
+pub(crate) struct GuaranteeCheckResults(pub(crate) BTreeMap<Guarantee, GuaranteeResult>);
 
-impl CheckResults {
+impl GuaranteeCheckResults {
     /// Counts one check of `guarantee`. If `holds` is false, also records the violation that `make_violation`
     /// returns.
     fn record_check(
@@ -112,22 +114,23 @@ impl CheckResults {
         }
     }
 
-    pub(crate) fn is_clean(&self) -> bool {
+    pub(crate) fn has_no_violations(&self) -> bool {
         self.0.values().all(|result| result.violations.is_empty())
     }
 }
 
 /// Checks all lookups, reads, subscriptions and resource samples of a run against the guarantees.
-pub(crate) fn check_history(history: &History) -> CheckResults {
-    let mut results = CheckResults::default();
-    lookups::check_lookups(history, &mut results);
-    keys::check_reads(history, &mut results);
-    messages::check_subscriptions(history, &mut results);
-    resources::check_resources(history, &mut results);
+pub(crate) fn check_history(history: &History) -> GuaranteeCheckResults {
+    let mut results = GuaranteeCheckResults::default();
+    service_lookups::check_lookups(history, &mut results);
+    key_reads::check_reads(history, &mut results);
+    topic_messages::check_subscriptions(history, &mut results);
+    resource_usage::check_resources(history, &mut results);
     results
 }
 
-/// Returns whether the machine stalled so often that no rule could be applied at the end of the run.
+/// Returns whether the test machine was so overloaded that no guarantee could be checked at the end of the
+/// run.
 pub(crate) fn is_inconclusive(history: &History) -> bool {
     history.was_true_during(
         Stall,
@@ -135,14 +138,14 @@ pub(crate) fn is_inconclusive(history: &History) -> bool {
     )
 }
 
-/// Returns the window, ending with the request, within which `observer` must notice that `owner` is dead. The
-/// window is longer if either node has a degraded link.
+/// Returns the time window within which `observer` must notice that `owner` is dead. The window ends with the
+/// request, and is longer if either node has a degraded link.
 ///
-/// Returns `None` if no time bound applies: one of the two agents was paused, the test machine stalled, or
-/// megabytes of ballast keys had to cross a degraded or lossy link.
-fn detection_window(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
+/// Returns `None` if no time bound applies. That is the case if one of the two agents was paused, if the test
+/// machine stalled, or if megabytes of filler keys (ballast) had to cross a degraded or lossy link.
+fn failure_detection_window(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
     let short_window = request_span.extend_back(PROPAGATION_WINDOW_SECS);
-    let long_window = request_span.extend_back(DEGRADED_WINDOW_SECS);
+    let long_window = request_span.extend_back(DEGRADED_LINK_WINDOW_SECS);
     let is_degraded = observer != owner
         && [observer, owner].into_iter().any(|node| history.was_true_during(Degraded(node), short_window));
     let window = if is_degraded { long_window } else { short_window };
@@ -152,15 +155,15 @@ fn detection_window(history: &History, observer: Node, owner: Node, request_span
     (!is_congested && !was_stalled_or_paused(history, observer, owner, window)).then_some(window)
 }
 
-/// Returns the window, ending with the request, within which an update of `owner` must reach `observer`, or
-/// `None` if no time bound applies.
+/// Returns the time window within which an update of `owner` must reach `observer`, or `None` if no time
+/// bound applies. The window ends with the request.
 ///
-/// This can be longer than the [`detection_window`], because an update may have to wait behind a large value.
-/// Such a value travels over TCP, which is slow under packet loss. It may also be relayed by any host, whose
-/// degraded link may be busy with ballast keys.
-fn delivery_window(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
-    let short_window = detection_window(history, observer, owner, request_span)?;
-    let long_window = request_span.extend_back(DEGRADED_WINDOW_SECS);
+/// It can be longer than the [`failure_detection_window`], because an update may have to wait behind a large
+/// value. Large values travel over TCP, which is slow under packet loss. Any host may also relay them, and
+/// that host's degraded link may be busy with filler keys (ballast).
+fn update_delivery_window(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
+    let short_window = failure_detection_window(history, observer, owner, request_span)?;
+    let long_window = request_span.extend_back(DEGRADED_LINK_WINDOW_SECS);
     let is_relay_congested = history.was_true_on_any_host(Degraded, short_window)
         && history.was_true_on_any_host(Ballast, long_window);
     let is_delivery_slow =
@@ -187,10 +190,10 @@ fn is_reachable(history: &History, observer: Node, owner: Node, window: Span) ->
     history.was_true_throughout(Running(owner), window) && !is_cut_off && !is_rejected
 }
 
-/// Returns the [`delivery_window`] if both agents ran and could reach each other throughout it, and `None`
-/// otherwise.
-fn connected_window(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
-    delivery_window(history, observer, owner, request_span).filter(|&window| {
+/// Returns the [`update_delivery_window`] if both agents ran and could reach each other throughout that
+/// window, and `None` otherwise.
+fn delivery_window_if_connected(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
+    update_delivery_window(history, observer, owner, request_span).filter(|&window| {
         history.was_true_throughout(Running(observer), window)
             && is_reachable(history, observer, owner, window)
     })

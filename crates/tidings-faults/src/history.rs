@@ -1,8 +1,8 @@
 //! The record of a run: what was actually true, and what the agents answered.
 //!
-//! The fault injector records the ground truth as [`Condition`]s that hold over spans of time, and the
+//! The fault injector records the ground truth as [`ClusterCondition`]s that hold over spans of time. The
 //! workload records every request with its result. Both write through a shared [`HistoryRecorder`]. After the
-//! run, the checker compares the two.
+//! run, the checker compares the responses with the ground truth.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,8 +29,8 @@ impl Span {
     }
 }
 
-/// The number of an agent, from which its node name is derived. The first five are the permanent hosts, and
-/// all later ones are short-lived pods.
+/// A node of the test cluster, identified by a number from which its name is derived. The first five nodes
+/// are permanent ("hosts"). All later nodes are short-lived ("pods").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Node(pub(crate) usize);
 
@@ -60,12 +60,12 @@ pub(crate) type Port = u16;
 
 /// A fact about the cluster, such as an active fault, that holds during some spans of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Condition {
+pub(crate) enum ClusterCondition {
     /// The agent has been started, and the test has not yet signalled it to stop.
     Running(Node),
     /// The agent runs the previous release, so the checker ignores its answers.
     PreviousRelease(Node),
-    /// The agent is suspended with SIGSTOP for longer than the failure detector has to tolerate.
+    /// The agent is suspended with SIGSTOP for so long that other nodes may rightly declare it unreachable.
     Paused(Node),
     /// The node is on the smaller side of a partition.
     Isolated(Node),
@@ -73,11 +73,13 @@ pub(crate) enum Condition {
     Degraded(Node),
     /// The router drops a share of all packets at random.
     PacketLoss,
-    /// The node's size limit is too low to hold another node's ballast keys.
+    /// The node's limit on state size is too low to hold the megabytes of filler keys (ballast) that another
+    /// node may own.
     LowLimits(Node),
     /// The node owns megabytes of extra keys (ballast), which exist only to create load.
     Ballast(Node),
-    /// The observer's status reports that it rejects the owner's updates, because they exceed its size limit.
+    /// The `observer` node reports in its status that it rejects the updates of the `owner` node, because
+    /// they exceed the observer's size limit.
     Rejecting { observer: Node, owner: Node },
     /// The node's journal was damaged and the node reported the damage, so its earlier writes may be lost.
     ReportedLoss(Node),
@@ -85,8 +87,8 @@ pub(crate) enum Condition {
     Replaced(Node),
     /// The instance on this port is known to be registered and healthy.
     Healthy(Port),
-    /// The instance on this port may be healthy. This differs from `Healthy` while a request has an unknown
-    /// outcome.
+    /// The instance on this port may be healthy. Unlike `Healthy`, this also holds while a request that
+    /// changes the instance's health has an unknown outcome.
     MaybeHealthy(Port),
     /// The machine that runs the test was too busy to schedule the test's threads on time.
     Stall,
@@ -105,11 +107,11 @@ pub(crate) enum LookupInterface {
     Consul,
 }
 
-/// The health with which a lookup response lists an instance.
+/// The health of a service instance, as reported in the response to a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListedHealth {
     Live,
-    /// The instance is offered to clients in a DNS answer that is marked as doubtful.
+    /// DNS returns the instance as a last resort, in an answer that marks the instance's health as uncertain.
     Fallback,
     NotLive,
 }
@@ -125,7 +127,7 @@ pub(crate) struct Lookup {
     pub(crate) answer: Result<BTreeMap<Port, ListedHealth>, String>,
 }
 
-/// The outcome of a request, as far as its client can tell whether it took effect.
+/// Whether a request took effect, as far as its client can tell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
     Acknowledged,
@@ -133,7 +135,8 @@ pub(crate) enum RequestOutcome {
     Unknown,
 }
 
-/// The value of a test key: a sequence number that is unique for the key's owner, padded to `len` bytes.
+/// The value of a test key: a sequence number, padded to `len` bytes. The node that owns the key never uses a
+/// number twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Value {
     pub(crate) number: u32,
@@ -174,9 +177,9 @@ pub(crate) struct Publication {
 /// An event that a subscriber received from the test topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    /// A message, identified by its index among its publisher's publications.
+    /// A message, identified by its position in the sequence of messages that its publisher sent.
     Message(usize),
-    /// A notice that messages were missed, with their number if the agent knows it.
+    /// A notice that the subscriber missed messages, with the count of missed messages if the agent knows it.
     Gap(Option<usize>),
 }
 
@@ -200,7 +203,7 @@ pub(crate) struct TimelineEvent {
 /// Everything that a run recorded, which is the only input of the checker.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    pub(crate) condition_spans: BTreeMap<Condition, Vec<Span>>,
+    pub(crate) condition_spans: BTreeMap<ClusterCondition, Vec<Span>>,
     pub(crate) instances: BTreeMap<Port, Instance>,
     pub(crate) events: Vec<TimelineEvent>,
     pub(crate) lookups: Vec<Lookup>,
@@ -219,7 +222,7 @@ pub(crate) struct History {
 
 impl History {
     /// Records that `condition` holds from `start` to `end`. A condition's spans must be added in the order of their starts.
-    pub(crate) fn add_span(&mut self, condition: Condition, start: ElapsedSecs, end: ElapsedSecs) {
+    pub(crate) fn add_span(&mut self, condition: ClusterCondition, start: ElapsedSecs, end: ElapsedSecs) {
         let spans = self.condition_spans.entry(condition).or_default();
         match spans.last_mut() {
             Some(last_span) if last_span.end >= start => last_span.end = last_span.end.max(end),
@@ -227,22 +230,22 @@ impl History {
         }
     }
 
-    pub(crate) fn spans_for(&self, condition: Condition) -> &[Span] {
+    pub(crate) fn spans_for(&self, condition: ClusterCondition) -> &[Span] {
         self.condition_spans.get(&condition).map_or(&[], Vec::as_slice)
     }
 
     /// Returns whether `condition` held at some moment of `window`.
-    pub(crate) fn was_true_during(&self, condition: Condition, window: Span) -> bool {
+    pub(crate) fn was_true_during(&self, condition: ClusterCondition, window: Span) -> bool {
         self.spans_for(condition).iter().any(|span| span.start <= window.end && window.start <= span.end)
     }
 
     /// Returns whether `condition` held throughout `window`.
-    pub(crate) fn was_true_throughout(&self, condition: Condition, window: Span) -> bool {
+    pub(crate) fn was_true_throughout(&self, condition: ClusterCondition, window: Span) -> bool {
         self.spans_for(condition).iter().any(|span| span.start <= window.start && window.end <= span.end)
     }
 
     /// Returns whether `condition` held for some host at some moment of `window`.
-    pub(crate) fn was_true_on_any_host(&self, condition: fn(Node) -> Condition, window: Span) -> bool {
+    pub(crate) fn was_true_on_any_host(&self, condition: fn(Node) -> ClusterCondition, window: Span) -> bool {
         HOSTS.into_iter().any(|host| self.was_true_during(condition(host), window))
     }
 
@@ -298,11 +301,11 @@ impl HistoryRecorder {
     }
 
     /// Records that `condition` holds from now until [`end_condition`](Self::end_condition) is called.
-    pub(crate) fn begin_condition(&self, condition: Condition) {
+    pub(crate) fn begin_condition(&self, condition: ClusterCondition) {
         self.lock_history().add_span(condition, self.now(), ElapsedSecs::INFINITY);
     }
 
-    pub(crate) fn end_condition(&self, condition: Condition) {
+    pub(crate) fn end_condition(&self, condition: ClusterCondition) {
         if let Some(last_span) =
             self.lock_history().condition_spans.get_mut(&condition).and_then(|spans| spans.last_mut())
         {
@@ -310,7 +313,7 @@ impl HistoryRecorder {
         }
     }
 
-    pub(crate) fn is_active(&self, condition: Condition) -> bool {
+    pub(crate) fn is_active(&self, condition: ClusterCondition) -> bool {
         self.lock_history().spans_for(condition).last().is_some_and(|last_span| last_span.end > self.now())
     }
 

@@ -1,12 +1,13 @@
-//! A fault test for real agents, in the style of Jepsen. `CONTRIBUTING.md` explains how to run it and read its output.
+//! A fault test for real agents, in the style of Jepsen. `CONTRIBUTING.md` explains how to run it and read
+//! its output.
 //!
-//! The test knows nothing about the agent's internals. It runs any `tidings` binary in network namespaces, and uses only
-//! signals, files, HTTP, DNS and the Consul API:
+//! The test knows nothing about the agent's internals. It runs any `tidings` binary in network namespaces,
+//! and uses only signals, files, HTTP, DNS and the Consul API.
 //!
-//! - `plan` turns a seed into a schedule of faults.
-//! - `run` starts the cluster, `workload` has its clients, and `inject` applies the faults.
-//! - All of them write to the `history`, which records both the truth and the agents' answers.
-//! - `check` is a pure function of that history. Read it to see exactly what is demanded of an agent.
+//! `plan` turns a random seed into a schedule of faults. `run` starts the cluster, `workload` runs the
+//! clients, and `fault_injection` applies the faults. All of them write to the `history`, which records both
+//! the truth and the agents' answers. `check` is a pure function of that history. Read it to see exactly what
+//! is demanded of an agent.
 
 use std::fs;
 use std::io::Read as _;
@@ -18,13 +19,13 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 
 use crate::plan::FaultPlan;
-use crate::report::Report;
+use crate::report::TestRunReport;
 use crate::run::TestRun;
 
 mod check;
-mod client;
+mod agent_client;
 mod history;
-mod inject;
+mod fault_injection;
 mod network;
 mod plan;
 mod process;
@@ -32,7 +33,8 @@ mod report;
 mod run;
 mod workload;
 
-/// The exit code of a run that could not reach a verdict. A violation exits with 1.
+/// The exit code of a run that could neither confirm nor refute the guarantees. A run that finds a violation
+/// exits with 1.
 const EXIT_INCONCLUSIVE: u8 = 2;
 
 /// Runs real agents under random faults, and checks their answers against the manual's guarantees.
@@ -114,9 +116,9 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     fs::create_dir_all(&output_dir).with_context(|| format!("could not create {}", output_dir.display()))?;
 
     let plan = FaultPlan::generate(seed, args.duration.as_secs_f64(), args.soak);
-    let FaultPlan { has_short_retention, has_unequal_limits, .. } = plan;
+    let FaultPlan { has_short_retention, has_unequal_size_limits: has_unequal_limits, .. } = plan;
     let has_mixed_releases = plan.has_mixed_releases && args.previous.is_some();
-    let fault_count = plan.steps.len();
+    let fault_count = plan.planned_faults.len();
     println!(
         "seed {seed}: {fault_count} faults, ageing: {has_short_retention}, unequal limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}"
     );
@@ -125,11 +127,11 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     let history = run.execute(seed, args.previous.as_deref())?;
 
     let results = check::check_history(&history);
-    let report = Report { history: &history, results: &results, started_at };
+    let report = TestRunReport { history: &history, results: &results, started_at };
     fs::write(output_dir.join("timeline.txt"), report.format_timeline())?;
     history.save(&output_dir.join("history.txt"))?;
     print!("{}", report.format_summary());
-    let (outcome, exit_code) = if !results.is_clean() {
+    let (outcome, exit_code) = if !results.has_no_violations() {
         ("FAILED", ExitCode::FAILURE)
     } else if check::is_inconclusive(&history) {
         ("inconclusive, because the machine kept stalling", EXIT_INCONCLUSIVE.into())
@@ -140,8 +142,8 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     Ok(exit_code)
 }
 
-/// Arranges for the whole process to exit if any thread panics, because the history would be incomplete, or
-/// if the parent process closes stdin.
+/// Makes the whole process exit if the parent process closes stdin, or if any thread panics. After a panic,
+/// the recorded history would be incomplete.
 fn exit_on_panic_or_closed_stdin() {
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic_info| {

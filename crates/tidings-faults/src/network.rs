@@ -12,8 +12,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::history::Node;
 
-/// A simulated machine: a network namespace with one IP address. Each host has its own machine, and pods
-/// reuse the remaining ones.
+/// A simulated machine: a network namespace with one IP address. Each permanent node (host) has its own
+/// machine. Short-lived nodes (pods) take turns on the remaining machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Machine(pub(crate) u8);
 

@@ -1,8 +1,8 @@
 //! Turns a random seed into a cluster configuration and a schedule of faults.
 //!
 //! Planning is deterministic and does no I/O, so the same seed and duration always give the same faults.
-//! Faults may overlap unless they need the same resource, such as one host's agent. The `inject` module
-//! carries them out.
+//! Faults may overlap unless they need the same resource, such as one host's agent. The `fault_injection`
+//! module carries them out.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,34 +11,33 @@ use fastrand::Rng;
 
 use crate::history::{ElapsedSecs, HOSTS, Node};
 
-/// The host that has a lower size limit than the others in some plans. It never owns ballast keys, because
-/// they would exceed its own limit.
-pub(crate) const LOW_LIMITS_HOST: Node = HOSTS[4];
+/// The host that, in some test runs, has a lower limit on state size than the others. The test never loads it
+/// with large filler keys, because they would exceed its own limit.
+pub(crate) const LOW_SIZE_LIMIT_HOST: Node = HOSTS[4];
 /// The host that may start on the previous release. Its first restart upgrades it.
 pub(crate) const PREVIOUS_RELEASE_HOST: Node = HOSTS[3];
-/// The last of the hosts whose agents are never restarted in a soak test. This also applies to all hosts with
-/// a lower number.
+/// In a soak test, the agents on this host and on all hosts with a lower number are never restarted.
 const LAST_NEVER_RESTARTED_HOST: Node = HOSTS[1];
 
 /// The services that every host runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TestService {
     /// A service that is registered through the native API, with an HTTP check.
-    Web,
+    NativeWithHttpCheck,
     /// A service that is registered through the Consul API, with an HTTP check.
-    Pay,
+    ConsulWithHttpCheck,
     /// A service with a TTL check, which the test keeps passing by sending heartbeats.
-    Job,
+    WithTtlCheck,
 }
 
 impl TestService {
-    pub(crate) const ALL: [Self; 3] = [Self::Web, Self::Pay, Self::Job];
+    pub(crate) const ALL: [Self; 3] = [Self::NativeWithHttpCheck, Self::ConsulWithHttpCheck, Self::WithTtlCheck];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Web => "web",
-            Self::Pay => "pay",
-            Self::Job => "job",
+            Self::NativeWithHttpCheck => "web",
+            Self::ConsulWithHttpCheck => "pay",
+            Self::WithTtlCheck => "job",
         }
     }
 }
@@ -83,7 +82,7 @@ pub(crate) enum Fault {
         host: Node,
     },
     /// Runs successive groups of pods that start, register a service and stop.
-    PodWaves {
+    PodChurn {
         waves: u32,
         pods_per_wave: usize,
     },
@@ -105,7 +104,8 @@ pub(crate) enum Fault {
         host: Node,
         kbit_per_sec: u32,
     },
-    /// Makes the host own megabytes of extra keys, which exceed the size limit of [`LOW_LIMITS_HOST`].
+    /// Makes the host own megabytes of filler keys (ballast), which exceed the size limit of
+    /// [`LOW_SIZE_LIMIT_HOST`].
     Ballast {
         host: Node,
     },
@@ -126,7 +126,7 @@ enum ExclusiveResource {
     Partition,
     PacketLoss,
     Ballast,
-    Readers(Node),
+    StalledReaders(Node),
 }
 
 impl Fault {
@@ -148,7 +148,7 @@ impl Fault {
             5 => Self::PauseService { host, service },
             6 => Self::Drain { host, crashes_first: rng.bool() },
             7 => Self::Maintenance { host },
-            8 => Self::PodWaves { waves: rng.u32(1..=4), pods_per_wave: rng.usize(1..=10) },
+            8 => Self::PodChurn { waves: rng.u32(1..=4), pods_per_wave: rng.usize(1..=10) },
             9 => {
                 let mut hosts = HOSTS.to_vec();
                 rng.shuffle(&mut hosts);
@@ -159,7 +159,7 @@ impl Fault {
             10 => Self::PacketLoss { percent: rng.u32(1..=20) },
             11 => Self::LowMtu { host, max_packet_bytes: rng.u32(600..=1_400) },
             12 => Self::LowBandwidth { host, kbit_per_sec: rng.u32(200..=2_000) },
-            13 => Self::Ballast { host: HOSTS[rng.usize(..LOW_LIMITS_HOST.0)] },
+            13 => Self::Ballast { host: HOSTS[rng.usize(..LOW_SIZE_LIMIT_HOST.0)] },
             _ => Self::StalledReaders { host, count: rng.u32(20..=80) },
         }
     }
@@ -171,22 +171,22 @@ impl Fault {
             }
             // Damage may undo a drain or maintenance, after which the expected health would be unknown.
             Self::CorruptDataFile { host } => {
-                vec![ExclusiveResource::Agent(host), ExclusiveResource::TestService(host, TestService::Web)]
+                vec![ExclusiveResource::Agent(host), ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck)]
             }
             Self::KillService { host, service } | Self::PauseService { host, service } => {
                 vec![ExclusiveResource::TestService(host, service)]
             }
             Self::Drain { host, .. } | Self::Maintenance { host } => {
-                vec![ExclusiveResource::TestService(host, TestService::Web)]
+                vec![ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck)]
             }
-            Self::PodWaves { .. } => vec![ExclusiveResource::Pods],
+            Self::PodChurn { .. } => vec![ExclusiveResource::Pods],
             Self::Partition { .. } => vec![ExclusiveResource::Partition],
             Self::PacketLoss { .. } => vec![ExclusiveResource::PacketLoss],
             Self::LowMtu { host, .. } | Self::LowBandwidth { host, .. } => {
                 vec![ExclusiveResource::Link(host)]
             }
             Self::Ballast { .. } => vec![ExclusiveResource::Ballast],
-            Self::StalledReaders { host, .. } => vec![ExclusiveResource::Readers(host)],
+            Self::StalledReaders { host, .. } => vec![ExclusiveResource::StalledReaders(host)],
         }
     }
 
@@ -196,7 +196,7 @@ impl Fault {
             ExclusiveResource::Agent(host)
             | ExclusiveResource::TestService(host, _)
             | ExclusiveResource::Link(host)
-            | ExclusiveResource::Readers(host) => Some(host),
+            | ExclusiveResource::StalledReaders(host) => Some(host),
             ExclusiveResource::Pods
             | ExclusiveResource::Partition
             | ExclusiveResource::PacketLoss
@@ -231,7 +231,7 @@ impl fmt::Display for Fault {
                 write!(f, "web on {host} is killed, drained, and then restarted")
             }
             Self::Maintenance { host } => write!(f, "web on {host} is in maintenance"),
-            Self::PodWaves { waves, pods_per_wave } => {
+            Self::PodChurn { waves, pods_per_wave } => {
                 write!(f, "{waves} waves of {pods_per_wave} pods come and go")
             }
             Self::Partition { hosts, blocks_outgoing, blocks_incoming } => {
@@ -271,12 +271,12 @@ pub(crate) struct PlannedFault {
 pub(crate) struct FaultPlan {
     /// Whether tombstones, dead members and messages expire during the run.
     pub(crate) has_short_retention: bool,
-    /// Whether [`LOW_LIMITS_HOST`] has lower limits.
-    pub(crate) has_unequal_limits: bool,
+    /// Whether [`LOW_SIZE_LIMIT_HOST`] has a lower limit on state size than the other hosts.
+    pub(crate) has_unequal_size_limits: bool,
     /// Whether [`PREVIOUS_RELEASE_HOST`] starts on the previous release, provided that `--previous` was
     /// given.
     pub(crate) has_mixed_releases: bool,
-    pub(crate) steps: Vec<PlannedFault>,
+    pub(crate) planned_faults: Vec<PlannedFault>,
 }
 
 impl FaultPlan {
@@ -286,9 +286,9 @@ impl FaultPlan {
         let mut rng = Rng::with_seed(seed);
         let mut plan = Self {
             has_short_retention: rng.bool() || is_soak,
-            has_unequal_limits: rng.bool(),
+            has_unequal_size_limits: rng.bool(),
             has_mixed_releases: rng.bool(),
-            steps: Vec::new(),
+            planned_faults: Vec::new(),
         };
         // Each seed uses only some kinds of fault, so that particular combinations occur often enough.
         let mut fault_kinds: Vec<_> = (0..Fault::KIND_COUNT).collect();
@@ -309,7 +309,7 @@ impl FaultPlan {
                 // The margin keeps two short pauses from adding up to a long one.
                 busy_until
                     .extend(resources.into_iter().map(|resource| (resource, start_at + fault_secs + 3.0)));
-                plan.steps.push(PlannedFault {
+                plan.planned_faults.push(PlannedFault {
                     start_at,
                     duration_secs: fault_secs,
                     fault,
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn twenty_seeds_use_every_kind_of_fault_and_end_on_time() {
-        let steps: Vec<_> = (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).steps).collect();
+        let steps: Vec<_> = (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).planned_faults).collect();
         let fault_kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
         assert_eq!(fault_kinds.len(), Fault::KIND_COUNT);
         assert!(steps.iter().all(|step| step.start_at + step.duration_secs < 180.001));
@@ -362,7 +362,7 @@ mod tests {
     fn a_soak_test_never_restarts_the_stable_hosts() {
         let restarts_stable_host = |is_soak| {
             FaultPlan::generate(1, 3_600.0, is_soak)
-                .steps
+                .planned_faults
                 .iter()
                 .any(|step| step.fault.restarts_stable_host())
         };

@@ -12,11 +12,11 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::client;
-use crate::history::Condition::{Healthy, LowLimits, MaybeHealthy, PreviousRelease, Running};
+use crate::agent_client;
+use crate::history::ClusterCondition::{Healthy, LowLimits, MaybeHealthy, PreviousRelease, Running};
 use crate::history::{HOSTS, Node, Port, Sample};
 use crate::network::Machine;
-use crate::plan::{LOW_LIMITS_HOST, TestService};
+use crate::plan::{LOW_SIZE_LIMIT_HOST, TestService};
 use crate::run::{TestRun, sleep_secs};
 
 /// How long an agent may take to exit after SIGTERM, in seconds. This is a generous margin over the eight
@@ -49,9 +49,9 @@ impl AgentProcess {
         command.args(["agent", "--name", &node.to_string(), "--listen", &machine.address().to_string()]);
         command.args([
             "--dns",
-            client::DNS_ADDRESS,
+            agent_client::DNS_ADDRESS,
             "--consul",
-            client::CONSUL_ADDRESS,
+            agent_client::CONSUL_ADDRESS,
             "--ready-alone-after",
             "never",
         ]);
@@ -64,7 +64,7 @@ impl AgentProcess {
         if run.plan.has_short_retention {
             command.args(["--grace", "5s", "--forget-after", "60s", "--retention", "10s"]);
         }
-        if run.plan.has_unequal_limits && node == LOW_LIMITS_HOST {
+        if run.plan.has_unequal_size_limits && node == LOW_SIZE_LIMIT_HOST {
             command.args(["--max-bytes", "512KiB"]);
             run.recorder.begin_condition(LowLimits(node));
         }
@@ -173,17 +173,17 @@ impl ServiceProcess {
         send_signal(child, Signal::CONT);
     }
 
-    /// Records that the instance is healthy from now on. Does nothing for the `job` service, whose health
-    /// depends on its TTL heartbeats.
+    /// Records that the instance is healthy from now on. Does nothing for the `job` service, which is healthy
+    /// only while the test renews its TTL check.
     pub(crate) fn record_healthy(&self, run: &TestRun) {
-        if self.service != TestService::Job {
+        if self.service != TestService::WithTtlCheck {
             run.recorder.begin_condition(MaybeHealthy(self.port));
             run.recorder.begin_condition(Healthy(self.port));
         }
     }
 
     fn record_unhealthy(&self, run: &TestRun) {
-        if self.service != TestService::Job {
+        if self.service != TestService::WithTtlCheck {
             run.recorder.end_condition(Healthy(self.port));
             run.recorder.end_condition(MaybeHealthy(self.port));
         }

@@ -1,24 +1,26 @@
-//! Formats the results of a run as a table of guarantees, followed by a timeline for each incident.
+//! Formats the results of a run as a table of guarantees, followed by a timeline for each incident (a group
+//! of related violations).
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use crate::check::{self, CheckResults, DEGRADED_WINDOW_SECS, Guarantee, Violation};
+use crate::check::{self, GuaranteeCheckResults, DEGRADED_LINK_WINDOW_SECS, Guarantee, Violation};
 use crate::history::{ElapsedSecs, History, TimelineEvent};
 
-/// The maximum number of incidents per guarantee for which the report prints a timeline.
+/// The maximum number of incidents (groups of related violations) per guarantee for which the report prints a
+/// timeline.
 const MAX_EXPLAINED_INCIDENTS: usize = 3;
 const MAX_TIMELINE_EVENTS: usize = 25;
 
-pub(crate) struct Report<'a> {
+pub(crate) struct TestRunReport<'a> {
     pub(crate) history: &'a History,
-    pub(crate) results: &'a CheckResults,
+    pub(crate) results: &'a GuaranteeCheckResults,
     /// The wall-clock time at which the run began. The report prints wall-clock times so that they can be
     /// matched with the agents' logs.
     pub(crate) started_at: SystemTime,
 }
 
-impl Report<'_> {
+impl TestRunReport<'_> {
     pub(crate) fn format_summary(&self) -> String {
         let mut summary = format!("{:<36}{:>8}{:>12}\n", "GUARANTEE", "JUDGED", "VIOLATIONS");
         let mut explanations = String::new();
@@ -47,8 +49,8 @@ impl Report<'_> {
         self.history.events.iter().map(|event| self.format_line(event.time, &event.text)).collect()
     }
 
-    /// Formats the recent events that concern the nodes of an incident, followed by the incident's first and
-    /// last violation.
+    /// Formats one incident (a group of related violations): the recent events on the nodes involved,
+    /// followed by the first and the last violation.
     fn format_incident(&self, incident: &[&Violation]) -> String {
         let first_violation = incident[0];
         let is_relevant = |event: &&TimelineEvent| {
@@ -57,7 +59,7 @@ impl Report<'_> {
                 .is_none_or(|node| node == first_violation.observer || node == first_violation.subject);
             concerns_nodes
                 && event.time <= first_violation.time
-                && event.time > first_violation.time - 2.0 * DEGRADED_WINDOW_SECS
+                && event.time > first_violation.time - 2.0 * DEGRADED_LINK_WINDOW_SECS
         };
         let events: Vec<_> = self.history.events.iter().filter(is_relevant).collect();
         let recent_events = &events[events.len().saturating_sub(MAX_TIMELINE_EVENTS)..];

@@ -13,24 +13,26 @@ use std::time::Duration;
 use anyhow::Result;
 use fastrand::Rng;
 
-use crate::check::{DEGRADED_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
-use crate::client::HTTP_ADDRESS;
-use crate::history::Condition::Stall;
+use crate::check::{DEGRADED_LINK_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
+use crate::agent_client::HTTP_ADDRESS;
+use crate::history::ClusterCondition::Stall;
 use crate::history::{HOSTS, History, HistoryRecorder, Node, Port, Span};
-use crate::inject::inject_fault;
+use crate::fault_injection::inject_fault;
 use crate::network::{self, Machine};
 use crate::plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault, TestService};
 use crate::process::{AgentProcess, ServiceProcess};
 use crate::workload::{self, send_until_acknowledged};
 
-/// The delay, in seconds, at which a late wakeup of the test's own thread counts as a stall of the machine
-/// rather than a fault of an agent.
+/// If the test's own thread wakes up this many seconds late, the test machine counts as stalled. Agents are
+/// not blamed for delays during a stall.
 const STALL_THRESHOLD_SECS: f64 = 0.5;
-/// The CPU pressure (the percentage of time in which tasks wait for a processor) above which the machine
-/// counts as stalled. Overloaded agents deliberately send fewer probes, as rule D9 of PROTOCOL.md describes.
+/// The CPU pressure (the percentage of time in which tasks wait for a processor) above which the test machine
+/// counts as stalled. Overloaded agents deliberately send fewer failure detector probes, so they cannot be
+/// held to the usual time limits.
 const MAX_CPU_PRESSURE_PERCENT: f64 = 90.0;
 
-/// The state that all threads of a run share. It lives until the process exits, which also ends the clients.
+/// The state that all threads of a test run share. It is never dropped, because the client threads run until
+/// the process exits.
 pub(crate) struct TestRun {
     pub(crate) binary: PathBuf,
     /// The directory for the agents' logs and data directories.
@@ -40,7 +42,7 @@ pub(crate) struct TestRun {
     ports: BTreeMap<(Node, TestService), Port>,
     agents: [OnceLock<Mutex<AgentProcess>>; HOSTS.len()],
     service_processes: BTreeMap<(Node, TestService), Mutex<ServiceProcess>>,
-    /// Every pod started so far, with the machine that it ran on.
+    /// Every short-lived node (pod) started so far, with the simulated machine that it ran on.
     pods: Mutex<Vec<(Node, Machine)>>,
 }
 
@@ -104,9 +106,9 @@ impl TestRun {
         let faults_start_at = self.recorder.now() + 5.0;
         thread::scope(|scope| {
             let mut fault_threads = Vec::new();
-            for step in &self.plan.steps {
+            for step in &self.plan.planned_faults {
                 sleep_secs(faults_start_at + step.start_at - self.recorder.now());
-                fault_threads.push(scope.spawn(move || self.run_step(step)));
+                fault_threads.push(scope.spawn(move || self.run_planned_fault(step)));
             }
             for fault_thread in fault_threads {
                 fault_thread.join().expect("a panic ends the process")?;
@@ -137,16 +139,16 @@ impl TestRun {
             workload::register_service(self, host, service, self.service_port(host, service));
             self.lock_service(host, service).start(self)?;
         }
-        thread::spawn(move || workload::send_heartbeats(self, host));
+        thread::spawn(move || workload::send_ttl_heartbeats(self, host));
         thread::spawn(move || workload::write_keys(self, host, write_rng));
         thread::spawn(move || workload::read_keys(self, host));
-        thread::spawn(move || workload::watch_status(self, host));
+        thread::spawn(move || workload::watch_for_rejected_updates(self, host));
         thread::spawn(move || workload::run_subscriber(self, host));
         thread::spawn(move || workload::publish_messages(self, host, publish_rng));
         Ok(())
     }
 
-    fn run_step(&'static self, step: &PlannedFault) -> Result<()> {
+    fn run_planned_fault(&'static self, step: &PlannedFault) -> Result<()> {
         let host = step.fault.affected_host();
         self.recorder.log_event(host, format!("begin: {}", step.fault));
         inject_fault(self, step)?;
@@ -154,8 +156,9 @@ impl TestRun {
         Ok(())
     }
 
-    /// Waits until a whole propagation window plus a few seconds has passed without a stall, so that the
-    /// checker can check every pair of nodes. Gives up after two minutes if the machine keeps stalling.
+    /// Waits until the test machine has run without a stall for `PROPAGATION_WINDOW_SECS` plus a few seconds,
+    /// so that the checker can check every pair of nodes. Gives up after two minutes if the machine keeps
+    /// stalling.
     fn wait_for_quiescence(&self) {
         let started_at = self.recorder.now();
         loop {
@@ -163,7 +166,7 @@ impl TestRun {
             let window = Span { start: now, end: now }.extend_back(PROPAGATION_WINDOW_SECS + 5.0);
             let has_settled =
                 window.start > started_at && !self.recorder.lock_history().was_true_during(Stall, window);
-            let has_timed_out = now > started_at + 2.0 * DEGRADED_WINDOW_SECS;
+            let has_timed_out = now > started_at + 2.0 * DEGRADED_LINK_WINDOW_SECS;
             if has_settled || has_timed_out {
                 return;
             }

@@ -13,8 +13,8 @@ use fastrand::Rng;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
-use crate::history::Condition::{Healthy, MaybeHealthy, Rejecting, Running};
+use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::history::ClusterCondition::{Healthy, MaybeHealthy, Rejecting, Running};
 use crate::history::{
     Delivery, HOSTS, Key, Lookup, LookupInterface, Node, Port, Publication, Read, RequestOutcome, Value,
     Write,
@@ -22,14 +22,15 @@ use crate::history::{
 use crate::plan::TestService;
 use crate::run::{TestRun, sleep_secs};
 
-/// The names of the services that pods register. Often all instances of one of these services are dead.
+/// The names of the services that short-lived nodes (pods) register. Because pods come and go, such a service
+/// often has no live instance.
 pub(crate) const POD_SERVICES: [&str; 2] = ["blue", "green"];
 /// The name of the service whose instances are registered in bursts, and never renew their TTL.
 const BURST_SERVICE_NAME: &str = "batch";
 const KEYS_PER_HOST: u8 = 100;
 
-/// Keeps looking up random services through random interfaces. On a pod, this returns once the agent has
-/// stopped; on a host, it never returns.
+/// Keeps looking up random services through random interfaces. On a short-lived node (a pod), this returns
+/// once the agent has stopped. On a permanent node, it never returns.
 pub(crate) fn run_service_lookups(run: &TestRun, observer: Node, mut rng: Rng) {
     let client = AgentClient::new();
     let mut services = TestService::ALL.map(TestService::name).repeat(2);
@@ -117,9 +118,9 @@ pub(crate) fn read_keys(run: &TestRun, observer: Node) {
     }
 }
 
-/// Polls the observer's status, and records when it reports that an owner's updates are rejected for
+/// Polls the status of the `observer` node, and records when that node rejects another node's updates for
 /// exceeding `max_bytes`.
-pub(crate) fn watch_status(run: &TestRun, observer: Node) {
+pub(crate) fn watch_for_rejected_updates(run: &TestRun, observer: Node) {
     let client = AgentClient::new();
     loop {
         let (request_span, status) = run.recorder.run_timed(|| client.status());
@@ -192,24 +193,24 @@ pub(crate) fn run_subscriber(run: &TestRun, subscriber: Node) {
 
 /// Returns the TTL of the `job` service on `host`, in seconds.
 ///
-/// Every other host uses a long TTL, so that an agent that loses a heartbeat in a restart stays wrong long
-/// enough for the checker to notice.
+/// Half of the hosts use a long TTL. If an agent loses a TTL renewal during a restart, its answers then stay
+/// wrong long enough for the checker to notice.
 pub(crate) fn job_ttl_secs(host: Node) -> u32 {
     if host.0.is_multiple_of(2) { 60 } else { 5 }
 }
 
 /// Keeps renewing the TTL check of the host's `job` service whenever the service's process responds.
-pub(crate) fn send_heartbeats(run: &TestRun, host: Node) {
-    let port = run.service_port(host, TestService::Job);
+pub(crate) fn send_ttl_heartbeats(run: &TestRun, host: Node) {
+    let port = run.service_port(host, TestService::WithTtlCheck);
     let ttl_secs = job_ttl_secs(host);
     loop {
         let was_renewed =
-            probe_service(port).is_ok() && register_with_ttl(run, TestService::Job.name(), port, ttl_secs);
+            ensure_service_responds(port).is_ok() && register_with_ttl(run, TestService::WithTtlCheck.name(), port, ttl_secs);
         sleep_secs(if was_renewed { f64::from(ttl_secs) * 0.6 } else { 0.5 });
     }
 }
 
-fn probe_service(port: Port) -> Result<()> {
+fn ensure_service_responds(port: Port) -> Result<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
@@ -239,7 +240,7 @@ fn register_with_ttl(run: &TestRun, service: &str, port: Port, ttl_secs: u32) ->
 }
 
 /// Registers up to 100 short-lived instances as fast as possible, and stops at the first request that fails.
-pub(crate) fn register_burst(run: &TestRun, host: Node) {
+pub(crate) fn register_instance_burst(run: &TestRun, host: Node) {
     for _ in 0..100 {
         let port = run.recorder.allocate_instance(host, BURST_SERVICE_NAME);
         if !register_with_ttl(run, BURST_SERVICE_NAME, port, 1) {
@@ -248,12 +249,12 @@ pub(crate) fn register_burst(run: &TestRun, host: Node) {
     }
 }
 
-/// Registers the `web` or `pay` service with an HTTP check. Does nothing for `job`, which every TTL heartbeat
-/// registers anew.
+/// Registers the `web` or `pay` service with an HTTP health check. Does nothing for the `job` service,
+/// because each renewal of its TTL registers it again.
 pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, port: Port) {
     let url = format!("http://127.0.0.1:{port}/");
     match service {
-        TestService::Web => {
+        TestService::NativeWithHttpCheck => {
             let body = json!({"address": format!(":{port}"), "check": url, "every": "2s", "timeout": "1s"});
             send_until_acknowledged(
                 run,
@@ -264,9 +265,9 @@ pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, 
                 &body.to_string(),
             );
         }
-        TestService::Pay => {
-            let check = json!({"HTTP": url, "Interval": "2s", "Timeout": "2s"});
-            let body = json!({"Name": "pay", "Port": port, "Check": check});
+        TestService::ConsulWithHttpCheck => {
+            let health_check = json!({"HTTP": url, "Interval": "2s", "Timeout": "2s"});
+            let body = json!({"Name": "pay", "Port": port, "Check": health_check});
             send_until_acknowledged(
                 run,
                 host,
@@ -276,12 +277,12 @@ pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, 
                 &body.to_string(),
             );
         }
-        TestService::Job => {}
+        TestService::WithTtlCheck => {}
     }
 }
 
 /// Registers a pod's only instance, which has no check and so is healthy as long as the pod runs.
-pub(crate) fn register_pod(run: &TestRun, pod: Node, service: &'static str) {
+pub(crate) fn register_pod_instance(run: &TestRun, pod: Node, service: &'static str) {
     let port = run.recorder.allocate_instance(pod, service);
     run.recorder.begin_condition(MaybeHealthy(port));
     let client = AgentClient::new();

@@ -57,7 +57,8 @@ const ACK2_QUEUE: usize = 3;
 /// The length of one gossip interval in ticks, the time unit of this model.
 const TICKS_PER_INTERVAL: u64 = 1 << 32;
 
-/// A time later than any event. Marks a node that is still uninformed, or an empty queue.
+/// A time later than any event. It stands for the time at which a node learned the value if the node does not
+/// know it yet, and for the next arrival time of an empty queue.
 const NEVER: u64 = u64::MAX;
 
 /// The state of one run of an [`AsyncEpidemic`]. A node is "informed" once it knows the value.
@@ -72,7 +73,7 @@ struct EpidemicRun<'a> {
     sum_of_informed_times: f64,
     last_informed_at: u64,
     copies_sent: u64,
-    differing_exchanges: u64,
+    exchanges_with_one_informed_node: u64,
 }
 
 impl AsyncEpidemic {
@@ -117,7 +118,7 @@ impl AsyncEpidemic {
             sum_of_informed_times: 0.0,
             last_informed_at: 0,
             copies_sent: 0,
-            differing_exchanges: 0,
+            exchanges_with_one_informed_node: 0,
         };
         let mut interval = 0;
         while run.uninformed_count > 0 {
@@ -137,7 +138,7 @@ impl AsyncEpidemic {
             time_to_last_node: run.last_informed_at as f64 / TICKS_PER_INTERVAL as f64,
             mean_time_to_node: run.sum_of_informed_times / TICKS_PER_INTERVAL as f64 / (nodes - 1.0),
             copies_per_node: run.copies_sent as f64 / nodes,
-            differing_exchanges_per_node: run.differing_exchanges as f64 / nodes,
+            differing_exchanges_per_node: run.exchanges_with_one_informed_node as f64 / nodes,
         }
     }
 }
@@ -178,7 +179,7 @@ impl EpidemicRun<'_> {
 
     fn on_syn(&mut self, now: u64, initiator: u32, responder: u32, initiator_is_informed: bool) {
         let responder_is_informed = self.is_informed(responder, now);
-        self.differing_exchanges += u64::from(responder_is_informed != initiator_is_informed);
+        self.exchanges_with_one_informed_node += u64::from(responder_is_informed != initiator_is_informed);
         match (initiator_is_informed, responder_is_informed) {
             (false, true) => self.send_value(ACK_WITH_VALUE_QUEUE, now, initiator, responder),
             (true, false) => self.send(ACK_WITH_REQUEST_QUEUE, now, initiator, responder, true),
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn time_and_copies_for_100_nodes_match_the_reference_values() {
+    fn spread_time_and_copies_sent_for_100_nodes_match_the_reference_values() {
         let no_loss = Probability::from_fraction(0.0);
         let baseline = AsyncEpidemic {
             nodes: 100,
@@ -264,7 +265,7 @@ mod tests {
     /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy,
     /// whatever the latency.
     #[test]
-    fn sends_one_copy_per_differing_exchange_without_loss() {
+    fn lossless_exchange_with_one_informed_node_sends_exactly_one_copy() {
         let no_loss = Probability::from_fraction(0.0);
         let model = AsyncEpidemic {
             nodes: 300,

@@ -244,8 +244,8 @@ fn to_whole_micros(micros: f64) -> u64 {
 mod tests {
     use super::*;
 
-    /// With fresh load reports, the default strategy waits at most twice as long as the oracle. With stale
-    /// reports, it is at most 5 % worse than round robin.
+    /// With fresh load reports, requests wait at most twice as long under the default strategy as under an
+    /// ideal balancer. With stale reports, the default strategy is at most 5 % worse than round robin.
     #[test]
     fn adaptive_strategy_avoids_herding_on_stale_load_reports() {
         let mean_wait = |policy, age_secs| {

@@ -25,9 +25,11 @@ const LINK_LATENCY: Duration = Duration::from_millis(100);
 /// A part of fly.io's challenge. Each part has its own limits and runs with its own node configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ChallengePart {
-    /// Part 3e, which allows few messages per operation. Runs with the default configuration.
+    /// Part 3e of fly.io's broadcast challenge, which allows few messages per operation. Runs with the
+    /// default configuration.
     FewMessages,
-    /// Part 3d, which requires low latency. Runs with rumors pushed to random nodes.
+    /// Part 3d of fly.io's broadcast challenge, which requires low latency. Runs with rumors pushed to random
+    /// nodes.
     LowLatency,
 }
 
@@ -132,7 +134,7 @@ fn measure_challenge_part(
         });
     let latencies_ms = Sample::new(runs.iter().flat_map(|run| &run.last_subscriber_latencies_ms).copied());
     let messages_per_broadcast = |run: &DeliveryStats| {
-        (run.network_counts.messages() + run.network_counts.frames) as f64
+        (run.network_traffic.messages() + run.network_traffic.frames) as f64
             / run.last_subscriber_latencies_ms.len() as f64
     };
     let row = |metric: &str, measured| {
@@ -145,7 +147,7 @@ fn measure_challenge_part(
         Row::new(Experiment::Broadcast, params, measured)
     };
     let missing: usize =
-        runs.iter().map(|run| run.undelivered_messages + run.reported_gaps + run.refused_publishes).sum();
+        runs.iter().map(|run| run.undelivered_messages + run.reported_gaps + run.refused_publish_count).sum();
     let mut rows = vec![row("missing", missing as f64).at_most(0.0)];
     if link_model != LinkModel::Partitioned {
         let (max_messages, max_median_ms, max_latency_ms) = part.message_and_latency_limits();

@@ -151,9 +151,9 @@ struct ConvictionTimes {
 /// The expected median time from a crash until the first observer marks the node as unreachable, in gossip
 /// intervals.
 ///
-/// The terms are: 0.7 until some node starts an exchange with the crashed node, 2 for the `patience` setting,
-/// half of the 0.3 between probes, and 0.5 for the last probe to time out at a round-trip time of a fifth of
-/// an interval.
+/// It is the sum of four terms. Some node starts an exchange with the crashed node after 0.7 intervals. The
+/// `patience` setting (the suspicion timeout) adds 2. Waiting for the next probe adds 0.15, half of the time
+/// between probes. That last probe takes 0.5 to time out, given a round-trip time of 0.2.
 const EXPECTED_FIRST_CONVICTION_INTERVALS: f64 = 0.7 + 2.0 + 0.15 + 0.5;
 
 /// The largest cluster that gets a wider tolerance for detection time. With so few nodes, each node must rely
@@ -163,9 +163,10 @@ const SMALL_CLUSTER_MAX_NODES: usize = 8;
 /// Measures crash detection in the full protocol, and compares it with the predictions of the protocol's
 /// design.
 ///
-/// The design assumed a `patience` of two intervals and no latency. It predicts the first conviction after
-/// 2.9 intervals (median) and 7.0 intervals (99th percentile) at any cluster size. Conviction by all nodes
-/// may additionally take as long as a write takes to spread.
+/// The design assumed a `patience` (suspicion timeout) of two intervals and no latency. It predicts that the
+/// first node marks the crashed node as unreachable after 2.9 intervals (median) or 7.0 intervals (99th
+/// percentile), at any cluster size. The remaining nodes may need as much additional time as a write takes to
+/// spread.
 fn measure_protocol_crashes(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (node_count, loss_permille) in [(5, 0), (30, 0), (30, 250), (100, 0)] {
@@ -236,8 +237,8 @@ fn simulate_crash(node_count: usize, loss: PerMille, rng: &mut LabRng) -> Convic
 mod tests {
     use super::*;
 
-    /// In this cluster every node reports failed probes of the crashed node, but only some of the reports
-    /// count as evidence.
+    /// In this cluster, every node reports failed probes of the crashed node, but only some of those reports
+    /// count towards marking it as unreachable.
     #[test]
     fn all_of_100_nodes_convict_a_crashed_node_despite_high_latency() {
         let lab = Lab { runs: Some(24), ..Lab::default() };
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn detects_a_crash_after_the_patience_and_within_ten_intervals() {
+    fn detects_a_crash_after_the_suspicion_timeout_and_within_ten_intervals() {
         let lab = Lab { runs: Some(5), ..Lab::default() };
         for times in lab.measure_runs("crash", 5, |rng| simulate_crash(12, PerMille(0), rng)) {
             assert!(

@@ -18,8 +18,8 @@ use tidings_core::Mode;
 
 /// Runs the `digest` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let mut rows = measure_versioned_changes(lab);
-    rows.extend(measure_versioned_heartbeats(lab));
+    let mut rows = measure_differences_when_versions_count_writes(lab);
+    rows.extend(measure_differences_when_versions_count_heartbeats(lab));
     let (sketch_rows, figure) = measure_sketch_overhead(lab);
     rows.extend(sketch_rows);
     Findings { experiment: Experiment::Digest, rows, figures: vec![figure] }
@@ -29,7 +29,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
 ///
 /// U is the number of owners that change per interval, f is the fan-out, and c is the number of copies of
 /// each change that a node is sent. The formula holds at any cluster size.
-fn measure_versioned_changes(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_differences_when_versions_count_writes(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in [1_000, 10_000, 100_000] {
         let runs = (4_000_000 / node_count).clamp(40, 2_000);
@@ -87,7 +87,7 @@ fn measure_versioned_changes(lab: &Lab<'_>) -> Vec<Row> {
 ///
 /// Every owner then changes in every interval, so two nodes differ in most entries. This is why Tidings keeps
 /// liveness information out of its versions.
-fn measure_versioned_heartbeats(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_differences_when_versions_count_heartbeats(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (fanout, expected, low, high) in [(1, 0.65, 0.60, 0.70), (3, 0.32, 0.29, 0.35)] {
         for node_count in [100, 300, 1_000] {

@@ -12,12 +12,12 @@ use std::str::FromStr;
 pub enum Experiment {
     /// Measures how long one write takes to reach all nodes.
     Spread,
-    /// Measures how a write spreads in the full protocol, with up to 10,000 nodes.
+    /// Measures how a write spreads among up to 10,000 simulated Tidings nodes.
     Scale,
     /// Reproduces the rumor mongering model of Demers et al. 1987, in which nodes eventually stop spreading a
     /// rumor.
     Rumors,
-    /// Compares rumor mongering strategies in the full protocol.
+    /// Compares rumor mongering strategies on simulated Tidings nodes.
     Mongering,
     /// Measures the latency, network cost and sustainable rate of messages published on topics.
     Messages,
@@ -26,19 +26,18 @@ pub enum Experiment {
     /// Measures how stale replicas become when updates are written faster than gossip messages can carry
     /// them.
     Staleness,
-    /// Measures how the full protocol's flow control throttles nodes that write faster than the cluster can
-    /// replicate.
+    /// Measures how Tidings' flow control throttles nodes that write faster than the cluster can replicate.
     Flow,
     /// Measures how many digest entries differ between two nodes when they gossip.
     Digest,
-    /// Measures crash detection time and false suspicions in models of SWIM and phi accrual, and in the full
-    /// protocol.
+    /// Measures crash detection time and false suspicions in models of SWIM and phi accrual, and on simulated
+    /// Tidings nodes.
     Detect,
-    /// Measures how soon all nodes detect a crash in the full protocol, and how often bad network conditions
+    /// Measures how soon all simulated Tidings nodes detect a crash, and how often bad network conditions
     /// cause false positives.
     Detection,
-    /// Measures how a few nodes with faulty links affect the rest of the cluster, in the full protocol and in
-    /// plain SWIM.
+    /// Measures how a few nodes with faulty links affect the rest of the cluster, in Tidings and in plain
+    /// SWIM.
     SickLinks,
     /// Measures how soon the cluster converges after a partition heals.
     Heal,
@@ -57,7 +56,8 @@ pub struct UnknownExperimentError(pub String);
 pub struct ExperimentDescription {
     /// A summary of the setup and of the quantities that the experiment measures.
     pub what: &'static str,
-    /// The papers, independent computations or design goals that the expected values come from.
+    /// A description of where the expected values come from: published papers, independent computations or
+    /// the project's design targets.
     pub source: &'static str,
     /// Paragraphs that interpret the results, especially those that differ from the expected values.
     pub notes: &'static [&'static str],

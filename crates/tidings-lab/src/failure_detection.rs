@@ -68,9 +68,9 @@ pub(crate) fn result_row(
     Row::new(Experiment::Detection, all_params, measured)
 }
 
-/// Measurements of one crash: when the first, the median and the last observer marked the node as
-/// unreachable, in gossip intervals after the crash, and how many datagrams each node sent meanwhile in
-/// addition to its regular rounds.
+/// The measurements of one crash. They give the times at which the first, the median and the last observer
+/// marked the node as unreachable, in gossip intervals after the crash. They also give the number of extra
+/// datagrams that each node sent meanwhile, beyond its regular rounds.
 struct CrashDetectionStats {
     first_observer_intervals: f64,
     median_observer_intervals: f64,
@@ -254,8 +254,8 @@ enum NetworkConditions {
     LossyNode,
     /// Thirty random links drop all messages in one direction.
     OneWay,
-    /// Four nodes take turns pausing for two and a half intervals. The test is whether the other, healthy
-    /// nodes get convicted as a result.
+    /// Four nodes take turns pausing for two and a half intervals. This shows whether the other, healthy
+    /// nodes are wrongly marked as unreachable as a result.
     StalledObservers,
 }
 
@@ -316,7 +316,8 @@ impl NetworkConditions {
     }
 }
 
-/// The conviction rates and network traffic of one run in which no node crashed.
+/// The results of one run in which no node crashed: how often nodes were nevertheless marked as unreachable,
+/// and the network traffic.
 struct FalsePositiveStats {
     healthy_convictions_per_node_hour: f64,
     faulty_convictions_per_node_hour: f64,
@@ -414,8 +415,8 @@ fn simulate_without_crashes(
     }
 }
 
-/// Plots the false conviction rate against the crash detection time, with one series per loss rate and one
-/// point per `patience` value.
+/// Plots the false positive rate against the crash detection time, with one series per loss rate and one
+/// point per value of the `patience` setting (the suspicion timeout).
 fn build_figure(rows: &[Row]) -> Figure {
     let find_measured = |scenario: &str, metric: &str, loss: f64, patience: f64| {
         let is_match = |row: &&Row| {

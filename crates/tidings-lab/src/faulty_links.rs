@@ -32,8 +32,8 @@ const LARGE_CLUSTER_SIZE: usize = 1_000;
 const OBSERVED_INTERVALS: u32 = 160;
 /// The time between two samples of each healthy node's live member count, in gossip intervals.
 const SAMPLE_EVERY_INTERVALS: u32 = 4;
-/// The time that a suspected SWIM member has to refute, in microseconds. Twelve protocol periods is
-/// memberlist's value for hundreds of members on a LAN.
+/// The time that a suspected SWIM member has to refute the suspicion, in microseconds. Twelve protocol
+/// periods is memberlist's value for hundreds of members on a LAN.
 const SWIM_SUSPICION_TIMEOUT: u64 = 12 * swim_cluster::MICROS_PER_SECOND;
 
 /// The way in which the links of the faulty nodes misbehave.
@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn swim_member_that_receives_nothing_convicts_others() {
+    fn swim_member_that_receives_nothing_declares_others_failed() {
         let rng = &mut LabRng::new(1, "deaf", 0);
         let mut swim = SwimCluster::new(32, 2 * swim_cluster::MICROS_PER_SECOND, rng);
         swim.set_loss_permille(0, 0, 1_000);

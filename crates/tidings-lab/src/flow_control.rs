@@ -75,8 +75,8 @@ struct Setup {
     nodes: usize,
     /// The approximate number of writes that fit in one datagram.
     deltas: usize,
-    /// The first node's write demand, as a multiple of its fair share. If this is above 1, each other node
-    /// demands only a quarter of its fair share.
+    /// The first node's desired write rate, as a multiple of its fair share of the total. If this is above 1,
+    /// each other node wants only a quarter of its fair share.
     greed: f64,
     flow_control: bool,
     /// Whether nodes can open streams for large transfers. If `false`, the network refuses them.
@@ -105,12 +105,12 @@ impl Setup {
         let fair_share = DEMAND_DATAGRAMS_PER_INTERVAL * self.deltas as f64 / self.nodes as f64;
         // When one node is greedy, the others demand about half of the rate that flow control would allow
         // them.
-        let demand = |node| match self.greed {
+        let desired_write_rate = |node| match self.greed {
             1.0 => fair_share,
             greed if node == 0 => fair_share * greed,
             _ => fair_share / 4.0,
         };
-        let mut workload = WriteWorkload::new(self.nodes, &config, demand, rng);
+        let mut workload = WriteWorkload::new(self.nodes, &config, desired_write_rate, rng);
         if !self.streams {
             workload.sim.network.streams = StreamFault::Refused;
         }
@@ -164,8 +164,8 @@ struct WriteWorkload {
 struct FlowRunStats {
     /// For each node, the mean number of accepted writes per gossip interval after the warm-up.
     write_rate_by_node: Vec<f64>,
-    /// At the end of each gossip interval, the age in intervals of the oldest write that some observer still
-    /// lacked.
+    /// For each gossip interval, the staleness at its end: the age of the oldest write that some observing
+    /// node still lacked, in intervals.
     staleness_by_interval: Vec<f64>,
     /// The mean number of bytes that a node sent per gossip interval after the warm-up.
     bytes_per_node_interval: f64,
@@ -187,12 +187,12 @@ impl FlowRunStats {
 }
 
 impl WriteWorkload {
-    fn new(node_count: usize, config: &Config, demand: impl Fn(usize) -> f64, rng: &mut LabRng) -> Self {
+    fn new(node_count: usize, config: &Config, desired_write_rate: impl Fn(usize) -> f64, rng: &mut LabRng) -> Self {
         let (sim, nodes) = start_warm_cluster(node_count, config, rng);
         let initial_history =
             |node: &NodeIndex| (sim.name(*node).id(), (sim.core(*node).own_version().0, Vec::new()));
         let write_history = nodes.iter().map(initial_history).collect();
-        let desired_writes_per_interval = (0..node_count).map(demand).collect();
+        let desired_writes_per_interval = (0..node_count).map(desired_write_rate).collect();
         Self { sim, nodes, desired_writes_per_interval, pending_writes: vec![0.0; node_count], write_history }
     }
 
@@ -201,9 +201,9 @@ impl WriteWorkload {
         let mut writes_by_node = vec![0; self.nodes.len()];
         for _ in 0..WRITE_ATTEMPTS_PER_INTERVAL {
             for (node, write_count) in writes_by_node.iter_mut().enumerate() {
-                let demand = self.desired_writes_per_interval[node];
-                let max_backlog = demand.max(1.0);
-                let backlog = self.pending_writes[node] + demand / f64::from(WRITE_ATTEMPTS_PER_INTERVAL);
+                let desired_writes = self.desired_writes_per_interval[node];
+                let max_backlog = desired_writes.max(1.0);
+                let backlog = self.pending_writes[node] + desired_writes / f64::from(WRITE_ATTEMPTS_PER_INTERVAL);
                 self.pending_writes[node] = backlog.min(max_backlog);
                 while self.pending_writes[node] >= 1.0 && self.try_write(node, rng) {
                     self.pending_writes[node] -= 1.0;

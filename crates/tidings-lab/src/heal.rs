@@ -16,7 +16,7 @@ use crate::sync_epidemic::SyncEpidemic;
 
 /// Runs the `heal` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let mut rows = measure_partially_informed_start(lab);
+    let mut rows = measure_spread_from_informed_fraction(lab);
     let figure = build_figure(&rows);
     rows.extend(measure_partitions(lab));
     Findings { experiment: Experiment::Heal, rows, figures: vec![figure] }
@@ -24,7 +24,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
 
 /// Measures how many rounds of synchronous push-pull spread a value to all nodes when a fraction of them
 /// already knows it.
-fn measure_partially_informed_start(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_spread_from_informed_fraction(lab: &Lab<'_>) -> Vec<Row> {
     const EXPECTED_ROUNDS_BY_INFORMED_FRACTION: [(f64, [f64; 3]); 3] =
         [(0.5, [2.6, 3.1, 3.3]), (0.1, [4.3, 5.0, 5.1]), (0.01, [6.6, 7.0, 7.1])];
     // With a fan-out of three, the three fractions almost always take two, three and four rounds.
@@ -159,8 +159,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partially_informed_start_takes_the_expected_rounds() {
-        let rows = measure_partially_informed_start(&Lab { runs: Some(300), ..Lab::default() });
+    fn spread_from_an_informed_fraction_of_nodes_takes_the_expected_rounds() {
+        let rows = measure_spread_from_informed_fraction(&Lab { runs: Some(300), ..Lab::default() });
         let rejected_rows: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
         assert!(rejected_rows.is_empty(), "{rejected_rows:#?}");
     }

@@ -18,9 +18,9 @@ use tidings_world::{NodeIndex, Simulation};
 /// The times that one node took to join a cluster, in gossip intervals since the node started.
 struct JoinTimes {
     /// The time until every existing node knew the new node.
-    known_by_all_intervals: f64,
+    intervals_until_known_by_all: f64,
     /// The time until the new node considered all existing nodes live.
-    knows_all_intervals: f64,
+    intervals_until_it_sees_all_live: f64,
 }
 
 /// Runs the `join` experiment.
@@ -42,8 +42,8 @@ fn measure_single_join(lab: &Lab<'_>) -> Vec<Row> {
         let label = format!("join, a newcomer among {node_count}");
         let runs = (6_000 / node_count).clamp(20, 100);
         let join_times = lab.measure_runs(&label, runs, |rng| simulate_single_join(node_count, rng));
-        let known_by_all = Sample::new(join_times.iter().map(|times| times.known_by_all_intervals));
-        let knows_all = Sample::new(join_times.iter().map(|times| times.knows_all_intervals));
+        let known_by_all = Sample::new(join_times.iter().map(|times| times.intervals_until_known_by_all));
+        let knows_all = Sample::new(join_times.iter().map(|times| times.intervals_until_it_sees_all_live));
         // Once a new node has checked that its name is free, its membership spreads like any other update.
         let spread_intervals = model_spread_intervals(lab, node_count);
         rows.extend([
@@ -57,8 +57,8 @@ fn measure_single_join(lab: &Lab<'_>) -> Vec<Row> {
     rows
 }
 
-/// The time that a new node spends checking that no other node has its name before it takes part, in gossip
-/// intervals.
+/// The time that a new node spends checking that no other node has its name, before it joins the gossip.
+/// Measured in gossip intervals.
 const NAME_CHECK_INTERVALS: f64 = 1.0;
 
 /// Returns the mean number of gossip intervals that an update takes to reach all nodes in the
@@ -92,8 +92,8 @@ fn simulate_single_join(node_count: usize, rng: &mut LabRng) -> JoinTimes {
         sim.run_until_each(&[new_node], 120 * GOSSIP_INTERVAL, |core| sees_all_live(core, node_count + 1));
     assert_eq!(knows_all_times.len(), 1, "it knows all within 120 intervals");
     JoinTimes {
-        known_by_all_intervals: known_by_all_times[node_count - 1].as_secs_f64(),
-        knows_all_intervals: knows_all_times[0].as_secs_f64(),
+        intervals_until_known_by_all: known_by_all_times[node_count - 1].as_secs_f64(),
+        intervals_until_it_sees_all_live: knows_all_times[0].as_secs_f64(),
     }
 }
 
@@ -178,13 +178,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn single_and_simultaneous_joins_complete_within_their_goals() {
+    fn single_and_simultaneous_joins_complete_within_their_time_limits() {
         let times = simulate_single_join(8, &mut LabRng::new(1, "newcomer", 0));
         assert!(
-            times.known_by_all_intervals < 10.0 && times.knows_all_intervals < 10.0,
+            times.intervals_until_known_by_all < 10.0 && times.intervals_until_it_sees_all_live < 10.0,
             "{} {}",
-            times.known_by_all_intervals,
-            times.knows_all_intervals
+            times.intervals_until_known_by_all,
+            times.intervals_until_it_sees_all_live
         );
         let simultaneous_start_intervals = simulate_simultaneous_start(8, &mut LabRng::new(1, "together", 0));
         assert!(

@@ -1,10 +1,10 @@
-//! Compares the full protocol with plain SWIM, using the "interval" experiment of Dadgar, Phillips and Currey
-//! 2018 (Lifeguard).
+//! Compares simulated Tidings nodes with plain SWIM, using the "interval" experiment of Dadgar, Phillips and
+//! Currey 2018 (Lifeguard).
 //!
-//! Some nodes have their messages delayed in both directions while their timers keep running, which makes
-//! them convict healthy nodes in plain SWIM. Reports call these nodes "mute". A second measurement compares
-//! crash detection time and idle traffic. SWIM's suspicion timeout always equals the protocol's `patience`.
-//! The rows are part of the `detection` experiment.
+//! Some nodes have their messages delayed in both directions while their timers keep running. In plain SWIM,
+//! that makes them declare healthy nodes dead. The lab's reports call these nodes "mute". A second
+//! measurement compares crash detection time and idle traffic. SWIM's suspicion timeout always equals
+//! Tidings' `patience` setting. The rows are part of the `detection` experiment.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ const NODE_COUNT: usize = 128;
 /// The length of a run with delayed nodes, in gossip intervals.
 const OBSERVED_INTERVALS: u32 = 120;
 
-/// Compares false convictions and crash detection with plain SWIM, at a `patience` of 2 and of 10 intervals.
+/// Compares the false positives and crash detection of Tidings and plain SWIM, with suspicion timeouts
+/// (`patience`) of 2 and of 10 intervals.
 pub(crate) fn measure_against_swim(lab: &Lab<'_>) -> Vec<Row> {
     [2, 10]
         .into_iter()
@@ -51,12 +52,12 @@ fn detector_result_row(
     )
 }
 
-/// The number of convictions of healthy nodes, as `[by any observer, by healthy observers]`.
+/// The number of times that a healthy node was declared failed, as `[by any observer, by healthy observers]`.
 type FalseConvictionCounts = [f64; 2];
 
-/// Measures false convictions while some nodes alternate between normal operation and delayed messages, for
-/// random durations. As in the Lifeguard paper, the limit applies to the total over all numbers of faulty
-/// nodes.
+/// Counts false positives while some nodes alternate between normal operation and delayed messages, for
+/// random durations. The measurement is repeated for several numbers of faulty nodes. As in the Lifeguard
+/// paper, only the total over these repetitions is checked against a limit.
 fn measure_delayed_nodes(lab: &Lab<'_>, patience: u32) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut totals = [[0.0; 2]; 2];

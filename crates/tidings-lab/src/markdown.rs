@@ -171,8 +171,8 @@ fn group_thousands(digits: &str) -> String {
     text
 }
 
-/// Appends a table that counts, for each experiment, all rows, the rows with an accepted range, and the rows
-/// within that range.
+/// Appends a summary table with one line per experiment. It counts the experiment's results, the results that
+/// have an accepted range, and the results that lie within their range.
 fn write_range_check_summary(page: &mut String, all_findings: &[Findings]) {
     let _ = write!(
         page,

@@ -1,4 +1,4 @@
-//! Replays incidents that papers report for other membership services against the full protocol.
+//! Subjects simulated Tidings nodes to incidents that papers report for other membership services.
 //!
 //! The incidents are nodes that pause repeatedly, nodes starved of CPU, and a node that returns after a
 //! partition. The rows are part of the `detection` experiment.
@@ -21,8 +21,9 @@ pub(crate) fn measure_incidents(lab: &Lab<'_>) -> Vec<Row> {
     rows
 }
 
-/// Counts convictions of healthy nodes while some of 128 nodes alternate between pausing and running, for
-/// random durations. This follows the "interval" experiment of Dadgar, Phillips and Currey 2018 (Lifeguard).
+/// Counts how often healthy nodes are marked as unreachable while some of 128 nodes alternate between pausing
+/// and running, for random durations. This follows the "interval" experiment of Dadgar, Phillips and Currey
+/// 2018 (Lifeguard).
 fn measure_stalling_nodes(lab: &Lab<'_>) -> Vec<Row> {
     const NODE_COUNT: usize = 128;
     let mut rows = Vec::new();
@@ -60,8 +61,8 @@ fn measure_stalling_nodes(lab: &Lab<'_>) -> Vec<Row> {
     rows
 }
 
-/// Counts convictions of healthy nodes while 4 of 100 nodes are starved of CPU for five minutes. A starved
-/// node runs for only 50 ms of each second.
+/// Counts how often healthy nodes are marked as unreachable while 4 of 100 nodes are starved of CPU for five
+/// minutes. A starved node runs for only 50 ms of each second.
 fn measure_cpu_starved_nodes(lab: &Lab<'_>) -> Row {
     let convictions_by_run = lab.measure_runs("detection, 4 of 100 starve", 4, |rng| {
         let (mut sim, nodes) = start_lan_cluster(100, &Config::new("lab"), PerMille(0), rng);

@@ -23,8 +23,8 @@ use tidings_world::{NodeIndex, Simulation};
 const DATAGRAM_BYTES: usize = 4_000;
 const RUN_COUNT: usize = 1;
 
-/// Measures staleness under overload in the full protocol, with rumors disabled and the same message capacity
-/// as the Scuttlebutt model.
+/// Measures how stale the replicas of simulated Tidings nodes become under overload. Rumors are disabled, and
+/// messages have the same capacity as in the Scuttlebutt model.
 pub(crate) fn measure_protocol_overload(lab: &Lab<'_>) -> Vec<Row> {
     let runs = lab.measure_runs("staleness, the full protocol, overload", RUN_COUNT, simulate_overload);
     let mean = |metric: fn(&OverloadStats) -> f64| Sample::new(runs.iter().map(metric)).mean();
@@ -76,7 +76,7 @@ fn simulate_overload(rng: &mut LabRng) -> OverloadStats {
         }
         let second_ends_at = started_at + Duration::from_secs(second + 1);
         sim.run(second_ends_at.saturating_sub(sim.now()));
-        let (stale_count, oldest_written_at) = unseen_writes.stale_count_and_oldest(&sim, &nodes);
+        let (stale_count, oldest_written_at) = unseen_writes.stale_key_count_and_oldest_write_time(&sim, &nodes);
         if stats.record_second(
             second,
             stale_count,
@@ -100,7 +100,7 @@ impl UnseenWrites {
 
     /// Forgets the writes that the observer has received. Returns the number of keys that are still stale at
     /// the observer, and the time of the oldest write that it lacks.
-    fn stale_count_and_oldest(&mut self, sim: &Simulation, nodes: &[NodeIndex]) -> (f64, Option<Duration>) {
+    fn stale_key_count_and_oldest_write_time(&mut self, sim: &Simulation, nodes: &[NodeIndex]) -> (f64, Option<Duration>) {
         for (slot, writes) in
             self.writes_by_key.iter_mut().enumerate().filter(|(_, writes)| !writes.is_empty())
         {

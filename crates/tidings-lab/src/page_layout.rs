@@ -12,8 +12,8 @@ pub(crate) struct PageSection {
     /// The paragraph below the title, which explains the setup that the section's tables share.
     pub(crate) introduction: &'static str,
     pub(crate) tables: &'static [TableSpec],
-    /// The chart below the tables, as an experiment and a zero-based index into its charts, or `None` for no
-    /// chart.
+    /// The chart to show below the tables, or `None` for no chart. It is identified by an experiment and a
+    /// zero-based index into that experiment's charts.
     pub(crate) figure: Option<(Experiment, usize)>,
 }
 

@@ -32,15 +32,15 @@ pub(crate) const PHI_THRESHOLDS: [(f64, f64); 8] = [
     (16.0, 8.2221),
 ];
 
-/// The mean heartbeat interval in the paper's trace, in seconds.
+/// The mean heartbeat interval in the trace that Hayashibara et al. 2004 recorded, in seconds.
 const HEARTBEAT_INTERVAL_SECS: f64 = 0.1039;
 
-/// The standard deviation of a heartbeat's arrival time, in seconds. That of the interval between two
-/// heartbeats is √2 times as large.
+/// The standard deviation of a heartbeat's arrival time, in seconds. The standard deviation of the interval
+/// between two heartbeats is √2 times as large.
 ///
-/// The paper reports 0.104 s, but that figure comes from network outages. This value puts the gap after a
-/// single lost heartbeat above threshold 8 and below threshold 12, which is how the paper explains the sharp
-/// drop in mistakes between them.
+/// Hayashibara et al. 2004 report 0.104 s, but that figure comes from network outages. With the value used
+/// here, a single lost heartbeat raises phi above 8 but not to 12. That matches their explanation of the
+/// sharp drop in mistakes between those two thresholds.
 const HEARTBEAT_JITTER_SECS: f64 = 0.013;
 
 /// The number of recent heartbeat intervals from which the detector estimates their distribution.
@@ -50,9 +50,9 @@ const WINDOW_SIZE: usize = 1_000;
 const SINGLE_LOSS_RATIO: (usize, usize) = (2, 1_000);
 /// The probability that a burst of losses starts at a heartbeat, as `(numerator, denominator)`.
 ///
-/// As in the paper, a burst lasts 28.7 heartbeats on average, because it continues with a probability of
-/// 277/287. Bursts
-/// therefore lose another two of every thousand heartbeats.
+/// As in Hayashibara et al. 2004, a burst lasts 28.7 heartbeats on average, because it continues with a
+/// probability of 277/287. Bursts therefore lose two of every thousand heartbeats, in addition to the
+/// isolated losses.
 const BURST_START_RATIO: (usize, usize) = (2_000, 28_700_000);
 
 /// Generates a trace of `heartbeat_count` heartbeats, and returns the detector's quality on that trace for

@@ -22,7 +22,7 @@ pub(crate) struct PublishWorkload {
     subscribers: Vec<SubscriberId>,
     /// The time at which each message was published, keyed by publisher and sequence number.
     published_at: BTreeMap<(NodeName, u64), Moment>,
-    refused_publishes: usize,
+    refused_publish_count: usize,
     /// The network's traffic counters before the first message was published.
     baseline_counts: TrafficCounts,
 }
@@ -39,9 +39,9 @@ pub(crate) struct DeliveryStats {
     /// The number of notifications to subscribers that they had missed messages.
     pub reported_gaps: usize,
     /// The number of times that a node refused to publish a message.
-    pub refused_publishes: usize,
+    pub refused_publish_count: usize,
     /// The network traffic since publishing began, including regular gossip.
-    pub network_counts: TrafficCounts,
+    pub network_traffic: TrafficCounts,
 }
 
 impl PublishWorkload {
@@ -60,7 +60,7 @@ impl PublishWorkload {
         let subscribers = nodes.iter().map(|&node| sim.subscribe(node, TOPIC, Duration::ZERO)).collect();
         sim.run(10 * config.interval);
         let baseline_counts = sim.counts();
-        Self { sim, nodes, subscribers, published_at: BTreeMap::new(), refused_publishes: 0, baseline_counts }
+        Self { sim, nodes, subscribers, published_at: BTreeMap::new(), refused_publish_count: 0, baseline_counts }
     }
 
     /// Runs the cluster for `duration` without publishing, and returns its traffic as
@@ -78,7 +78,7 @@ impl PublishWorkload {
             Ok(seq) => {
                 self.published_at.insert((self.sim.name(node).clone(), seq), self.sim.moment());
             }
-            Err(_) => self.refused_publishes += 1,
+            Err(_) => self.refused_publish_count += 1,
         }
     }
 
@@ -133,8 +133,8 @@ impl PublishWorkload {
             undelivered_messages: self.published_at.len() - last_subscriber_latencies_ms.len(),
             last_subscriber_latencies_ms,
             reported_gaps,
-            refused_publishes: self.refused_publishes,
-            network_counts: self.sim.counts() - self.baseline_counts,
+            refused_publish_count: self.refused_publish_count,
+            network_traffic: self.sim.counts() - self.baseline_counts,
         }
     }
 }
@@ -142,7 +142,7 @@ impl PublishWorkload {
 impl DeliveryStats {
     /// Returns whether every subscriber received every message without gaps, and no node refused to publish.
     pub(crate) fn is_complete(&self) -> bool {
-        (self.undelivered_messages, self.reported_gaps, self.refused_publishes) == (0, 0, 0)
+        (self.undelivered_messages, self.reported_gaps, self.refused_publish_count) == (0, 0, 0)
     }
 }
 

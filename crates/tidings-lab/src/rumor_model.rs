@@ -22,16 +22,19 @@ const RUN_COUNT: usize = 20_000;
 /// A table of Demers et al. 1987. Each table covers one variant of rumor mongering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DemersTable {
-    /// Table 1: push, where a site loses interest after k consecutive unnecessary contacts.
+    /// Table 1 of Demers et al.: push, where a site (node) stops spreading the rumor after k consecutive
+    /// contacts with sites that already knew it.
     PushCounter,
-    /// Table 2: push, where a site loses interest with probability 1/k after each contact.
+    /// Table 2 of Demers et al.: push, where a site (node) stops spreading the rumor with probability 1/k
+    /// after each contact.
     PushCoin,
-    /// Table 3: pull, where a site loses interest after k consecutive cycles in which all sites that pulled
-    /// from it already knew the rumor.
+    /// Table 3 of Demers et al.: pull. A site (node) stops spreading the rumor after k consecutive cycles in
+    /// which all sites that pulled from it already knew the rumor.
     PullCounter,
 }
 
-/// The result of spreading one rumor, in the paper's four metrics: residue, traffic, `t_ave` and `t_last`.
+/// The result of spreading one rumor, in the four metrics of Demers et al. 1987: residue (sites never
+/// reached), traffic, mean delay (`t_ave`) and delay to the last site (`t_last`).
 #[derive(Debug, Clone, Copy, Default)]
 struct RumorOutcome {
     /// The fraction of sites that never received the rumor.
@@ -67,8 +70,9 @@ impl DemersTable {
 
     /// Returns the expected values for this table.
     ///
-    /// All values are the paper's, except the residue and traffic of table 1. Those were computed
-    /// independently with the two rules in the module documentation, to more digits than the paper prints.
+    /// All values are from Demers et al. 1987, except the residue and traffic of table 1. Those two were
+    /// computed independently, to more digits than the paper prints, using the two extra rules that the
+    /// module documentation describes.
     fn published_rows(self) -> Vec<PublishedRow> {
         let new_row = |k, residue, traffic, mean_delay, last_delay| PublishedRow {
             loss_of_interest_k: k,
@@ -167,15 +171,15 @@ fn compare_with_paper(table: DemersTable, published: &PublishedRow, outcome: &Ru
     } else {
         residue.with_relative_tolerance(published.residue.0, published.residue.1)
     };
-    let mean_delay = row("t_ave", outcome.mean_delay_cycles);
-    let mean_delay = match published.mean_delay {
-        (expected, Some(margin)) => mean_delay.with_absolute_tolerance(expected, margin),
-        (expected, None) => mean_delay.with_expected(expected),
+    let mean_delay_row = row("t_ave", outcome.mean_delay_cycles);
+    let mean_delay_row = match published.mean_delay {
+        (expected, Some(margin)) => mean_delay_row.with_absolute_tolerance(expected, margin),
+        (expected, None) => mean_delay_row.with_expected(expected),
     };
     let mut rows = vec![
         residue,
         row("traffic", outcome.traffic).with_relative_tolerance(published.traffic.0, published.traffic.1),
-        mean_delay,
+        mean_delay_row,
         row("t_last", outcome.last_delay_cycles)
             .with_absolute_tolerance(published.last_delay.0, published.last_delay.1),
     ];
@@ -189,8 +193,8 @@ fn compare_with_paper(table: DemersTable, published: &PublishedRow, outcome: &Ru
     rows
 }
 
-/// The state of a site in the paper's epidemic terms: it does not know the rumor, it spreads the rumor, or it
-/// has lost interest.
+/// The state of a site (node) in the epidemic terms of Demers et al. 1987: it does not know the rumor, it
+/// spreads the rumor, or it has stopped spreading the rumor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SiteState {
     Susceptible,
@@ -352,10 +356,11 @@ mod tests {
         assert_eq!(findings.rows.len(), 13 * 4 + 10);
     }
 
-    /// If useful contacts did not reset the counter, the residue in table 1 for k = 2 would be 0.059 instead
+    /// A site's counter of unnecessary contacts is reset whenever it tells the rumor to a site that did not
+    /// know it. Without that reset, the residue in table 1 of Demers et al. for k = 2 would be 0.059 instead
     /// of 0.037.
     #[test]
-    fn resetting_the_counter_gives_the_published_residue() {
+    fn resetting_the_unnecessary_contact_counter_gives_the_published_residue() {
         let lab = Lab { runs: Some(1_500), ..Lab::default() };
         let outcomes = lab.measure_runs("reset", 1, |rng| simulate_push(DemersTable::PushCounter, 2, rng));
         let residue = mean_outcome(&outcomes).residue;

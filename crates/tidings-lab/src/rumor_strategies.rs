@@ -102,8 +102,8 @@ struct RumorSpreadStats {
     needed_anti_entropy: bool,
 }
 
-/// The time after which no node forwards a rumor any more, in milliseconds. A write that arrives later came
-/// by a gossip round.
+/// The time after a write by which all nodes have stopped forwarding its rumor, in milliseconds. If the write
+/// reaches a node later than this, a regular gossip round delivered it.
 const RUMOR_LIFETIME_MS: f64 = 500.0;
 
 fn measure_scenario(lab: &Lab<'_>, scenario: RumorScenario) -> Vec<Row> {
@@ -133,12 +133,12 @@ fn measure_scenario(lab: &Lab<'_>, scenario: RumorScenario) -> Vec<Row> {
         row("bytes", sample(|stats| stats.extra_bytes_per_node).mean()),
         row("late", late_fraction),
     ];
-    rows.map(|row| apply_goals(row, scenario)).into()
+    rows.map(|row| apply_accepted_range(row, scenario)).into()
 }
 
-/// Adds an accepted range to `row` if its metric has a goal. Only the default `ring` strategy without a
-/// disturbance has goals.
-fn apply_goals(row: Row, scenario: RumorScenario) -> Row {
+/// Adds an accepted range to `row` if the project has a performance target for its metric. Targets exist only
+/// for the default `ring` strategy without a disturbance.
+fn apply_accepted_range(row: Row, scenario: RumorScenario) -> Row {
     let RumorScenario { strategy, node_count, loss_rate, disturbance } = scenario;
     let max_p99_ms = if node_count == 128 { 100.0 } else { 120.0 };
     match (strategy, disturbance, loss_rate) {

@@ -85,8 +85,8 @@ impl Lab<'_> {
         spread::run(self, settings)
     }
 
-    /// Calls `run_once` `default_runs` times, or [`Lab::runs`] times if that is set, and returns the results
-    /// in run order.
+    /// Calls `run_once` repeatedly, and returns the results in run order. The number of runs is [`Lab::runs`]
+    /// if that is set, and `default_runs` otherwise.
     ///
     /// Each run gets its own generator, seeded from the lab's seed, `label` and the run's index. Changing a
     /// label, including any `Debug` text formatted into it, therefore changes the results.

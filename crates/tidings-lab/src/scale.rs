@@ -68,9 +68,9 @@ impl Setting {
         Row::new(Experiment::Scale, params, measured)
     }
 
-    /// Measures the full protocol and compares it with two models. In the burst model, a node starts an
-    /// interval's exchanges at once. In the staggered model, it spaces them over the interval, as the
-    /// protocol does.
+    /// Measures simulated Tidings nodes and compares them with two models. In the burst model, a node starts
+    /// all exchanges of an interval at once. In the staggered model, it spaces them over the interval, as
+    /// Tidings does.
     fn measure_models_and_protocol(self, lab: &Lab<'_>, node_count: usize) -> Vec<Row> {
         let mut rows = Vec::new();
         let (burst, burst_rows) = self.measure_async_model(lab, node_count, ExchangeTiming::Burst);
@@ -197,8 +197,8 @@ impl Setting {
     }
 }
 
-/// A model's results for spreading one write: the time to the last node (mean and 99th percentile), the mean
-/// time to a node, and the copies sent per node.
+/// A model's results for spreading one write: the time until the last node has it (mean and 99th percentile),
+/// the mean time until a node has it, and the copies sent per node.
 struct ModelPrediction {
     intervals_to_last_node: f64,
     p99_intervals_to_last_node: f64,
@@ -206,8 +206,8 @@ struct ModelPrediction {
     copies_per_node: f64,
 }
 
-/// The measurements of one write in the full protocol: the time to the last node, the mean time to a node,
-/// and the copies sent per node.
+/// The measurements of one write on simulated Tidings nodes: the time until the last node has it, the mean
+/// time until a node has it, and the copies sent per node.
 struct WriteSpreadStats {
     intervals_to_last_node: f64,
     mean_intervals_to_node: f64,

@@ -20,11 +20,11 @@ pub(crate) enum UpdateOrdering {
     PreciseOldest,
     /// Compares every key's version, and sends the newest differing updates first.
     PreciseNewest,
-    /// Sends updates above the receiver's highest version of each owner, taking one update from each owner in
-    /// turn.
+    /// Sends only updates that are newer than the receiver's highest version of their owner. Takes one update
+    /// from each owner in turn.
     ScuttleBreadth,
-    /// Sends updates above the receiver's highest version of each owner, starting with the owner that has the
-    /// most.
+    /// Sends only updates that are newer than the receiver's highest version of their owner. Starts with the
+    /// owner that has the most such updates.
     ScuttleDepth,
 }
 
@@ -189,7 +189,7 @@ impl<'a> ScuttlebuttModel<'a> {
     fn select_updates(&mut self, sender: usize, receiver: usize) -> (Vec<KeyUpdate>, bool) {
         match self.ordering {
             UpdateOrdering::PreciseOldest | UpdateOrdering::PreciseNewest => {
-                let mut updates = self.precise_differences(sender, receiver);
+                let mut updates = self.updates_for_all_differing_keys(sender, receiver);
                 let overflowed = updates.len() > self.max_updates_per_message;
                 if overflowed {
                     updates.sort_by_key(|update| update.written_at);
@@ -221,7 +221,7 @@ impl<'a> ScuttlebuttModel<'a> {
     }
 
     /// Returns an update for every key of which `sender` has a newer version than `receiver`.
-    fn precise_differences(&self, sender: usize, receiver: usize) -> Vec<KeyUpdate> {
+    fn updates_for_all_differing_keys(&self, sender: usize, receiver: usize) -> Vec<KeyUpdate> {
         let mut updates = Vec::new();
         for owner in 0..self.node_count {
             let sender_start = self.copy_index(sender, owner, 0);
@@ -244,8 +244,8 @@ impl<'a> ScuttlebuttModel<'a> {
         updates
     }
 
-    /// Returns `sender`'s updates above `receiver`'s highest version of each owner, grouped by owner and
-    /// sorted by version. Owners without such updates are omitted.
+    /// Returns the updates at `sender` that are newer than `receiver`'s highest version of their owner. They
+    /// are grouped by owner and sorted by version. Owners without such updates are omitted.
     fn updates_above_max_version(&self, sender: usize, receiver: usize) -> Vec<Vec<KeyUpdate>> {
         let mut updates_by_owner = Vec::new();
         for owner in 0..self.node_count {
@@ -303,11 +303,11 @@ fn interleave_round_robin(updates_by_owner: &[Vec<KeyUpdate>]) -> Vec<KeyUpdate>
 mod tests {
     use super::*;
 
-    /// Checks equation 2 of the paper: either a copy is current, or the owner's version of that key is above
-    /// the highest version that the observer holds of the owner. Equal highest versions therefore imply equal
-    /// states.
+    /// Checks equation 2 of the Scuttlebutt paper: if an observer's copy of a key is stale, the key's version
+    /// at the owner is above the highest version that the observer holds of that owner. Equal highest
+    /// versions therefore imply equal states.
     #[test]
-    fn stale_copy_implies_owner_version_above_the_known_maximum() {
+    fn owner_version_of_a_stale_key_exceeds_the_observers_max_version() {
         for ordering in [UpdateOrdering::ScuttleBreadth, UpdateOrdering::ScuttleDepth] {
             let mut rng = LabRng::new(1, "invariant", 0);
             let mut model = ScuttlebuttModel::new(12, ordering, &mut rng);

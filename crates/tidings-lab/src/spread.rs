@@ -33,15 +33,16 @@ pub struct SpreadSettings {
 
 /// The largest cluster for which the [`AsyncEpidemic`] model runs.
 const MAX_NODES_FOR_ASYNC_MODEL: usize = 100_000;
-/// The largest cluster for which the full protocol runs.
+/// The largest cluster that is also measured with simulated Tidings nodes, in addition to the simplified
+/// models.
 const MAX_NODES_FOR_FULL_PROTOCOL: usize = 300;
 
 /// The smallest cluster whose results get an accepted range. The theory is asymptotic, so it does not predict
 /// smaller ones.
-const MIN_NODES_TO_CHECK: usize = 10;
+const MIN_NODES_FOR_RANGE_CHECK: usize = 10;
 
-/// The highest loss rate at which the full protocol runs. At higher rates, nodes send a lot of traffic that
-/// is unrelated to the write.
+/// The highest loss rate that is also measured with simulated Tidings nodes. At higher rates, nodes send a
+/// lot of traffic that is unrelated to the write.
 const MAX_LOSS_FOR_FULL_PROTOCOL: f64 = 0.25;
 
 impl Default for SpreadSettings {
@@ -121,7 +122,7 @@ impl SpreadCase<'_> {
         let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
         let is_lossless_single_fanout = fanout == 1 && loss == 0.0;
         let row = |metric, measured| self.result_row("sync", metric, measured);
-        let expected = (node_count >= MIN_NODES_TO_CHECK)
+        let expected = (node_count >= MIN_NODES_FOR_RANGE_CHECK)
             .then(|| theory::expected_rounds(mode, node_count, fanout, loss));
         let mut rows = vec![apply_expectation(row("rounds", time_to_last_node.mean()), expected)];
         if mode == Mode::PushPull {
@@ -239,7 +240,7 @@ impl SpreadCase<'_> {
         let intervals_row = row("intervals", time_to_last_node.mean()).with_expected(model_intervals);
         let copies_row = row("copies", mean_over_outcomes(&outcomes, |outcome| outcome.copies_per_node))
             .with_expected(model_copies);
-        let has_accepted_range = self.nodes >= MIN_NODES_TO_CHECK;
+        let has_accepted_range = self.nodes >= MIN_NODES_FOR_RANGE_CHECK;
         vec![
             if has_accepted_range {
                 intervals_row.within(fastest_model_intervals * 0.85, model_intervals * 1.1)
@@ -289,8 +290,8 @@ fn mean_over_outcomes(outcomes: &[EpidemicOutcome], metric: impl Fn(&EpidemicOut
     outcomes.iter().map(metric).sum::<f64>() / outcomes.len() as f64
 }
 
-/// Fits the push-pull rounds, minus log2 ln n, against log3 n by least squares, and returns a row with the
-/// slope, which theory predicts to be 1.
+/// Returns a row with the least-squares slope of y against x, where y is the number of push-pull rounds minus
+/// log2 ln n, and x is log3 n. Theory predicts a slope of 1.
 ///
 /// Returns `None` unless the measurement is lossless push-pull with a fan-out of one, at three or more sizes
 /// of at least 100 nodes.
@@ -402,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_a_measurement_against_the_wrong_modes_expectation() {
+    fn range_check_fails_with_the_expected_value_of_another_gossip_mode() {
         let settings =
             SpreadSettings { nodes: vec![100], modes: vec![Mode::Pull], ..SpreadSettings::default() };
         let findings = Lab { runs: Some(100), ..Lab::default() }.run_spread(&settings);

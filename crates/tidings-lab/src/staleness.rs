@@ -16,10 +16,11 @@ use crate::scuttlebutt::{ScuttlebuttModel, UpdateOrdering};
 /// The number of runs for each measurement.
 const RUN_COUNT: usize = 4;
 
-/// The number of nodes in the overload scenario that compares the four orderings.
+/// The number of nodes in the overload scenario, which compares Scuttlebutt's four update orderings.
 pub(crate) const NODE_COUNT: usize = 128;
 
-/// The number of updates that fit in one message once the limit applies.
+/// The number of updates that fit in one message, from the moment at which the scenario starts to limit the
+/// message size.
 const MAX_UPDATES_PER_MESSAGE: usize = 100;
 
 /// The staleness measured during one run of the overload scenario.
@@ -66,8 +67,8 @@ impl OverloadStats {
     }
 }
 
-/// Returns the number of writes that each node makes during `second`, following the schedule of the paper's
-/// figure 2.
+/// Returns the number of writes that each node makes during `second`, following the schedule in figure 2 of
+/// the Scuttlebutt paper.
 pub(crate) fn writes_in_second(second: u64) -> usize {
     match second {
         0..25 | 75..120 => 1,
@@ -109,7 +110,8 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     Findings { experiment: Experiment::Staleness, rows, figures: vec![figure] }
 }
 
-/// Runs the paper's overload scenario with the given ordering. The message size is limited from 15 s on.
+/// Runs the Scuttlebutt paper's overload scenario with the given update ordering. The message size is limited
+/// from 15 s on.
 fn simulate_overload(ordering: UpdateOrdering, rng: &mut LabRng) -> OverloadStats {
     let mut model = ScuttlebuttModel::new(NODE_COUNT, ordering, rng);
     let phases = model.random_gossip_phases();
@@ -161,10 +163,10 @@ fn compare_with_paper(ordering: UpdateOrdering, stale_at_75_secs: f64, runs: &[O
     ]
 }
 
-/// Returns rows that check the paper's ranking of the orderings by number of stale copies.
+/// Returns rows that check the Scuttlebutt paper's ranking of the update orderings by number of stale copies.
 ///
-/// From most to fewest, the order is precise-oldest, scuttle-breadth, scuttle-depth and precise-newest. The
-/// last has the fewest stale copies, but starves them.
+/// From most to fewest, the order is precise-oldest, scuttle-breadth, scuttle-depth and precise-newest.
+/// Precise-newest has the fewest stale copies, but those copies stay stale for a long time.
 fn ordering_rank_rows(stale_copies_by_ordering: &[f64]) -> Vec<Row> {
     let stale_copies_with = |ordering| {
         UpdateOrdering::ALL
@@ -191,8 +193,8 @@ fn ordering_rank_rows(stale_copies_by_ordering: &[f64]) -> Vec<Row> {
     rank_rows.collect()
 }
 
-/// Measures the write rate that nodes reach with the paper's flow control. According to its figure 3a, the
-/// total rate per interval is 1.28 times the number of updates that fit in a message.
+/// Measures the write rate that nodes reach with the Scuttlebutt paper's flow control. According to the
+/// paper's figure 3a, the total rate per interval is 1.28 times the number of updates that fit in a message.
 fn measure_flow_control(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in [64, 128] {
@@ -227,7 +229,8 @@ fn measure_flow_control(lab: &Lab<'_>) -> Vec<Row> {
     rows
 }
 
-/// The write rate, fairness and staleness that the paper's flow control reaches at one message capacity.
+/// The write rate, fairness and staleness that the Scuttlebutt paper's flow control reaches at one message
+/// capacity.
 #[derive(Debug, Clone, Copy, Default)]
 struct FlowControlStats {
     /// The mean number of writes that each owner is allowed per gossip interval.

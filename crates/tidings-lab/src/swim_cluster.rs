@@ -21,20 +21,21 @@ const GOSSIP_INTERVAL: u64 = MICROS_PER_SECOND / 5;
 const GOSSIP_FANOUT: usize = 3;
 /// The maximum number of membership updates that one message carries.
 const MAX_PIGGYBACKED_UPDATES: usize = 20;
-/// The one-way latency of every message, in microseconds. It equals the mean latency of the LAN on which the
-/// full protocol is measured.
+/// The one-way latency of every message, in microseconds. It equals the mean latency of the simulated LAN on
+/// which Tidings itself is measured.
 const MESSAGE_LATENCY: u64 = MICROS_PER_SECOND / 1_000;
 
 /// A simulated cluster of members that run plain SWIM.
 pub(crate) struct SwimCluster<'a> {
-    /// The time that a suspected member has to refute before it is declared dead, in microseconds.
+    /// The time that a suspected member has to refute the suspicion before it is declared dead, in
+    /// microseconds.
     suspicion_timeout: u64,
     /// The number of times that a member transmits each membership update: four per decimal digit of the
     /// cluster size.
     retransmit_limit: u32,
     members: Vec<SwimMember>,
-    /// The scheduled events, as `(due time, event id)` to `(member, event)`. The id keeps simultaneous events
-    /// in FIFO order.
+    /// The scheduled events, as a map from `(due time, event id)` to `(member, event)`. The id keeps
+    /// simultaneous events in FIFO order.
     event_queue: BTreeMap<(u64, u64), (usize, SwimEvent)>,
     last_event_id: u64,
     now: u64,
@@ -47,7 +48,7 @@ pub(crate) struct SwimCluster<'a> {
 
 /// The local state of one member of a [`SwimCluster`].
 struct SwimMember {
-    member_views: Vec<MemberView>,
+    known_member_states: Vec<KnownMemberState>,
     /// The other members, in the order in which this member probes them. Reshuffled after each pass.
     probe_order: Vec<usize>,
     next_probe_index: usize,
@@ -66,7 +67,7 @@ struct SwimMember {
 /// One member's view of another member. The derived order is SWIM's precedence: a higher incarnation wins,
 /// and within an incarnation the worse state wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct MemberView {
+struct KnownMemberState {
     incarnation: u32,
     state: SwimState,
 }
@@ -82,7 +83,7 @@ enum SwimState {
 #[derive(Debug, Clone, Copy)]
 struct MembershipUpdate {
     subject: usize,
-    view: MemberView,
+    member_state: KnownMemberState,
 }
 
 enum SwimEvent {
@@ -106,9 +107,9 @@ impl<'a> SwimCluster<'a> {
     /// Creates a cluster of `member_count` members that all know each other. A suspected member has
     /// `suspicion_timeout` microseconds to refute.
     pub(crate) fn new(member_count: usize, suspicion_timeout: u64, rng: &'a mut LabRng) -> Self {
-        let alive = MemberView { incarnation: 0, state: SwimState::Alive };
+        let alive = KnownMemberState { incarnation: 0, state: SwimState::Alive };
         let new_member = |member_id| SwimMember {
-            member_views: vec![alive; member_count],
+            known_member_states: vec![alive; member_count],
             probe_order: (0..member_count).filter(|&other| other != member_id).collect(),
             next_probe_index: member_count,
             current_probe_id: 0,
@@ -163,7 +164,7 @@ impl<'a> SwimCluster<'a> {
 
     /// Returns the number of members that `member` does not consider dead, including itself.
     pub(crate) fn live_member_count(&self, member: usize) -> usize {
-        self.members[member].member_views.iter().filter(|view| view.state != SwimState::Dead).count()
+        self.members[member].known_member_states.iter().filter(|view| view.state != SwimState::Dead).count()
     }
 
     pub(crate) fn crash(&mut self, member: usize) {
@@ -196,16 +197,16 @@ impl<'a> SwimCluster<'a> {
                 }
             }
             SwimEvent::ProbeTimeout { probe_id, target } if self.is_awaiting_ack(member_id, probe_id) => {
-                let incarnation = self.members[member_id].member_views[target].incarnation;
-                let view = MemberView { incarnation, state: SwimState::Suspect };
-                self.apply_update(member_id, MembershipUpdate { subject: target, view });
+                let incarnation = self.members[member_id].known_member_states[target].incarnation;
+                let view = KnownMemberState { incarnation, state: SwimState::Suspect };
+                self.apply_update(member_id, MembershipUpdate { subject: target, member_state: view });
             }
             SwimEvent::SuspicionTimeout { subject, incarnation } => {
-                if self.members[member_id].member_views[subject]
-                    == (MemberView { incarnation, state: SwimState::Suspect })
+                if self.members[member_id].known_member_states[subject]
+                    == (KnownMemberState { incarnation, state: SwimState::Suspect })
                 {
-                    let view = MemberView { incarnation, state: SwimState::Dead };
-                    self.apply_update(member_id, MembershipUpdate { subject, view });
+                    let view = KnownMemberState { incarnation, state: SwimState::Dead };
+                    self.apply_update(member_id, MembershipUpdate { subject, member_state: view });
                 }
             }
             SwimEvent::MessageArrival { from, message, updates } => {
@@ -243,7 +244,7 @@ impl<'a> SwimCluster<'a> {
             }
             let target = member.probe_order[member.next_probe_index];
             member.next_probe_index += 1;
-            if member.member_views[target].state == SwimState::Dead {
+            if member.known_member_states[target].state == SwimState::Dead {
                 continue;
             }
             member.current_probe_id += 1;
@@ -305,22 +306,22 @@ impl<'a> SwimCluster<'a> {
     }
 
     fn apply_update(&mut self, member_id: usize, update: MembershipUpdate) {
-        let MembershipUpdate { subject, mut view } = update;
-        let current_view = self.members[member_id].member_views[subject];
+        let MembershipUpdate { subject, member_state: mut view } = update;
+        let current_view = self.members[member_id].known_member_states[subject];
         if subject == member_id {
             if view.state == SwimState::Alive || view.incarnation < current_view.incarnation {
                 return;
             }
             // A member refutes a claim that it is suspect or dead by announcing a higher incarnation.
-            view = MemberView { incarnation: view.incarnation + 1, state: SwimState::Alive };
+            view = KnownMemberState { incarnation: view.incarnation + 1, state: SwimState::Alive };
         } else if view <= current_view {
             return;
         }
-        self.members[member_id].member_views[subject] = view;
+        self.members[member_id].known_member_states[subject] = view;
         self.members[member_id].pending_updates.retain(|(pending, _)| pending.subject != subject);
         self.members[member_id]
             .pending_updates
-            .push((MembershipUpdate { subject, view }, self.retransmit_limit));
+            .push((MembershipUpdate { subject, member_state: view }, self.retransmit_limit));
         match view.state {
             SwimState::Alive => {}
             SwimState::Suspect => {
@@ -341,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn convicts_only_the_crashed_member() {
+    fn only_the_crashed_member_is_declared_dead() {
         let rng = &mut LabRng::new(1, "pings", 0);
         let mut cluster = SwimCluster::new(32, 2 * MICROS_PER_SECOND, rng);
         cluster.run_until(100 * MICROS_PER_SECOND);
@@ -363,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn member_with_long_delays_convicts_running_members() {
+    fn member_with_long_message_delays_declares_running_members_dead() {
         let rng = &mut LabRng::new(1, "mute", 0);
         let mut cluster = SwimCluster::new(32, 2 * MICROS_PER_SECOND, rng);
         cluster.delay_messages(0, 20 * MICROS_PER_SECOND);

@@ -42,14 +42,14 @@ pub(crate) struct EpidemicOutcome {
 #[derive(Debug, Clone)]
 struct NodeBitSet(Vec<u64>);
 
-/// The nodes that were informed at the start of the current round and those informed during it, with counters
-/// for the whole run.
+/// The state of an epidemic during one round: the nodes that knew the value when the round began, the nodes
+/// that learned it during the round, and counters for the whole run.
 struct RoundState {
     informed_nodes: NodeBitSet,
     newly_informed_nodes: NodeBitSet,
     newly_informed_count: usize,
     copies_sent: u64,
-    differing_exchanges: u64,
+    exchanges_with_one_informed_node: u64,
 }
 
 impl SyncEpidemic {
@@ -60,7 +60,7 @@ impl SyncEpidemic {
             newly_informed_nodes: NodeBitSet::with_first_nodes(0, self.nodes),
             newly_informed_count: 0,
             copies_sent: 0,
-            differing_exchanges: 0,
+            exchanges_with_one_informed_node: 0,
         };
         let mut rounds = 0_u32;
         let mut informed_count = self.initially_informed;
@@ -78,7 +78,7 @@ impl SyncEpidemic {
             time_to_last_node: f64::from(rounds),
             mean_time_to_node: sum_of_informed_rounds / (self.nodes - self.initially_informed).max(1) as f64,
             copies_per_node: round.copies_sent as f64 / node_count,
-            differing_exchanges_per_node: round.differing_exchanges as f64 / node_count,
+            differing_exchanges_per_node: round.exchanges_with_one_informed_node as f64 / node_count,
         }
     }
 
@@ -111,7 +111,7 @@ impl SyncEpidemic {
     ) {
         let callee = rng.gen_index_excluding(caller, self.nodes);
         let callee_is_informed = round.informed_nodes.contains(callee);
-        round.differing_exchanges += u64::from(caller_is_informed != callee_is_informed);
+        round.exchanges_with_one_informed_node += u64::from(caller_is_informed != callee_is_informed);
         let message_arrives = |rng: &mut LabRng| !rng.gen_bool(self.loss_probability);
         match (self.mode, caller_is_informed, callee_is_informed) {
             // In pure push mode, the caller sends the value without knowing whether the callee needs it.
@@ -148,7 +148,8 @@ impl NodeBitSet {
         Self((0..node_count.div_ceil(64)).map(|word_index| Self::prefix_mask(count, word_index)).collect())
     }
 
-    /// Returns word `word_index` of the bit set that contains the nodes `0..count`.
+    /// Returns one 64-bit word of the bit set that contains the nodes `0..count`. `word_index` selects the
+    /// word.
     fn prefix_mask(count: usize, word_index: usize) -> u64 {
         match count.saturating_sub(word_index * 64) {
             bits_in_word @ 0..64 => (1 << bits_in_word) - 1,
@@ -200,10 +201,10 @@ mod tests {
         }
     }
 
-    /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy. The
-    /// `digest` experiment's formula d = c U / f rests on this.
+    /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy of the
+    /// value. The `digest` experiment relies on this to predict how many digest entries differ.
     #[test]
-    fn sends_one_copy_per_differing_exchange_without_loss() {
+    fn lossless_exchange_with_one_informed_node_sends_exactly_one_copy() {
         let outcome = lossless_epidemic(Mode::PushPull, 777).run(&mut LabRng::new(1, "law", 0));
         assert_eq!(outcome.copies_per_node, outcome.differing_exchanges_per_node);
     }

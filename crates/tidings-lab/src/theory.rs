@@ -41,8 +41,8 @@ pub(crate) fn expected_rounds(mode: Mode, node_count: usize, fanout: usize, loss
 /// Returns the expected mean number of synchronous rounds until the last node is informed, with no loss and a
 /// fan-out of one.
 ///
-/// For push and pull with a million nodes, the table holds the formulae's values, because the independent
-/// computation had only twelve runs.
+/// For the tabulated cluster sizes, the values were computed independently. For push and pull with a million
+/// nodes, that computation had only twelve runs, so the table uses the asymptotic formulae there.
 fn lossless_single_fanout_rounds(mode: Mode, node_count: usize) -> ExpectedValue {
     let margins = match mode {
         Mode::Push | Mode::Pull => [0.4, 0.4, 0.4, 0.4, 0.5],

@@ -26,9 +26,9 @@ const LINK_LATENCY: (Duration, Duration) = (Duration::from_micros(500), Duration
 
 /// The time for a Serf user event to reach one agent, as `(median, 99th percentile)` in milliseconds, with 30
 /// agents on one machine.
-const SERF_TO_ONE_NODE_MS: (f64, f64) = (240.0, 540.0);
+const SERF_LATENCY_TO_ONE_NODE_MS: (f64, f64) = (240.0, 540.0);
 /// The time for a Serf user event to reach all 30 agents, as `(median, 99th percentile)` in milliseconds.
-const SERF_TO_ALL_NODES_MS: (f64, f64) = (420.0, 710.0);
+const SERF_LATENCY_TO_ALL_NODES_MS: (f64, f64) = (420.0, 710.0);
 /// The number of copies of an event that Serf sends per node in a cluster of 30 nodes.
 const SERF_COPIES_PER_NODE: f64 = 8.0;
 
@@ -38,7 +38,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let (steady_load_rows, steady_load_latencies) = measure_steady_load(lab);
     rows.extend(steady_load_rows);
     rows.push(measure_max_sustained_rate(lab));
-    let serf_points = vec![(SERF_TO_ALL_NODES_MS.0, 50.0), (SERF_TO_ALL_NODES_MS.1, 99.0)];
+    let serf_points = vec![(SERF_LATENCY_TO_ALL_NODES_MS.0, 50.0), (SERF_LATENCY_TO_ALL_NODES_MS.1, 99.0)];
     let figure = Figure {
         title: "Messages that all of 30 nodes have".to_owned(),
         x: Axis::log("milliseconds"),
@@ -74,7 +74,7 @@ fn measure_isolated_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
         let elapsed_secs = (workload.sim.now() - started_at).as_secs_f64();
         let stats = workload.delivery_stats();
         assert!(stats.is_complete(), "all have each message");
-        let traffic = stats.network_counts;
+        let traffic = stats.network_traffic;
         let cost_per_message =
             |total: u64, idle_rate: f64| (total as f64 - idle_rate * elapsed_secs) / MESSAGES_PER_RUN as f64;
         let costs = (
@@ -94,15 +94,15 @@ fn measure_isolated_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     let rows = vec![
         tidings_row("to_one_median_ms", to_one_ms.median()),
         tidings_row("to_one_p99_ms", to_one_ms.percentile(99)),
-        tidings_row("to_all_median_ms", to_all_ms.median()).at_most(SERF_TO_ALL_NODES_MS.0 / 5.0),
-        tidings_row("to_all_p99_ms", to_all_ms.percentile(99)).at_most(SERF_TO_ALL_NODES_MS.1 / 5.0),
+        tidings_row("to_all_median_ms", to_all_ms.median()).at_most(SERF_LATENCY_TO_ALL_NODES_MS.0 / 5.0),
+        tidings_row("to_all_p99_ms", to_all_ms.percentile(99)).at_most(SERF_LATENCY_TO_ALL_NODES_MS.1 / 5.0),
         tidings_row("copies_per_node", mean(|(run, _)| copies_per_node(run))).with_expected(1.0).at_most(1.1),
         tidings_row("datagrams", mean(|(_, costs)| costs.0)),
         tidings_row("bytes", mean(|(_, costs)| costs.1)),
-        serf_row("to_one_median_ms", SERF_TO_ONE_NODE_MS.0),
-        serf_row("to_one_p99_ms", SERF_TO_ONE_NODE_MS.1),
-        serf_row("to_all_median_ms", SERF_TO_ALL_NODES_MS.0),
-        serf_row("to_all_p99_ms", SERF_TO_ALL_NODES_MS.1),
+        serf_row("to_one_median_ms", SERF_LATENCY_TO_ONE_NODE_MS.0),
+        serf_row("to_one_p99_ms", SERF_LATENCY_TO_ONE_NODE_MS.1),
+        serf_row("to_all_median_ms", SERF_LATENCY_TO_ALL_NODES_MS.0),
+        serf_row("to_all_p99_ms", SERF_LATENCY_TO_ALL_NODES_MS.1),
         serf_row("copies_per_node", SERF_COPIES_PER_NODE),
     ];
     (rows, to_all_ms)
@@ -110,7 +110,7 @@ fn measure_isolated_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
 
 /// Returns the mean number of times that a message was sent, per node other than its publisher.
 fn copies_per_node(run: &DeliveryStats) -> f64 {
-    run.network_counts.published as f64
+    run.network_traffic.published as f64
         / run.last_subscriber_latencies_ms.len() as f64
         / (NODE_COUNT - 1) as f64
 }
@@ -130,11 +130,11 @@ fn measure_steady_load(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     let node_seconds = NODE_COUNT as f64 * (PUBLISH_DURATION + GOSSIP_INTERVAL).as_secs_f64();
     let row = |metric, measured| result_row("100 a second", "tidings", metric, measured);
     let rows = vec![
-        row("to_all_median_ms", to_all_ms.median()).at_most(SERF_TO_ALL_NODES_MS.0 / 2.0),
-        row("to_all_longest_ms", to_all_ms.percentile(100)).at_most(SERF_TO_ALL_NODES_MS.1),
+        row("to_all_median_ms", to_all_ms.median()).at_most(SERF_LATENCY_TO_ALL_NODES_MS.0 / 2.0),
+        row("to_all_longest_ms", to_all_ms.percentile(100)).at_most(SERF_LATENCY_TO_ALL_NODES_MS.1),
         row("copies_per_node", mean(&copies_per_node)).with_expected(1.0).at_most(1.1),
-        row("datagrams_per_node_second", mean(&|run| run.network_counts.messages() as f64 / node_seconds)),
-        row("bytes_per_node_second", mean(&|run| run.network_counts.bytes as f64 / node_seconds)),
+        row("datagrams_per_node_second", mean(&|run| run.network_traffic.messages() as f64 / node_seconds)),
+        row("bytes_per_node_second", mean(&|run| run.network_traffic.bytes as f64 / node_seconds)),
         row("incomplete", runs.iter().filter(|run| !run.is_complete()).count() as f64).at_most(0.0),
     ];
     (rows, to_all_ms)

@@ -1,11 +1,12 @@
-//! Consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam): a request skips the owners of
-//! its key that are overloaded.
+//! Consistent hashing with bounded loads: if the member that owns a request's key is overloaded, the request
+//! goes to the next member.
 //!
-//! Unlike the paper, this uses the rendezvous order of a [`Ring`] instead of a hash circle, supports weights,
-//! and can include the loads that other callers cause.
+//! The algorithm is from Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads". This
+//! version uses the rendezvous order of a [`Ring`] instead of a hash circle, supports weights, and can
+//! include the loads that other callers cause.
 
 use crate::instance::Load;
-use crate::ring::Ring;
+use crate::rendezvous_ring::Ring;
 
 /// A [`Ring`] that tracks the requests in flight at each member, so that a popular key cannot overload its
 /// owner.
@@ -37,8 +38,8 @@ pub struct BoundedLoadRing<M> {
     ring: Ring<M>,
     /// The number of this caller's requests in flight at each member, by member index.
     in_flight: Vec<u32>,
-    /// For each member, its last reported load and the value of `in_flight` when that report arrived. `None`
-    /// if it reports no load.
+    /// For each member, the load that it last reported and this caller's `in_flight` count when that report
+    /// arrived. `None` for a member that reports no load.
     reported_loads: Vec<Option<(Load, u32)>>,
     total_weight: f64,
 }
@@ -64,8 +65,8 @@ impl<M> BoundedLoadRing<M> {
         Self { ring, in_flight, reported_loads, total_weight }
     }
 
-    /// Assigns a request for `key` to the first owner of the key that is not overloaded. Returns `None` if
-    /// the ring has no members.
+    /// Assigns a request for `key` to the first member, in the key's rendezvous order, that is not
+    /// overloaded. Returns `None` if the ring has no members.
     pub fn assign(&mut self, key: impl AsRef<[u8]>) -> Option<Assignment> {
         let key = key.as_ref();
         let member_count = self.in_flight.len();
@@ -159,7 +160,7 @@ impl<M> BoundedLoadRing<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::RingMemberSpec;
+    use crate::rendezvous_ring::RingMemberSpec;
 
     #[test]
     fn no_member_exceeds_its_load_bound() {
@@ -182,7 +183,8 @@ mod tests {
         assert_eq!(BoundedLoadRing::<u8>::new(Ring::new([])).assign("key"), None);
     }
 
-    /// If callers counted only their own requests, they would all overload the first owner of a popular key.
+    /// Checks that the ring takes other callers' load into account. If each caller counted only its own
+    /// requests, together they would overload the member that owns a popular key.
     #[test]
     fn reported_loads_of_other_callers_affect_assignment() {
         let ring = Ring::new(["ann", "bob", "cyd"].map(|name| (name, RingMemberSpec::from_name(name))));

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tidings_core::{Member, MemberState, NodeName, NodeState, UnresponsiveNodes};
 
-use crate::description::NodeDescription;
+use crate::node_description::NodeDescription;
 use crate::instance::{Instance, collect_instances, is_responsive};
-use crate::label::Label;
+use crate::dns_label::Label;
 use crate::registration::Registration;
-use crate::zone_routing::{CallerCounts, TrafficShare, ZonePreference, single_share, split_by_zone};
+use crate::zone_routing::{CallersPerZone, TrafficShare, ZonePreference, single_traffic_share, split_by_zone};
 
 /// A snapshot of the service instances that a node knows, which answers lookups.
 ///
@@ -39,13 +39,13 @@ pub struct Directory {
 struct NodeInfo {
     zone: Option<String>,
     has_left: bool,
-    /// Whether the local node lost contact with this node at the same time as with all its other peers, which
-    /// suggests a local network failure.
-    was_lost_in_isolation: bool,
+    /// Whether the local node lost contact with this node and with all other peers at the same time. That
+    /// suggests a failure of the local network.
+    was_lost_with_all_other_peers: bool,
 }
 
 /// The kind of client that looks up instances, which determines the instances that [`Directory::lookup`]
-/// returns.
+/// returns. An instance is "doubtful" if it was last known to be healthy, but that cannot be confirmed.
 ///
 /// | The instance | `Caller` | `Balancer` | `Monitor` | `Reader` |
 /// |---|---|---|---|---|
@@ -73,8 +73,8 @@ pub enum ClientKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum LookupError {
-    /// The answer is not known yet, because the node has not joined its cluster or the service is
-    /// [pending](Directory::is_pending). Other nodes may have instances, so try again later.
+    /// The result is not known yet, so try again later. Either the local node has not joined its cluster, or
+    /// the service's instances are [still being discovered](Directory::is_pending).
     #[error(
         "the node has not joined its cluster yet, or the instances of the service are still being discovered"
     )]
@@ -82,15 +82,16 @@ pub enum LookupError {
     /// No node has registered the service.
     #[error("no such service is registered")]
     NoSuchService,
-    /// The service has instances, but none of those that match the lookup is live.
+    /// The service has instances, but no instance that matches the lookup is live.
     #[error("no instance that was asked for is live")]
     NoneLive,
 }
 
-/// Nodes whose last contacts lie within this window count as lost at the same time.
-const SIMULTANEOUS_LOSS_WINDOW: Duration = Duration::from_secs(30);
-/// The number of peers that must be lost at once before the local node assumes that it is cut off, rather
-/// than that all of them crashed. Fewer peers could share one failed zone.
+/// If the local node's last contacts with several peers all fall within this time window, it counts as having
+/// lost those peers at the same time.
+const SIMULTANEOUS_CONTACT_LOSS_WINDOW: Duration = Duration::from_secs(30);
+/// The minimum number of peers that the local node must lose at once before it assumes that its own network
+/// has failed. A smaller number of peers could all have crashed in one zone failure.
 const MIN_LOST_NODES_FOR_ISOLATION: usize = 3;
 
 impl Directory {
@@ -105,7 +106,7 @@ impl Directory {
         descriptions: &BTreeMap<NodeName, NodeDescription>,
         has_joined: bool,
     ) -> Self {
-        let lost_in_isolation = nodes_lost_in_isolation(nodes, unresponsive);
+        let lost_in_isolation = peers_lost_at_once_if_isolated(nodes, unresponsive);
         let mut directory =
             Self { instances: collect_instances(nodes, unresponsive).into(), has_joined, ..Self::default() };
         directory.pending_services = find_pending_services(nodes, &directory.instances);
@@ -122,7 +123,7 @@ impl Directory {
             }
             let has_left = member.standing == MemberState::Departed;
             let was_lost_in_isolation = lost_in_isolation.contains(&member.name);
-            directory.nodes.insert(member.name.clone(), NodeInfo { zone, has_left, was_lost_in_isolation });
+            directory.nodes.insert(member.name.clone(), NodeInfo { zone, has_left, was_lost_with_all_other_peers: was_lost_in_isolation });
         }
         directory
     }
@@ -140,8 +141,9 @@ impl Directory {
         self.has_joined
     }
 
-    /// Returns whether the instances of `service` are still being discovered: a node has
-    /// [announced](Registration::pending_key) that, and no node has registered an instance yet.
+    /// Returns whether the instances of `service` are still being discovered. That is the case if a node has
+    /// [marked the service as pending](Registration::pending_key), and no node has registered an instance
+    /// yet.
     ///
     /// A lookup of a pending service fails with [`LookupError::Unknown`] instead of denying that the service
     /// exists.
@@ -196,11 +198,11 @@ impl Directory {
                 ClientKind::Caller => instance.is_live || is_fallback,
                 ClientKind::Balancer => {
                     let was_lost_in_isolation =
-                        node_info.is_some_and(|node_info| node_info.was_lost_in_isolation);
+                        node_info.is_some_and(|node_info| node_info.was_lost_with_all_other_peers);
                     instance.is_live || is_fallback || instance.is_doubtful && was_lost_in_isolation
                 }
                 ClientKind::Monitor => {
-                    !instance.is_displaced && !node_info.is_some_and(|node_info| node_info.has_left)
+                    !instance.is_node_address_reused && !node_info.is_some_and(|node_info| node_info.has_left)
                 }
                 ClientKind::Reader => true,
             }
@@ -233,12 +235,12 @@ impl Directory {
             |instance: &Instance| self.matches_zone(instance, preference) && filter(instance);
         let selected = self.lookup(ClientKind::Caller, Some(service), zone_and_filter)?;
         if *preference != ZonePreference::Near {
-            return Ok(vec![single_share(selected, self.live_node_count)]);
+            return Ok(vec![single_traffic_share(selected, self.live_node_count)]);
         }
-        let callers = CallerCounts {
+        let callers = CallersPerZone {
             own_zone: self.own_zone.as_deref(),
             by_zone: &self.live_nodes_by_zone,
-            total: self.live_node_count,
+            total_callers: self.live_node_count,
         };
         Ok(split_by_zone(
             selected.into_iter().map(|instance| (self.instance_zone(instance), instance)).collect(),
@@ -247,11 +249,12 @@ impl Directory {
     }
 }
 
-/// Returns the peers that the local node lost at the same time, if it now has contact with no peer at all.
+/// If the local node has contact with no peer at all, returns the peers that it lost at the same time. The
+/// result is empty if it lost fewer than [`MIN_LOST_NODES_FOR_ISOLATION`] peers at once.
 ///
 /// When many peers disappear together, the local network is the more likely cause, and the peers are probably
-/// still running. The result is empty if there are fewer than [`MIN_LOST_NODES_FOR_ISOLATION`].
-fn nodes_lost_in_isolation(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> BTreeSet<NodeName> {
+/// still running.
+fn peers_lost_at_once_if_isolated(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> BTreeSet<NodeName> {
     let peers = || nodes.iter().map(|state| &state.member).filter(|member| !member.is_self);
     if peers().any(|member| is_responsive(member, unresponsive)) {
         return BTreeSet::new();
@@ -262,14 +265,14 @@ fn nodes_lost_in_isolation(nodes: &[NodeState], unresponsive: &UnresponsiveNodes
     let time_until_forgotten = |member: &Member| member.forgotten_in.unwrap_or(Duration::MAX);
     let longest_remaining = lost_peers().map(time_until_forgotten).max().unwrap_or_default();
     let lost_together = lost_peers().filter(|member| {
-        time_until_forgotten(member).saturating_add(SIMULTANEOUS_LOSS_WINDOW) >= longest_remaining
+        time_until_forgotten(member).saturating_add(SIMULTANEOUS_CONTACT_LOSS_WINDOW) >= longest_remaining
     });
     let names: BTreeSet<_> = lost_together.map(|member| member.name.clone()).collect();
     if names.len() >= MIN_LOST_NODES_FOR_ISOLATION { names } else { BTreeSet::new() }
 }
 
-/// Returns the services that are marked as pending and have no instances. Markers and instances of departed
-/// nodes are ignored.
+/// Returns the services that a node has marked as pending (still being discovered) and that have no instances
+/// yet. The state of departed nodes is ignored.
 fn find_pending_services(nodes: &[NodeState], instances: &[Instance]) -> BTreeSet<Label> {
     let current_nodes = || nodes.iter().filter(|state| state.member.standing != MemberState::Departed);
     let keys = current_nodes().flat_map(|state| state.entries.keys());

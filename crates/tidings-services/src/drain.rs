@@ -8,7 +8,8 @@ use tidings_core::Value;
 
 use crate::registration::{Health, Registration};
 
-/// The reason that marks an instance in maintenance as drained. Earlier releases see only the maintenance.
+/// The maintenance reason that identifies a drained instance. Earlier releases do not know about draining,
+/// and treat the instance as being in ordinary maintenance.
 const DRAINED_REASON: &str = "it was drained";
 
 impl Registration {

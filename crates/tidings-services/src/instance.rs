@@ -1,7 +1,8 @@
 //! Builds service instances from the gossiped state.
 //!
-//! An [`Instance`] combines the [`Registration`] that a node publishes with the failure detector's view of
-//! that node. Together they determine whether the instance is live, doubtful or neither.
+//! An [`Instance`] combines the [`Registration`] that a node publishes with the failure detector's verdict on
+//! that node. Together they determine whether the instance is live, not live, or doubtful (possibly live, but
+//! unconfirmed).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,8 +13,8 @@ use tidings_core::{
     Key, Member, MemberState, NodeName, NodeState, UnresponsiveNodes, Value, Version, VersionedValue,
 };
 
-use crate::displaced::displaced_nodes;
-use crate::label::Label;
+use crate::address_reuse::displaced_nodes;
+use crate::dns_label::Label;
 use crate::registration::{Health, Registration, load_key};
 
 /// A running copy of a service, with its health and liveness as seen by the local node.
@@ -39,9 +40,11 @@ pub struct Instance {
     pub health: Health,
     /// Whether clients can use the instance now: its health is passing, and its node is live and responsive.
     pub is_live: bool,
-    /// Whether the instance may be live, but that cannot be confirmed. It was last known to be passing, but
-    /// its node is unreachable, does not respond, [can no longer observe it](Registration::doubtful), or
-    /// sends updates that are [rejected](UnresponsiveNodes::rejected).
+    /// Whether the instance may be live, but that cannot be confirmed.
+    ///
+    /// The instance was last known to be passing, but its node is unreachable, does not respond, or [can no
+    /// longer observe the instance](Registration::doubtful). The same applies if the local node [rejects that
+    /// node's updates](UnresponsiveNodes::rejected).
     pub is_doubtful: bool,
     /// The reason why the instance is not live, or `None` if it is live.
     pub reason: Option<String>,
@@ -51,7 +54,7 @@ pub struct Instance {
     pub checked: Option<bool>,
     /// Whether another node has taken over the address of the instance's node, so that requests would reach a
     /// different service.
-    pub(crate) is_displaced: bool,
+    pub(crate) is_node_address_reused: bool,
 }
 
 /// A report of how busy an instance is, for load balancing.
@@ -60,9 +63,9 @@ pub struct Instance {
 pub struct Load {
     /// The number of requests that were in flight at the instance.
     pub requests: f64,
-    /// An upper bound on the effective age of the report, however long ago it arrived. A node reports again
-    /// when the load changes significantly, so the last report stays accurate until then. If this is `None`,
-    /// the report ages from its arrival.
+    /// The maximum age that load balancers assume for this report, however long ago it arrived. An old report
+    /// is still accurate, because the node reports again whenever the load changes significantly. If this is
+    /// `None`, the report's age is the time since it arrived.
     pub holds: Option<Duration>,
     /// The version of the write that reported this load. It distinguishes reports that have the same number
     /// of requests.
@@ -76,13 +79,13 @@ impl Load {
         Self { requests, holds: None, version }
     }
 
-    /// Parses the value of a load key: the number of requests, optionally followed by `holds` in
-    /// milliseconds.
+    /// Parses a gossiped load report: the number of requests, optionally followed by the report's maximum
+    /// assumed age (`holds`) in milliseconds.
     fn from_value(value: &Value, version: Version) -> Option<Self> {
         let mut numbers = value.as_str()?.split_whitespace();
         let requests: f64 = numbers.next()?.parse().ok()?;
-        let holds = numbers.next().and_then(|text| text.parse().ok()).map(Duration::from_millis);
-        (0.0..=1e9).contains(&requests).then_some(Self { requests, holds, version })
+        let max_report_age = numbers.next().and_then(|text| text.parse().ok()).map(Duration::from_millis);
+        (0.0..=1e9).contains(&requests).then_some(Self { requests, holds: max_report_age, version })
     }
 }
 
@@ -108,7 +111,7 @@ impl Instance {
             reason: None,
             load: None,
             checked: None,
-            is_displaced: false,
+            is_node_address_reused: false,
         }
     }
 
@@ -181,7 +184,7 @@ pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) 
         {
             if displaced.contains(&state.member.name) && instance.address.ip() == state.member.address.ip() {
                 instance.is_doubtful = false;
-                instance.is_displaced = true;
+                instance.is_node_address_reused = true;
                 instance.reason = Some("another node has taken its node's address".to_owned());
             }
             instances.push(instance);
@@ -191,7 +194,8 @@ pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) 
     instances
 }
 
-/// Returns the live `instances`, or the doubtful ones if none is live.
+/// Returns the live `instances`. If none is live, returns the doubtful ones instead: those that were last
+/// known to be healthy, but cannot be confirmed.
 pub(crate) fn usable_instances<'a>(
     instances: impl IntoIterator<Item = &'a Instance>,
 ) -> impl Iterator<Item = &'a Instance> {
@@ -262,6 +266,6 @@ fn parse_instance(
         reason,
         load,
         checked,
-        is_displaced: false,
+        is_node_address_reused: false,
     })
 }

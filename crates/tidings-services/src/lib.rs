@@ -14,32 +14,32 @@
 
 mod bounded_load;
 mod compat;
-mod description;
+mod node_description;
 mod directory;
-mod displaced;
+mod address_reuse;
 mod drain;
 mod instance;
-mod label;
+mod dns_label;
 pub mod limit;
-mod lost_check;
+mod lost_health_check;
 mod picker;
 mod registration;
-mod ring;
+mod rendezvous_ring;
 pub mod wave;
 mod zone_picker;
 mod zone_routing;
 
 pub use bounded_load::{Assignment, BoundedLoadRing};
-pub use description::NodeDescription;
+pub use node_description::NodeDescription;
 pub use directory::{ClientKind, Directory, LookupError};
-pub use displaced::displaced_nodes;
+pub use address_reuse::displaced_nodes;
 pub use drain::{clear_drained, mark_drained};
 pub use instance::{Instance, Load, collect_instances};
-pub use label::{Label, LabelError};
-pub use lost_check::mark_check_lost;
+pub use dns_label::{Label, LabelError};
+pub use lost_health_check::mark_check_lost;
 pub use picker::{BalancingStrategy, ParseStrategyError, Picker};
 pub use registration::{Health, InvalidRegistration, Registration, load_key};
-pub use ring::{Ring, RingMemberSpec};
+pub use rendezvous_ring::{Ring, RingMemberSpec};
 pub use zone_picker::ZoneAwarePicker;
 pub use zone_routing::{TrafficShare, ZonePreference};
 

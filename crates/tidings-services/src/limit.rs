@@ -2,12 +2,12 @@
 //!
 //! This is the escrow method (O'Neil, "The Escrow Transactional Method", 1986; Balegas et al., "Extending
 //! Eventually Consistent Cloud Databases for Enforcing Numeric Invariants", 2015), applied to a rate instead
-//! of a stock. Each node gossips a [`Ledger`] with its starting amount and the total that it has given to
-//! each other node. Its share is its starting amount, plus what it has received, minus what it has given. A
-//! node stops using an amount before it publishes the transfer, so the shares never exceed the limit because
-//! gossip is late or lost.
+//! of a stock. Each node gossips a record, its [`Ledger`], with its starting amount and the total that it has
+//! given to each other node. A node's share is its starting amount, plus what it has received, minus what it
+//! has given. A node stops using an amount before it publishes the transfer. Late or lost gossip therefore
+//! cannot make the shares exceed the limit.
 //!
-//! A node with more than its fair share gives the surplus to nodes that are short. Capacity that no node
+//! A node with more than its fair share gives the surplus to nodes that need more. Capacity that no node
 //! holds, for example because a node is gone, is divided equally after one second. Capacity that is held
 //! twice, because two groups of nodes did not know each other, is given up. To avoid the one-second wait for
 //! a new limit, see [`Quota::enable_fast_start`].
@@ -18,12 +18,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings_core::{Moment, Rng, Value};
 
-use demand::DemandEstimator;
-use startup::StartupState;
+use demand_estimator::DemandEstimator;
+use fast_start::FastStartState;
 use token_bucket::TokenBucket;
 
-mod demand;
-mod startup;
+mod demand_estimator;
+mod fast_start;
 mod token_bucket;
 // Former names, kept so that existing programs still compile.
 #[doc(hidden)]
@@ -41,20 +41,21 @@ pub struct Ledger {
     pub limit: f64,
     /// The node's estimated demand, in requests per second.
     pub demand: f64,
-    /// A random number that identifies this ledger.
+    /// A random number that identifies this ledger (one node's record of its share of the rate limit).
     pub id: u32,
-    /// The ledger's starting amount in requests per second, before transfers to and from other ledgers.
+    /// The share of the rate limit that this record started with, in requests per second, before any
+    /// transfers between nodes.
     pub start: f64,
-    /// The total amount that this ledger has given to each other ledger, by ledger ID, in requests per
-    /// second.
+    /// The total capacity that this node has given to each other node, in requests per second. The map is
+    /// keyed by the `id` of the recipient's record.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub given: BTreeMap<u32, f64>,
 }
 
-/// Another node's ledger, and whether that node is reachable.
+/// Another node's record of its share of a rate limit (its ledger), and whether that node is reachable.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PeerLedger {
-    /// The ledger that the node published most recently.
+    /// The node's most recently published record of its share of the rate limit.
     pub ledger: Ledger,
     /// When the node became unreachable, or `None` if it is live.
     pub lost: Option<Moment>,
@@ -94,70 +95,77 @@ pub enum InvalidLimit {
 pub struct Quota {
     /// The cluster-wide limit that is configured on this node, in requests per second.
     limit: f64,
-    /// This node's own ledger.
+    /// This node's own record of its share of the rate limit, which it gossips to the other nodes.
     ledger: Ledger,
-    /// When the ledger was last published, or `None` before the first update.
+    /// When this node last gossiped its ledger (the record of its share), or `None` before the first update.
     published_at: Option<Moment>,
-    /// The total amount that each other ledger has given to this one, by ledger ID.
+    /// The total capacity that each other node has given to this node, keyed by the ID of the giver's
+    /// [`Ledger`].
     received_by_ledger: BTreeMap<u32, f64>,
-    /// Whether the ledger has a change that is waiting for [`MIN_PUBLISH_INTERVAL`] to pass.
+    /// Whether this node's ledger (the record of its share) has a change that cannot be gossiped until
+    /// [`MIN_PUBLISH_INTERVAL`] has passed.
     has_unpublished_change: bool,
-    imbalance: Option<Imbalance>,
-    /// When this node last acquired capacity that no ledger held.
-    acquired_free_at: Option<Moment>,
-    startup: Option<StartupState>,
-    demand: DemandEstimator,
+    imbalance: Option<CapacityImbalance>,
+    /// When this node last took a part of the rate limit that no node held.
+    free_capacity_acquired_at: Option<Moment>,
+    startup: Option<FastStartState>,
+    demand_estimator: DemandEstimator,
     bucket: TokenBucket,
     rng: Rng,
 }
 
-/// A difference between the limit and the total that all ledgers hold. It is corrected if it persists.
+/// A difference between the rate limit and the sum of all nodes' shares. The nodes correct the difference if
+/// it persists.
 #[derive(Debug, Clone)]
-struct Imbalance {
-    /// The capacity that no ledger held before any node acquired its part. A negative amount is capacity that
-    /// is held twice.
+struct CapacityImbalance {
+    /// The part of the rate limit that no node held, measured before any node took some of it. A negative
+    /// amount means that the nodes together held more than the limit.
     amount: f64,
     detected_at: Moment,
-    /// The IDs of the peer ledgers that were counted in `amount`.
-    ledger_ids: BTreeSet<u32>,
+    /// The IDs of the peers' ledgers (their records of their shares) from which `amount` was computed.
+    counted_ledger_ids: BTreeSet<u32>,
 }
 
-/// The current balance and demand of one active ledger, as computed by this node.
+/// One node's current share of the rate limit and its demand, as the local node computes them from the
+/// gossiped [`Ledger`]s.
 #[derive(Debug)]
 struct LedgerBalance {
     id: u32,
-    demand: f64,
-    balance: f64,
+    demand_rate: f64,
+    share_rate: f64,
     is_live: bool,
 }
 
-/// The minimum time between two publications of a node's ledger.
+/// The minimum time between two gossiped updates of a node's [`Ledger`], the record of its share of a rate
+/// limit.
 pub const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
-/// How long capacity must stay unheld before nodes acquire it. This is longer than a ledger takes to spread.
+/// How long a part of the rate limit must belong to no node before the nodes take it. This is longer than
+/// gossip needs to spread a change of shares.
 const FREE_CAPACITY_DELAY: Duration = Duration::from_secs(1);
-/// How long capacity must stay held twice before nodes give it up. This is longer than a ledger takes to
-/// spread.
+/// How long the nodes' shares must add up to more than the rate limit before the nodes give up the excess.
+/// This is longer than gossip needs to spread a change of shares.
 const EXCESS_CAPACITY_DELAY: Duration = Duration::from_millis(300);
-/// The fraction of an equal share that an idle node keeps, so that its first requests need not wait for a
-/// transfer.
+/// The capacity that an idle node keeps, as a fraction of an equal share of the rate limit. It lets the node
+/// admit its first requests without waiting for capacity from other nodes.
 const IDLE_SHARE_FRACTION: f64 = 0.02;
-/// The smallest fraction of an equal share that is worth a transfer or a publication.
+/// The smallest change that is worth transferring to another node or gossiping, as a fraction of an equal
+/// share of the rate limit.
 const MIN_TRANSFER_FRACTION: f64 = 0.02;
 /// The maximum number of entries in [`Ledger::given`] that a valid ledger may have.
 const MAX_LEDGER_RECIPIENTS: usize = 4_096;
 
 impl Ledger {
-    /// The prefix of all keys that hold ledgers.
+    /// The prefix of the gossip keys under which nodes publish their shares of rate limits.
     pub const PREFIX: &'static str = "limit/";
 
-    /// Serialises the ledger as the JSON value of its key.
+    /// Serialises this record as the JSON value that the node gossips.
     #[must_use]
     pub fn to_value(&self) -> Value {
         serde_json::to_vec(self).expect("numbers are JSON").into()
     }
 
-    /// Parses the value of a ledger's key. Returns `None` if it is malformed, or if its numbers are out of
-    /// range.
+    /// Parses a record from its gossiped JSON value. Returns `None` if it is malformed, or if its numbers are
+    /// out of range.
     #[must_use]
     pub fn from_value(value: &Value) -> Option<Self> {
         let ledger: Self = serde_json::from_slice(value.as_bytes()).ok()?;
@@ -204,14 +212,14 @@ impl Quota {
     /// Creates this node's quota for a cluster-wide `limit`, in requests per second.
     ///
     /// If `is_alone` is true, the node starts with the whole limit. Otherwise it can admit only one request
-    /// until it gets a share. `seed` initialises the random number generator for ledger IDs, so it must
-    /// differ between nodes.
+    /// until it gets a share. `seed` determines the random IDs of this node's [`Ledger`]s, so it must differ
+    /// between nodes.
     #[must_use]
     pub fn new(limit: f64, seed: u64, is_alone: bool, now: Moment) -> Self {
         let mut rng = Rng::new(seed);
-        let start = if is_alone { limit } else { 0.0 };
+        let initial_share = if is_alone { limit } else { 0.0 };
         let ledger =
-            Ledger { limit, demand: 0.0, id: random_ledger_id(&mut rng), start, given: BTreeMap::new() };
+            Ledger { limit, demand: 0.0, id: random_ledger_id(&mut rng), start: initial_share, given: BTreeMap::new() };
         let mut quota = Self {
             limit,
             ledger,
@@ -219,9 +227,9 @@ impl Quota {
             received_by_ledger: BTreeMap::new(),
             has_unpublished_change: false,
             imbalance: None,
-            acquired_free_at: None,
+            free_capacity_acquired_at: None,
             startup: None,
-            demand: DemandEstimator::new(now),
+            demand_estimator: DemandEstimator::new(now),
             bucket: TokenBucket::new(now),
             rng,
         };
@@ -255,7 +263,7 @@ impl Quota {
         if cost > 60.0 * self.limit.max(1.0) {
             return Err(Duration::MAX);
         }
-        self.demand.record_request(cost);
+        self.demand_estimator.record_request(cost);
         self.bucket.try_acquire(cost, now)
     }
 
@@ -273,24 +281,25 @@ impl Quota {
     pub fn share(&self) -> f64 {
         let received: f64 = self.received_by_ledger.values().sum();
         let given: f64 = self.ledger.given.values().sum();
-        (self.ledger.start + received - given - self.claimed_amount()).max(0.0)
+        (self.ledger.start + received - given - self.claimed_capacity()).max(0.0)
     }
 
-    /// Returns whether the quota has had no recent requests and has no pending work. While it is idle,
-    /// [`update`](Self::update) is needed only when another node's ledger changes.
+    /// Returns whether the quota has had no recent requests and has no pending work. While it is idle, call
+    /// [`update`](Self::update) only when another node publishes a new [`Ledger`].
     #[must_use]
     pub fn is_idle(&self, now: Moment) -> bool {
         self.published_at.is_some()
             && self.imbalance.is_none()
             && !self.has_unpublished_change
-            && self.demand.is_idle(now)
+            && self.demand_estimator.is_idle(now)
     }
 
-    /// Rebalances this node's share against the ledgers of its `peers`. Returns this node's ledger if it has
-    /// to be published.
+    /// Rebalances this node's share of the rate limit, given the ledgers (records of their shares) that its
+    /// `peers` have published. Returns this node's ledger if it has to be published.
     ///
-    /// An unreachable node keeps its share for `retention`, or until its ledger disappears if `retention` is
-    /// `None`. Call this method whenever a peer's ledger changes, and every 50 ms while requests arrive.
+    /// An unreachable node keeps its share for `retention`. If `retention` is `None`, that node keeps its
+    /// share until its ledger disappears. Call this method whenever a peer's ledger changes, and every 50 ms
+    /// while requests arrive.
     pub fn update(
         &mut self,
         peers: &[&PeerLedger],
@@ -308,8 +317,8 @@ impl Quota {
         }
         let live_peers = active_peers.iter().filter(|peer| peer.lost.is_none());
         let limit = live_peers.clone().map(|peer| peer.ledger.limit).fold(self.limit, f64::min);
-        let demand = self.demand.estimate_rate(now) + self.bucket.debt(now);
-        self.advance_startup(limit, &active_peers, now);
+        let demand = self.demand_estimator.estimate_rate(now) + self.bucket.debt(now);
+        self.advance_fast_start(limit, &active_peers, now);
         let mut should_publish = self.published_at.is_none();
         if self.published_at.is_none_or(|published_at| now.since(published_at) >= MIN_PUBLISH_INTERVAL) {
             let active_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
@@ -333,20 +342,20 @@ impl Quota {
         Some(self.ledger.clone())
     }
 
-    /// Sets the token bucket's rate to this node's share.
+    /// Sets the token bucket's rate to this node's share of the limit.
     ///
-    /// The burst capacity is 1/40 of a second's worth of both an equal share and the node's own share. For
-    /// all nodes together, that adds up to 1/20 of the limit.
+    /// The burst capacity is 25 ms worth of an equal share, plus 25 ms worth of the node's own share. The
+    /// burst capacities of all nodes therefore add up to 50 ms worth of the limit.
     fn configure_bucket(&mut self, limit: f64, node_count: usize, now: Moment) {
         let share = self.share();
         self.bucket.set_rate_and_capacity(share, (limit / count_as_f64(node_count) + share) / 40.0, now);
     }
 
-    /// Folds the transfers to and from ledgers that are no longer active into this ledger's starting amount.
-    /// Returns whether the ledger changed.
+    /// Settles this node's transfers with peers whose ledgers (records of their shares) are no longer active,
+    /// by folding the transfers into this node's starting amount. Returns whether this node's ledger changed.
     ///
-    /// A ledger for which `is_expired` is true belongs to an unreachable node that may return, and that node
-    /// must not count its old transfers with this ledger again. In that case this node starts a new ledger
+    /// `is_expired` is true for the ledger of an unreachable node that may return. After returning, that node
+    /// must not count its old transfers with this node again. To prevent that, this node starts a new ledger
     /// with a new ID.
     fn settle_absent_ledgers(
         &mut self,
@@ -375,8 +384,8 @@ impl Quota {
         true
     }
 
-    /// Returns the total capacity that this ledger and those of `active_peers` hold.
-    fn total_held(&self, active_peers: &[&PeerLedger]) -> f64 {
+    /// Returns the sum of the shares of the rate limit that this node and `active_peers` hold.
+    fn total_capacity_held(&self, active_peers: &[&PeerLedger]) -> f64 {
         let active_ids: BTreeSet<_> =
             active_peers.iter().map(|peer| peer.ledger.id).chain([self.ledger.id]).collect();
         let given_to_absent = |ledger: &Ledger| -> f64 {
@@ -386,98 +395,99 @@ impl Quota {
         ledgers.map(|ledger| ledger.start - given_to_absent(ledger)).sum()
     }
 
-    /// Corrects a persistent difference between the limit and the total held, by acquiring part of the free
-    /// capacity or giving up part of the excess. Returns whether the ledger changed.
+    /// Corrects a persistent difference between the rate limit and the sum of all nodes' shares. This node
+    /// takes part of any free capacity, or gives up part of any excess. Returns whether this node's
+    /// [`Ledger`] changed.
     fn correct_imbalance(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> bool {
-        let total_held = self.total_held(active_peers);
-        let free = limit - total_held;
+        let total_held = self.total_capacity_held(active_peers);
+        let free_capacity = limit - total_held;
         // Just after this node has acquired its part, the rest belongs to nodes that are about to acquire
         // theirs.
-        let is_reserved_for_peers = free > 0.0
-            && self.acquired_free_at.is_some_and(|acquired_at| now.since(acquired_at) < FREE_CAPACITY_DELAY);
-        if free.abs() < limit / 1_000.0 || is_reserved_for_peers {
+        let is_reserved_for_peers = free_capacity > 0.0
+            && self.free_capacity_acquired_at.is_some_and(|acquired_at| now.since(acquired_at) < FREE_CAPACITY_DELAY);
+        if free_capacity.abs() < limit / 1_000.0 || is_reserved_for_peers {
             self.imbalance = None;
             return false;
         }
         let ledger_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
-        let same_sign = |imbalance: &&mut Imbalance| (imbalance.amount > 0.0) == (free > 0.0);
+        let same_sign = |imbalance: &&mut CapacityImbalance| (imbalance.amount > 0.0) == (free_capacity > 0.0);
         let Some(imbalance) = self.imbalance.as_mut().filter(same_sign) else {
-            self.imbalance = Some(Imbalance { amount: free, detected_at: now, ledger_ids });
+            self.imbalance = Some(CapacityImbalance { amount: free_capacity, detected_at: now, counted_ledger_ids: ledger_ids });
             return false;
         };
-        if free > 0.0 && !ledger_ids.is_subset(&imbalance.ledger_ids) {
+        if free_capacity > 0.0 && !ledger_ids.is_subset(&imbalance.counted_ledger_ids) {
             // A new ledger has started with some of the free capacity.
-            imbalance.amount = imbalance.amount.min(free);
-            imbalance.ledger_ids = ledger_ids;
+            imbalance.amount = imbalance.amount.min(free_capacity);
+            imbalance.counted_ledger_ids = ledger_ids;
         }
-        let delay = if free > 0.0 { FREE_CAPACITY_DELAY } else { EXCESS_CAPACITY_DELAY };
+        let delay = if free_capacity > 0.0 { FREE_CAPACITY_DELAY } else { EXCESS_CAPACITY_DELAY };
         if now.since(imbalance.detected_at) < delay {
             return false;
         }
-        if free > 0.0 {
+        if free_capacity > 0.0 {
             let acquired = self.acquire_free_capacity(limit, active_peers, now);
             self.add_provisional_share(acquired);
         } else {
             let excess = imbalance.amount;
             self.ledger.start =
-                round_amount(self.ledger.start + (excess * self.share() / total_held).max(free), limit);
+                round_amount(self.ledger.start + (excess * self.share() / total_held).max(free_capacity), limit);
             self.imbalance = None;
         }
         true
     }
 
-    /// Adds this node's part of the free capacity to its ledger, and returns the amount added.
+    /// Takes this node's part of the capacity that no node holds, and returns the amount taken.
     fn acquire_free_capacity(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) -> f64 {
         let Some(imbalance) = self.imbalance.take() else { return 0.0 };
         let live_count = count_as_f64(1 + active_peers.iter().filter(|peer| peer.lost.is_none()).count());
         // All nodes do this at about the same time. A late node sees less free capacity than there was, so
         // the part is computed from the original amount, and capped at what is still free.
-        let mut acquired = (imbalance.amount / live_count).min(limit - self.total_held(active_peers));
+        let mut acquired = (imbalance.amount / live_count).min(limit - self.total_capacity_held(active_peers));
         if self.startup.is_some() {
             // Leave enough for nodes that started without a provisional share, such as those of earlier
             // releases, because they acquire a whole equal share.
             acquired = acquired.min(limit / live_count - self.ledger.start).max(0.0);
         }
         self.ledger.start = round_amount(self.ledger.start + acquired, limit);
-        self.acquired_free_at = Some(now);
+        self.free_capacity_acquired_at = Some(now);
         acquired
     }
 
-    /// Gives this node's surplus to the live nodes that are short of capacity.
+    /// Gives this node's surplus capacity to the live nodes that need more.
     ///
-    /// Returns whether the ledger has to be published, which is the case after a transfer, or if this node's
-    /// demand has changed while some node is short.
+    /// Returns whether this node must publish its [`Ledger`]. It must do so after a transfer, and also if its
+    /// demand has changed while some node lacks capacity.
     fn transfer_surplus(&mut self, limit: f64, demand: f64, active_peers: &[&PeerLedger]) -> bool {
         let balances = self.ledger_balances(demand, active_peers);
         let live_balances: Vec<_> = balances.iter().filter(|ledger| ledger.is_live).collect();
         let equal_share = limit / count_as_f64(live_balances.len());
         let demands: Vec<_> =
-            live_balances.iter().map(|ledger| ledger.demand.max(IDLE_SHARE_FRACTION * equal_share)).collect();
-        let total_balance = live_balances.iter().map(|ledger| ledger.balance).sum();
+            live_balances.iter().map(|ledger| ledger.demand_rate.max(IDLE_SHARE_FRACTION * equal_share)).collect();
+        let total_balance = live_balances.iter().map(|ledger| ledger.share_rate).sum();
         let fair_share = fair_shares(total_balance, &demands);
         let is_short = |index: usize| {
-            demands[index].min(fair_share[index]) - live_balances[index].balance
+            demands[index].min(fair_share[index]) - live_balances[index].share_rate
                 > MIN_TRANSFER_FRACTION * equal_share
         };
         // Index 0 is this node.
-        let own_surplus = live_balances[0].balance - fair_share[0];
+        let own_surplus = live_balances[0].share_rate - fair_share[0];
         let has_demand_changed = (self.ledger.demand - demand).abs() > MIN_TRANSFER_FRACTION * equal_share;
         let recipients: Vec<_> = (1..live_balances.len()).filter(|index| is_short(*index)).collect();
         if own_surplus < MIN_TRANSFER_FRACTION * equal_share || recipients.is_empty() {
             return has_demand_changed && (is_short(0) || !recipients.is_empty());
         }
         let total_surplus = (0..live_balances.len())
-            .map(|index| (live_balances[index].balance - fair_share[index]).max(0.0))
+            .map(|index| (live_balances[index].share_rate - fair_share[index]).max(0.0))
             .sum::<f64>();
         for index in recipients {
-            let amount = (fair_share[index] - live_balances[index].balance) * own_surplus / total_surplus;
+            let amount = (fair_share[index] - live_balances[index].share_rate) * own_surplus / total_surplus;
             let given = self.ledger.given.entry(live_balances[index].id).or_default();
             *given = round_amount(*given + amount, limit);
         }
         true
     }
 
-    /// Computes the balance of each active ledger, starting with this node's own.
+    /// Computes the current share and demand of this node, followed by those of each active peer.
     fn ledger_balances(&self, demand: f64, active_peers: &[&PeerLedger]) -> Vec<LedgerBalance> {
         let mut received: BTreeMap<u32, f64> = BTreeMap::new();
         for ledger in active_peers.iter().map(|peer| &peer.ledger).chain([&self.ledger]) {
@@ -489,11 +499,11 @@ impl Quota {
             let received = received.get(&ledger.id).copied().unwrap_or_default();
             (ledger.start + received - ledger.given.values().sum::<f64>()).max(0.0)
         };
-        let own_balance = LedgerBalance { id: self.ledger.id, demand, balance: self.share(), is_live: true };
+        let own_balance = LedgerBalance { id: self.ledger.id, demand_rate: demand, share_rate: self.share(), is_live: true };
         let peer_balances = active_peers.iter().map(|PeerLedger { ledger, lost }| LedgerBalance {
             id: ledger.id,
-            demand: ledger.demand,
-            balance: balance_of(ledger),
+            demand_rate: ledger.demand,
+            share_rate: balance_of(ledger),
             is_live: lost.is_none(),
         });
         [own_balance].into_iter().chain(peer_balances).collect()
@@ -504,8 +514,8 @@ fn random_ledger_id(rng: &mut Rng) -> u32 {
     u32::try_from(rng.next_u64() >> 32).unwrap_or_default()
 }
 
-/// Rounds `amount` to about six significant digits of `limit`, which keeps the ledger's JSON short. Negative
-/// amounts become zero.
+/// Rounds `amount` to a precision of about a millionth of `limit`, which keeps the gossiped JSON short.
+/// Negative amounts become zero.
 fn round_amount(amount: f64, limit: f64) -> f64 {
     let mut scale = 1.0;
     while limit * scale < 1e5 && scale < 1e12 {

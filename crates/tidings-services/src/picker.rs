@@ -76,8 +76,9 @@ struct Backend {
     round_robin_credit: f64,
 }
 
-/// The safety factor for the estimated number of requests since the last load reports. An overestimate only
-/// spreads the load too evenly, whereas an underestimate piles requests onto a few instances.
+/// The safety factor by which the picker multiplies its estimate of how many requests were sent since the
+/// last load reports. An overestimate only spreads the load too evenly, whereas an underestimate piles
+/// requests onto a few instances.
 const REQUEST_ESTIMATE_FACTOR: f64 = 2.0;
 /// The time constant of the moving average of the caller's request rate, in seconds.
 const RATE_WINDOW_SECONDS: f64 = 2.0;
@@ -97,10 +98,11 @@ impl Picker {
         }
     }
 
-    /// Replaces the candidates with the live `instances`, or with the doubtful ones if none is live.
+    /// Sets the instances to choose from: the live `instances`. If none is live, the picker uses the doubtful
+    /// ones, which were last known to be healthy but cannot be confirmed.
     ///
-    /// `caller_count` is the number of callers that balance over these instances, including this one.
-    /// Instances that remain candidates keep their count of requests in flight.
+    /// `caller_count` is the number of callers that balance over these instances, including this one. An
+    /// instance that the picker already had keeps its count of requests in flight.
     pub fn update(&mut self, instances: &[Instance], caller_count: usize, now: Moment) {
         self.update_from_iter(instances, caller_count, now);
     }
@@ -185,8 +187,8 @@ impl Picker {
         Some(Arc::clone(&backend.instance))
     }
 
-    /// Records that a request to `instance` has finished. Does nothing if the instance is no longer a
-    /// candidate.
+    /// Records that a request to `instance` has finished. Does nothing if an update has since removed the
+    /// instance from the picker.
     pub fn release(&mut self, instance: &Instance) {
         if let Some(backend) =
             self.backends.iter_mut().find(|backend| backend.instance.has_same_identity(instance))
@@ -212,10 +214,12 @@ impl Picker {
         self.last_request_at = Some(now);
     }
 
-    /// Computes the fraction of the next requests that each backend should get.
+    /// Computes the fraction of the next requests that each backend should get, by the water-filling
+    /// algorithm.
     ///
-    /// This is water filling: the requests expected since the last load reports raise the least loaded
-    /// backends to a common level, and each backend's share is proportional to its distance from that level.
+    /// The function estimates how many requests were sent since the last load reports. It distributes that
+    /// number over the least loaded backends, so that they reach a common load level. Each backend's share is
+    /// proportional to how far its load is below that level.
     fn adaptive_shares(&self, now: Moment) -> Vec<f64> {
         let ages: Vec<_> = self.backends.iter().filter_map(|backend| backend.load_age(now)).collect();
         let report_count = u32::try_from(ages.len()).unwrap_or(u32::MAX).max(1);
@@ -245,8 +249,8 @@ impl Picker {
             .collect()
     }
 
-    /// Adds each backend's share to its credit, and returns the index of the backend with the most credit,
-    /// which pays for one request.
+    /// Picks a backend by smooth weighted round robin, and returns its index. Each backend's credit grows by
+    /// its share. The backend with the most credit is picked, and its credit is reduced by one request.
     fn pick_round_robin(&mut self, shares: &[f64]) -> usize {
         for (backend, share) in self.backends.iter_mut().zip(shares) {
             backend.round_robin_credit += share;
@@ -300,8 +304,8 @@ impl Picker {
 }
 
 impl Backend {
-    /// Returns the effective age of the backend's load report, capped by [`Load::holds`]. Returns `None` if
-    /// there is no report.
+    /// Returns the age of the backend's load report, capped at the maximum age that the report specifies
+    /// ([`Load::holds`]). Returns `None` if there is no report.
     fn load_age(&self, now: Moment) -> Option<Duration> {
         let since_received = now.since(self.load_received_at);
         self.load.map(|load| load.holds.map_or(since_received, |max_age| since_received.min(max_age)))

@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use tidings_core::{Key, Value};
 
-use crate::label::Label;
+use crate::dns_label::Label;
 
-/// The suffix of the key that marks a service as pending. IDs cannot contain an underscore, so no release
-/// mistakes this key for an instance.
-const PENDING_SUFFIX: &str = "/_pending";
+/// The suffix of the key by which a node marks a service as pending (its instances are still being
+/// discovered). Instance IDs cannot contain an underscore, so no release mistakes this key for an instance.
+const PENDING_SERVICE_KEY_SUFFIX: &str = "/_pending";
 
 /// The definition of a service instance, as published by the node that runs it.
 ///
@@ -56,22 +56,23 @@ pub struct Registration {
     /// Whether the instance can serve requests.
     #[serde(default)]
     pub health: Health,
-    /// Whether `health` is only the last known value, because the node can no longer observe the instance. A passing
-    /// instance is then [doubtful](crate::Instance::is_doubtful) instead of live.
+    /// Whether `health` is only the last known value, because the node can no longer observe the instance. A
+    /// passing instance is then [doubtful](crate::Instance::is_doubtful) instead of live.
     ///
-    /// This is a separate field rather than a kind of [`Health`] because version 0.1.0 ignores unknown fields, but drops a
-    /// registration whose health it does not know.
+    /// This is a separate field rather than a variant of [`Health`] for compatibility. Release 0.1.0 ignores
+    /// unknown fields, but drops a registration with an unknown health.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubtful: bool,
-    /// The reason why the instance cannot serve or is doubtful, in up to 128 bytes.
+    /// The reason why the instance cannot serve requests, or why its health is unconfirmed, in up to 128
+    /// bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Whether a health check, such as one that an agent runs, monitors the instance. `None` if the node does
     /// not report this, as in earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<bool>,
-    /// Extra data for clients of the Consul-compatible API. The agent writes it, but it is skipped when a
-    /// registration is parsed, because no other reader needs it.
+    /// Extra data for clients of the Consul-compatible API. The agent writes this field. Parsing a
+    /// registration skips it, because only that API needs it.
     #[doc(hidden)]
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub consul: Option<serde_json::Value>,
@@ -105,8 +106,9 @@ pub enum InvalidRegistration {
     /// The registration has this many tags, which is more than [`Registration::MAX_TAGS`].
     #[error("there are {0} tags: 32 are possible")]
     TooManyTags(usize),
-    /// A tag, the zone or the reason is too long or contains a control character, or a tag key or the zone is
-    /// empty. The variant holds the first 64 characters of that text.
+    /// A text field is invalid. Either a tag, the zone or the reason is too long or contains a control
+    /// character, or a tag key or the zone is empty. The variant holds the first 64 characters of the invalid
+    /// text.
     #[error(
         "{0:?} can't be a tag or a zone: give text without control characters, 128 bytes at most, or 63 for a zone"
     )]
@@ -234,12 +236,12 @@ impl Registration {
     /// key's value is ignored. See [`Directory::is_pending`](crate::Directory::is_pending).
     #[must_use]
     pub fn pending_key(service: &Label) -> Key {
-        Key::new(&format!("{}{service}{PENDING_SUFFIX}", Self::PREFIX)).expect("a label is a short text")
+        Key::new(&format!("{}{service}{PENDING_SERVICE_KEY_SUFFIX}", Self::PREFIX)).expect("a label is a short text")
     }
 
     /// Extracts the service name from a [`pending_key`](Self::pending_key). Returns `None` for any other key.
     pub(crate) fn parse_pending_key(key: &str) -> Option<Label> {
-        Label::new(key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SUFFIX)?).ok()
+        Label::new(key.strip_prefix(Self::PREFIX)?.strip_suffix(PENDING_SERVICE_KEY_SUFFIX)?).ok()
     }
 
     /// Serialises the registration as the JSON value of its key.
@@ -302,8 +304,8 @@ mod tests {
             r#"{"address":"10.0.0.7","port":8080,"tags":{"version":"2"},"zone":"a","health":"passing"}"#;
         assert_eq!(registration.to_value().as_str(), Some(json));
         assert_eq!(Registration::from_value(&registration.to_value()), Some(registration));
-        let unchecked = Registration { checked: Some(false), ..Registration::new(80) };
-        assert_eq!(unchecked.to_value().as_str(), Some(r#"{"port":80,"health":"passing","checked":false}"#));
+        let without_health_check = Registration { checked: Some(false), ..Registration::new(80) };
+        assert_eq!(without_health_check.to_value().as_str(), Some(r#"{"port":80,"health":"passing","checked":false}"#));
         let with_unknown_field = Value::from(br#"{"port": 80, "of_a_later_release": [1]}"#);
         assert_eq!(Registration::from_value(&with_unknown_field), Some(Registration::new(80)));
         for invalid in ["10.0.0.7:8080", "{}", r#"{"port": 0}"#, r#"{"port": 70000}"#, "[]", ""] {
@@ -312,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubtful_registration_has_a_health_that_older_releases_read() {
+    fn older_releases_can_parse_a_registration_with_unconfirmed_health() {
         let doubtful = Registration::new(80).doubtful("no answer");
         let json = r#"{"port":80,"health":"passing","doubtful":true,"reason":"no answer"}"#;
         assert_eq!(doubtful.to_value().as_str(), Some(json));
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn check_rejects_unusable_registrations() {
+    fn validation_rejects_unusable_registrations() {
         let valid = Registration::new(80);
         let numbered_tags = |count: usize| (0..count).map(|tag| (tag.to_string(), String::new())).collect();
         assert_eq!(Registration { tags: numbered_tags(32), ..valid.clone() }.check(), Ok(()));

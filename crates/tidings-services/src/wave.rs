@@ -36,17 +36,19 @@ pub struct SpreadEstimate {
     /// The median time over all runs of the model. There are 100 runs, or fewer for clusters of thousands of
     /// nodes.
     pub after: Duration,
-    /// The shortest time in any run.
+    /// The shortest time that the write needed to reach this many nodes in any run of the model.
     pub least: Duration,
-    /// The longest time in any run.
+    /// The longest time that the write needed to reach this many nodes in any run of the model.
     pub most: Duration,
 }
 
-/// The maximum number of runs for one estimate.
-const MAX_RUNS: usize = 100;
-/// The budget for nodes times runs, which reduces the number of runs for large clusters.
+/// The maximum number of Monte Carlo runs for one estimate.
+const MAX_SIMULATION_RUNS: usize = 100;
+/// The upper limit on the number of nodes multiplied by the number of Monte Carlo runs. Large clusters
+/// therefore get fewer runs.
 const MAX_NODES_IN_ALL_RUNS: usize = 200_000;
-/// The maximum number of points that an estimate returns.
+/// The maximum number of points (a node count and its time) on the curve that [`SpreadModel::estimate`]
+/// returns.
 const MAX_CURVE_POINTS: usize = 64;
 /// The longest time that a node waits before it relays a rumor.
 const MAX_RELAY_DELAY: Duration = Duration::from_millis(5);
@@ -58,9 +60,9 @@ impl SpreadModel {
     #[must_use]
     pub fn estimate(&self, seed: u64) -> Vec<SpreadEstimate> {
         let mut rng = Rng::new(seed);
-        let runs = MAX_RUNS.min(MAX_NODES_IN_ALL_RUNS / self.nodes.max(1)).max(5);
+        let runs = MAX_SIMULATION_RUNS.min(MAX_NODES_IN_ALL_RUNS / self.nodes.max(1)).max(5);
         let arrivals_by_run: Vec<Vec<u64>> =
-            (0..runs).map(|_| SpreadRun::new(self, &mut rng).arrival_times()).collect();
+            (0..runs).map(|_| SpreadSimulationRun::new(self, &mut rng).arrival_times()).collect();
         let points = MAX_CURVE_POINTS.min(self.nodes);
         let nodes_at_point = |point: usize| point * self.nodes / points;
         let estimate_for = |reached_nodes: usize| {
@@ -79,15 +81,16 @@ impl SpreadModel {
 }
 
 /// The state of one random run of the model. All times are in microseconds since the write.
-struct SpreadRun<'a> {
+struct SpreadSimulationRun<'a> {
     model: &'a SpreadModel,
     rng: &'a mut Rng,
     latency_micros: u64,
     events: BinaryHeap<Reverse<(u64, usize, SpreadEvent)>>,
     /// When each node received the write, or `None` if it has not yet.
     received_at: Vec<Option<u64>>,
-    /// Whether each node has requested the write in response to an offer.
-    is_pulling: Vec<bool>,
+    /// For each node, whether it has requested the write after another node announced the write without
+    /// sending it.
+    has_requested_write: Vec<bool>,
     remaining_nodes: usize,
 }
 
@@ -96,23 +99,23 @@ struct SpreadRun<'a> {
 enum SpreadEvent {
     /// The node receives the write.
     ReceiveWrite,
-    /// The node receives an offer of the write, which it then has to pull.
-    ReceiveOffer,
-    /// The node sends the rumor. The fields count its earlier sends, and those of them that went to nodes
-    /// that already had the write.
+    /// The node receives an announcement of the write without its data, and must then request the data.
+    ReceiveAnnouncement,
+    /// The node sends the write to a peer as a rumor. The first field counts the node's earlier sends. The
+    /// second field counts the earlier sends that reached a peer that already had the write.
     SendRumor(u32, u32),
     /// The node starts an exchange of a gossip round.
     StartExchange,
 }
 
-impl<'a> SpreadRun<'a> {
+impl<'a> SpreadSimulationRun<'a> {
     fn new(model: &'a SpreadModel, rng: &'a mut Rng) -> Self {
         let latency_micros = clamped_micros(model.link);
         let events = BinaryHeap::from([Reverse((0, 0, SpreadEvent::ReceiveWrite))]);
         let received_at = vec![None; model.nodes];
         let is_pulling = vec![false; model.nodes];
         let remaining_nodes = model.nodes;
-        let mut run = Self { model, rng, latency_micros, events, received_at, is_pulling, remaining_nodes };
+        let mut run = Self { model, rng, latency_micros, events, received_at, has_requested_write: is_pulling, remaining_nodes };
         let exchange_interval = run.exchange_interval();
         for node in 0..model.nodes {
             let first_exchange_at = run.random_delay(exchange_interval);
@@ -127,11 +130,11 @@ impl<'a> SpreadRun<'a> {
             let Some(Reverse((now, node, event))) = self.events.pop() else { break };
             match event {
                 SpreadEvent::ReceiveWrite => self.on_write_received(now, node),
-                SpreadEvent::ReceiveOffer => self.on_offer(now, node),
+                SpreadEvent::ReceiveAnnouncement => self.on_announcement(now, node),
                 SpreadEvent::SendRumor(sent_count, redundant_count) => {
                     self.send_rumor(now, node, sent_count, redundant_count);
                 }
-                SpreadEvent::StartExchange => self.run_exchange(now, node),
+                SpreadEvent::StartExchange => self.run_gossip_exchange(now, node),
             }
         }
         let mut times: Vec<_> = self.received_at.into_iter().map(Option::unwrap_or_default).collect();
@@ -176,10 +179,11 @@ impl<'a> SpreadRun<'a> {
         self.schedule(now + delay, node, SpreadEvent::SendRumor(0, 0));
     }
 
-    /// Handles an offer: a node that lacks the write requests it, and receives it one round trip later.
-    fn on_offer(&mut self, now: u64, node: usize) {
-        if self.received_at[node].is_none() && !self.is_pulling[node] {
-            self.is_pulling[node] = true;
+    /// Handles an announcement of the write that does not carry its data. A node that lacks the write
+    /// requests it, and receives it one round trip later.
+    fn on_announcement(&mut self, now: u64, node: usize) {
+        if self.received_at[node].is_none() && !self.has_requested_write[node] {
+            self.has_requested_write[node] = true;
             self.schedule(now + 2 * self.latency_micros, node, SpreadEvent::ReceiveWrite);
         }
     }
@@ -193,7 +197,7 @@ impl<'a> SpreadRun<'a> {
                     self.schedule(
                         now + self.latency_micros,
                         neighbour,
-                        if rank < eager { SpreadEvent::ReceiveWrite } else { SpreadEvent::ReceiveOffer },
+                        if rank < eager { SpreadEvent::ReceiveWrite } else { SpreadEvent::ReceiveAnnouncement },
                     );
                 }
             }
@@ -207,9 +211,9 @@ impl<'a> SpreadRun<'a> {
                     sent_count += 1;
                     redundant_count += u32::from(self.received_at[partner].is_some());
                     let is_done = if feedback {
-                        redundant_count > 0 && self.should_stop(stop_rule, redundant_count)
+                        redundant_count > 0 && self.should_stop_spreading_rumor(stop_rule, redundant_count)
                     } else {
-                        self.should_stop(stop_rule, sent_count)
+                        self.should_stop_spreading_rumor(stop_rule, sent_count)
                     };
                     keeps_sending &= !is_done;
                 }
@@ -226,16 +230,17 @@ impl<'a> SpreadRun<'a> {
         }
     }
 
-    fn should_stop(&mut self, stop_rule: RumorStopRule, count: u32) -> bool {
+    fn should_stop_spreading_rumor(&mut self, stop_rule: RumorStopRule, count: u32) -> bool {
         match stop_rule {
             RumorStopRule::Counter(max_count) => count >= max_count,
             RumorStopRule::Coin(sides) => self.rng.random_ratio(1, sides as usize),
         }
     }
 
-    /// Models a push-pull exchange with a random partner. The initiator receives the write with the ACK,
-    /// after two link latencies, or the partner receives it with the ACK2, after three.
-    fn run_exchange(&mut self, now: u64, node: usize) {
+    /// Models a push-pull exchange with a random partner. If only the partner has the write, the initiator
+    /// receives it in the ACK, after two link latencies. If only the initiator has the write, the partner
+    /// receives it in the ACK2, after three.
+    fn run_gossip_exchange(&mut self, now: u64, node: usize) {
         let partner = self.rng.random_below(self.model.nodes);
         if self.received_at[partner].is_some() && self.received_at[node].is_none() {
             self.schedule(now + 2 * self.latency_micros, node, SpreadEvent::ReceiveWrite);

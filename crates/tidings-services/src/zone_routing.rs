@@ -44,32 +44,33 @@ pub struct TrafficShare<'a> {
     pub zone: Option<&'a str>,
     /// The probability, from 0 to 1, that a request of this caller goes to the group.
     pub odds: f64,
-    /// The group's total traffic, as a multiple of the traffic that this caller sends to it. A
-    /// [`Picker`](crate::Picker) uses this as its number of callers.
+    /// The traffic that this group of instances gets from all callers, divided by the traffic that it gets
+    /// from this caller. A [`Picker`](crate::Picker) uses this ratio as its number of callers.
     pub callers: usize,
     /// The instances in the group.
     pub instances: Vec<&'a Instance>,
 }
 
-/// The number of callers in each zone. Every live node is assumed to call every service equally often.
+/// The number of nodes in each zone that send requests to a service. Every live node is assumed to call every
+/// service equally often.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct CallerCounts<'a> {
+pub(crate) struct CallersPerZone<'a> {
     /// The zone of the local node, if it has one.
     pub(crate) own_zone: Option<&'a str>,
     /// The number of live nodes in each zone.
     pub(crate) by_zone: &'a BTreeMap<String, usize>,
     /// The number of live nodes, including those without a zone.
-    pub(crate) total: usize,
+    pub(crate) total_callers: usize,
 }
 
 /// The threshold below which a probability is treated as a rounding error.
-const EPSILON: f64 = 1e-9;
+const PROBABILITY_EPSILON: f64 = 1e-9;
 
 /// Groups `instances`, each given with its zone, and computes the fraction of the local node's requests that
 /// each group gets. Groups that get no requests are omitted.
 pub(crate) fn split_by_zone<'a>(
     instances: Vec<(Option<&'a str>, &'a Instance)>,
-    callers: CallerCounts<'_>,
+    callers: CallersPerZone<'_>,
 ) -> Vec<TrafficShare<'a>> {
     let mut instances_by_zone = BTreeMap::<Option<&str>, Vec<&Instance>>::new();
     for (zone, instance) in instances {
@@ -77,7 +78,7 @@ pub(crate) fn split_by_zone<'a>(
     }
     let own_zone = callers.own_zone.filter(|_| instances_by_zone.keys().any(Option::is_some));
     let Some(own_zone) = own_zone else {
-        return vec![single_share(instances_by_zone.into_values().flatten().collect(), callers.total)];
+        return vec![single_traffic_share(instances_by_zone.into_values().flatten().collect(), callers.total_callers)];
     };
     let weight_of =
         |instances: &[&Instance]| instances.iter().map(|instance| f64::from(instance.weight)).sum::<f64>();
@@ -88,10 +89,10 @@ pub(crate) fn split_by_zone<'a>(
     let to_share = |(zone, instances): (Option<&'a str>, _)| {
         let probability = probabilities[&zone];
         // Summed over all callers, a zone gets requests in proportion to its weight.
-        let equivalent_callers = count_as_f64(callers.total) * weights[&zone] / total_weight / probability;
+        let equivalent_callers = count_as_f64(callers.total_callers) * weights[&zone] / total_weight / probability;
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         // The cast saturates, and the value is at least 1.
-        (probability > EPSILON).then(|| TrafficShare {
+        (probability > PROBABILITY_EPSILON).then(|| TrafficShare {
             zone,
             odds: probability,
             callers: equivalent_callers.round().max(1.0) as usize,
@@ -102,7 +103,7 @@ pub(crate) fn split_by_zone<'a>(
 }
 
 /// Returns one share that contains all `instances` and receives all requests.
-pub(crate) fn single_share(instances: Vec<&Instance>, callers: usize) -> TrafficShare<'_> {
+pub(crate) fn single_traffic_share(instances: Vec<&Instance>, callers: usize) -> TrafficShare<'_> {
     TrafficShare { zone: None, odds: 1.0, callers, instances }
 }
 
@@ -126,7 +127,7 @@ fn zone_probabilities<'a>(
     let kept_fraction =
         if own_weight_fraction > 0.0 { (own_weight_fraction / own_caller_fraction).min(1.0) } else { 0.0 };
     let probability_of = |zone: Option<&'a str>| {
-        let overflow_fraction = if total_spare_capacity > EPSILON {
+        let overflow_fraction = if total_spare_capacity > PROBABILITY_EPSILON {
             spare_capacity(zone) / total_spare_capacity
         } else {
             weight_fraction(zone)
@@ -201,7 +202,7 @@ mod tests {
         let node = tidings_core::NodeName::new("n").expect("a name");
         let instances: Vec<_> = zones
             .iter()
-            .flat_map(|(zone, _, instances)| (0..*instances).map(move |id| (*zone, id)))
+            .flat_map(|(zone, _, instance_count)| (0..*instance_count).map(move |id| (*zone, id)))
             .map(|(zone, id)| {
                 let id = label(&format!("{zone}-{id}"));
                 (zone, Instance::new(label("web"), id, node.clone(), ([10, 0, 0, 7], 80).into()))
@@ -212,7 +213,7 @@ mod tests {
         let total_callers = callers.values().sum();
         let shares_for = |own_zone| {
             let caller_counts =
-                CallerCounts { own_zone: Some(own_zone), by_zone: &callers, total: total_callers };
+                CallersPerZone { own_zone: Some(own_zone), by_zone: &callers, total_callers: total_callers };
             split_by_zone(
                 instances.iter().map(|(zone, instance)| (Some(*zone), instance)).collect(),
                 caller_counts,
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_any_as_a_keyword_rather_than_a_zone() {
+    fn zone_preference_any_is_a_keyword_and_not_a_zone_name() {
         assert_eq!(
             [" ANY\n", "Any-1"].map(str::parse),
             [Ok(ZonePreference::Any), Ok(ZonePreference::Zone("Any-1".to_owned()))]

@@ -1,4 +1,4 @@
-//! Benchmarks the cost of a simulated node: CPU time per gossip round, and memory per node that it knows.
+//! Benchmarks the cost of a simulated node: its CPU time per gossip round, and its memory per known peer.
 //!
 //! The first table is for an idle cluster, without writes or crashes, and with a one-way latency of 1 to 10 %
 //! of the interval. Two more tables run a scenario with the invariant checker at every step: once without

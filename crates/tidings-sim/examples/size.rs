@@ -43,11 +43,11 @@ fn measure_cluster_size(node_count: usize) {
     let writer = nodes[node_count / 3];
     let owner = sim.name(writer).clone();
     sim.set(writer, "key", "value");
-    let write_secs = secs_until_all(&mut sim, &nodes, |core| core.value(&owner, "key").is_some());
+    let write_secs = secs_until_all_nodes_done(&mut sim, &nodes, |core| core.value(&owner, "key").is_some());
 
     let (crashed, survivors) = nodes.split_at(1);
     sim.crash(crashed[0]);
-    let crash_detection_secs = secs_until_all(&mut sim, survivors, |core| unreachable_count(core) == 1);
+    let crash_detection_secs = secs_until_all_nodes_done(&mut sim, survivors, |core| unreachable_count(core) == 1);
 
     let (crashed, survivors) = survivors.split_at(node_count / 10);
     for &node in crashed {
@@ -66,7 +66,7 @@ fn measure_cluster_size(node_count: usize) {
     let messages_per_node = (sim.counts().messages() - messages_before) as f64 / survivors.len() as f64;
     let cpu_ms_per_node = cpu_timer.elapsed().as_secs_f64() * 1e3 / survivors.len() as f64;
     let false_verdict_count: usize =
-        survivors.iter().map(|&node| count_false_verdicts(&sim, node, survivors)).sum();
+        survivors.iter().map(|&node| count_false_positives(&sim, node, survivors)).sum();
     println!(
         "{node_count:>7} | {idle_bytes:.0} B {idle_cpu_micros:.0} µs | {write_secs:.3} | {crash_detection_secs:.1} | \
          {detection_summary}, {messages_per_node:.0}, {cpu_ms_per_node:.0} ms, {false_verdict_count}"
@@ -75,7 +75,7 @@ fn measure_cluster_size(node_count: usize) {
 
 /// Runs the simulation until `is_done` holds at each of `nodes`, and returns the simulated time that took, in
 /// seconds.
-fn secs_until_all(sim: &mut Simulation, nodes: &[NodeIndex], is_done: impl Fn(&Gossiper) -> bool) -> f64 {
+fn secs_until_all_nodes_done(sim: &mut Simulation, nodes: &[NodeIndex], is_done: impl Fn(&Gossiper) -> bool) -> f64 {
     let times = sim.run_until_each(nodes, 60 * SECOND, is_done);
     assert_eq!(times.len(), nodes.len(), "all are done within a minute");
     times.last().map_or(0.0, Duration::as_secs_f64)
@@ -89,7 +89,7 @@ fn unreachable_count(core: &Gossiper) -> usize {
 }
 
 /// Counts how often `node` marked one of the `running` nodes as unreachable.
-fn count_false_verdicts(sim: &Simulation, node: NodeIndex, running: &[NodeIndex]) -> usize {
+fn count_false_positives(sim: &Simulation, node: NodeIndex, running: &[NodeIndex]) -> usize {
     let is_verdict = |kind: &EventKind| matches!(kind, EventKind::Unreachable { .. });
     let verdicts = sim.events(node).iter().filter(|(_, event)| is_verdict(&event.kind));
     verdicts.filter(|(_, event)| running.iter().any(|&other| *sim.name(other) == event.node)).count()

@@ -59,7 +59,7 @@ fn main() {
         }
     }
     let false_verdict_count =
-        survivors.iter().map(|&node| count_false_verdicts(&sim, node, &survivors)).sum::<usize>();
+        survivors.iter().map(|&node| count_false_positives(&sim, node, &survivors)).sum::<usize>();
     println!("running nodes that were marked as unreachable: {false_verdict_count}");
 }
 
@@ -70,7 +70,7 @@ fn unreachable_count(sim: &Simulation, node: NodeIndex) -> usize {
 }
 
 /// Counts how often `node` marked one of the `survivors` as unreachable.
-fn count_false_verdicts(sim: &Simulation, node: NodeIndex, survivors: &[NodeIndex]) -> usize {
+fn count_false_positives(sim: &Simulation, node: NodeIndex, survivors: &[NodeIndex]) -> usize {
     let verdicts =
         sim.events(node).iter().filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. }));
     verdicts.filter(|(_, event)| survivors.iter().any(|&other| *sim.name(other) == event.node)).count()

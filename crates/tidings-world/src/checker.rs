@@ -45,20 +45,20 @@
 //! diameter of the cluster.
 
 mod announcements;
-mod bounds;
+mod resource_bounds;
 mod convergence;
 mod departures;
-mod detection;
-mod event_view;
+mod crash_detection;
+mod event_replay;
 mod generation_claims;
 mod joining;
 mod link_faults;
 mod membership;
 mod name_conflicts;
 mod oracle;
-mod progress;
+mod replication_progress;
 mod replicas;
-mod requests;
+mod change_requests;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -85,7 +85,8 @@ impl fmt::Display for Promise {
     }
 }
 
-/// A violation of a [`Promise`] that the checker detected.
+/// A violation of a [`Promise`] (a safety or liveness property of the protocol) that the invariant checker
+/// detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The promise that was violated.
@@ -98,20 +99,22 @@ pub struct Violation {
     pub what: String,
 }
 
-/// The assumptions that hold despite a scenario's faults. The checker skips any check whose assumption is
-/// false.
+/// What the invariant checker may assume about a scenario despite its faults. The checker skips each
+/// invariant that depends on an assumption that is false.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FaultAssumptions {
     /// Whether the faults are too mild to get a running node marked as unreachable.
     pub no_false_conviction: bool,
     /// Whether all wall clocks are plausible and each node name is used by only one process.
     pub is_believed: bool,
-    /// Whether no fault can prevent a departure from reaching the remaining nodes.
+    /// Whether the news that a node has left is sure to reach the remaining nodes, because no fault can block
+    /// it.
     pub is_heard: bool,
-    /// Whether no fault delays messages or nodes, so that the ages carried in messages are accurate.
+    /// Whether no fault delays messages or stalls nodes. If so, the ages that messages carry (such as the age
+    /// of a heartbeat) are accurate.
     pub is_prompt: bool,
-    /// Whether every node gossips with every other node and expects replies, and a message takes at most a
-    /// fifth of an interval on links without faults.
+    /// Whether the cluster is a full mesh with low latency. Every node gossips with every other node and
+    /// expects replies, and a message on a healthy link takes at most a fifth of a gossip interval.
     pub is_close: bool,
 }
 
@@ -126,7 +129,7 @@ pub(crate) struct Checker {
     owner_histories: BTreeMap<NodeId, OwnerHistory>,
     /// The id of each node name, cached because computing an id requires hashing the name.
     ids_by_name: BTreeMap<NodeName, NodeId>,
-    node_records: Vec<NodeRecord>,
+    node_records: Vec<NodeObservations>,
     assumptions: FaultAssumptions,
     /// The parameters for checking L4 (no starvation), or `None` while no node writes heavily.
     heavy_write_load: Option<HeavyWriteLoad>,
@@ -134,45 +137,45 @@ pub(crate) struct Checker {
     /// The longest pause of any node so far. A message for a paused node may be delayed by this much.
     longest_pause: Duration,
     /// The longest time to live that any node has reported for a death certificate.
-    longest_certificate_ttl: Duration,
+    longest_death_certificate_ttl: Duration,
     /// When any node last emitted a membership event, or `None` if no node has done so yet.
     last_membership_change_at: Option<Moment>,
     /// When the scenario's fault phase ended, or `None` if it has not ended yet.
     faults_ended_at: Option<Moment>,
-    topics: topics::TopicOracle,
-    /// The sender of each SYN that was sent by a node that had not joined yet, keyed by exchange number.
-    join_requests: BTreeMap<u32, NodeIndex>,
+    topic_oracle: topics::TopicOracle,
+    /// Maps the exchange number of a SYN to its sender, for SYNs from nodes that had not joined yet.
+    joining_syn_senders: BTreeMap<u32, NodeIndex>,
     /// All link faults injected so far, including those that have ended.
     link_faults: Vec<link_faults::LinkFaultRecord>,
     first_violation: Option<Violation>,
-    coverage: BTreeMap<&'static str, u64>,
+    coverage_counters: BTreeMap<&'static str, u64>,
 }
 
 /// The checker's observations of one simulated node since that node last booted.
 #[derive(Debug, Default)]
-struct NodeRecord {
+struct NodeObservations {
     node_id: Option<NodeId>,
     /// The node's own generation and heartbeat at the last check, or `None` before the first check.
     own_heartbeat: Option<HeartbeatState>,
     own_max_version: Version,
     /// Whether the node's own state must be checked again, even if its heartbeat and version are unchanged.
     own_state_dirty: bool,
-    interval: Duration,
+    gossip_interval: Duration,
     observed_members: BTreeMap<NodeId, ObservedMember>,
     /// The forgotten nodes for which this node holds a death certificate.
     forgotten_nodes: Vec<NodeId>,
     /// The owners whose replicas at this node may have changed since the last check.
     dirty_replicas: Vec<NodeId>,
-    /// The time before which the node must not convict any peer, because it has just resumed from a pause
-    /// (F3).
-    no_convictions_until: Option<Moment>,
+    /// The end of the grace period after the node resumed from a pause. Until then, it must not mark any peer
+    /// as unreachable (promise F3).
+    pause_grace_until: Option<Moment>,
     paused_at: Option<Moment>,
     /// When the node was last paused or slowed down, or `None` if it never was.
     last_stalled_at: Option<Moment>,
-    send_rates: bounds::SendRates,
-    claims: generation_claims::GenerationClaims,
+    send_rates: resource_bounds::SendRates,
+    generation_claims: generation_claims::PeerClaimsAboutNode,
     name_takeover: name_conflicts::NameTakeover,
-    requests: requests::IssuedRequests,
+    issued_change_requests: change_requests::IssuedChangeRequests,
     join_attempt: joining::JoinAttempt,
     /// The highest generation that the node has sent in a message. Tracked only for nodes with a disk.
     highest_sent_generation: tidings_core::Generation,
@@ -194,11 +197,11 @@ impl Checker {
 
     /// Returns the coverage counters, which show how often notable situations occurred during the run.
     pub(crate) fn coverage(&self) -> &BTreeMap<&'static str, u64> {
-        &self.coverage
+        &self.coverage_counters
     }
 
     fn count_coverage(&mut self, counter: &'static str) {
-        *self.coverage.entry(counter).or_default() += 1;
+        *self.coverage_counters.entry(counter).or_default() += 1;
     }
 
     /// Records a violation of `promise`, unless an earlier violation is already recorded.
@@ -218,9 +221,9 @@ impl Checker {
         }
     }
 
-    fn node_record_mut(&mut self, node_index: NodeIndex) -> &mut NodeRecord {
+    fn node_record_mut(&mut self, node_index: NodeIndex) -> &mut NodeObservations {
         if self.node_records.len() <= node_index.0 {
-            self.node_records.resize_with(node_index.0 + 1, NodeRecord::default);
+            self.node_records.resize_with(node_index.0 + 1, NodeObservations::default);
         }
         &mut self.node_records[node_index.0]
     }
@@ -237,7 +240,7 @@ impl Checker {
         self.record_own_update(now, node_index, previous_revision);
         self.check_announcement_delay(now, node_index);
         self.check_replacement_keeps_name(now, node_index, core);
-        self.refresh_certificate_expiries(now, node_index, node, core);
+        self.refresh_death_certificate_expiries(now, node_index, node, core);
         let dirty_replicas = std::mem::take(&mut self.node_record_mut(node_index).dirty_replicas);
         for &id in &dirty_replicas {
             self.check_replica(now, node_index, core, id);
@@ -247,7 +250,7 @@ impl Checker {
         record.dirty_replicas.clear();
         self.check_memory_bounds(now, node_index, node, core);
         self.check_departure(now, node_index, core);
-        self.check_join(now, node_index, node, core);
+        self.check_join_is_justified(now, node_index, node, core);
     }
 
     /// Returns the name of node `id` for violation reports, or the id itself if the node is unknown.

@@ -4,7 +4,7 @@
 
 use tidings_core::{Body, Delta, Entry, Key, Message};
 
-use crate::network::LinkEffects;
+use crate::network::DatagramFaultEffects;
 
 /// Cumulative counters of the traffic on the simulated network. Subtract two values to get the traffic
 /// between them.
@@ -16,21 +16,22 @@ pub struct TrafficCounts {
     pub acks: u64,
     /// The number of ACK2s, which end an exchange with the updates that the peer lacks.
     pub ack2s: u64,
-    /// The number of refusals, which reject a sender's generation as implausibly high.
+    /// The number of refusal messages, with which a node rejects a sender's generation as implausibly high.
     pub refusals: u64,
     /// The number of requests to probe a suspected node indirectly, plus the reports of the results.
     pub help: u64,
     /// The number of PUSHes, which carry updates and expect no reply.
     pub pushes: u64,
-    /// The number of RUMORs, which offer or carry updates, or carry evidence against a suspected node.
+    /// The number of RUMOR messages, which advertise or carry updates, or report failed probes of a suspected
+    /// node.
     pub rumors: u64,
-    /// The number of ASKs, which request the updates that a RUMOR offered.
+    /// The number of ASK messages, which request the updates that a RUMOR advertised.
     pub asks: u64,
     /// The number of datagrams that request or carry pieces of a large delta.
     pub pieces: u64,
-    /// The number of name checks, which ask whether a node name is in use, plus their replies.
+    /// The number of messages with which a starting node asks whether its name is in use, plus the replies.
     pub whos: u64,
-    /// The number of replies to queries, plus their receipts.
+    /// The number of replies to cluster-wide queries, plus the acknowledgements of those replies.
     pub replies: u64,
     /// The number of attempts to open a stream.
     pub streams: u64,
@@ -42,11 +43,12 @@ pub struct TrafficCounts {
     pub bytes: u64,
     /// The number of key entries carried in the deltas of all messages, counting each copy.
     pub entries: u64,
-    /// The number of those `entries` that are messages published to a topic.
+    /// The number of key entries in deltas that are pub/sub topic messages. They are also included in
+    /// `entries`.
     pub published: u64,
     /// The length of the largest datagram, in bytes.
     pub largest: usize,
-    /// The number of messages that a decoder or a core rejected.
+    /// The number of messages that the receiver's decoder or protocol core rejected.
     pub refused: u64,
     /// The number of datagrams lost in the network, for example at random or on a cut link.
     pub lost: u64,
@@ -69,7 +71,7 @@ impl TrafficCounts {
     }
 
     /// Counts the loss, duplication, delay or corruption of one datagram.
-    pub(crate) fn record_link_effects(&mut self, effects: LinkEffects) {
+    pub(crate) fn record_link_effects(&mut self, effects: DatagramFaultEffects) {
         self.lost += u64::from(effects.is_lost);
         self.twice += u64::from(effects.is_duplicated && !effects.is_lost);
         self.late += u64::from(!effects.extra_delay.is_zero() && !effects.is_lost);
@@ -134,7 +136,8 @@ impl TrafficCounts {
 impl std::ops::Sub for TrafficCounts {
     type Output = Self;
 
-    /// Returns the traffic counted since `earlier`. Only `largest` still covers the whole run.
+    /// Returns the traffic counted since `earlier`. The field `largest` (the largest datagram) is not a
+    /// difference, and still covers the whole run.
     fn sub(self, earlier: Self) -> Self {
         Self {
             syns: self.syns - earlier.syns,
@@ -187,7 +190,7 @@ fn count_publications(deltas: &[Delta]) -> u64 {
     entries.filter(is_publication).count() as u64
 }
 
-/// Returns the name of the message's type as it appears in the trace.
+/// Returns the name of the message's type as it appears in the simulation's trace log.
 pub(crate) fn trace_label(message: &Message) -> &'static str {
     match &message.body {
         Body::Syn(syn) if syn.is_pull => "PULL",

@@ -13,7 +13,7 @@ use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher};
 
 use crate::checker::Promise;
 use crate::counts::trace_label;
-use crate::network::{LinkEffects, SentDatagram};
+use crate::network::{DatagramFaultEffects, SentDatagram};
 use crate::node::{NodeIndex, PauseState, PausedDelivery, SimNode};
 use crate::queue::SimEvent;
 use crate::simulation::{CapturedDatagram, Simulation};
@@ -26,7 +26,7 @@ const MAX_INCREMENTAL_SAVE_BYTES: usize = 1_000;
 
 impl Simulation {
     pub(crate) fn boot(&mut self, node_index: NodeIndex) {
-        self.trace.record_line(self.now, node_index, format_args!("start"));
+        self.trace.record_event_as_text(self.now, node_index, format_args!("start"));
         let rng_seed = self.rng.next_u64();
         let now = self.now;
         let node = &mut self.nodes[node_index.0];
@@ -39,19 +39,19 @@ impl Simulation {
             }
             let mut encryption = DatagramCipher::new(&config.cluster, keyring, entropy, config.max_nodes);
             encryption.set_accept_plaintext(self.accepts_plaintext);
-            node.encryption = Some(encryption);
+            node.datagram_cipher = Some(encryption);
         } else {
-            node.encryption = None;
+            node.datagram_cipher = None;
         }
         node.boot_count += 1;
-        let saved = node.disk.clone();
+        let saved = node.state_on_disk.clone();
         let address = node.advertised_address.unwrap_or(node.address);
         let identity = Identity { name: node.name.clone(), address, saved };
         let core = Gossiper::new(config, identity, rng_seed, node.local_time(now));
         let mut core = core.expect("the configuration is valid");
         core.set_interner(self.interner.clone());
         node.core = Some(core);
-        node.cached_digest.take();
+        node.cached_state_hash.take();
         node.next_timer_at = Moment::NEVER;
         self.set_seeds_and_neighbours(node_index);
         if let Some(checker) = &mut self.checker {
@@ -61,7 +61,7 @@ impl Simulation {
         self.drain_core_output(node_index);
     }
 
-    /// Passes the current addresses of a node's seeds and neighbours to its core.
+    /// Passes the current addresses of a node's seeds and configured gossip neighbours to its protocol core.
     fn set_seeds_and_neighbours(&mut self, node_index: NodeIndex) {
         let node = &self.nodes[node_index.0];
         let reachable_address = |&node_index: &NodeIndex| {
@@ -90,7 +90,7 @@ impl Simulation {
 
     pub(crate) fn on_timer(&mut self, node_index: NodeIndex) {
         if self.nodes[node_index.0].pause.is_none() && self.is_up(node_index) {
-            if let Some(encryption) = &mut self.nodes[node_index.0].encryption {
+            if let Some(encryption) = &mut self.nodes[node_index.0].datagram_cipher {
                 encryption.handle_timeout(self.now);
                 self.flush_encrypted_datagrams(node_index);
             }
@@ -115,7 +115,7 @@ impl Simulation {
         }
         node.write_to_disk(match payload {
             SavePayload::Whole(saved) => saved,
-            SavePayload::Changes(changes) => node.disk.clone().unwrap_or_default().with_changes([changes]),
+            SavePayload::Changes(changes) => node.state_on_disk.clone().unwrap_or_default().with_changes([changes]),
         });
         self.drive_core(node_index, |core, now| core.handle_persisted(now, mark));
     }
@@ -137,7 +137,7 @@ impl Simulation {
             node_index,
             SimEvent::SaveCompleted { boot_count },
         );
-        self.mark_changed(node_index);
+        self.mark_node_changed(node_index);
         self.drain_core_output(node_index);
     }
 
@@ -155,8 +155,8 @@ impl Simulation {
         if node.core.is_none() {
             return;
         }
-        let Some(encryption) = &mut node.encryption else {
-            match node.seal.decode(&bytes) {
+        let Some(encryption) = &mut node.datagram_cipher else {
+            match node.codec.decode(&bytes) {
                 Ok(message) => {
                     self.deliver_message(
                         node_index,
@@ -164,7 +164,7 @@ impl Simulation {
                         message,
                     );
                 }
-                Err(_) => self.counts.refused += 1,
+                Err(_) => self.traffic_counts.refused += 1,
             }
             return;
         };
@@ -180,7 +180,7 @@ impl Simulation {
                 );
             }
             Ok(None) => {}
-            Ok(Some((Err(_), _))) | Err(_) => self.counts.refused += 1,
+            Ok(Some((Err(_), _))) | Err(_) => self.traffic_counts.refused += 1,
         }
     }
 
@@ -194,7 +194,7 @@ impl Simulation {
         });
         let result = self.drive_core(node_index, |core, now| core.handle_message(now, source, message));
         self.observe(|observer, _| observer.is_handling_rumor = false);
-        self.counts.refused += u64::from(result.is_err());
+        self.traffic_counts.refused += u64::from(result.is_err());
     }
 
     /// Calls `action` with a node's core and local time, and then carries out all the output that the core
@@ -207,7 +207,7 @@ impl Simulation {
         let node = &mut self.nodes[node_index.0];
         let now = node.local_time(self.now);
         let result = action(node.core_mut().expect("the node is up"), now);
-        self.mark_changed(node_index);
+        self.mark_node_changed(node_index);
         self.drain_core_output(node_index);
         result
     }
@@ -221,7 +221,7 @@ impl Simulation {
         let core = node.core.as_mut().expect("the node is up");
         // One pass over each kind of output is enough, because polling never produces new output.
         while let Some(event) = core.poll_event() {
-            self.trace.record_line(now, node_index, format_args!("{} {:?}", event.node, event.kind));
+            self.trace.record_event_as_text(now, node_index, format_args!("{} {:?}", event.node, event.kind));
             if let Some(checker) = &mut self.checker {
                 checker.on_event(now, node_index, core, &event);
             }
@@ -262,8 +262,8 @@ impl Simulation {
         self.schedule_timer(node_index);
     }
 
-    /// Reports a violation of S10 (totality), because a node's step does not terminate. Panics if the checker
-    /// is disabled.
+    /// Reports that a node's step does not terminate, as a violation of promise S10. Panics if the invariant
+    /// checker is disabled.
     fn report_livelock(&mut self, node_index: NodeIndex) {
         let now = self.now;
         let checker = self.checker.as_mut().expect("a node's step must terminate");
@@ -279,8 +279,8 @@ impl Simulation {
         let now = self.now;
         let node = &mut self.nodes[node_index.0];
         let core_deadline = node.core.as_ref().map_or(Moment::NEVER, Gossiper::poll_timeout);
-        let cipher_deadline = node.encryption.as_ref().map_or(Moment::NEVER, DatagramCipher::poll_timeout);
-        let wake_at = node.to_global_moment(core_deadline).min(cipher_deadline).max(now);
+        let cipher_deadline = node.datagram_cipher.as_ref().map_or(Moment::NEVER, DatagramCipher::poll_timeout);
+        let wake_at = node.to_simulation_moment(core_deadline).min(cipher_deadline).max(now);
         if wake_at != node.next_timer_at && wake_at < Moment::NEVER {
             node.next_timer_at = wake_at;
             let event = SimEvent::TimerFired { boot_count: node.boot_count };
@@ -290,16 +290,16 @@ impl Simulation {
 
     fn send_datagram(&mut self, from: NodeIndex, to: SocketAddr, message: &Message) {
         let node = &self.nodes[from.0];
-        let bytes = node.seal.encode(message);
+        let bytes = node.codec.encode(message);
         if let Some(checker) = &mut self.checker {
             checker.on_datagram_sent(self.now, from, node, message, bytes.len());
             checker.record_join_message_sent(from, node, message);
         } else {
             assert!(bytes.len() <= node.config.datagram, "a datagram of {} bytes", bytes.len());
         }
-        self.counts.record_datagram(message, bytes.len());
-        self.observe(|observer, _| observer.traffic.on_send(message));
-        match &mut self.nodes[from.0].encryption {
+        self.traffic_counts.record_datagram(message, bytes.len());
+        self.observe(|observer, _| observer.traffic_meter.on_send(message));
+        match &mut self.nodes[from.0].datagram_cipher {
             None => self.route_datagram(from, to, bytes, trace_label(message)),
             Some(encryption) => {
                 encryption.send(self.now, to, encode_bare(message));
@@ -311,7 +311,7 @@ impl Simulation {
     /// Sends all datagrams that a node's cipher has queued.
     fn flush_encrypted_datagrams(&mut self, from: NodeIndex) {
         let poll_datagram =
-            |node: &mut SimNode| node.encryption.as_mut().and_then(DatagramCipher::poll_datagram);
+            |node: &mut SimNode| node.datagram_cipher.as_mut().and_then(DatagramCipher::poll_datagram);
         while let Some((to, bytes)) = poll_datagram(&mut self.nodes[from.0]) {
             assert!(bytes.len() <= self.nodes[from.0].config.datagram, "a datagram of {} bytes", bytes.len());
             self.route_datagram(from, to, bytes, "sealed");
@@ -323,7 +323,7 @@ impl Simulation {
     fn route_datagram(&mut self, from: NodeIndex, to: SocketAddr, bytes: Vec<u8>, label: &str) {
         let source_address = self.source_address_for(from, to);
         let Some(to) = self.node_at_address(to) else { return };
-        if let Some(captured) = &mut self.captured {
+        if let Some(captured) = &mut self.captured_datagrams {
             captured.push(CapturedDatagram { from: source_address, to, bytes: bytes.clone() });
         }
         let datagram = SentDatagram { sent_at: self.now(), from, to, len: bytes.len() };
@@ -335,8 +335,8 @@ impl Simulation {
             |offset: usize| four_bytes_at(offset).map_or(0, |chunk| u64::from(u32::from_be_bytes(*chunk)));
         let trace_words = [to.0 as u64, bytes.len() as u64, word_at(0), word_at(8), copies as u64];
         let line = format_args!("-> {} {} {} bytes, {copies} arrive", to.0, label, bytes.len());
-        self.trace.record_words(self.now, from, trace_words, line);
-        self.counts.record_link_effects(effects);
+        self.trace.record_event_as_integers(self.now, from, trace_words, line);
+        self.traffic_counts.record_link_effects(effects);
         let bytes = if effects.is_corrupted { self.corrupt_datagram(bytes) } else { bytes };
         if copies == 0 {
             return;
@@ -354,7 +354,7 @@ impl Simulation {
     }
 
     /// Draws a random arrival time for a datagram that is sent now.
-    fn sample_arrival_time(&mut self, effects: LinkEffects) -> Moment {
+    fn sample_arrival_time(&mut self, effects: DatagramFaultEffects) -> Moment {
         self.now + effects.extra_delay + self.network.sample_latency(&mut self.rng)
     }
 

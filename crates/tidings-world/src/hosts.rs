@@ -18,7 +18,7 @@ use crate::simulation::Simulation;
 pub struct Host {
     /// The number of processors, and thus of nodes that can run at the same time.
     pub processors: usize,
-    /// The fixed CPU time of each time slice, which covers waking the process and its cold caches.
+    /// The fixed CPU cost of each time slice, for waking the node's process and refilling its CPU caches.
     pub turn: Duration,
     /// The CPU time that a node needs for each datagram that it receives or sends.
     pub datagram: Duration,
@@ -27,8 +27,8 @@ pub struct Host {
 }
 
 impl Default for Host {
-    /// Returns a host with two processors and roughly the costs measured for real agents, where a thousand
-    /// idle agents use half of one processor.
+    /// Returns a host with two processors. Its CPU costs roughly match those measured for real agents: a
+    /// thousand idle agents use half of one processor.
     fn default() -> Self {
         Self {
             processors: 2,
@@ -64,17 +64,17 @@ pub(crate) struct HostScheduler {
 
 /// A node's host, and the work that the node has pending while it waits for one of the host's processors.
 #[derive(Debug, Default)]
-pub(crate) struct SchedulingState {
+pub(crate) struct NodeSchedulingState {
     host: Option<HostId>,
     inbox: VecDeque<SimEvent>,
     is_timer_due: bool,
-    is_queued: bool,
+    is_in_run_queue: bool,
     /// When the node last entered the run queue.
     queued_at: Moment,
 }
 
 /// The maximum number of datagrams and stream events that a node handles in one time slice.
-const MAX_DATAGRAMS_PER_TURN: usize = 64;
+const MAX_DATAGRAMS_PER_TIME_SLICE: usize = 64;
 
 impl Simulation {
     /// Adds a host that has no nodes yet, and returns its id.
@@ -108,8 +108,8 @@ impl Simulation {
         self.hosts[host.0].cpu_time_used
     }
 
-    /// Queues `event` until its node gets a processor. Returns the event for immediate handling if the node
-    /// has no host, is down or paused, or needs no processor for it.
+    /// Queues `event` until its node gets a processor. Returns the event instead, to be handled immediately,
+    /// if the event needs no processor or if the node has no host, is down or is paused.
     pub(crate) fn queue_for_processor(&mut self, node_index: NodeIndex, event: SimEvent) -> Option<SimEvent> {
         let now = self.now;
         let node = &mut self.nodes[node_index.0];
@@ -130,15 +130,15 @@ impl Simulation {
             SimEvent::DatagramArrived { .. }
                 if node.scheduling.inbox.len() >= self.hosts[host.0].spec.socket =>
             {
-                self.counts.overflowed += 1;
+                self.traffic_counts.overflowed += 1;
                 return None;
             }
             SimEvent::DatagramArrived { .. } | SimEvent::StreamEvent { .. } => {
                 node.scheduling.inbox.push_back(event);
             }
         }
-        if !node.scheduling.is_queued {
-            node.scheduling.is_queued = true;
+        if !node.scheduling.is_in_run_queue {
+            node.scheduling.is_in_run_queue = true;
             node.scheduling.queued_at = now;
             self.hosts[host.0].run_queue.push_back(node_index);
             self.dispatch_run_queue(host);
@@ -167,9 +167,9 @@ impl Simulation {
 
     /// Runs a node for one time slice. Returns the number of datagrams that it received and sent.
     fn run_time_slice(&mut self, node_index: NodeIndex) -> u32 {
-        let sent_before = self.counts.messages();
+        let sent_before = self.traffic_counts.messages();
         let mut received_count = 0;
-        self.mark_changed(node_index);
+        self.mark_node_changed(node_index);
         let wait_time = self.now.since(self.nodes[node_index.0].scheduling.queued_at);
         if wait_time > Duration::from_millis(10)
             && let Some(checker) = &mut self.checker
@@ -179,7 +179,7 @@ impl Simulation {
         if std::mem::take(&mut self.nodes[node_index.0].scheduling.is_timer_due) {
             self.on_timer(node_index);
         }
-        while received_count < MAX_DATAGRAMS_PER_TURN
+        while received_count < MAX_DATAGRAMS_PER_TIME_SLICE
             && let Some(event) = self.nodes[node_index.0].scheduling.inbox.pop_front()
         {
             match event {
@@ -194,13 +194,13 @@ impl Simulation {
             received_count += 1;
         }
         let SimNode { scheduling, .. } = &mut self.nodes[node_index.0];
-        scheduling.is_queued = !scheduling.inbox.is_empty();
+        scheduling.is_in_run_queue = !scheduling.inbox.is_empty();
         scheduling.queued_at = self.now;
-        if scheduling.is_queued
+        if scheduling.is_in_run_queue
             && let Some(host) = scheduling.host
         {
             self.hosts[host.0].run_queue.push_back(node_index);
         }
-        u32::try_from(received_count as u64 + self.counts.messages() - sent_before).unwrap_or(u32::MAX)
+        u32::try_from(received_count as u64 + self.traffic_counts.messages() - sent_before).unwrap_or(u32::MAX)
     }
 }

@@ -33,9 +33,11 @@ pub struct Network {
     pub loss: PerMille,
     /// The fraction of datagrams that are delivered twice.
     pub duplicates: PerMille,
-    /// The fraction of datagrams that are delayed by up to `hold`, so that many later ones overtake them.
+    /// The fraction of datagrams that get an extra delay of up to the duration in the `hold` field, so that
+    /// many later datagrams overtake them.
     pub held: PerMille,
-    /// The maximum extra delay of the datagrams selected by `held`.
+    /// The maximum extra delay of a datagram that is held back. The `held` field sets the fraction of such
+    /// datagrams.
     pub hold: Duration,
     /// The fault that applies to all streams, unless a rule overrides it.
     pub streams: StreamFault,
@@ -86,7 +88,7 @@ impl Default for Network {
 
 /// The combined effect of all network faults on one datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct LinkEffects {
+pub(crate) struct DatagramFaultEffects {
     pub is_lost: bool,
     pub is_duplicated: bool,
     pub extra_delay: Duration,
@@ -135,8 +137,8 @@ impl Network {
     }
 
     /// Randomly decides whether a datagram is lost, duplicated, delayed or corrupted.
-    pub(crate) fn sample_link_effects(&mut self, rng: &mut Rng, datagram: SentDatagram) -> LinkEffects {
-        let mut effects = LinkEffects::default();
+    pub(crate) fn sample_link_effects(&mut self, rng: &mut Rng, datagram: SentDatagram) -> DatagramFaultEffects {
+        let mut effects = DatagramFaultEffects::default();
         for rule in self.rules.values_mut().filter(|rule| rule.affects_link(datagram.from, datagram.to)) {
             rule.apply_to_datagram(rng, datagram, &mut effects);
         }
@@ -151,7 +153,7 @@ impl Network {
     }
 
     /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue is full.
-    fn apply_bandwidth_limit(&mut self, datagram: SentDatagram, effects: &mut LinkEffects) {
+    fn apply_bandwidth_limit(&mut self, datagram: SentDatagram, effects: &mut DatagramFaultEffects) {
         const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
         let Some(bandwidth) = self.bandwidth else { return };
         let busy_until = self.link_busy_until.entry((datagram.from, datagram.to)).or_default();
@@ -215,8 +217,8 @@ pub(crate) fn sample_exponential_duration(rng: &mut Rng, mean: Duration) -> Dura
     let whole_part = u64::from(random_bits.leading_ones().min(32));
     let fraction = u64::from(u32::MAX) & random_bits;
     // ln 2 in units of 1/65,536, which converts the base-2 logarithm to a natural one.
-    const LN_2: u64 = 45_426;
-    let logarithm = whole_part * LN_2 + ((fraction * LN_2) >> 32);
+    const LN_2_FIXED_POINT: u64 = 45_426;
+    let logarithm = whole_part * LN_2_FIXED_POINT + ((fraction * LN_2_FIXED_POINT) >> 32);
     Duration::from_micros((u64::try_from(mean.as_micros()).unwrap_or(u64::MAX) / 16 * logarithm) >> 12)
 }
 

@@ -14,7 +14,7 @@ use tidings_core::{
 };
 use tidings_encryption::DatagramCipher;
 
-use crate::hosts::SchedulingState;
+use crate::hosts::NodeSchedulingState;
 
 /// The zero-based index of a node within a simulation. It stays the same across restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,8 +32,8 @@ pub enum DiskAfterCrash {
     Torn,
     /// The disk holds a state up to eight saves old, as if a backup was restored.
     Stale,
-    /// The disk holds everything that was saved except the tombstones, as if they were garbage-collected. The
-    /// collection consumes one version.
+    /// The disk holds everything that was saved except the tombstones, as if they were garbage-collected. As
+    /// in a real collection, the node's version advances by one.
     Collected,
 }
 
@@ -63,9 +63,9 @@ pub(crate) struct SimNode {
     pub(crate) name: NodeName,
     pub(crate) id: NodeId,
     pub(crate) config: Config,
-    pub(crate) seal: MessageCodec,
+    pub(crate) codec: MessageCodec,
     /// The cipher for the node's datagrams, or `None` if the node runs without encryption keys.
-    pub(crate) encryption: Option<DatagramCipher>,
+    pub(crate) datagram_cipher: Option<DatagramCipher>,
     /// The address at which the node sends and receives.
     pub(crate) address: SocketAddr,
     /// The address that the node advertises to its peers, or `None` if it advertises `address`.
@@ -78,9 +78,9 @@ pub(crate) struct SimNode {
     /// The running core, or `None` while the node is down.
     pub(crate) core: Option<Gossiper>,
     /// The core's state hash, cached until the core is next borrowed mutably.
-    pub(crate) cached_digest: OnceLock<u64>,
+    pub(crate) cached_state_hash: OnceLock<u64>,
     /// The state on the node's disk, or `None` if the disk is empty.
-    pub(crate) disk: Option<SavedState>,
+    pub(crate) state_on_disk: Option<SavedState>,
     /// The previous states of the disk, oldest first, for simulating torn writes and restored backups.
     pub(crate) earlier_disk_states: VecDeque<SavedState>,
     /// The save that the core has requested and the disk has not completed yet.
@@ -98,7 +98,7 @@ pub(crate) struct SimNode {
     /// When the node finishes handling its current message.
     pub(crate) busy_until: Moment,
     /// The node's pending work, if it shares a host's processors with other nodes.
-    pub(crate) scheduling: SchedulingState,
+    pub(crate) scheduling: NodeSchedulingState,
     /// Whether the node exited because another process has its name.
     pub(crate) has_yielded_name: bool,
     /// The number of times that the node has booted. Queued events from an earlier boot are ignored.
@@ -157,14 +157,14 @@ impl SimNode {
     /// Returns the core for modification and invalidates its cached state hash. Returns `None` while the node
     /// is down.
     pub(crate) fn core_mut(&mut self) -> Option<&mut Gossiper> {
-        self.cached_digest.take();
+        self.cached_state_hash.take();
         self.core.as_mut()
     }
 
     /// Returns the core's state hash, or `None` while the node is down. The hash is cached because tests
     /// request it after every step, and in test builds the core hashes its entire state on each call.
-    pub(crate) fn digest(&self) -> Option<u64> {
-        self.core.as_ref().map(|core| *self.cached_digest.get_or_init(|| core.state_hash()))
+    pub(crate) fn state_hash(&self) -> Option<u64> {
+        self.core.as_ref().map(|core| *self.cached_state_hash.get_or_init(|| core.state_hash()))
     }
 
     /// Converts the simulation time `now` to this node's monotonic and wall-clock time, applying drift and
@@ -184,7 +184,7 @@ impl SimNode {
     }
 
     /// Returns the simulation time at which this node's monotonic clock reaches `moment`, rounded up.
-    pub(crate) fn to_global_moment(&self, moment: Moment) -> Moment {
+    pub(crate) fn to_simulation_moment(&self, moment: Moment) -> Moment {
         if self.clock_drift_ppm == 0 || moment == Moment::NEVER {
             return moment;
         }
@@ -198,15 +198,16 @@ impl SimNode {
         global_moment
     }
 
-    /// Changes the disk's contents according to `outcome`. Returns whether that outcome loses saved data.
-    pub(crate) fn apply_disk_outcome(&mut self, outcome: DiskAfterCrash) -> bool {
+    /// Changes the disk's contents to the condition `outcome`, as a crash would leave them. Returns whether
+    /// saved data was lost.
+    pub(crate) fn apply_crash_to_disk(&mut self, outcome: DiskAfterCrash) -> bool {
         match outcome {
             DiskAfterCrash::Kept => {}
-            DiskAfterCrash::Lost => self.disk = None,
-            DiskAfterCrash::Torn => self.disk = self.earlier_disk_states.pop_back(),
-            DiskAfterCrash::Stale => self.disk = self.earlier_disk_states.pop_front(),
+            DiskAfterCrash::Lost => self.state_on_disk = None,
+            DiskAfterCrash::Torn => self.state_on_disk = self.earlier_disk_states.pop_back(),
+            DiskAfterCrash::Stale => self.state_on_disk = self.earlier_disk_states.pop_front(),
             DiskAfterCrash::Collected => {
-                if let Some(saved) = &mut self.disk {
+                if let Some(saved) = &mut self.state_on_disk {
                     saved.gc = saved.max;
                     saved.max = Version(saved.max.0 + 1);
                     saved.entries.retain(|(_, entry)| entry.value.is_some());
@@ -218,7 +219,7 @@ impl SimNode {
 
     /// Writes `saved` to the disk, and adds the previous contents to `earlier_disk_states`.
     pub(crate) fn write_to_disk(&mut self, saved: SavedState) {
-        if let Some(previous_state) = self.disk.replace(saved) {
+        if let Some(previous_state) = self.state_on_disk.replace(saved) {
             self.earlier_disk_states.push_back(previous_state);
             if self.earlier_disk_states.len() > MAX_EARLIER_DISK_STATES {
                 self.earlier_disk_states.pop_front();
@@ -229,7 +230,7 @@ impl SimNode {
     /// The delay before a stream event for a paused node is retried.
     pub(crate) const PAUSED_STREAM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-    /// The interval at which the driver notifies the core that a hanging save is still overdue.
+    /// How often the simulator reminds a node's core that a save is still hanging.
     pub(crate) const SAVE_OVERDUE_INTERVAL: Duration = Duration::from_millis(250);
 
     /// The time that a healthy disk needs for one save.

@@ -14,7 +14,7 @@ use tidings_core::{
 };
 
 use crate::checker::WriteBatch;
-use crate::hosts::SchedulingState;
+use crate::hosts::NodeSchedulingState;
 use crate::node::{DiskAfterCrash, NodeIndex, PauseState, PausedDelivery, SimNode};
 use crate::simulation::Simulation;
 
@@ -36,8 +36,8 @@ impl Simulation {
         self.nodes.push(SimNode {
             id: name.id(),
             name,
-            seal: MessageCodec::new(&config.cluster),
-            encryption: None,
+            codec: MessageCodec::new(&config.cluster),
+            datagram_cipher: None,
             address: if config.reach == AddressFamily::V6 {
                 node_index.address_v6()
             } else {
@@ -49,8 +49,8 @@ impl Simulation {
             seeds: seeds.to_vec(),
             neighbours: None,
             core: None,
-            cached_digest: OnceLock::new(),
-            disk: None,
+            cached_state_hash: OnceLock::new(),
+            state_on_disk: None,
             earlier_disk_states: VecDeque::new(),
             pending_save: None,
             disk_is_broken: false,
@@ -59,7 +59,7 @@ impl Simulation {
             clock_drift_ppm: 0,
             processing_delay: Duration::ZERO,
             busy_until: Moment::default(),
-            scheduling: SchedulingState::default(),
+            scheduling: NodeSchedulingState::default(),
             has_yielded_name: false,
             boot_count: 0,
             next_timer_at: Moment::NEVER,
@@ -80,11 +80,11 @@ impl Simulation {
     /// Kills a node's process. Its unsaved state and the datagrams queued during a pause are lost, and its
     /// streams break.
     pub fn crash(&mut self, node_index: NodeIndex) {
-        self.trace.record_line(self.now, node_index, format_args!("crash"));
+        self.trace.record_event_as_text(self.now, node_index, format_args!("crash"));
         let mut is_crash = false;
         self.observe(|observer, sim| is_crash = observer.before_stop(sim, node_index));
         self.break_streams(node_index);
-        self.end_subscriptions(node_index);
+        self.detach_subscribers(node_index);
         let node = &mut self.nodes[node_index.0];
         node.core = None;
         node.pause = None;
@@ -101,7 +101,7 @@ impl Simulation {
     /// If the node is running.
     pub fn restart(&mut self, node_index: NodeIndex, disk: DiskAfterCrash) {
         assert!(!self.is_up(node_index), "cannot restart a running node");
-        let has_lost_data = self.nodes[node_index.0].apply_disk_outcome(disk);
+        let has_lost_data = self.nodes[node_index.0].apply_crash_to_disk(disk);
         if has_lost_data && let Some(checker) = &mut self.checker {
             checker.on_disk_loss(node_index);
         }
@@ -113,7 +113,7 @@ impl Simulation {
     pub fn set_clock_skew(&mut self, node_index: NodeIndex, skew_ms: i64) {
         self.nodes[node_index.0].clock_skew_ms = skew_ms;
         if let Some(checker) = &mut self.checker {
-            checker.on_clock_set();
+            checker.on_wall_clock_changed();
         }
     }
 
@@ -126,7 +126,7 @@ impl Simulation {
     /// Makes a node spend `delay` on each incoming message. Messages and timers that come due meanwhile have
     /// to wait.
     pub fn set_processing_delay(&mut self, node_index: NodeIndex, delay: Duration) {
-        self.trace.record_line(self.now, node_index, format_args!("slow {delay:?}"));
+        self.trace.record_event_as_text(self.now, node_index, format_args!("slow {delay:?}"));
         self.nodes[node_index.0].processing_delay = delay;
     }
 
@@ -143,7 +143,7 @@ impl Simulation {
     /// Pauses a node's process until [`resume`](Self::resume) is called. `delivery` selects whether incoming
     /// datagrams are queued or dropped.
     pub fn pause(&mut self, node_index: NodeIndex, delivery: PausedDelivery) {
-        self.trace.record_line(self.now, node_index, format_args!("pause"));
+        self.trace.record_event_as_text(self.now, node_index, format_args!("pause"));
         self.nodes[node_index.0].pause.get_or_insert(PauseState { delivery, queued_datagrams: Vec::new() });
         if let Some(checker) = &mut self.checker {
             checker.on_pause(self.now, node_index);
@@ -152,7 +152,7 @@ impl Simulation {
 
     /// Resumes a paused node, and immediately delivers all datagrams that were queued during the pause.
     pub fn resume(&mut self, node_index: NodeIndex) {
-        self.trace.record_line(self.now, node_index, format_args!("resume"));
+        self.trace.record_event_as_text(self.now, node_index, format_args!("resume"));
         let Some(PauseState { queued_datagrams, .. }) = self.nodes[node_index.0].pause.take() else {
             return;
         };
@@ -228,8 +228,8 @@ impl Simulation {
         self.try_set_for(node_index, vec![pair], lifetime).expect("the write is accepted");
     }
 
-    /// Sets a key of a node and traces the write: the node queries all nodes on how the write reached them,
-    /// and collects their [replies](Self::replies) for `timeout`.
+    /// Sets a key of a node, and measures how the write spreads, as `tidings trace` does. The node asks all
+    /// other nodes how the write reached them, and collects their [replies](Self::replies) for `timeout`.
     ///
     /// # Panics
     /// If the node refuses the write, or is down.
@@ -247,7 +247,7 @@ impl Simulation {
             .expect("the write is accepted");
     }
 
-    /// Returns the replies to a node's queries that have arrived since the last call.
+    /// Returns the replies to a node's cluster-wide queries that have arrived since the last call.
     ///
     /// # Panics
     /// If the node is down.
@@ -302,7 +302,7 @@ impl Simulation {
         if let (Ok(version), Some(checker)) = (&result, &mut self.checker) {
             checker.on_write(self.now, node_index, *version, write, is_announced);
         }
-        self.mark_changed(node_index);
+        self.mark_node_changed(node_index);
         self.drain_core_output(node_index);
         result
     }
@@ -374,10 +374,10 @@ impl Simulation {
     pub fn start_from_disk_copy(&mut self, original: NodeIndex, seeds: &[NodeIndex]) -> NodeIndex {
         let name = self.nodes[original.0].name.to_string();
         let config = self.nodes[original.0].config.clone();
-        let disk = self.nodes[original.0].disk.clone();
+        let disk = self.nodes[original.0].state_on_disk.clone();
         assert!(disk.is_some(), "there is nothing to copy");
         let node_index = self.add_node(&name, config, seeds);
-        self.nodes[node_index.0].disk = disk;
+        self.nodes[node_index.0].state_on_disk = disk;
         self.boot(node_index);
         node_index
     }
@@ -437,7 +437,8 @@ impl Simulation {
         new_node
     }
 
-    /// Routes a node's address to that node again, after another node that used the address has stopped.
+    /// Makes traffic for a node's address reach that node again. Call this after stopping another node that
+    /// had taken over the address.
     pub fn reclaim_address(&mut self, node_index: NodeIndex) {
         let address = self.nodes[node_index.0].address;
         self.address_overrides.insert(address, node_index);

@@ -1,6 +1,7 @@
-//! Measures a run for its report: convergence, the spread of writes, failure detection and traffic.
+//! Measures a simulation run for its report: convergence, the spread of writes, failure detection and
+//! traffic.
 //!
-//! The observer only reads the simulation, so a run has the same trace with and without it.
+//! The observer only reads the simulation, so a run behaves identically with and without it.
 
 mod convergence;
 mod crashes;
@@ -23,13 +24,14 @@ use writes::WriteTracker;
 /// The collector of a run's [`Measurements`], which the simulation notifies of each step.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
-    pub(crate) traffic: TrafficMeter,
-    /// Whether the message being handled is a rumor, or delivers updates that a rumor offered.
+    pub(crate) traffic_meter: TrafficMeter,
+    /// Whether the message being handled is a rumor, or delivers updates that were requested because of a
+    /// rumor.
     pub(crate) is_handling_rumor: bool,
-    convergence: ConvergenceTracker,
-    writes: WriteTracker,
-    crashes: CrashTracker,
-    requests: Vec<(RequestId, RequestResult)>,
+    convergence_tracker: ConvergenceTracker,
+    write_tracker: WriteTracker,
+    crash_tracker: CrashTracker,
+    change_requests: Vec<(RequestId, RequestResult)>,
 }
 
 impl Simulation {
@@ -43,35 +45,35 @@ impl Simulation {
 
     /// Restarts the measurement of the convergence time, because `disturbance` has just occurred.
     pub(crate) fn record_disturbance(&mut self, disturbance: Disturbance) {
-        self.observe(|observer, sim| observer.convergence.on_disturbance(sim, disturbance));
+        self.observe(|observer, sim| observer.convergence_tracker.on_disturbance(sim, disturbance));
     }
 }
 
 impl Observer {
     pub(crate) fn on_start(&mut self, sim: &Simulation, node_index: NodeIndex) {
-        self.traffic.on_start(sim, node_index);
-        self.crashes.on_start(sim.id(node_index));
-        self.convergence.on_disturbance(sim, Disturbance::Start);
+        self.traffic_meter.on_start(sim, node_index);
+        self.crash_tracker.on_start(sim.id(node_index));
+        self.convergence_tracker.on_disturbance(sim, Disturbance::Start);
     }
 
     /// Records that a node is about to stop. Returns whether it crashes, as opposed to exiting by itself.
     pub(crate) fn before_stop(&mut self, sim: &Simulation, node_index: NodeIndex) -> bool {
         let Some(core) = &sim.nodes[node_index.0].core else { return false };
-        self.traffic.on_stop(sim, node_index);
-        self.writes.on_stop(node_index);
-        self.crashes.on_stop(node_index);
+        self.traffic_meter.on_stop(sim, node_index);
+        self.write_tracker.on_stop(node_index);
+        self.crash_tracker.on_stop(node_index);
         let is_crash = !core.has_left() && core.name_conflict().is_none();
         if is_crash {
-            self.crashes.on_crash(sim, node_index);
+            self.crash_tracker.on_crash(sim, node_index);
         }
         is_crash
     }
 
     pub(crate) fn after_stop(&mut self, sim: &Simulation, is_crash: bool) {
         if is_crash {
-            self.convergence.on_disturbance(sim, Disturbance::Crash);
+            self.convergence_tracker.on_disturbance(sim, Disturbance::Crash);
         } else {
-            self.convergence.check_converged(sim);
+            self.convergence_tracker.check_converged(sim);
         }
     }
 
@@ -79,21 +81,21 @@ impl Observer {
     /// emitted in this step.
     pub(crate) fn on_step(&mut self, sim: &Simulation, node_index: NodeIndex, first_event: usize) {
         for (_, event) in &sim.events(node_index)[first_event..] {
-            self.crashes.on_event(sim, node_index, event);
+            self.crash_tracker.on_event(sim, node_index, event);
         }
-        self.writes.on_step(sim, &self.traffic, node_index, self.is_handling_rumor);
-        self.convergence.on_step(sim, node_index);
+        self.write_tracker.on_step(sim, &self.traffic_meter, node_index, self.is_handling_rumor);
+        self.convergence_tracker.on_step(sim, node_index);
     }
 
     pub(crate) fn on_write(&mut self, sim: &Simulation, write: AcceptedWrite) {
-        self.writes.on_write(sim, &self.traffic, write);
+        self.write_tracker.on_write(sim, &self.traffic_meter, write);
     }
 
     pub(crate) fn on_request(&mut self, id: RequestId, requester: NodeIndex, owner: NodeIndex, key: &str) {
-        self.requests.push((id, RequestResult { requester, owner, key: key.to_owned(), answer: None }));
+        self.change_requests.push((id, RequestResult { requester, owner, key: key.to_owned(), answer: None }));
     }
 
-    /// Returns the measurements. `is_complete` is false if a violated promise ended the run early.
+    /// Returns the measurements. `is_complete` is false if an invariant violation ended the run early.
     pub(crate) fn finish(self, sim: &Simulation, is_complete: bool) -> Measurements {
         let with_answer = |(id, request): (RequestId, RequestResult)| {
             let answer = sim.answers(request.requester).iter().find(|(answered_id, _)| *answered_id == id);
@@ -101,15 +103,15 @@ impl Observer {
         };
         let islands = sim.islands();
         Measurements {
-            convergence: self.convergence.result.filter(|_| is_complete),
+            convergence: self.convergence_tracker.result.filter(|_| is_complete),
             islands: if islands.len() > 1 { islands } else { Vec::new() },
             running: sim.running_nodes().len(),
-            writes: self.writes.finish(),
-            requests: self.requests.into_iter().map(with_answer).collect(),
-            marked_while_running: self.crashes.falsely_convicted.len(),
-            crashes: self.crashes.finish(),
-            traffic: self.traffic.total(sim),
-            at_rest: self.traffic.idle_traffic().filter(|_| is_complete),
+            writes: self.write_tracker.finish(),
+            requests: self.change_requests.into_iter().map(with_answer).collect(),
+            marked_while_running: self.crash_tracker.falsely_marked_unreachable.len(),
+            crashes: self.crash_tracker.finish(),
+            traffic: self.traffic_meter.total(sim),
+            at_rest: self.traffic_meter.idle_traffic().filter(|_| is_complete),
         }
     }
 }

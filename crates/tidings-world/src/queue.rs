@@ -48,8 +48,8 @@ pub(crate) struct EventQueue {
     next_sequence: u64,
 }
 
-/// An event's due time, sequence number and slot, packed from the highest bits to the lowest, because one
-/// integer compares faster than three.
+/// An event's due time, sequence number and slot index, packed into one integer with the due time in the
+/// highest bits. One integer compares faster than three.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct HeapKey(u128);
 

@@ -110,10 +110,11 @@ pub struct Scenario {
     /// The mean of an additional, exponentially distributed network delay during the fault phase.
     #[serde(default, with = "serde_duration", skip_serializing_if = "is_default")]
     pub tail: Duration,
-    /// The duration of the fault phase.
+    /// The duration of the fault phase, the first part of a run, in which the steps may inject faults.
     #[serde(with = "serde_duration")]
     pub chaos: Duration,
-    /// The duration of the load phase, which follows the fault phase and contains only writes.
+    /// The duration of the load phase, a period after the fault phase in which nodes keep writing but no
+    /// faults occur.
     #[serde(default, with = "serde_duration", skip_serializing_if = "is_default")]
     pub load: Duration,
     /// The faults and writes to execute, in chronological order.
@@ -172,7 +173,8 @@ pub enum ScenarioError {
 }
 
 impl Scenario {
-    /// Parses and validates a scenario in TOML. [`ScenarioFile::parse`] also accepts the keys of [`Setup`].
+    /// Parses and validates a scenario in TOML. Use [`ScenarioFile::parse`] for a file that may also contain
+    /// the settings in [`Setup`].
     ///
     /// # Errors
     /// If the text is not a scenario, or contains an invalid value.

@@ -20,7 +20,7 @@ use crate::observer::Observer;
 use crate::queue::{EventQueue, SimEvent};
 use crate::streams::StreamTable;
 use crate::topics::Subscription;
-use crate::trace::Trace;
+use crate::trace::SimulationTrace;
 
 /// A copy of a datagram, captured as it entered the simulated network.
 #[derive(Debug, Clone)]
@@ -44,12 +44,12 @@ pub struct Simulation {
     queue: EventQueue,
     pub(crate) nodes: Vec<SimNode>,
     pub(crate) hosts: Vec<HostScheduler>,
-    /// The addresses that are routed to a node other than by its default address, for example after an
-    /// address swap.
+    /// The addresses that lead to a different node than they do by default, for example after two nodes have
+    /// swapped addresses.
     pub(crate) address_overrides: BTreeMap<SocketAddr, NodeIndex>,
-    pub(crate) counts: TrafficCounts,
+    pub(crate) traffic_counts: TrafficCounts,
     pub(crate) streams: StreamTable,
-    pub(crate) trace: Trace,
+    pub(crate) trace: SimulationTrace,
     /// All topic subscribers, indexed by their id.
     pub(crate) subscriptions: Vec<Subscription>,
     /// The checker that verifies every step, or `None` if checking is disabled.
@@ -62,7 +62,7 @@ pub struct Simulation {
     pub(crate) keyring: Option<Keyring>,
     pub(crate) accepts_plaintext: bool,
     /// All datagrams sent since capturing was enabled, or `None` if it is disabled.
-    pub(crate) captured: Option<Vec<CapturedDatagram>>,
+    pub(crate) captured_datagrams: Option<Vec<CapturedDatagram>>,
     /// The nodes that have handled an input since [`Self::run_until_each`] last tested them, or `None`
     /// outside that method.
     changed_nodes: Option<BTreeSet<NodeIndex>>,
@@ -80,27 +80,27 @@ impl Simulation {
             nodes: Vec::new(),
             hosts: Vec::new(),
             address_overrides: BTreeMap::new(),
-            counts: TrafficCounts::default(),
+            traffic_counts: TrafficCounts::default(),
             streams: StreamTable::default(),
-            trace: Trace::default(),
+            trace: SimulationTrace::default(),
             subscriptions: Vec::new(),
             checker: None,
             observer: None,
             interner: Interner::default(),
             keyring: None,
             accepts_plaintext: false,
-            captured: None,
+            captured_datagrams: None,
             changed_nodes: None,
         }
     }
 
-    /// Enables the checker, which verifies the promises of PROTOCOL.md after every step. Call this before the
-    /// first node starts.
+    /// Enables the invariant checker, which verifies the safety and liveness properties in PROTOCOL.md after
+    /// every step. Call this before the first node starts.
     pub fn enable_checker(&mut self) {
         self.checker = Some(Box::default());
     }
 
-    /// Returns the first violated promise, or `None` if there is none or the checker is disabled. The
+    /// Returns the first invariant violation, or `None` if there is none or the checker is disabled. The
     /// simulation processes no more events after a violation.
     #[must_use]
     pub fn first_violation(&self) -> Option<&Violation> {
@@ -117,13 +117,13 @@ impl Simulation {
 
     /// Starts capturing all datagrams, including those that the network loses.
     pub fn enable_capture(&mut self) {
-        self.captured.get_or_insert_default();
+        self.captured_datagrams.get_or_insert_default();
     }
 
     /// Returns the datagrams captured since [`enable_capture`](Self::enable_capture) was called.
     #[must_use]
     pub fn captured(&self) -> &[CapturedDatagram] {
-        self.captured.as_deref().unwrap_or_default()
+        self.captured_datagrams.as_deref().unwrap_or_default()
     }
 
     /// Starts recording a text [trace](Self::trace) of the run.
@@ -160,7 +160,7 @@ impl Simulation {
     /// Returns the counters of all network traffic so far.
     #[must_use]
     pub fn counts(&self) -> TrafficCounts {
-        self.counts
+        self.traffic_counts
     }
 
     /// Returns the indices of all nodes that were ever started, including those that are down.
@@ -262,10 +262,11 @@ impl Simulation {
         &self.nodes[node_index.0].request_answers
     }
 
-    /// Returns whether all running nodes hold the same state of the nodes that they consider live.
+    /// Returns whether all running nodes agree. Only the state of the nodes that each of them considers live
+    /// is compared.
     #[must_use]
     pub fn has_converged(&self) -> bool {
-        let mut digests = self.nodes.iter().filter_map(SimNode::digest);
+        let mut digests = self.nodes.iter().filter_map(SimNode::state_hash);
         let first_digest = digests.next();
         digests.all(|digest| Some(digest) == first_digest)
     }
@@ -342,7 +343,7 @@ impl Simulation {
             self.schedule_event(retry_at, node_index, event);
             return true;
         }
-        self.mark_changed(node_index);
+        self.mark_node_changed(node_index);
         match event {
             SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(node_index, from, bytes),
             SimEvent::StreamEvent { endpoint, event } => self.on_stream_event(node_index, endpoint, event),
@@ -398,7 +399,7 @@ impl Simulation {
 
     /// Records that a node has handled an input, so that a running [`Self::run_until_each`] tests the node
     /// again.
-    pub(crate) fn mark_changed(&mut self, node_index: NodeIndex) {
+    pub(crate) fn mark_node_changed(&mut self, node_index: NodeIndex) {
         if let Some(changed_nodes) = &mut self.changed_nodes {
             changed_nodes.insert(node_index);
         }

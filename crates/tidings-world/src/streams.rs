@@ -62,15 +62,16 @@ pub(crate) enum StreamEvent {
     Opened {
         peer: StreamEndpoint,
     },
-    /// The next second of sending a frame that takes several seconds on a slow link.
-    Sending {
+    /// The sender continues with a frame that takes several seconds on a slow link. This event occurs once
+    /// per second until the frame is sent.
+    FrameSendContinued {
         bytes: Vec<u8>,
         remaining_bytes: usize,
     },
     /// Part of a frame has arrived, but the frame is not complete yet.
-    Progress,
-    Frame(Vec<u8>),
-    Written,
+    PartialFrameReceived,
+    FrameReceived(Vec<u8>),
+    FrameWritten,
     Closed(StreamEnd),
 }
 
@@ -90,7 +91,7 @@ impl Simulation {
     /// Starts to open a stream from the node at `node_index` to the address `to`.
     pub(crate) fn open_stream(&mut self, node_index: NodeIndex, stream: StreamId, to: SocketAddr) {
         let initiator = self.stream_endpoint(node_index, stream);
-        self.counts.streams += 1;
+        self.traffic_counts.streams += 1;
         self.streams.by_endpoint.insert(initiator, StreamState::default());
         let arrival_at = self.sample_stream_arrival_time();
         let acceptor = self.node_at_address(to);
@@ -118,10 +119,10 @@ impl Simulation {
 
     pub(crate) fn send_frame(&mut self, node_index: NodeIndex, stream: StreamId, message: &Message) {
         let node = &self.nodes[node_index.0];
-        let bytes = node.seal.encode(message);
-        self.counts.record_frame(message, bytes.len());
+        let bytes = node.codec.encode(message);
+        self.traffic_counts.record_frame(message, bytes.len());
         if let Some(checker) = &mut self.checker {
-            checker.on_frame_sent(self.now, node_index, node, message, bytes.len());
+            checker.on_stream_frame_sent(self.now, node_index, node, message, bytes.len());
         }
         let endpoint = self.stream_endpoint(node_index, stream);
         let Some(state) = self.streams.by_endpoint.get_mut(&endpoint) else { return };
@@ -131,8 +132,8 @@ impl Simulation {
         }
     }
 
-    /// Sends one second's worth of a frame's `remaining_bytes` at the link's bandwidth, or transmits the
-    /// frame if no more than that remains.
+    /// Sends a frame at the link's bandwidth. If `remaining_bytes` need more than a second, schedules the
+    /// rest for one second later. Otherwise, the frame is complete and is transmitted.
     fn send_frame_throttled(&mut self, endpoint: StreamEndpoint, remaining_bytes: usize, bytes: Vec<u8>) {
         let Some(peer) = self.streams.by_endpoint.get(&endpoint).and_then(|state| state.peer) else { return };
         let bytes_per_second =
@@ -145,12 +146,12 @@ impl Simulation {
         if self.network.stream_fault(endpoint.node_index, peer.node_index) != StreamFault::Stalled
             && !self.network.is_cut(endpoint.node_index, peer.node_index)
         {
-            self.schedule_stream_event(next_chunk_at, peer, StreamEvent::Progress);
+            self.schedule_stream_event(next_chunk_at, peer, StreamEvent::PartialFrameReceived);
         }
         self.schedule_stream_event(
             next_chunk_at,
             endpoint,
-            StreamEvent::Sending { bytes, remaining_bytes: remaining_bytes - bytes_per_second },
+            StreamEvent::FrameSendContinued { bytes, remaining_bytes: remaining_bytes - bytes_per_second },
         );
     }
 
@@ -177,8 +178,8 @@ impl Simulation {
             self.schedule_stream_event(arrival_at, endpoint, StreamEvent::Closed(StreamEnd::Broken));
             return;
         }
-        self.schedule_stream_event(arrival_at, peer, StreamEvent::Frame(bytes));
-        self.schedule_stream_event(arrival_at, endpoint, StreamEvent::Written);
+        self.schedule_stream_event(arrival_at, peer, StreamEvent::FrameReceived(bytes));
+        self.schedule_stream_event(arrival_at, endpoint, StreamEvent::FrameWritten);
     }
 
     pub(crate) fn close_stream(&mut self, node_index: NodeIndex, stream: StreamId) {
@@ -228,13 +229,13 @@ impl Simulation {
                     self.transmit_frame(endpoint, bytes);
                 }
             }
-            StreamEvent::Sending { bytes, remaining_bytes } => {
+            StreamEvent::FrameSendContinued { bytes, remaining_bytes } => {
                 self.send_frame_throttled(endpoint, remaining_bytes, bytes);
             }
-            StreamEvent::Progress => {
+            StreamEvent::PartialFrameReceived => {
                 self.drive_core(node_index, |core, now| core.handle_stream_progress(now, stream));
             }
-            StreamEvent::Frame(bytes) => self.receive_frame(endpoint, &bytes),
+            StreamEvent::FrameReceived(bytes) => self.receive_frame(endpoint, &bytes),
             StreamEvent::Retransmit(Retransmission::Frame(bytes)) => self.transmit_frame(endpoint, bytes),
             StreamEvent::Retransmit(Retransmission::Connect(to))
                 if self.streams.by_endpoint.contains_key(&endpoint) =>
@@ -242,13 +243,13 @@ impl Simulation {
                 let arrival_at = self.sample_stream_arrival_time();
                 self.request_connection(arrival_at, endpoint, to);
             }
-            StreamEvent::Written if self.streams.by_endpoint.contains_key(&endpoint) => {
+            StreamEvent::FrameWritten if self.streams.by_endpoint.contains_key(&endpoint) => {
                 self.drive_core(node_index, |core, now| core.handle_stream_written(now, stream));
             }
             StreamEvent::Closed(reason) if self.streams.by_endpoint.remove(&endpoint).is_some() => {
                 self.drive_core(node_index, |core, now| core.handle_stream_closed(now, stream, reason));
             }
-            StreamEvent::Written | StreamEvent::Closed(_) => {}
+            StreamEvent::FrameWritten | StreamEvent::Closed(_) => {}
             StreamEvent::ConnectRequested { .. } | StreamEvent::Retransmit(_) => {}
         }
     }
@@ -278,7 +279,7 @@ impl Simulation {
         let node = &self.nodes[endpoint.node_index.0];
         let mut decoder = FrameDecoder::new(node.config.max_stream_message_len());
         decoder.push(&frame(bytes));
-        let message = decoder.next_message().ok().flatten().and_then(|bytes| node.seal.decode(&bytes).ok());
+        let message = decoder.next_message().ok().flatten().and_then(|bytes| node.codec.decode(&bytes).ok());
         let Some(message) = message else {
             self.close_stream(endpoint.node_index, endpoint.stream);
             self.drive_core(endpoint.node_index, |core, now| {

@@ -60,13 +60,13 @@ impl Simulation {
         let core = node.core_mut().expect("the node is up");
         let result = core.publish(now, &topic, value.clone());
         if let Ok(seq) = result {
-            self.trace.record_line(self.now, node_index, format_args!("publishes {seq} on {topic}"));
+            self.trace.record_event_as_text(self.now, node_index, format_args!("publishes {seq} on {topic}"));
             // The checker must know of the message before any subscriber receives it.
             if let Some(checker) = &mut self.checker {
                 checker.on_publish(self.now, node_index, &topic, seq, value);
             }
         }
-        self.mark_changed(node_index);
+        self.mark_node_changed(node_index);
         self.drain_core_output(node_index);
         result
     }
@@ -135,12 +135,13 @@ impl Simulation {
         local_subscriptions.map(|(subscriber_index, _)| SubscriberId(subscriber_index)).collect()
     }
 
-    /// Reads from every known node once, so that a new or resumed subscriber catches up.
+    /// Makes a subscriber read the pending messages of every publisher that its node knows, so that a new or
+    /// resumed subscriber catches up.
     fn read_all_publishers(&mut self, SubscriberId(subscriber_index): SubscriberId) {
         let node_index = self.subscriptions[subscriber_index].node_index;
         let publishers = self.core(node_index).node_ids().to_vec();
         for publisher in publishers {
-            self.read_publisher(subscriber_index, node_index, publisher);
+            self.read_messages_from_publisher(subscriber_index, node_index, publisher);
         }
     }
 
@@ -154,13 +155,13 @@ impl Simulation {
                 if subscription.is_attached_to(node_index)
                     && topic.as_ref().is_none_or(|topic| topic == subscription.reader.topic())
                 {
-                    self.read_publisher(subscriber_index, node_index, publisher);
+                    self.read_messages_from_publisher(subscriber_index, node_index, publisher);
                 }
             }
         }
     }
 
-    fn read_publisher(&mut self, subscriber_index: usize, node_index: NodeIndex, publisher: NodeId) {
+    fn read_messages_from_publisher(&mut self, subscriber_index: usize, node_index: NodeIndex, publisher: NodeId) {
         let node = &self.nodes[node_index.0];
         let Some(core) = &node.core else { return };
         let subscription = &mut self.subscriptions[subscriber_index];
@@ -169,7 +170,7 @@ impl Simulation {
                 Delivery::Message(message) => {
                     let publisher_name = &message.node;
                     let seq = message.seq;
-                    self.trace.record_line(
+                    self.trace.record_event_as_text(
                         self.now,
                         node_index,
                         format_args!("subscriber {subscriber_index} reads {seq} of {publisher_name}"),
@@ -178,7 +179,7 @@ impl Simulation {
                 Delivery::Gap(gap) => {
                     let publisher_name = &gap.node;
                     let missed = gap.missed;
-                    self.trace.record_line(
+                    self.trace.record_event_as_text(
                         self.now,
                         node_index,
                         format_args!("subscriber {subscriber_index} misses {missed:?} of {publisher_name}"),
@@ -195,7 +196,7 @@ impl Simulation {
 
     /// Detaches the subscribers of a node that crashes. They keep their positions, so they can resume at
     /// another node.
-    pub(crate) fn end_subscriptions(&mut self, node_index: NodeIndex) {
+    pub(crate) fn detach_subscribers(&mut self, node_index: NodeIndex) {
         for (subscriber_index, subscription) in self.subscriptions.iter_mut().enumerate() {
             if subscription.is_attached_to(node_index) {
                 subscription.is_attached = false;

@@ -11,22 +11,22 @@ use crate::node::NodeIndex;
 
 /// The record of a run's events, as a hash and optionally as text.
 #[derive(Debug, Default)]
-pub(crate) struct Trace {
+pub(crate) struct SimulationTrace {
     /// The running hash of all recorded events.
     hash: u64,
     /// The text log with one line per event, or `None` if text tracing is disabled.
     pub(crate) text: Option<String>,
 }
 
-impl Trace {
+impl SimulationTrace {
     /// Returns the hash of all events so far. Equal hashes indicate identical runs.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Records a frequent event. Only `words` are hashed, which avoids formatting `line` unless the text log
-    /// is enabled.
-    pub(crate) fn record_words<const N: usize>(
+    /// Records a frequent kind of event cheaply, by hashing only the integers in `words`. The text in `line`
+    /// is formatted only if the text log is enabled.
+    pub(crate) fn record_event_as_integers<const N: usize>(
         &mut self,
         now: Moment,
         node_index: NodeIndex,
@@ -42,7 +42,7 @@ impl Trace {
     }
 
     /// Records an infrequent event by hashing the formatted `line`.
-    pub(crate) fn record_line(&mut self, now: Moment, node_index: NodeIndex, line: fmt::Arguments<'_>) {
+    pub(crate) fn record_event_as_text(&mut self, now: Moment, node_index: NodeIndex, line: fmt::Arguments<'_>) {
         self.mix_into_hash(now.as_micros().cast_unsigned());
         self.mix_into_hash(node_index.0 as u64);
         let mut writer = HashWriter(self);
@@ -65,7 +65,7 @@ impl Trace {
 }
 
 /// A [`Write`] adapter that mixes formatted text into a trace's hash.
-struct HashWriter<'a>(&'a mut Trace);
+struct HashWriter<'a>(&'a mut SimulationTrace);
 
 impl Write for HashWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {

@@ -12,7 +12,7 @@ use tidings_core::{
 use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
-/// The number of node introductions that are sent in each injected message.
+/// The number of new members that each injected message tells a node about.
 const INTRODUCTIONS_PER_MESSAGE: usize = 20;
 
 impl Simulation {
@@ -36,10 +36,10 @@ impl Simulation {
         let start_times = self.run_until_each(&node_indices, 3 * config.interval, Gossiper::has_started);
         assert_eq!(start_times.len(), node_indices.len(), "all nodes must finish starting");
         let introductions: Vec<Delta> =
-            node_indices.iter().map(|&node_index| self.introduction_delta(node_index)).collect();
+            node_indices.iter().map(|&node_index| self.delta_introducing_node(node_index)).collect();
         let codec = MessageCodec::new(&config.cluster);
         for (batch_index, batch) in introductions.chunks(INTRODUCTIONS_PER_MESSAGE).enumerate() {
-            let bytes = codec.encode(&self.anonymous_ack2(batch));
+            let bytes = codec.encode(&self.ack2_from_unknown_sender(batch));
             for &node_index in &node_indices {
                 self.inject(node_index, NodeIndex(first_index + batch_index).address(), &bytes);
                 self.nodes[node_index.0].events = Vec::new();
@@ -74,7 +74,7 @@ impl Simulation {
     }
 
     /// Builds an ACK2 that carries `deltas` and comes from a sender that no node knows.
-    fn anonymous_ack2(&self, deltas: &[Delta]) -> Message {
+    fn ack2_from_unknown_sender(&self, deltas: &[Delta]) -> Message {
         let heartbeat = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
         let sender = Sender { id: NodeId(0), head: heartbeat, max: Version(0) };
         Message {
@@ -84,7 +84,7 @@ impl Simulation {
         }
     }
 
-    fn introduction_delta(&self, node_index: NodeIndex) -> Delta {
+    fn delta_introducing_node(&self, node_index: NodeIndex) -> Delta {
         let core = self.core(node_index);
         let introduction = Introduction {
             name: core.name().clone(),

@@ -23,9 +23,9 @@ async fn start_cache_server(name: &str, seeds: &[String]) -> Result<Node, Box<dy
         while let Ok((mut client, _)) = listener.accept().await {
             let mut key = String::new();
             if client.read_to_string(&mut key).await.is_ok() {
-                let outcome = if cached_keys.insert(key) { "worked out" } else { "found" };
+                let cache_status = if cached_keys.insert(key) { "worked out" } else { "found" };
                 // The client may have disconnected.
-                let _ = client.write_all(format!("{outcome} by {own_name}").as_bytes()).await;
+                let _ = client.write_all(format!("{cache_status} by {own_name}").as_bytes()).await;
             }
         }
     });
@@ -35,7 +35,7 @@ async fn start_cache_server(name: &str, seeds: &[String]) -> Result<Node, Box<dy
 }
 
 /// Fetches the value of `key` from the server that the ring assigns the key to.
-async fn get(caches: &LiveService, key: &str) -> Result<String, Box<dyn Error>> {
+async fn fetch_value(caches: &LiveService, key: &str) -> Result<String, Box<dyn Error>> {
     // A busy client would keep the ring until `caches.changed()` returns.
     let ring = Ring::from_instances(&*caches.instances());
     let owner = *ring.owners(key, 1).first().ok_or("no cache is live")?;
@@ -56,13 +56,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut caches = first.live_service("cache").await?;
     caches.wait_for(|instances| instances.len() == 3).await?;
     for key in ["red", "green", "blue", "red", "green", "blue"] {
-        println!("{key}: {}", get(&caches, key).await?);
+        println!("{key}: {}", fetch_value(&caches, key).await?);
     }
     // Only the keys of the departing server move to other servers.
     third.leave().await?;
     caches.wait_for(|instances| instances.len() == 2).await?;
     for key in ["red", "green", "blue"] {
-        println!("{key}: {}", get(&caches, key).await?);
+        println!("{key}: {}", fetch_value(&caches, key).await?);
     }
     Ok(())
 }

@@ -39,8 +39,8 @@ impl Worker {
             let index = cache.iter().position(|cached| *cached == prefix);
             let is_hit = index.and_then(|index| cache.remove(index)).is_some();
             cache.push_back(prefix);
-            let surplus = cache.len().saturating_sub(CACHE_CAPACITY);
-            cache.drain(..surplus);
+            let evict_count = cache.len().saturating_sub(CACHE_CAPACITY);
+            cache.drain(..evict_count);
             is_hit
         };
         self.node.report_load("model", "1", 1 + self.in_flight.fetch_add(1, Relaxed)).await?;
@@ -52,13 +52,15 @@ impl Worker {
 
 /// How a gateway chooses a worker.
 #[derive(Clone, Copy)]
-enum Routing {
+enum RoutingPolicy {
     Balanced(BalancingStrategy),
     PrefixHash,
 }
 
-/// Picks the first worker in the ring order of `prefix` whose load is at most about 1.25 times the mean.
-/// Workers report their loads, so the requests of all gateways count.
+/// Picks a worker by consistent hashing with bounded loads.
+///
+/// Of the first workers in ring order for `prefix`, it takes the first with at most about 1.25 times the mean
+/// load. Each worker reports its own load, which includes the requests from all gateways.
 fn pick_by_prefix(instances: &[Instance], prefix: u64) -> Option<Instance> {
     let load = |instance: &Instance| instance.load.map_or(0.0, |load| load.requests);
     let max_load = 1.25 * instances.iter().map(load).sum::<f64>() / instances.len() as f64 + 1.0;
@@ -81,9 +83,9 @@ async fn start_node(network: &Network, name: &str) -> Result<Node, Error> {
     Node::builder(name).network(network).seeds(["worker-0"]).start().await
 }
 
-/// Runs the gateways for twenty seconds, and returns the percentage of requests in the last ten that hit a
-/// worker's cache.
-async fn measure_hit_rate(gateway_count: usize, routing: Routing) -> Result<f64, Box<dyn std::error::Error>> {
+/// Runs the gateways for twenty seconds, and returns the workers' cache hit rate over the last ten seconds,
+/// in percent.
+async fn measure_hit_rate(gateway_count: usize, routing: RoutingPolicy) -> Result<f64, Box<dyn std::error::Error>> {
     let network = Network::new();
     let mut workers = Vec::new();
     for number in 0..WORKER_COUNT {
@@ -97,10 +99,10 @@ async fn measure_hit_rate(gateway_count: usize, routing: Routing) -> Result<f64,
         let node = start_node(&network, &format!("gateway-{number}")).await?;
         let workers = Arc::clone(&workers);
         tasks.push(tokio::spawn(async move {
-            let limit = node.rate_limit("model", REQUESTS_PER_SECOND.into()).await?;
+            let rate_limit = node.rate_limit("model", REQUESTS_PER_SECOND.into()).await?;
             let strategy = match routing {
-                Routing::Balanced(strategy) => strategy,
-                Routing::PrefixHash => BalancingStrategy::default(),
+                RoutingPolicy::Balanced(strategy) => strategy,
+                RoutingPolicy::PrefixHash => BalancingStrategy::default(),
             };
             let balancer = node.balancer("model", strategy).await?;
             let mut services = node.services().await?;
@@ -111,7 +113,7 @@ async fn measure_hit_rate(gateway_count: usize, routing: Routing) -> Result<f64,
                 // All gateways together get 400 requests a second.
                 sleep(Duration::from_micros(random_below(&mut rng_state, 5_000 * gateway_count as u64)))
                     .await;
-                if limit.acquire_timeout(1, Duration::from_millis(200)).await.is_err() {
+                if rate_limit.acquire_timeout(1, Duration::from_millis(200)).await.is_err() {
                     continue; // 429 Too Many Requests
                 }
                 // The minimum of two draws makes some prefixes more popular than others.
@@ -119,8 +121,8 @@ async fn measure_hit_rate(gateway_count: usize, routing: Routing) -> Result<f64,
                     .min(random_below(&mut rng_state, PREFIX_COUNT));
                 let picked = balancer.pick().await?;
                 let chosen = match routing {
-                    Routing::Balanced(_) => picked.as_deref().cloned(),
-                    Routing::PrefixHash => pick_by_prefix(&services.current().await?, prefix),
+                    RoutingPolicy::Balanced(_) => picked.as_deref().cloned(),
+                    RoutingPolicy::PrefixHash => pick_by_prefix(&services.current().await?, prefix),
                 };
                 let Some(chosen) = chosen else { continue };
                 let workers = Arc::clone(&workers);
@@ -152,23 +154,23 @@ async fn measure_hit_rate(gateway_count: usize, routing: Routing) -> Result<f64,
 }
 
 /// The requests per second that arrive at each of eight gateways. The list rotates by one every five seconds.
-const DEMAND: [usize; 8] = [500, 200, 40, 20, 10, 10, 10, 10];
+const ARRIVAL_RATE_PER_GATEWAY: [usize; 8] = [500, 200, 40, 20, 10, 10, 10, 10];
 /// The time between two batches of requests, in milliseconds.
-const STEP_MS: usize = 5;
+const BATCH_INTERVAL_MS: usize = 5;
 
 /// Overloads eight gateways, and prints how many requests they admit through a crash and a network partition.
-async fn measure_admissions() -> Result<(), Error> {
+async fn measure_admitted_requests() -> Result<(), Error> {
     let network = Network::new();
     let mut gateways = Vec::<(Node, RateLimit)>::new();
     for number in 0..8 {
         let node = start_node(&network, &worker_name(number)).await?;
-        let limit = node.rate_limit("model", REQUESTS_PER_SECOND.into()).await?;
-        gateways.push((node, limit));
+        let rate_limit = node.rate_limit("model", REQUESTS_PER_SECOND.into()).await?;
+        gateways.push((node, rate_limit));
     }
     println!("\nadmitted a second, with a limit of {REQUESTS_PER_SECOND}:");
     println!("{:26}{:>8}{:>16}{:>14}", "", "mean", "busiest second", "fixed eighths");
-    let demand = |gateway: usize, second: usize| {
-        let base_demand = |gateway: usize| DEMAND[(gateway + second / 5) % 8];
+    let arrival_rate = |gateway: usize, second: usize| {
+        let base_demand = |gateway: usize| ARRIVAL_RATE_PER_GATEWAY[(gateway + second / 5) % 8];
         match gateway {
             // Gateway 3 is killed, and its clients fail over to gateway 4.
             3 if second >= 20 => 0,
@@ -190,36 +192,36 @@ async fn measure_admissions() -> Result<(), Error> {
         let first_step = admitted_per_step.len();
         let mut fixed_split = 0;
         while second < end_second {
-            for step in (0..1_000).step_by(STEP_MS) {
-                sleep(Duration::from_millis(STEP_MS as u64)).await;
-                let demand_until = |gateway: usize, step: usize| demand(gateway, second) * step / 1_000;
+            for step in (0..1_000).step_by(BATCH_INTERVAL_MS) {
+                sleep(Duration::from_millis(BATCH_INTERVAL_MS as u64)).await;
+                let demand_until = |gateway: usize, step: usize| arrival_rate(gateway, second) * step / 1_000;
                 let arrivals =
-                    |gateway: usize| demand_until(gateway, step + STEP_MS) - demand_until(gateway, step);
-                let admit = |gateway: usize| {
+                    |gateway: usize| demand_until(gateway, step + BATCH_INTERVAL_MS) - demand_until(gateway, step);
+                let count_admitted = |gateway: usize| {
                     (0..arrivals(gateway)).filter(|_| gateways[gateway].1.try_acquire(1).is_ok()).count()
                 };
-                admitted_per_step.push((0..8).map(admit).sum::<usize>());
+                admitted_per_step.push((0..8).map(count_admitted).sum::<usize>());
             }
             fixed_split += (0..8)
-                .map(|gateway| demand(gateway, second).min(REQUESTS_PER_SECOND as usize / 8))
+                .map(|gateway| arrival_rate(gateway, second).min(REQUESTS_PER_SECOND as usize / 8))
                 .sum::<usize>();
             second += 1;
         }
-        let seconds = (admitted_per_step.len() - first_step) * STEP_MS / 1_000;
-        let steps_per_second = 1_000 / STEP_MS;
+        let seconds = (admitted_per_step.len() - first_step) * BATCH_INTERVAL_MS / 1_000;
+        let steps_per_second = 1_000 / BATCH_INTERVAL_MS;
         let mean = admitted_per_step[first_step..].iter().sum::<usize>() / seconds;
         let fixed_split = fixed_split / seconds;
-        let busiest = admitted_per_step[first_step.saturating_sub(steps_per_second)..]
+        let peak_per_second = admitted_per_step[first_step.saturating_sub(steps_per_second)..]
             .windows(steps_per_second)
             .map(|second| second.iter().sum::<usize>())
             .max();
         if !phase.is_empty() {
-            println!("{phase:26}{mean:8}{:16}{fixed_split:14}", busiest.unwrap_or(0));
+            println!("{phase:26}{mean:8}{:16}{fixed_split:14}", peak_per_second.unwrap_or(0));
         }
     }
-    let limit = &gateways[0].1;
+    let rate_limit = &gateways[0].1;
     let started_at = std::time::Instant::now();
-    let admitted = (0..100_000).filter(|_| limit.try_acquire(1).is_ok()).count();
+    let admitted = (0..100_000).filter(|_| rate_limit.try_acquire(1).is_ok()).count();
     println!(
         "\nasking for room takes {} ns ({admitted} of 100000 had some)",
         started_at.elapsed().as_nanos() / 100_000
@@ -236,9 +238,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("requests that find a worker which remembers their beginning, of 100:");
     println!("{:16}{:>12}{:>12}", "", "1 gateway", "8 gateways");
     for (name, routing) in [
-        ("random", Routing::Balanced(BalancingStrategy::Random)),
-        ("in turn", Routing::Balanced(BalancingStrategy::RoundRobin)),
-        ("by beginning", Routing::PrefixHash),
+        ("random", RoutingPolicy::Balanced(BalancingStrategy::Random)),
+        ("in turn", RoutingPolicy::Balanced(BalancingStrategy::RoundRobin)),
+        ("by beginning", RoutingPolicy::PrefixHash),
     ] {
         println!(
             "{name:16}{:12.1}{:12.1}",
@@ -246,6 +248,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             measure_hit_rate(8, routing).await?
         );
     }
-    measure_admissions().await?;
+    measure_admitted_requests().await?;
     Ok(())
 }

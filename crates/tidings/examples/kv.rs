@@ -19,11 +19,12 @@ struct Store {
     services: tokio::sync::Mutex<Services>,
     client: ureq::Agent,
     /// This node's replicas, by key. Each starts with a 16-byte timestamp, and the newest write wins.
-    copies: Mutex<HashMap<String, Vec<u8>>>,
+    replicas: Mutex<HashMap<String, Vec<u8>>>,
 }
 
 impl Store {
-    /// Asks all owners of `key` in parallel to store `copy`, or to return theirs if `copy` is `None`.
+    /// Sends a request to all owners of `key` in parallel. Each owner stores `copy` as its replica, or
+    /// returns its current replica if `copy` is `None`.
     async fn send_to_owners(&self, key: &str, copy: Option<Vec<u8>>) -> JoinSet<Option<Vec<u8>>> {
         let instances = self.services.lock().await.current().await.unwrap_or_default();
         let ring =
@@ -70,14 +71,14 @@ async fn get_value(State(store): State<Arc<Store>>, Path(key): Path<String>) -> 
     newest.map(|copy| copy[16..].to_vec()).ok_or(StatusCode::NOT_FOUND)
 }
 
-async fn put_copy(State(store): State<Arc<Store>>, Path(key): Path<String>, copy: Bytes) {
-    let mut copies = store.copies.lock().expect("the lock is not poisoned");
+async fn put_replica(State(store): State<Arc<Store>>, Path(key): Path<String>, copy: Bytes) {
+    let mut copies = store.replicas.lock().expect("the lock is not poisoned");
     let stored = copies.entry(key).or_default();
     *stored = copy.to_vec().max(std::mem::take(stored));
 }
 
-async fn get_copy(State(store): State<Arc<Store>>, Path(key): Path<String>) -> Result<Vec<u8>, StatusCode> {
-    store.copies.lock().expect("the lock is not poisoned").get(&key).cloned().ok_or(StatusCode::NOT_FOUND)
+async fn get_replica(State(store): State<Arc<Store>>, Path(key): Path<String>) -> Result<Vec<u8>, StatusCode> {
+    store.replicas.lock().expect("the lock is not poisoned").get(&key).cloned().ok_or(StatusCode::NOT_FOUND)
 }
 
 #[tokio::main]
@@ -95,15 +96,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client =
         ureq::Agent::config_builder().timeout_global(Some(Duration::from_millis(700))).build().into();
     let services = tokio::sync::Mutex::new(node.services().await?);
-    let mut changes = node.services().await?;
-    let store = Arc::new(Store { services, client, copies: Mutex::default() });
+    let mut service_watcher = node.services().await?;
+    let store = Arc::new(Store { services, client, replicas: Mutex::default() });
     let routes = Router::new()
         .route("/{key}", get(get_value).put(put_value))
-        .route("/copies/{key}", get(get_copy).put(put_copy));
+        .route("/copies/{key}", get(get_replica).put(put_replica));
     tokio::spawn(axum::serve(listener, routes.with_state(Arc::clone(&store))).into_future());
     // When membership changes, some keys get new owners, so this node sends its copies to the current ones.
-    while changes.changed().await.is_ok() {
-        let copies = store.copies.lock().expect("the lock is not poisoned").clone();
+    while service_watcher.changed().await.is_ok() {
+        let copies = store.replicas.lock().expect("the lock is not poisoned").clone();
         for (key, copy) in copies {
             store.send_to_owners(&key, Some(copy)).await.join_all().await;
         }

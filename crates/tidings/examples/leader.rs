@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The node that stores the lease as one of its keys. In production, give it a `data_dir` so that the lease
 /// survives its restarts.
-const LEASE_OWNER: &str = "keeper";
+const LEASE_STORE_NODE: &str = "keeper";
 /// How long a lease lasts. A crashed leader is replaced after this time.
 const LEASE_TTL: Duration = Duration::from_secs(15);
 
@@ -24,12 +24,12 @@ async fn run_worker(node: Node) -> Result<(), Error> {
         // The compare-and-swap succeeds only if the key holds this worker's last lease, or does not exist.
         let request = Request::set("lease/leader", node.name().as_str())?;
         let request = request.with_lifetime(Lifetime::ttl(LEASE_TTL)).expecting(lease_revision);
-        match node.request_change(LEASE_OWNER, request, LEASE_TTL / 3).await {
+        match node.request_change(LEASE_STORE_NODE, request, LEASE_TTL / 3).await {
             Ok(RequestOutcome::Applied(revision)) => {
                 lease_revision = revision;
                 // Stop well before the lease expires, so that two workers never lead at once, even if
                 // messages are lost or delayed.
-                let _ = timeout_at(requested_at + LEASE_TTL / 3, lead(&node)).await;
+                let _ = timeout_at(requested_at + LEASE_TTL / 3, do_leader_work(&node)).await;
             }
             Err(Error::Stopped) => return Err(Error::Stopped),
             // Another worker holds the lease, or its owner did not respond.
@@ -43,7 +43,7 @@ async fn run_worker(node: Node) -> Result<(), Error> {
 
 /// Does the work that only one worker may do at a time. It must be cancel safe, because it is interrupted at
 /// every lease renewal.
-async fn lead(node: &Node) {
+async fn do_leader_work(node: &Node) {
     println!("{} leads", node.name());
     std::future::pending::<()>().await;
 }
@@ -52,11 +52,11 @@ async fn lead(node: &Node) {
 async fn main() -> Result<(), Error> {
     let network = Network::new();
     let lease_owner =
-        Node::builder(LEASE_OWNER).network(&network).allow_requests(["lease/*"]).start().await?;
+        Node::builder(LEASE_STORE_NODE).network(&network).allow_requests(["lease/*"]).start().await?;
     let mut watcher = lease_owner.live_nodes().await?;
     let mut workers = Vec::new();
     for (index, name) in ["ann", "bob"].into_iter().enumerate() {
-        let worker = Node::builder(name).network(&network).seeds([LEASE_OWNER]).start().await?;
+        let worker = Node::builder(name).network(&network).seeds([LEASE_STORE_NODE]).start().await?;
         watcher.wait_for(|nodes| nodes.len() == index + 2).await?;
         tokio::spawn(run_worker(worker.clone()));
         workers.push(worker);

@@ -23,17 +23,17 @@ async fn run_relay(socket: UdpSocket) -> io::Result<()> {
         let (len, from) = socket.recv_from(&mut buffer).await?;
         known_nodes.insert(from);
         // Forward only to nodes that have contacted the relay themselves.
-        if let Some((to, datagram)) = unpack(&buffer[..len]).filter(|(to, _)| known_nodes.contains(to)) {
-            socket.send_to(&pack(from, datagram), to).await?;
+        if let Some((to, datagram)) = split_off_address(&buffer[..len]).filter(|(to, _)| known_nodes.contains(to)) {
+            socket.send_to(&prepend_address(from, datagram), to).await?;
         }
     }
 }
 
-fn pack(address: SocketAddr, datagram: &[u8]) -> Vec<u8> {
+fn prepend_address(address: SocketAddr, datagram: &[u8]) -> Vec<u8> {
     [address.to_string().as_bytes(), b"\n", datagram].concat()
 }
 
-fn unpack(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
+fn split_off_address(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
     let newline = bytes.iter().position(|byte| *byte == b'\n')?;
     Some((str::from_utf8(&bytes[..newline]).ok()?.parse().ok()?, &bytes[newline + 1..]))
 }
@@ -61,14 +61,14 @@ impl Transport for RelayTransport {
     }
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        self.socket.send(&pack(to, datagram)).await.map(drop)
+        self.socket.send(&prepend_address(to, datagram)).await.map(drop)
     }
 
     async fn receive(&self) -> io::Result<(Vec<u8>, SocketAddr)> {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
             let len = self.socket.recv(&mut buffer).await?;
-            if let Some((from, datagram)) = unpack(&buffer[..len]) {
+            if let Some((from, datagram)) = split_off_address(&buffer[..len]) {
                 return Ok((datagram.to_vec(), from));
             }
         }

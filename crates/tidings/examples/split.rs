@@ -12,12 +12,12 @@ use tidings::testing::Network;
 use tidings::{Error, Node};
 use tokio::time::timeout;
 
-const NAMES: [&str; 5] = ["ann", "bob", "cyd", "dan", "eve"];
+const NODE_NAMES: [&str; 5] = ["ann", "bob", "cyd", "dan", "eve"];
 
 /// Returns the primary: the first live node by name, provided that a majority is live. This is the logic
 /// under test.
 fn primary(live_nodes: &LiveNodes) -> Option<&str> {
-    let is_majority = live_nodes.len() > NAMES.len() / 2;
+    let is_majority = live_nodes.len() > NODE_NAMES.len() / 2;
     if !is_majority {
         return None;
     }
@@ -40,7 +40,7 @@ async fn wait_for_primary(nodes: &[Node], expected: Option<&str>) -> Result<(), 
 async fn main() -> Result<(), Error> {
     let network = Network::new();
     let mut nodes = Vec::new();
-    for name in NAMES {
+    for name in NODE_NAMES {
         nodes.push(Node::builder(name).network(&network).seeds(["ann"]).start().await?);
     }
     wait_for_primary(&nodes, Some("ann")).await?;

@@ -66,8 +66,8 @@ struct SharedBalancer {
     created_at: Instant,
 }
 
-/// The user's predicate for which instances may be picked. It is unwind safe because it only reads an
-/// instance.
+/// The user's predicate that selects which instances may be picked. Asserting unwind safety is sound, because
+/// the predicate only reads an instance.
 struct InstanceFilter(AssertUnwindSafe<Box<FilterFn>>);
 
 type FilterFn = dyn Fn(&Instance) -> bool + Send + Sync;
@@ -83,9 +83,10 @@ impl fmt::Debug for InstanceFilter {
 struct BalancerState {
     zone_preference: ZonePreference,
     picker: ZoneAwarePicker,
-    /// The directory that `picker` was last updated from. `None` forces an update at the next pick.
+    /// The service directory (the list of all instances) from which `picker` was last updated. `None` forces
+    /// an update at the next pick.
     last_directory: Option<Arc<Directory>>,
-    /// Why the last update found no instances, or `None` if it found some.
+    /// The reason why the last lookup of the service returned no instances, or `None` if it returned some.
     lookup_error: Option<LookupError>,
 }
 

@@ -1,8 +1,8 @@
 //! [`Builder`], which configures and starts a node.
 //!
-//! This file has the settings with their defaults, and the address helpers that the driver and the doctor
-//! share. Each submodule has one group of public methods. `start` assembles the state machine and the driver
-//! task.
+//! This file has the settings and their defaults, and the address helpers that a running node shares with
+//! `Builder::diagnose`. Each submodule has one group of public methods. `start` assembles the protocol state
+//! machine and the task that drives it.
 
 // Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
 mod start;
@@ -11,7 +11,7 @@ mod cluster;
 
 mod initial_state;
 
-mod access;
+mod access_control;
 
 mod tuning;
 
@@ -30,7 +30,7 @@ use crate::error::Error;
 use crate::memory_network::Network;
 use crate::net;
 use crate::queries;
-use crate::request_handler::RequestHandler;
+use crate::change_request_handler::RequestHandler;
 use crate::seeds;
 use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::status::Encryption;
@@ -81,7 +81,7 @@ pub struct Builder {
     seeds: Vec<String>,
     neighbours: Vec<String>,
     /// Whether the node must meet another node before it counts as joined.
-    expects_others: bool,
+    expects_other_nodes: bool,
     data_dir: Option<PathBuf>,
     renamed_from: Option<String>,
     rng_seed: Option<u64>,
@@ -94,7 +94,7 @@ pub struct Builder {
     /// The keys to write at startup, in atomic batches.
     initial_keys: Vec<(Vec<(Key, Value)>, Lifetime)>,
     /// The first invalid key or instance that a setter was given. `start` returns it as its error.
-    first_error: Option<InitialStateError>,
+    first_setter_error: Option<InitialStateError>,
     /// The path of the encryption key file. It is always `None` without the `encryption` feature.
     key_file: Option<PathBuf>,
     encryption: Encryption,
@@ -115,7 +115,7 @@ impl Builder {
             advertise: Vec::new(),
             seeds: Vec::new(),
             neighbours: Vec::new(),
-            expects_others: false,
+            expects_other_nodes: false,
             data_dir: None,
             renamed_from: None,
             rng_seed: None,
@@ -124,7 +124,7 @@ impl Builder {
             description,
             services: Vec::new(),
             initial_keys: Vec::new(),
-            first_error: None,
+            first_setter_error: None,
             key_file: None,
             encryption: Encryption::On,
             network: None,

@@ -17,16 +17,16 @@ use crate::memory_network::Network;
 pub(crate) struct Clock {
     started_at: tokio::time::Instant,
     /// The start time on a clock that stops while the machine is suspended.
-    started_at_awake: Instant,
+    started_at_excluding_suspend: Instant,
     /// The machine's uptime at the start, on a clock that keeps running during suspend.
     uptime_at_start: Duration,
     /// The total time that the machine has spent suspended since the start.
     suspended_for: Duration,
-    /// The Unix time of the start, as implied by the wall clock after its last jump. A suspend counts as a
-    /// jump.
+    /// The Unix time at which this clock started, recalculated after each jump of the wall clock. A system
+    /// suspend counts as a jump.
     wall_clock_at_start: Duration,
     /// Whether the wall clock has jumped since the last call of [`take_jump_flag`](Self::take_jump_flag).
-    has_jumped: bool,
+    has_wall_clock_jumped: bool,
     /// A tokio instant and the Unix time at that instant, if the wall clock follows tokio's clock. This is
     /// set on an in-memory network, where hours of virtual time can pass at once. `None` means the system's
     /// wall clock is used.
@@ -49,17 +49,17 @@ impl Clock {
     pub(crate) fn start() -> Self {
         // The awake clock is read before the uptime here, and after it in `now`, so that the time between the
         // two readings never counts as suspend.
-        let started_at_awake = Instant::now();
+        let started_at_excluding_suspend = Instant::now();
         let wall_clock_at_start = unix_time();
         let started_at = tokio::time::Instant::now();
         let uptime_at_start = since_boot();
         Self {
             started_at,
-            started_at_awake,
+            started_at_excluding_suspend,
             uptime_at_start,
             suspended_for: Duration::ZERO,
             wall_clock_at_start,
-            has_jumped: false,
+            has_wall_clock_jumped: false,
             virtual_epoch: None,
         }
     }
@@ -67,7 +67,7 @@ impl Clock {
     /// Creates a clock that follows the virtual time of `network`, or the system's time if `network` is
     /// `None`.
     pub(crate) fn for_network(network: Option<&Network>) -> Self {
-        Self { virtual_epoch: network.map(Network::epoch), ..Self::start() }
+        Self { virtual_epoch: network.map(Network::clock_origin), ..Self::start() }
     }
 
     pub(crate) fn now(&mut self) -> Time {
@@ -77,7 +77,7 @@ impl Clock {
         }
         let uptime = since_boot();
         let wall_time = unix_time();
-        let awake_for = self.started_at_awake.elapsed();
+        let awake_for = self.started_at_excluding_suspend.elapsed();
         self.detect_suspend(uptime, awake_for);
         self.detect_clock_jump(wall_time, awake_for);
         Time {
@@ -103,7 +103,7 @@ impl Clock {
         let implied_start = wall_time.saturating_sub(awake_for);
         if implied_start.abs_diff(self.wall_clock_at_start) >= MIN_CLOCK_JUMP {
             self.wall_clock_at_start = implied_start;
-            self.has_jumped = true;
+            self.has_wall_clock_jumped = true;
         }
     }
 
@@ -111,16 +111,18 @@ impl Clock {
     #[cfg(all(test, feature = "encryption"))]
     pub(crate) fn simulate_suspend(&mut self) {
         let hour = Duration::from_secs(3_600);
-        let awake_for = self.started_at_awake.elapsed();
+        let awake_for = self.started_at_excluding_suspend.elapsed();
         self.detect_suspend(self.uptime_at_start + awake_for + hour, awake_for);
         self.detect_clock_jump(self.wall_clock_at_start + awake_for + hour, awake_for);
     }
 
-    /// Returns whether the machine was suspended, or its wall clock was set, by a second or more since the
-    /// last call. Such a jump is the only sign that a virtual machine gets of being cloned or restored from a
+    /// Returns whether the wall clock has jumped by a second or more since the last call, because the clock
+    /// was set or the machine was suspended.
+    ///
+    /// Inside a virtual machine, such a jump is the only sign that the machine was cloned or restored from a
     /// snapshot.
     pub(crate) fn take_jump_flag(&mut self) -> bool {
-        std::mem::take(&mut self.has_jumped)
+        std::mem::take(&mut self.has_wall_clock_jumped)
     }
 }
 
@@ -128,8 +130,10 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Returns the machine's uptime, including time spent suspended. The fallback for other systems returns zero,
-/// because they have no such clock or their monotonic clock already includes suspend.
+/// Returns the machine's uptime, including time spent suspended.
+///
+/// On other operating systems, a fallback returns zero. They either have no such clock, or their monotonic
+/// clock already includes suspend.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn since_boot() -> Duration {
     use rustix::time::{ClockId, clock_gettime};
@@ -157,7 +161,7 @@ mod tests {
         let hour = Duration::from_millis(3_600_500);
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(clock.now().moment.since(started_at).as_secs(), 5);
-        let awake_for = clock.started_at_awake.elapsed();
+        let awake_for = clock.started_at_excluding_suspend.elapsed();
         clock.detect_suspend(clock.uptime_at_start + awake_for + hour, awake_for);
         let now = clock.now().moment;
         assert_eq!(now.since(started_at).as_secs(), 3_605);

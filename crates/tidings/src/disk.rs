@@ -23,8 +23,8 @@
 //! the next start. Each is written to a temporary file and then renamed over the old one.
 //!
 //! # Compatibility and design
-//! Releases up to 23e323f have no journal, and write only one slot for most writes. They can read the
-//! directory after a clean stop of this release, because the full state is written at that point.
+//! Releases up to Git commit 23e323f have no journal, and write only one slot for most writes. They can read
+//! the directory after a clean stop of this release, because the full state is written at that point.
 //!
 //! An embedded database would also work, but it would add its own pages and format for a single value that is
 //! always read in full.
@@ -32,7 +32,7 @@
 mod damage;
 #[cfg(test)]
 mod fake;
-mod files;
+mod file_system;
 mod format;
 pub(crate) mod fsync;
 mod journal;
@@ -50,20 +50,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tidings_core::{NodeName, SavedChanges, SavedState};
 
 use crate::error::Error;
-use crate::reservations::{Reservation, Resource};
+use crate::resource_reservations::{ResourceReservation, ExclusiveResource};
 pub(crate) use damage::DamageReport;
-use damage::Recovery;
-use files::{FileSystem, OsDirectory, is_file_damage, with_file_context};
+use damage::RecoveredDamage;
+use file_system::{FileSystem, OsDirectory, is_file_damage, with_file_context};
 use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
 pub(crate) use preflight::check_data_dir;
 
-const SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
+const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
 const PEERS_FILE: &str = "peers";
 const MEMBERS_FILE: &str = "members";
-const TEMP_FILE: &str = "peers.new";
+const NODE_LIST_TEMP_FILE: &str = "peers.new";
 const LOCK_FILE: &str = "lock";
-/// The bytes that a set of changes needs in the journal, in addition to the node's name and the size that the
-/// core counts.
+/// The bytes of encoding overhead for one set of changes in the journal. This excludes the node's name, and
+/// the size of the changes as the protocol core estimates it.
 const CHANGES_OVERHEAD_BYTES: usize = 64;
 
 /// A node's data directory.
@@ -72,18 +72,19 @@ pub(crate) struct Disk {
     dir: PathBuf,
     files: Box<dyn FileSystem>,
     node_name: NodeName,
-    write_state: Mutex<WriteState>,
+    write_position: Mutex<WritePosition>,
     /// The lock on the directory, held until the node stops. It excludes other processes and other nodes in
     /// this process.
-    _lock: Option<(File, Reservation)>,
+    _lock: Option<(File, ResourceReservation)>,
 }
 
-/// The position of the next write in the slots and the journal.
+/// The position of the next write: which of the two state files (slots) is next, and where the journal ends.
 #[derive(Debug, Default)]
-struct WriteState {
-    /// The index of the slot to write next. Invariant: it is never the only slot that holds the newest state.
+struct WritePosition {
+    /// The index of the state file (slot) to overwrite next. Invariant: this slot never holds the only copy
+    /// of the newest state.
     next_slot: usize,
-    /// The sequence number of the newest intact slot.
+    /// The sequence number of the newest intact snapshot of the state.
     sequence: u64,
     /// The journal to which changes are appended. `None` if the full state must be written first.
     journal: Option<Journal>,
@@ -92,33 +93,33 @@ struct WriteState {
 /// The data that the node's previous incarnation left in the data directory.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredState {
-    /// The saved state, or `None` if no slot is intact.
-    pub(crate) saved: Option<SavedState>,
+    /// The saved state, or `None` if neither of the two state files is intact.
+    pub(crate) saved_state: Option<SavedState>,
     /// The saved addresses of other nodes.
-    pub(crate) peers: Vec<SocketAddr>,
+    pub(crate) peer_addresses: Vec<SocketAddr>,
     /// The saved names of other nodes.
-    pub(crate) members: Vec<NodeName>,
+    pub(crate) member_names: Vec<NodeName>,
     /// The damage that was found while reading the files.
     pub(crate) damage: DamageReport,
 }
 
-/// The decoded contents of the newest intact slot.
+/// The decoded contents of the newest intact slot (one of the two files that hold the full state).
 struct NewestSlot {
     index: usize,
     sequence: u64,
-    owner: NodeName,
-    saved: SavedState,
+    node_name: NodeName,
+    saved_state: SavedState,
 }
 
-/// The result of reading both slots.
+/// The result of reading both slots, the two files that each hold a copy of the full state.
 struct SlotScan {
     newest: Option<NewestSlot>,
-    intact_count: usize,
+    intact_slot_count: usize,
     damaged_files: Vec<&'static str>,
 }
 
-/// The result of reading one slot. An intact slot has a sequence number, the owning node's name and the
-/// state.
+/// The result of reading one slot (a file that holds the full state). An intact slot has a sequence number,
+/// the owning node's name and the state.
 enum SlotContent {
     Empty,
     Damaged,
@@ -134,14 +135,14 @@ impl Disk {
         former_name: Option<&NodeName>,
     ) -> Result<(Self, RecoveredState), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
-        files::create_dir_durably(dir, fsync::sync_dir).map_err(data_dir_error)?;
+        file_system::create_dir_durably(dir, fsync::sync_dir).map_err(data_dir_error)?;
         let lock_file = File::create(dir.join(LOCK_FILE)).map_err(data_dir_error)?;
         match lock_file.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
             Err(fs::TryLockError::Error(source)) => return Err(data_dir_error(source)),
         }
-        let lock = (lock_file, Resource::directory(dir).reserve());
+        let lock = (lock_file, ExclusiveResource::directory(dir).reserve());
         Self::from_files(Box::new(OsDirectory(dir.to_owned())), dir, name, former_name, Some(lock))
     }
 
@@ -151,13 +152,13 @@ impl Disk {
         dir: &Path,
         name: &NodeName,
         former_name: Option<&NodeName>,
-        lock: Option<(File, Reservation)>,
+        lock: Option<(File, ResourceReservation)>,
     ) -> Result<(Self, RecoveredState), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
-        let write_state = Mutex::default();
-        let disk = Self { dir: dir.to_owned(), files, node_name: name.clone(), write_state, _lock: lock };
+        let write_position = Mutex::default();
+        let disk = Self { dir: dir.to_owned(), files, node_name: name.clone(), write_position, _lock: lock };
         let slot_scan = disk.scan_slots().map_err(data_dir_error)?;
-        if let Some(NewestSlot { owner, .. }) = &slot_scan.newest
+        if let Some(NewestSlot { node_name: owner, .. }) = &slot_scan.newest
             && owner != name
             && former_name != Some(owner)
         {
@@ -168,23 +169,23 @@ impl Disk {
         let peers = disk.load_peers(&mut damage).map_err(data_dir_error)?;
         let members = disk.load_members(&mut damage);
         disk.create_files().map_err(data_dir_error)?;
-        let recovered = RecoveredState { saved, peers, members, damage };
+        let recovered = RecoveredState { saved_state: saved, peer_addresses: peers, member_names: members, damage };
         Ok((disk, recovered))
     }
 
     /// Replaces the saved state with `state`, which is durable once this returns. On failure, the disk holds
     /// either the old state or the new one.
     pub(crate) fn save(&self, state: &SavedState) -> io::Result<()> {
-        let mut write_state = self.lock_write_state();
+        let mut write_position = self.lock_write_position();
         let body = format::encode_state(&self.node_name, state);
-        let sequence = write_state.sequence + 1;
-        write_state.journal = None;
-        for _ in SLOT_FILES {
-            self.files.write(SLOT_FILES[write_state.next_slot], 0, &format::encode_slot(sequence, &body))?;
-            write_state.next_slot = 1 - write_state.next_slot;
+        let sequence = write_position.sequence + 1;
+        write_position.journal = None;
+        for _ in STATE_SLOT_FILES {
+            self.files.write(STATE_SLOT_FILES[write_position.next_slot], 0, &format::encode_slot(sequence, &body))?;
+            write_position.next_slot = 1 - write_position.next_slot;
         }
-        write_state.sequence = sequence;
-        write_state.journal = Journal::create(&*self.files, sequence, body.len()).ok();
+        write_position.sequence = sequence;
+        write_position.journal = Journal::create(&*self.files, sequence, body.len()).ok();
         Ok(())
     }
 
@@ -192,7 +193,7 @@ impl Disk {
     /// saved.
     pub(crate) fn journal_capacity(&self) -> usize {
         let overhead_bytes = self.node_name.as_str().len() + CHANGES_OVERHEAD_BYTES;
-        self.lock_write_state()
+        self.lock_write_position()
             .journal
             .as_ref()
             .map_or(0, |journal| journal.remaining_capacity().saturating_sub(overhead_bytes))
@@ -201,10 +202,10 @@ impl Disk {
     /// Appends `changes` to the journal, where they are durable once this returns. On failure, the disk holds
     /// either the old state or the new one, and the next save must write the full state.
     pub(crate) fn save_changes(&self, changes: &SavedChanges) -> io::Result<()> {
-        let mut write_state = self.lock_write_state();
-        let mut journal = write_state.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
+        let mut write_position = self.lock_write_position();
+        let mut journal = write_position.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
         journal.append(&*self.files, &format::encode_changes(&self.node_name, changes))?;
-        write_state.journal = Some(journal);
+        write_position.journal = Some(journal);
         Ok(())
     }
 
@@ -212,7 +213,7 @@ impl Disk {
     /// journal. Files that were damaged while the node ran are left untouched, so that the next start reports
     /// the damage.
     pub(crate) fn compact_journal(&self) -> io::Result<()> {
-        if self.lock_write_state().journal.as_ref().is_none_or(Journal::is_empty) {
+        if self.lock_write_position().journal.as_ref().is_none_or(Journal::is_empty) {
             return Ok(());
         }
         let damage_error = |message| io::Error::new(io::ErrorKind::InvalidData, message);
@@ -220,7 +221,7 @@ impl Disk {
             self.scan_slots()?.newest.ok_or_else(|| damage_error("both copies of the state are damaged"))?;
         let journal =
             self.files.read(JOURNAL_FILE).map_err(with_file_context(JOURNAL_FILE))?.unwrap_or_default();
-        match journal::replay(&*self.files, &journal, newest.sequence, newest.saved) {
+        match journal::replay(&*self.files, &journal, newest.sequence, newest.saved_state) {
             (saved, JournalIntegrity::Intact) => self.save(&saved),
             (_, JournalIntegrity::TornEnd | JournalIntegrity::RecordsLost) => {
                 Err(damage_error("the journal is damaged"))
@@ -228,25 +229,25 @@ impl Disk {
         }
     }
 
-    fn lock_write_state(&self) -> MutexGuard<'_, WriteState> {
-        self.write_state.lock().expect("saving does not panic")
+    fn lock_write_position(&self) -> MutexGuard<'_, WritePosition> {
+        self.write_position.lock().expect("saving does not panic")
     }
 
     /// Saves the addresses of other nodes.
     pub(crate) fn save_peers(&self, peers: &[SocketAddr]) -> io::Result<()> {
         // A crash may have left a longer temporary file, and `write` does not truncate.
-        self.files.remove(TEMP_FILE)?;
-        self.files.write(TEMP_FILE, 0, &format::add_checksum(&format::encode_peers(peers)))?;
-        self.files.rename(TEMP_FILE, PEERS_FILE)?;
+        self.files.remove(NODE_LIST_TEMP_FILE)?;
+        self.files.write(NODE_LIST_TEMP_FILE, 0, &format::add_checksum(&format::encode_peers(peers)))?;
+        self.files.rename(NODE_LIST_TEMP_FILE, PEERS_FILE)?;
         self.files.sync_directory()
     }
 
     /// Saves the names of other nodes.
     pub(crate) fn save_members(&self, names: &[NodeName]) -> io::Result<()> {
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
-        self.files.remove(TEMP_FILE)?;
-        self.files.write(TEMP_FILE, 0, &format::add_checksum(text.as_bytes()))?;
-        self.files.rename(TEMP_FILE, MEMBERS_FILE)
+        self.files.remove(NODE_LIST_TEMP_FILE)?;
+        self.files.write(NODE_LIST_TEMP_FILE, 0, &format::add_checksum(text.as_bytes()))?;
+        self.files.rename(NODE_LIST_TEMP_FILE, MEMBERS_FILE)
     }
 
     /// Loads the saved names of other nodes. A damaged file counts as empty, because the names serve only to
@@ -272,20 +273,20 @@ impl Disk {
             // replaced it by then.
             let _ = self.quarantine_file(file);
         }
-        damage.recoveries.push(Recovery::UnusableNodeList { file, error: error.to_string() });
+        damage.recovered_damage.push(RecoveredDamage::UnusableNodeList { file, error: error.to_string() });
     }
 
-    /// Reads both slots without modifying them. Fails if one slot is unreadable and the other is not intact,
-    /// because the unreadable slot may hold the state.
+    /// Reads both state files (slots) without modifying them. Fails if one slot is unreadable and the other
+    /// is not intact, because the unreadable slot may hold the state.
     fn scan_slots(&self) -> io::Result<SlotScan> {
-        let mut slot_scan = SlotScan { newest: None, intact_count: 0, damaged_files: Vec::new() };
+        let mut slot_scan = SlotScan { newest: None, intact_slot_count: 0, damaged_files: Vec::new() };
         let mut read_error = None;
-        for (slot_index, file) in SLOT_FILES.into_iter().enumerate() {
+        for (slot_index, file) in STATE_SLOT_FILES.into_iter().enumerate() {
             match self.read_slot(file) {
                 Ok(SlotContent::Intact(sequence, owner, saved)) => {
-                    slot_scan.intact_count += 1;
+                    slot_scan.intact_slot_count += 1;
                     if slot_scan.newest.as_ref().is_none_or(|newest| sequence >= newest.sequence) {
-                        slot_scan.newest = Some(NewestSlot { index: slot_index, sequence, owner, saved });
+                        slot_scan.newest = Some(NewestSlot { index: slot_index, sequence, node_name: owner, saved_state: saved });
                     }
                 }
                 Ok(SlotContent::Empty) => {}
@@ -299,8 +300,8 @@ impl Disk {
         }
     }
 
-    /// Returns the newest intact state with the journal's changes applied. If no slot is intact, quarantines
-    /// the damaged slots and returns `None`.
+    /// Returns the newest intact state with the journal's changes applied. If neither state file is intact,
+    /// moves the damaged files aside and returns `None`.
     fn recover_state(
         &self,
         slot_scan: SlotScan,
@@ -308,25 +309,25 @@ impl Disk {
     ) -> io::Result<Option<SavedState>> {
         let journal_contents = self.read_journal(damage)?;
         let journal = journal_contents.as_deref().unwrap_or_default();
-        let Some(NewestSlot { index: slot_index, sequence, saved, .. }) = slot_scan.newest else {
+        let Some(NewestSlot { index: slot_index, sequence, saved_state: saved, .. }) = slot_scan.newest else {
             for file in slot_scan.damaged_files {
                 damage.quarantined_files.push(self.quarantine_file(file)?);
             }
             journal::clear_if_stale(&*self.files, journal, 0).map_err(with_file_context(JOURNAL_FILE))?;
             return Ok(None);
         };
-        if slot_scan.intact_count < SLOT_FILES.len() {
-            damage.recoveries.push(Recovery::DamagedSlot);
+        if slot_scan.intact_slot_count < STATE_SLOT_FILES.len() {
+            damage.recovered_damage.push(RecoveredDamage::DamagedStateSlot);
         }
-        *self.lock_write_state() = WriteState { next_slot: 1 - slot_index, sequence, journal: None };
+        *self.lock_write_position() = WritePosition { next_slot: 1 - slot_index, sequence, journal: None };
         if journal_contents.is_none() {
             return Ok(Some(saved));
         }
         let (saved, integrity) = journal::replay(&*self.files, journal, sequence, saved);
         match integrity {
             JournalIntegrity::Intact => {}
-            JournalIntegrity::TornEnd => damage.recoveries.push(Recovery::DamagedJournalEnd),
-            JournalIntegrity::RecordsLost => damage.recoveries.push(Recovery::LostRecords),
+            JournalIntegrity::TornEnd => damage.recovered_damage.push(RecoveredDamage::DamagedJournalEnd),
+            JournalIntegrity::RecordsLost => damage.recovered_damage.push(RecoveredDamage::LostJournalRecords),
         }
         journal::clear_if_stale(&*self.files, journal, sequence).map_err(with_file_context(JOURNAL_FILE))?;
         Ok(Some(saved))
@@ -338,7 +339,7 @@ impl Disk {
         // succeeds on network storage.
         let read_result = self.files.read(JOURNAL_FILE).or_else(|error| {
             let bytes = self.files.read(JOURNAL_FILE)?;
-            damage.recoveries.push(Recovery::JournalReread { error: error.to_string() });
+            damage.recovered_damage.push(RecoveredDamage::JournalReadRetried { error: error.to_string() });
             Ok(bytes)
         });
         match read_result {
@@ -346,8 +347,8 @@ impl Disk {
             Err(error) if is_file_damage(&error) => {
                 let quarantined_as = self.quarantine_file(JOURNAL_FILE)?;
                 damage
-                    .recoveries
-                    .push(Recovery::UnreadableJournal { error: error.to_string(), quarantined_as });
+                    .recovered_damage
+                    .push(RecoveredDamage::UnreadableJournal { error: error.to_string(), quarantined_as });
                 Ok(None)
             }
             Err(error) => Err(with_file_context(JOURNAL_FILE)(error)),
@@ -369,7 +370,7 @@ impl Disk {
     /// Creates the slot files and the journal if they are missing, so that no later save needs to sync the
     /// directory.
     fn create_files(&self) -> io::Result<()> {
-        for file in SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
+        for file in STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
             self.files.write(file, 0, b"").map_err(with_file_context(file))?;
         }
         self.files.sync_directory()

@@ -7,7 +7,7 @@
 mod diagnosis;
 mod probe_socket;
 mod prober;
-mod target;
+mod probe_target;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,13 +22,13 @@ use crate::builder::advertised_address;
 use crate::disk;
 use crate::encryption;
 use crate::error::Error;
-use crate::reservations::{self, Resource};
+use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
 
 pub use diagnosis::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 use probe_socket::ProbeSocket;
 use prober::Prober;
-use target::ProbeTarget;
+use probe_target::ProbeTarget;
 
 /// The settings of the node to diagnose, taken from its builder.
 #[derive(Debug)]
@@ -61,22 +61,22 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     };
     config.reach = seeds::socket_address_family(listen);
     let max_datagram_bytes = config.datagram;
-    let mut faults = Vec::new();
+    let mut startup_errors = Vec::new();
     let probe_socket = ProbeSocket::open(listen)?;
     let advertised =
         advertised_address(&settings.advertise, probe_socket.listen_address).unwrap_or_else(|error| {
-            faults.push(error);
+            startup_errors.push(error);
             probe_socket.listen_address
         });
     let encryptor =
         encryption::load_encryptor(settings.key_file.as_deref(), &mut config).await.unwrap_or_else(|error| {
-            faults.push(error);
+            startup_errors.push(error);
             None
         });
     if let Some(dir) = &settings.data_dir {
         let check_dir =
             || std::future::ready(disk::check_data_dir(dir, &name, settings.former_name.as_ref()));
-        faults.extend(reservations::retry_while_in_use(Resource::directory(dir), check_dir).await.err());
+        startup_errors.extend(resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), check_dir).await.err());
     }
 
     let resolved_seeds: Vec<_> = resolved_seeds
@@ -98,22 +98,22 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     let targets = prober.probe_all(&probe_socket.socket, own_address).await;
 
     let generation_at =
-        |address| targets.iter().find(|target| target.address == address)?.generation_if_named(&name);
+        |address| targets.iter().find(|target| target.address == address)?.responder_generation_if_name_matches(&name);
     let running_generation: Option<Generation> = port_owner.and_then(generation_at);
-    faults.extend(probe_socket.bind_error);
+    startup_errors.extend(probe_socket.bind_error);
     if running_generation.is_some() {
         // The node itself is running and holds the port and the data directory, so neither is a fault.
-        faults.retain(|fault| !fault.is_in_use());
+        startup_errors.retain(|fault| !fault.is_port_or_data_dir_in_use());
     }
     let is_name_conflict = |target: &&ProbeTarget| {
-        target.generation_if_named(&name).is_some_and(|generation| Some(generation) != running_generation)
+        target.responder_generation_if_name_matches(&name).is_some_and(|generation| Some(generation) != running_generation)
     };
     let conflicting_address = targets.iter().find(is_name_conflict).map(|target| target.address);
     let diagnose_address = |address: SocketAddr| {
         let target = targets.iter().find(|target| target.address == address)?;
         let is_this_node =
-            running_generation.is_some() && target.generation_if_named(&name) == running_generation;
-        Some(target.diagnosis(is_this_node))
+            running_generation.is_some() && target.responder_generation_if_name_matches(&name) == running_generation;
+        Some(target.to_diagnosis(is_this_node))
     };
     let seeds = resolved_seeds
         .into_iter()
@@ -124,7 +124,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         listen: probe_socket.listen_address,
         advertised,
         runs: running_generation.is_some(),
-        faults,
+        faults: startup_errors,
         namesake: conflicting_address,
         datagram: max_datagram_bytes,
         seeds,

@@ -28,18 +28,19 @@ pub struct DrainReport {
     pub older: Vec<NodeName>,
 }
 
-/// The topic of the barrier query. It needs no subscribers: a node's response proves that it has received the
-/// query, and therefore every earlier write of the querying node.
-const BARRIER_TOPIC: &str = "tidings/known";
+/// The topic of the query that confirms that a drain has reached all nodes. The topic needs no subscribers: a
+/// node's response proves that it has received the query, and therefore every earlier write of the querying
+/// node.
+const DRAIN_BARRIER_TOPIC: &str = "tidings/known";
 /// How long a leaving node waits for the others to confirm that its instances are out of service.
 const LEAVE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Drains all of this node's passing instances before it leaves. Returns once all live nodes have
-    /// confirmed that, or after [`LEAVE_DRAIN_TIMEOUT`].
+    /// Takes all of this node's healthy service instances out of service before the node leaves. Returns once
+    /// all live nodes have confirmed the change, or after [`LEAVE_DRAIN_TIMEOUT`].
     pub(crate) async fn drain_all(&self) -> Result<(), Error> {
         let name = self.name().clone();
-        let own_state = self.inspect(move |view| view.core.state(&name, view.now.moment)).await?;
+        let own_state = self.inspect_state(move |view| view.core.state(&name, view.now.moment)).await?;
         let mut to_drain = Vec::new();
         let mut has_drained_instances = false;
         for (key, entry) in own_state.into_iter().flat_map(|own_state| own_state.entries) {
@@ -78,7 +79,7 @@ impl Node {
         }
         let pairs: Vec<_> =
             permanent.into_iter().map(|(key, drained_value, _)| (key, Some(drained_value))).collect();
-        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply))
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply))
             .await
             .map(drop)
     }
@@ -86,13 +87,13 @@ impl Node {
     /// Waits up to `timeout` until all live nodes have received this node's earlier writes, and reports which
     /// ones have.
     pub(crate) async fn wait_for_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
-        let topic = Topic::new(BARRIER_TOPIC)?;
+        let topic = Topic::new(DRAIN_BARRIER_TOPIC)?;
         let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
         let (_, responders) =
-            self.retry_while_busy(WRITE_RETRY_TIMEOUT, build_command).await?.collect_answers().await;
+            self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?.collect_answers().await;
         let known_by = responders.iter().filter(|name| *name != self.name()).cloned().collect();
         let (silent, older) = self
-            .inspect(move |view| queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| queries::classify_non_responders(view.core, view.now, &responders))
             .await?;
         Ok(DrainReport { known_by, silent, older })
     }

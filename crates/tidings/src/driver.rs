@@ -2,14 +2,14 @@
 //!
 //! The event loop waits for sockets, timers, the disk and commands from `Node` handles, passes each input to
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
-//! only the fields they need: `Transmitter`, `Persistence`, `KeyManager` and `Relocator`.
+//! only the fields they need: `Transmitter`, `StateSaver`, `KeyManager` and `AddressUpdater`.
 
 mod key_manager;
 pub(crate) mod local_address;
 mod persistence;
-mod replies;
+mod caller_replies;
 mod seed_socket;
-mod silence_waiters;
+mod unresponsive_node_waiters;
 mod transmitter;
 
 use std::collections::BTreeMap;
@@ -38,22 +38,22 @@ use crate::fault_injection::FaultInjector;
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
 use crate::queries::{PendingQueries, QueryReplies};
-use crate::request_handler::{RequestDecision, RequestHandler};
-use crate::reservations::{Reservation, Resource};
-use crate::seeds::attempts;
+use crate::change_request_handler::{RequestDecision, RequestHandler};
+use crate::resource_reservations::{ResourceReservation, ExclusiveResource};
+use crate::seeds::contact_attempts;
 use crate::seeds::warnings::SeedWarningLog;
 use crate::seeds::{self, ContactPoints, ResolvedSeeds, Seed, canonical_address, to_socket_family};
 use crate::socket::{DatagramSocket, Sockets, StreamListener};
 use crate::status_report::{DriverStats, DriverView};
 use crate::streams::{ENCRYPTED_MARKER, StreamEvent, Streams};
-use crate::topics::{StartPosition, SubscriptionParts, Subscriptions};
+use crate::topics::{StartPosition, SubscriptionInboxAndWakeup, Subscriptions};
 use crate::transport::ByteStream;
 
-use self::key_manager::now_for_encryption;
+use self::key_manager::read_clock_and_renew_session_if_jumped;
 use self::local_address::{LocalAddress, is_local_ip};
 use self::persistence::PendingSave;
 use self::seed_socket::SeedSocket;
-use self::silence_waiters::SilenceWaiters;
+use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;
 
 /// The sending half of the channel that returns the result of a write to its caller.
 type WriteReplySender = oneshot::Sender<Result<Revision, Error>>;
@@ -62,28 +62,31 @@ type WriteReplySender = oneshot::Sender<Result<Revision, Error>>;
 type WriteReplyReceiver = oneshot::Receiver<Result<Revision, Error>>;
 
 /// The sending half of the channel that returns the outcome of a change request to its caller.
-type RequestReplySender = oneshot::Sender<Result<RequestOutcome, Error>>;
+type ChangeRequestReplySender = oneshot::Sender<Result<RequestOutcome, Error>>;
 
 /// The addresses and the names of other nodes, as saved in the data directory for the next start.
 type SavedPeers = (Vec<SocketAddr>, Vec<NodeName>);
 
 /// A command from a `Node` handle to the driver. Most variants end with the channel for their reply.
 pub(crate) enum Command {
-    /// Sets keys of this node, and replies once the write is visible.
+    /// Sets keys of this node. Replies once the write is visible, which means that it can be read and
+    /// gossiped.
     Set(Vec<(Key, Value)>, Lifetime, WriteReplySender),
     /// Sets keys, or deletes those whose value is `None`, without waiting for the disk.
     Announce(Vec<(Key, Option<Value>)>, WriteReplySender),
-    /// Replies once all currently visible writes are saved, or as soon as the disk fails or is too slow.
+    /// Replies once all writes that can already be read are also saved to disk. Replies earlier if the disk
+    /// fails or is too slow.
     WaitUntilSaved(oneshot::Sender<()>),
     /// Sets or deletes a key of this node, provided that the request's expected revision, if any, matches.
     ChangeKey(Request, WriteReplySender),
     /// Asks the named node to change one of its keys, and waits up to the given timeout for the outcome.
-    RequestChange(NodeName, Request, Duration, RequestReplySender),
+    RequestChange(NodeName, Request, Duration, ChangeRequestReplySender),
     /// Removes another node that is no longer live from the cluster.
     RemoveNode(NodeName, oneshot::Sender<Result<RemovedNode, Error>>),
     /// Runs a closure with read-only access to the core and the driver's statistics.
     Inspect(Box<dyn FnOnce(&DriverView<'_>) + Send>),
-    /// Checks for silent nodes at the given interval, and replies once there is at least one.
+    /// Checks at the given interval for live nodes that have stopped responding, and replies once there is at
+    /// least one.
     WaitForSilentNode(Duration, oneshot::Sender<UnresponsiveNodes>),
     /// Changes the address that this node advertises to other nodes.
     Advertise(SocketAddr, oneshot::Sender<Result<(), Error>>),
@@ -94,10 +97,11 @@ pub(crate) enum Command {
     /// Publishes a message on a topic, and replies with the message's sequence number.
     Publish(Topic, Value, oneshot::Sender<Result<u64, Error>>),
     /// Subscribes to a topic, starting at the given position.
-    Subscribe(Topic, StartPosition, oneshot::Sender<Result<SubscriptionParts, Error>>),
+    Subscribe(Topic, StartPosition, oneshot::Sender<Result<SubscriptionInboxAndWakeup, Error>>),
     /// Sends a query to the subscribers of a topic, and collects their replies until the given timeout.
     Query(Topic, Value, Duration, oneshot::Sender<Result<QueryReplies, Error>>),
-    /// Asks all nodes for their view of the other nodes, and collects the replies until the given timeout.
+    /// Asks every node which state it sees for each other node, and collects the replies until the given
+    /// timeout.
     QueryViews(Duration, oneshot::Sender<Result<QueryReplies, Error>>),
     /// Changes a key of this node, and asks all nodes how the write reached them. Collects the replies until
     /// the given timeout.
@@ -111,8 +115,8 @@ pub(crate) enum Command {
     BeginKeyReload(oneshot::Sender<Option<KeyReload>>),
     /// Applies the keys that a reload read from the key file. The reply says whether the keys changed.
     FinishKeyReload(ReloadedKeys, oneshot::Sender<bool>),
-    /// Changes the encryption keys of the cluster. If the flag is true, the change is made even if it locks
-    /// nodes out.
+    /// Changes the encryption keys of the cluster. If the flag is true, the change is made even if some nodes
+    /// could then no longer communicate.
     ChangeKeyring(KeyChange, bool, oneshot::Sender<Result<(), Error>>),
     /// Sets whether all nodes must use encryption. The reply lists the nodes that this would lock out; if
     /// there are any, nothing has changed.
@@ -176,10 +180,12 @@ pub(crate) struct Driver {
     /// The metadata that this node publishes about itself, such as its API address and key fingerprints.
     description: NodeDescription,
     keyring_save_task: Option<JoinHandle<io::Result<()>>>,
-    /// The key fingerprints that each known node last reported as saved in its key file. They are kept here
-    /// because a node's description disappears when the node leaves, although it will restart with these
-    /// keys.
-    saved_fingerprints: BTreeMap<NodeName, Vec<String>>,
+    /// For each known node, the fingerprints of the encryption keys that it last reported as saved in its key
+    /// file.
+    ///
+    /// A node's published metadata disappears when the node leaves, but the node will restart with these
+    /// keys. The driver therefore keeps its own copy.
+    saved_key_fingerprints: BTreeMap<NodeName, Vec<String>>,
     clock: Clock,
     // Fields are dropped in declaration order. The socket comes before `commands`, so that the port is free
     // by the time callers see that the node has stopped.
@@ -190,7 +196,7 @@ pub(crate) struct Driver {
     /// no error.
     receive_paused_until: Option<Instant>,
     listener: StreamListener,
-    _port_reservation: Option<Reservation>,
+    _port_reservation: Option<ResourceReservation>,
     /// The end of the backoff after an accept error, during which no streams are accepted. `None` if there
     /// was no error.
     accept_paused_until: Option<Instant>,
@@ -201,15 +207,16 @@ pub(crate) struct Driver {
     pending_save: PendingSave,
     peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
     saved_peers: SavedPeers,
-    /// The latest time at which [`refresh_peers`](Self::refresh_peers) must run next.
+    /// The latest time at which the driver must next check whether the list of known peers needs saving.
     peer_refresh_deadline: Instant,
-    /// The callers whose writes are not visible yet, each with the version of its write.
+    /// The callers whose writes have been accepted but cannot be read yet, each with the version of its
+    /// write.
     pending_writes: Vec<(Version, WriteReplySender)>,
     /// The callers that wait for another node to answer a change request. The owner's name and the timeout
     /// are kept for the error that is returned if no answer comes.
-    pending_requests: BTreeMap<RequestId, (NodeName, Duration, RequestReplySender)>,
-    request_handler: Option<RequestHandler>,
-    decision_task: Option<JoinHandle<RequestDecision>>,
+    pending_change_requests: BTreeMap<RequestId, (NodeName, Duration, ChangeRequestReplySender)>,
+    change_request_handler: Option<RequestHandler>,
+    change_request_decision_task: Option<JoinHandle<RequestDecision>>,
     contact_points: ContactPoints,
     seed_warning_log: SeedWarningLog,
     events: broadcast::Sender<Arc<Event>>,
@@ -217,8 +224,8 @@ pub(crate) struct Driver {
     /// reader subscribes.
     live_snapshot: Option<watch::Sender<LiveSnapshot>>,
     subscriptions: Subscriptions,
-    queries: PendingQueries,
-    silence_waiters: SilenceWaiters,
+    pending_queries: PendingQueries,
+    unresponsive_node_waiters: UnresponsiveNodeWaiters,
     stats: DriverStats,
     /// The injector of deliberate packet loss, delay and partitions. `None` on most nodes.
     fault_injector: Option<Box<FaultInjector>>,
@@ -243,8 +250,8 @@ const SOCKET_ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// The longest interval between two checks whether the addresses and names of other nodes must be saved
 /// again.
 const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// How early the peer refresh may run if the driver wakes for another reason. Sharing a wakeup matters
-/// because wakeups are most of an idle node's CPU cost.
+/// How much earlier than its deadline the periodic save of known peers may run, if the driver is awake
+/// anyway. Sharing a wakeup matters because wakeups are most of an idle node's CPU cost.
 const PEER_REFRESH_SLACK: Duration = Duration::from_secs(1);
 
 /// The arguments of [`Driver::new`].
@@ -296,9 +303,9 @@ impl Driver {
             encryption: None,
             description: NodeDescription::default(),
             keyring_save_task: None,
-            saved_fingerprints: BTreeMap::new(),
+            saved_key_fingerprints: BTreeMap::new(),
             clock,
-            _port_reservation: port_resource(&socket).map(Resource::reserve),
+            _port_reservation: occupied_port(&socket).map(ExclusiveResource::reserve),
             socket,
             seed_socket: SeedSocket::default(),
             local_address,
@@ -314,16 +321,16 @@ impl Driver {
             saved_peers: SavedPeers::default(),
             peer_refresh_deadline: Instant::now(),
             pending_writes: Vec::new(),
-            pending_requests: BTreeMap::new(),
-            request_handler: None,
-            decision_task: None,
+            pending_change_requests: BTreeMap::new(),
+            change_request_handler: None,
+            change_request_decision_task: None,
             contact_points,
             seed_warning_log: SeedWarningLog::default(),
             events,
             live_snapshot: None,
             subscriptions: Subscriptions::default(),
-            queries: PendingQueries::default(),
-            silence_waiters: SilenceWaiters::default(),
+            pending_queries: PendingQueries::default(),
+            unresponsive_node_waiters: UnresponsiveNodeWaiters::default(),
             stats,
             fault_injector: None,
             exchange_log: None,
@@ -338,7 +345,7 @@ impl Driver {
     /// Adds the damage that was found in the data directory at startup to the node's status.
     pub(crate) fn with_damage_report(mut self, damage_report: DamageReport) -> Self {
         self.stats.custom_warnings.insert("tidings/disk".to_owned(), damage_report.warnings());
-        self.stats.recovered_from_damage = !damage_report.recoveries.is_empty();
+        self.stats.recovered_from_damage = !damage_report.recovered_damage.is_empty();
         self.stats.quarantined_files = damage_report.quarantined_files;
         self
     }
@@ -347,7 +354,7 @@ impl Driver {
     /// `expects_others` is true if the cluster is known to have other nodes.
     pub(crate) fn with_previous_members(mut self, members: Vec<NodeName>, expects_others: bool) -> Self {
         self.stats.missing_previous_members = members;
-        self.stats.expects_others = expects_others;
+        self.stats.expects_other_nodes = expects_others;
         self
     }
 
@@ -380,7 +387,7 @@ impl Driver {
 
     /// Sets the application's handler that grants or refuses change requests from other nodes.
     pub(crate) fn with_request_handler(mut self, request_handler: Option<RequestHandler>) -> Self {
-        self.request_handler = request_handler;
+        self.change_request_handler = request_handler;
         self
     }
 
@@ -400,7 +407,7 @@ impl Driver {
         if self.core.has_left() && !self.core.is_departure_confirmed() {
             tracing::warn!("nobody confirmed the departure: other nodes may report this one as unreachable");
         }
-        self.streams.abort_connects().await;
+        self.streams.abort_connection_attempts().await;
         self.shut_down().await;
     }
 
@@ -409,15 +416,15 @@ impl Driver {
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
             self.flush_core_output().await;
-            if self.has_ended() {
+            if self.has_node_ended() {
                 return;
             }
-            self.stats.update_from_core(&self.core);
+            self.stats.sample_drops_and_log_rejections(&self.core);
             let encryption_deadline = self.encryption.as_ref().map_or(Moment::NEVER, Encryptor::poll_timeout);
             let protocol_deadline = self.clock.to_instant(self.core.poll_timeout().min(encryption_deadline));
             let wake_at = self
                 .next_wakeup(protocol_deadline)
-                .min(self.local_address.check_deadline())
+                .min(self.local_address.address_check_deadline())
                 .min(self.peer_refresh_deadline);
             if wake_at != timer.deadline() {
                 // The timer is replaced because one that is `reset` to a later time still wakes the runtime
@@ -444,11 +451,11 @@ impl Driver {
                     }
                     Some(command) => self.handle_command(command),
                 },
-                result = join_or_pending(&mut self.state_save_task) => self.persistence().on_state_saved(result),
-                () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.persistence().on_save_overdue(),
-                result = join_or_pending(&mut self.peers_save_task) => self.persistence().on_peers_saved(result),
-                result = join_or_pending(&mut self.keyring_save_task) => self.key_manager().on_keys_saved(result),
-                (request, decision) = join_or_pending(&mut self.decision_task) => {
+                result = join_task_if_running(&mut self.state_save_task) => self.state_saver().on_state_saved(result),
+                () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.state_saver().on_save_overdue(),
+                result = join_task_if_running(&mut self.peers_save_task) => self.state_saver().on_peers_saved(result),
+                result = join_task_if_running(&mut self.keyring_save_task) => self.key_manager().on_keys_saved(result),
+                (request, decision) = join_task_if_running(&mut self.change_request_decision_task) => {
                     self.core.handle_decision(self.clock.now(), &request, decision);
                 }
                 addresses = next_seed_addresses(&mut self.contact_points.resolved) => {
@@ -461,13 +468,13 @@ impl Driver {
 
     /// Saves the known peers for the next start, and logs a warning if the seeds do not answer. Does nothing
     /// until the refresh is due.
-    fn refresh_peers(&mut self) {
+    fn refresh_saved_peers(&mut self) {
         let now = Instant::now();
         if now + PEER_REFRESH_SLACK < self.peer_refresh_deadline {
             return;
         }
         self.peer_refresh_deadline = now + PEER_REFRESH_INTERVAL;
-        self.persistence().save_peers();
+        self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();
         self.contact_points.isolation.set(live_count <= 1);
         let view =
@@ -481,18 +488,18 @@ impl Driver {
         let now = self.clock.now();
         if let Some(encryption) = &mut self.encryption {
             encryption.handle_timeout(now.moment);
-            self.transmitter().flush_encrypted().await;
+            self.transmitter().flush_encrypted_datagrams().await;
         }
-        self.transmitter().send_delayed().await;
+        self.transmitter().send_delayed_datagrams().await;
         self.core.handle_timeout(now);
-        self.relocator().check_local_address().await;
-        self.refresh_peers();
-        self.silence_waiters.check_and_notify(&self.core, now.moment);
+        self.address_updater().check_local_address().await;
+        self.refresh_saved_peers();
+        self.unresponsive_node_waiters.check_and_notify(&self.core, now.moment);
     }
 
     /// Returns whether the node has left, failed to start, or lost a name conflict. As a side effect,
     /// notifies the caller of `Builder::start` once the node has started.
-    fn has_ended(&mut self) -> bool {
+    fn has_node_ended(&mut self) -> bool {
         if let Some(conflict) = self.core.name_conflict() {
             tracing::error!(here = %conflict.here, there = %conflict.there, "another process uses this node's name");
             // This cannot fail, because nothing else sets the cell.
@@ -511,16 +518,16 @@ impl Driver {
     /// Carries out all pending output of the core: emits events, starts saves, sends messages and replies to
     /// callers.
     async fn flush_core_output(&mut self) {
-        self.update_founder_flag();
-        self.start_next_decision();
+        self.update_cluster_founder_flag();
+        self.decide_next_change_request();
         self.key_manager().apply_peer_descriptions();
         self.emit_events();
         let now = self.clock.now();
-        self.apply_address_changes();
+        self.update_snapshot_addresses();
         self.subscriptions.notify_subscribers(&mut self.core);
         self.subscriptions.dispatch_queries(&mut self.core, now, &self.command_sender);
-        self.queries.dispatch_replies(&mut self.core, now);
-        self.persistence().start_next_save();
+        self.pending_queries.dispatch_replies(&mut self.core, now);
+        self.state_saver().start_next_save();
         self.retry_looped_back_seeds().await;
         while let Some(transmit) = self.core.poll_transmit() {
             match transmit {
@@ -533,7 +540,7 @@ impl Driver {
             }
         }
         self.complete_pending_writes();
-        self.complete_pending_requests();
+        self.complete_pending_change_requests();
     }
 
     fn emit_events(&mut self) {
@@ -543,7 +550,7 @@ impl Driver {
                 self.stats.service_changes.send_replace(());
             }
             if matches!(event.kind, EventKind::Forgotten { .. }) {
-                self.saved_fingerprints.remove(&event.node);
+                self.saved_key_fingerprints.remove(&event.node);
             }
             // The event is sent while the snapshot is locked, so that a reader of both never sees one ahead
             // of the other. Sending fails only if there is no reader.
@@ -562,7 +569,7 @@ impl Driver {
     }
 
     /// Updates the live snapshot with the new addresses of nodes that have moved.
-    fn apply_address_changes(&mut self) {
+    fn update_snapshot_addresses(&mut self) {
         while let Some(name) = self.core.poll_address_change() {
             if let Some(snapshot_sender) = &self.live_snapshot {
                 snapshot_sender.send_if_modified(|snapshot| snapshot.update_address(&self.core, &name));
@@ -577,8 +584,8 @@ impl Driver {
         self.live_snapshot.get_or_insert_with(create_sender).subscribe()
     }
 
-    /// Contacts seeds that led back to this node again, from a new source port. If such a seed is a load
-    /// balancer, the new port may be routed to another node.
+    /// Retries the seeds whose address turned out to reach this node itself, from a new source port. If such
+    /// a seed is a load balancer, it may route the new port to another node.
     async fn retry_looped_back_seeds(&mut self) {
         while let Some(seed) = self.core.poll_self_seed() {
             // When all nodes share one seed list, one seed really is this node, and another port would not
@@ -626,8 +633,8 @@ impl Driver {
                 }
             }
             StreamEvent::InvalidData(reason) => self.stats.count_drop(reason),
-            StreamEvent::Progress => self.core.handle_stream_progress(now, stream),
-            StreamEvent::Written => self.core.handle_stream_written(now, stream),
+            StreamEvent::ReadProgress => self.core.handle_stream_progress(now, stream),
+            StreamEvent::MessageWritten => self.core.handle_stream_written(now, stream),
             StreamEvent::Closed(stream_end) => self.on_stream_closed(stream, stream_end),
             StreamEvent::Unsupported => {
                 self.stats.transport_lacks_streams = true;
@@ -656,7 +663,7 @@ impl Driver {
                 Ok((len, from)) => {
                     let from = canonical_address(from);
                     self.receive_datagram(buffer.get(..len).unwrap_or_default(), from);
-                    self.transmitter().flush_encrypted().await;
+                    self.transmitter().flush_encrypted_datagrams().await;
                     self.flush_core_output().await;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -674,17 +681,17 @@ impl Driver {
     /// rejected.
     fn receive_datagram(&mut self, bytes: &[u8], from: SocketAddr) {
         self.stats.received.record_datagram(bytes.len());
-        let now = now_for_encryption(&mut self.clock, &mut self.encryption);
+        let now = read_clock_and_renew_session_if_jumped(&mut self.clock, &mut self.encryption);
         let decoded = if let Some(encryption) = &mut self.encryption {
             let decoded = encryption.decrypt_datagram(now, from, bytes);
-            let key = encryption.unknown_peer_key(now);
-            if let (Some(key), None) = (&key, &self.stats.unknown_peer_key) {
+            let key = encryption.unknown_peer_key_fingerprint(now);
+            if let (Some(key), None) = (&key, &self.stats.unknown_peer_key_fingerprint) {
                 tracing::warn!(key, %from, "another node uses a key that this one does not have");
             }
-            self.stats.unknown_peer_key = key;
+            self.stats.unknown_peer_key_fingerprint = key;
             decoded
         } else if let [ENCRYPTED_MARKER, 1..=3, ..] = bytes {
-            self.stats.record_key_hint(bytes);
+            self.stats.record_peer_key_fingerprint(bytes);
             Err("encrypted")
         } else {
             let message = self.codec.decode(bytes).map_err(|error| error.reason());
@@ -696,7 +703,7 @@ impl Driver {
                     exchange_log.on_message_received(&message);
                 }
                 let source = MessageSource::Datagram { from, len };
-                let answered_exchange = attempts::answered_exchange_id(&message);
+                let answered_exchange = contact_attempts::answered_exchange_id(&message);
                 if let Err(rejected) = self.core.handle_message(self.clock.now(), source, message) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
                     tracing::debug!(%from, %rejected, "a message was refused");
@@ -726,14 +733,14 @@ impl Driver {
                 let write_result = self.core.announce(now, key_values);
                 self.reply_when_visible(write_result, reply);
             }
-            Command::WaitUntilSaved(reply) => self.persistence().reply_when_saved(reply),
+            Command::WaitUntilSaved(reply) => self.state_saver().reply_when_saved(reply),
             Command::ChangeKey(request, reply) => {
                 let write_result = self.core.compare_and_write(now, request);
                 self.reply_when_visible(write_result, reply);
             }
             Command::RequestChange(owner, request, timeout, reply) => {
                 match self.core.request(now, &owner, request, timeout) {
-                    Ok(request_id) => drop(self.pending_requests.insert(request_id, (owner, timeout, reply))),
+                    Ok(request_id) => drop(self.pending_change_requests.insert(request_id, (owner, timeout, reply))),
                     Err(error) => drop(reply.send(Err(error.into()))),
                 }
             }
@@ -743,9 +750,9 @@ impl Driver {
                 inspect(&DriverView { core: &self.core, now, stats: &self.stats, events: &self.events });
             }
             Command::WaitForSilentNode(check_interval, reply) => {
-                self.silence_waiters.add(now.moment, check_interval, reply);
+                self.unresponsive_node_waiters.add(now.moment, check_interval, reply);
             }
-            Command::Advertise(address, reply) => drop(reply.send(self.relocator().advertise(address))),
+            Command::Advertise(address, reply) => drop(reply.send(self.address_updater().advertise(address))),
             Command::SetWarnings(subject, warnings) => {
                 self.stats.custom_warnings.insert(subject, warnings);
             }
@@ -757,13 +764,13 @@ impl Driver {
                 drop(reply.send(self.subscriptions.add(&self.core, now, topic, start_position)));
             }
             Command::Query(topic, value, timeout, reply) => {
-                drop(reply.send(self.queries.start_query(&mut self.core, now, &topic, value, timeout)));
+                drop(reply.send(self.pending_queries.start_query(&mut self.core, now, &topic, value, timeout)));
             }
             Command::QueryViews(timeout, reply) => {
-                drop(reply.send(self.queries.start_views_query(&mut self.core, now, timeout)));
+                drop(reply.send(self.pending_queries.start_membership_views_query(&mut self.core, now, timeout)));
             }
             Command::Trace(request, timeout, reply) => {
-                drop(reply.send(self.start_trace(now, request, timeout)));
+                drop(reply.send(self.start_write_trace(now, request, timeout)));
             }
             Command::AnswerQuery(query, subscriber_index, value, reply) => {
                 drop(
@@ -773,8 +780,8 @@ impl Driver {
                 );
             }
             Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
-            Command::BeginKeyReload(reply) => drop(reply.send(self.key_manager().begin_reload())),
-            Command::FinishKeyReload(keys, reply) => drop(reply.send(self.key_manager().finish_reload(keys))),
+            Command::BeginKeyReload(reply) => drop(reply.send(self.key_manager().begin_key_file_reload())),
+            Command::FinishKeyReload(keys, reply) => drop(reply.send(self.key_manager().finish_key_file_reload(keys))),
             Command::ChangeKeyring(change, is_forced, reply) => {
                 drop(reply.send(self.key_manager().change_keys(&change, is_forced)));
             }
@@ -795,7 +802,8 @@ impl Driver {
         }
     }
 
-    /// Removes a node that is no longer live from the cluster, or from the list of missing previous members.
+    /// Removes a node that is no longer live from the cluster. The node may also be a member from before this
+    /// node's restart that has not been seen since.
     fn remove_node(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, Error> {
         let result = self.core.remove(now, name);
         if matches!(result, Err(RemoveError::Unknown { .. }))
@@ -814,8 +822,10 @@ impl Driver {
         Ok(result?)
     }
 
-    /// Expires values and emits all pending events. Calling this before a read ensures that the read returns
-    /// no expired value, and that no later event repeats a change that the read already showed.
+    /// Expires values and emits all pending events.
+    ///
+    /// Call this before a read. The read then returns no expired value, and no later event repeats a change
+    /// that the read already showed.
     fn expire_and_emit_events(&mut self, now: Time) {
         self.core.handle_timeout(now);
         self.emit_events();
@@ -842,15 +852,15 @@ impl Driver {
 }
 
 /// Returns the UDP port that `socket` occupies on this machine, or `None` for a custom transport.
-fn port_resource(socket: &DatagramSocket) -> Option<Resource> {
+fn occupied_port(socket: &DatagramSocket) -> Option<ExclusiveResource> {
     let is_udp = matches!(socket, DatagramSocket::Udp(_));
     let address = socket.local_addr().ok()?;
-    is_udp.then(|| Resource::Port(address.port()))
+    is_udp.then(|| ExclusiveResource::Port(address.port()))
 }
 
 /// Waits for `task` to finish, clears it and returns its result. Never completes if there is no task or the
 /// runtime cancelled it. A panic of the task is propagated.
-async fn join_or_pending<T>(task: &mut Option<JoinHandle<T>>) -> T {
+async fn join_task_if_running<T>(task: &mut Option<JoinHandle<T>>) -> T {
     let Some(join_handle) = task else { return std::future::pending().await };
     let result = join_handle.await;
     *task = None;

@@ -163,13 +163,13 @@ pub enum Error {
     /// A topic name is invalid.
     #[error(transparent)]
     Topic(#[from] TopicError),
-    /// A message, query or answer was rejected, and was not published.
+    /// A topic message, a query or an answer to a query was rejected, and was not published.
     #[error(transparent)]
     Publish(PublishError),
     /// The position for resuming a subscription cannot be decoded.
     #[error("this is no position of a subscription")]
     Position,
-    /// A request to another node was rejected locally, and was not sent.
+    /// A request that another node change one of its keys was rejected locally, and was not sent.
     #[error(transparent)]
     Request(RequestError),
     /// The key's owner did not respond to a request in time. The request has been withdrawn, but the owner
@@ -187,7 +187,7 @@ pub enum Error {
     /// A service name or instance ID is invalid.
     #[error(transparent)]
     Service(#[from] LabelError),
-    /// A registration was rejected, because no client could use the instance.
+    /// The registration of a service instance was rejected, because no client could use that instance.
     #[error(transparent)]
     Registration(#[from] InvalidRegistration),
     /// A service has no instance that can take a request.
@@ -247,7 +247,7 @@ impl Error {
             }
             Self::OtherFamily { .. } => Some("listen on [::], or advertise one of the same version".into()),
             Self::LinkLocal { .. } => Some("advertise another one, such as [fd00::7]:8434 or 10.0.0.7".into()),
-            Self::Bind { address, source } => Some(bind_error_fix(*address, source)),
+            Self::Bind { address, source } => Some(suggest_fix_for_bind_error(*address, source)),
             Self::DataDir { source, .. } if is_storage_full(source) => {
                 Some("make room on the disk of the data directory, and start again".into())
             }
@@ -268,7 +268,7 @@ impl Error {
             Self::KeysLate { .. } => {
                 Some("wait for longer; if that does not help, let these nodes write their key files".into())
             }
-            Self::Write(write_error) => write_error_fix(write_error),
+            Self::Write(write_error) => suggest_fix_for_write_error(write_error),
             Self::Publish(PublishError::TooLong { .. }) => {
                 Some("store the large content elsewhere, and publish where it is".into())
             }
@@ -280,7 +280,7 @@ impl Error {
                 Some("list the members, and give the name of one".into())
             }
             Self::Request(RequestError::TooMany) => Some("wait for answers before asking for more".into()),
-            Self::Request(RequestError::Write(write_error)) => write_error_fix(write_error),
+            Self::Request(RequestError::Write(write_error)) => suggest_fix_for_write_error(write_error),
             Self::Remove(RemoveError::Myself { .. }) => {
                 Some("let it leave, or remove it elsewhere once it stopped".into())
             }
@@ -296,7 +296,7 @@ impl Error {
     }
 
     /// Returns whether the error is that the port or the data directory is already in use.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub(crate) fn is_port_or_data_dir_in_use(&self) -> bool {
         if let Self::Bind { source, .. } = self {
             return source.kind() == io::ErrorKind::AddrInUse;
         }
@@ -350,7 +350,7 @@ fn is_storage_full(error: &io::Error) -> bool {
     matches!(error.kind(), FileTooLarge | QuotaExceeded | StorageFull)
 }
 
-fn bind_error_fix(address: SocketAddr, source: &io::Error) -> String {
+fn suggest_fix_for_bind_error(address: SocketAddr, source: &io::Error) -> String {
     let has_kind = |kind| source.kind() == kind;
     if has_kind(io::ErrorKind::AddrInUse) {
         format!("stop what uses port {}, or listen on another port; 0 takes any", address.port())
@@ -363,7 +363,7 @@ fn bind_error_fix(address: SocketAddr, source: &io::Error) -> String {
     }
 }
 
-fn write_error_fix(write_error: &WriteError) -> Option<String> {
+fn suggest_fix_for_write_error(write_error: &WriteError) -> Option<String> {
     let fix = match write_error {
         WriteError::Key(_) | WriteError::Empty => return None,
         WriteError::Reserved { .. } => "choose a key that does not begin with `tidings/`",

@@ -1,7 +1,7 @@
 //! [`Events`], a reader of a node's events.
 //!
-//! The driver sends every event on one bounded broadcast channel. It never waits for a reader, so a slow
-//! reader loses events and is told so by a [`Notice::Gap`].
+//! The driver sends every event on one bounded broadcast channel, and never waits for a reader. A slow reader
+//! therefore loses events, and receives a [`Notice::Gap`] in their place.
 
 use std::sync::Arc;
 

@@ -45,8 +45,9 @@ impl ExchangeLog {
         Self { last_read_at: Instant::now(), entries: VecDeque::new() }
     }
 
-    /// Returns the recorded exchanges, oldest first, and extends the recording.
-    pub(crate) fn read(&mut self) -> Vec<Exchange> {
+    /// Returns the recorded gossip exchanges, oldest first. Each call also restarts the timeout after which
+    /// recording stops.
+    pub(crate) fn read_and_extend_recording(&mut self) -> Vec<Exchange> {
         self.last_read_at = Instant::now();
         self.entries.iter().map(|(_, exchange)| *exchange).collect()
     }

@@ -71,7 +71,7 @@ pub(crate) enum FaultAction {
 }
 
 /// The maximum delay. It bounds how many datagrams a node has to hold.
-const MAX_DELAY: Duration = Duration::from_secs(10);
+const MAX_INJECTED_DELAY: Duration = Duration::from_secs(10);
 
 impl FaultInjector {
     /// Creates an injector for `faults`. `rng_seed` determines which datagrams are dropped.
@@ -80,12 +80,12 @@ impl FaultInjector {
     /// The loss rate or the delay is out of range.
     pub(crate) fn new(faults: &NetworkFaults, rng_seed: u64) -> Result<Self, ConfigError> {
         let &NetworkFaults { loss, delay, ref blocked_addresses } = faults;
-        if delay > MAX_DELAY {
+        if delay > MAX_INJECTED_DELAY {
             return Err(ConfigError::Range {
                 what: "the delay of datagrams",
                 given: format!("{delay:?}"),
                 least: "0".to_owned(),
-                most: format!("{MAX_DELAY:?}"),
+                most: format!("{MAX_INJECTED_DELAY:?}"),
             });
         }
         Ok(Self {
@@ -106,7 +106,7 @@ impl FaultInjector {
     }
 
     /// Decides whether to deliver, discard or delay a datagram to `to`. A delayed one is queued for
-    /// [`poll_delayed`](Self::poll_delayed).
+    /// [`poll_delayed_datagram`](Self::poll_delayed_datagram).
     pub(crate) fn apply(&mut self, to: SocketAddr, bytes: Vec<u8>) -> FaultAction {
         if self.is_blocked(to) || self.loss.should_drop() {
             return FaultAction::Discard;
@@ -124,7 +124,7 @@ impl FaultInjector {
     }
 
     /// Removes and returns the next delayed datagram with its destination, if it is due.
-    pub(crate) fn poll_delayed(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
+    pub(crate) fn poll_delayed_datagram(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
         let is_due = self.delayed_datagrams.front().is_some_and(|(due_at, ..)| *due_at <= Instant::now());
         if !is_due {
             return None;

@@ -23,17 +23,19 @@ pub(crate) enum KeyChange {
 }
 
 impl KeyChange {
-    /// Returns whether this change would lock out a node that has the keys in `fingerprints`, primary key
-    /// first. Returns false for a node without keys, because the change makes no difference to it.
-    pub(crate) fn locks_out(&self, fingerprints: &[String]) -> bool {
+    /// Returns whether this change would leave a node unable to communicate with the cluster. `fingerprints`
+    /// identifies that node's encryption keys, primary key first.
+    ///
+    /// Returns false for a node without keys, because the change makes no difference to it.
+    pub(crate) fn would_lock_out_node(&self, fingerprints: &[String]) -> bool {
         match self {
             Self::Install(_) => false,
             Self::Use(fingerprint) => {
                 !fingerprints.is_empty()
-                    && !fingerprints.iter().any(|candidate| has_fingerprint(candidate, fingerprint))
+                    && !fingerprints.iter().any(|candidate| matches_fingerprint(candidate, fingerprint))
             }
             Self::Remove(fingerprint) => {
-                fingerprints.first().is_some_and(|candidate| has_fingerprint(candidate, fingerprint))
+                fingerprints.first().is_some_and(|candidate| matches_fingerprint(candidate, fingerprint))
             }
         }
     }
@@ -44,16 +46,16 @@ impl KeyChange {
         match self {
             Self::Install(_) => false,
             Self::Use(fingerprint) => {
-                fingerprints.iter().skip(1).any(|candidate| has_fingerprint(candidate, fingerprint))
+                fingerprints.iter().skip(1).any(|candidate| matches_fingerprint(candidate, fingerprint))
             }
             Self::Remove(fingerprint) => {
-                fingerprints.iter().any(|candidate| has_fingerprint(candidate, fingerprint))
+                fingerprints.iter().any(|candidate| matches_fingerprint(candidate, fingerprint))
             }
         }
     }
 }
 
-fn has_fingerprint(key_fingerprint: &str, user_input: &str) -> bool {
+fn matches_fingerprint(key_fingerprint: &str, user_input: &str) -> bool {
     key_fingerprint.eq_ignore_ascii_case(user_input.trim())
 }
 
@@ -93,8 +95,9 @@ mod file {
     }
 
     /// Reads the key file at `path`. Returns the keys and the time of their last change, in milliseconds
-    /// since the Unix epoch. That time is the timestamp in the file if a node wrote it, and otherwise the
-    /// file's modification time.
+    /// since the Unix epoch.
+    ///
+    /// A file that a node wrote contains this timestamp. For other files, the modification time is used.
     pub(super) fn read(path: &Path) -> Result<(Keyring, u64), Error> {
         let key_error = |reason: String| Error::Keys { path: path.to_owned(), reason };
         let io_error = |error: io::Error| key_error(error.to_string());

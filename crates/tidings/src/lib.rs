@@ -96,12 +96,12 @@ mod node;
 mod packet_loss;
 mod queries;
 mod reader_stream;
-mod recent_drops;
-mod request_handler;
-mod reservations;
+mod recent_message_drops;
+mod change_request_handler;
+mod resource_reservations;
 mod seeds;
 #[cfg(feature = "serde")]
-mod serialized;
+mod serde_impls;
 mod socket;
 mod socket_errors;
 mod status;

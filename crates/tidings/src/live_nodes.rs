@@ -81,7 +81,8 @@ struct CachedValue {
     is_ephemeral: bool,
 }
 
-/// The state that the driver publishes to readers: all known nodes with their keys, and the live subset.
+/// The snapshot that the driver publishes to readers: all known nodes with their keys, and separately the
+/// nodes that are live.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveSnapshot {
     all_nodes: Map<NodeName, Arc<LiveNode>>,

@@ -115,8 +115,8 @@ impl LiveService {
     }
 }
 
-/// Looks up the instances of `service`, and clears their loads so that a load report does not count as a
-/// change.
+/// Looks up the instances of `service`, and clears the load that each instance reports. A change in load
+/// alone then does not wake the watchers.
 fn lookup_without_loads(directory: &Directory, service: &Label) -> LookupResult {
     let instances = directory.lookup(ClientKind::Caller, Some(service), |_| true)?;
     let without_load = |instance: &Instance| {
@@ -136,7 +136,7 @@ async fn forward_changes(mut services: Services, service: Label, sender: watch::
             if result == *sender.borrow() { None } else { Some(result) }
         };
         let change = tokio::select! {
-        change = services.wait_for(changed_result) => change,
+        change = services.wait_for_directory(changed_result) => change,
         () = sender.closed() => return,
         };
         let Ok(result) = change else { return };

@@ -1,7 +1,8 @@
-//! Publishes the loads of this node's service instances as ephemeral keys, for the balancers on all nodes.
+//! Publishes the load (the number of requests in flight) of each of this node's service instances, for the
+//! balancers on all nodes. Each load is an ephemeral key.
 //!
 //! To limit gossip traffic, a load is published only when it changes significantly, and at most once a
-//! second. A load that is no longer reported is deleted.
+//! second. A load that the application no longer reports is deleted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,22 +23,25 @@ pub(crate) struct LoadReports(Arc<Mutex<BTreeMap<Key, LoadReport>>>);
 struct LoadReport {
     latest_load: f64,
     reported_at: Instant,
-    /// The time between two reports, rounded up so that it rarely changes. `None` until the second report.
+    /// The time between two load reports from the application. It is rounded up, so that the published value
+    /// rarely changes. `None` until the second report.
     report_interval: Option<Duration>,
     /// The last published value, the load that it contains, and the time of publication.
     last_published: Option<(String, f64, Instant)>,
-    changed: Arc<Notify>,
+    change_notify: Arc<Notify>,
 }
 
 /// The minimum interval between two publications of one instance's load.
 const MIN_PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after its last report a load is deleted.
+/// How long an instance's published load is kept after the application last reported it.
 const LOAD_TTL: Duration = Duration::from_secs(60);
 
 impl LoadReport {
-    /// Returns the value to publish at `now`, or `None` if the last publication is too recent or still
-    /// accurate. It is still accurate if the report interval is unchanged and the load has moved by less than
-    /// a quarter or by less than one request.
+    /// Returns the load value to publish at `now`, or `None` if the last publication is too recent or still
+    /// accurate.
+    ///
+    /// A publication is still accurate if the report interval is unchanged, and the load has changed by less
+    /// than 25 % or by less than one request.
     fn value_to_publish(&self, now: Instant) -> Option<String> {
         let interval_suffix =
             self.report_interval.map_or_else(String::new, |interval| format!(" {}", interval.as_millis()));
@@ -79,12 +83,12 @@ impl Node {
                 reported_at: now,
                 report_interval: None,
                 last_published: None,
-                changed: new_notify(),
+                change_notify: new_notify(),
             };
             let report = reports.entry(key.clone()).or_insert_with(new_report);
             if !is_first_report {
                 // The interval can at most halve per report, so that a single early report has little effect.
-                let interval = round_up_interval(now - report.reported_at)
+                let interval = round_up_to_power_of_two_seconds(now - report.reported_at)
                     .max(report.report_interval.map_or(MIN_PUBLISH_INTERVAL, |interval| interval / 2));
                 report.report_interval = Some(interval);
             }
@@ -94,7 +98,7 @@ impl Node {
             if let Some(value) = &value_to_publish {
                 report.last_published = Some((value.clone(), report.latest_load, now));
             }
-            report.changed.notify_one();
+            report.change_notify.notify_one();
             (value_to_publish, is_first_report)
         };
         if is_first_report {
@@ -109,15 +113,15 @@ impl Node {
     }
 }
 
-/// Runs the background task for one load. It publishes changes that the rate limit held back, and deletes the
-/// load once it is no longer reported.
+/// Runs the background task that publishes the load of one service instance. It publishes changes that the
+/// rate limit held back, and deletes the key once the application stops reporting the load.
 async fn run_load_publisher(node: WeakNode, key: Key) {
     loop {
         let Some((deadline, changed)) = node
             .load_reports()
             .lock()
             .get(&key)
-            .map(|report| (report.next_deadline(), Arc::clone(&report.changed)))
+            .map(|report| (report.next_deadline(), Arc::clone(&report.change_notify)))
         else {
             return;
         };
@@ -156,7 +160,7 @@ async fn run_load_publisher(node: WeakNode, key: Key) {
 }
 
 /// Rounds `interval` up to a power of two of seconds, between 1 and 64.
-fn round_up_interval(interval: Duration) -> Duration {
+fn round_up_to_power_of_two_seconds(interval: Duration) -> Duration {
     let seconds = interval.as_millis().div_ceil(1_000).clamp(1, 64);
     Duration::from_secs(u64::try_from(seconds).unwrap_or(64).next_power_of_two())
 }
@@ -184,7 +188,7 @@ mod tests {
             reported_at: now,
             report_interval: None,
             last_published: None,
-            changed: Arc::new(Notify::new()),
+            change_notify: Arc::new(Notify::new()),
         };
         assert_eq!(report.value_to_publish(now).as_deref(), Some("8"));
         report.last_published = Some(("8".to_owned(), 8.0, now));
@@ -205,7 +209,7 @@ mod tests {
         );
         assert_eq!(
             [1, 1_500, 5_000, 900_000]
-                .map(|millis| round_up_interval(Duration::from_millis(millis)).as_secs()),
+                .map(|millis| round_up_to_power_of_two_seconds(Duration::from_millis(millis)).as_secs()),
             [1, 2, 8, 64]
         );
     }

@@ -60,7 +60,7 @@ struct SharedNetwork {
     topology: Mutex<Topology>,
     /// When the first node started, as a tokio instant and as Unix time. All nodes derive their clocks from
     /// this.
-    epoch: OnceLock<(Instant, Duration)>,
+    clock_origin: OnceLock<(Instant, Duration)>,
 }
 
 /// The nodes on a network, and the partitions between them.
@@ -77,8 +77,8 @@ struct Topology {
 #[derive(Debug)]
 struct Endpoint {
     name: String,
-    datagrams: mpsc::Sender<(Vec<u8>, SocketAddr)>,
-    streams: mpsc::Sender<(ByteStream, SocketAddr)>,
+    datagram_sender: mpsc::Sender<(Vec<u8>, SocketAddr)>,
+    stream_sender: mpsc::Sender<(ByteStream, SocketAddr)>,
 }
 
 /// The number of datagrams that can be queued for a node. Further ones are dropped, as on a real network.
@@ -167,7 +167,7 @@ impl Network {
         }
         let (datagrams, datagram_receiver) = mpsc::channel(DATAGRAM_QUEUE_CAPACITY);
         let (streams, stream_receiver) = mpsc::channel(STREAM_BACKLOG);
-        topology.endpoints.insert(address, Endpoint { name: name.to_owned(), datagrams, streams });
+        topology.endpoints.insert(address, Endpoint { name: name.to_owned(), datagram_sender: datagrams, stream_sender: streams });
         Ok(MemoryTransport {
             network: self.clone(),
             address,
@@ -177,8 +177,8 @@ impl Network {
     }
 
     /// Returns the origin of all nodes' clocks, as a tokio instant and as Unix time.
-    pub(crate) fn epoch(&self) -> (Instant, Duration) {
-        *self.0.epoch.get_or_init(|| (Instant::now(), clock::unix_time()))
+    pub(crate) fn clock_origin(&self) -> (Instant, Duration) {
+        *self.0.clock_origin.get_or_init(|| (Instant::now(), clock::unix_time()))
     }
 
     fn lock_topology(&self) -> MutexGuard<'_, Topology> {
@@ -191,11 +191,11 @@ impl Topology {
     fn reachable_endpoint(&self, from: SocketAddr, to: SocketAddr) -> Option<&Endpoint> {
         let receiver = self.endpoints.get(&to)?;
         let Some(sender) = self.endpoints.get(&from) else { return Some(receiver) };
-        let separates = |[one_side, other_side]: &[BTreeSet<String>; 2]| {
+        let separates_endpoints = |[one_side, other_side]: &[BTreeSet<String>; 2]| {
             (one_side.contains(&sender.name) && other_side.contains(&receiver.name))
                 || (other_side.contains(&sender.name) && one_side.contains(&receiver.name))
         };
-        if self.partitions.iter().any(separates) { None } else { Some(receiver) }
+        if self.partitions.iter().any(separates_endpoints) { None } else { Some(receiver) }
     }
 }
 
@@ -219,7 +219,7 @@ impl Transport for MemoryTransport {
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         if let Some(endpoint) = self.network.lock_topology().reachable_endpoint(self.address, to) {
             // A full queue drops the datagram, as a real network would.
-            let _ = endpoint.datagrams.try_send((datagram.to_vec(), self.address));
+            let _ = endpoint.datagram_sender.try_send((datagram.to_vec(), self.address));
         }
         Ok(())
     }
@@ -234,7 +234,7 @@ impl Transport for MemoryTransport {
         let topology = self.network.lock_topology();
         let endpoint = topology.reachable_endpoint(self.address, to).ok_or_else(connection_refused)?;
         endpoint
-            .streams
+            .stream_sender
             .try_send((ByteStream::new(remote_end), self.address))
             .map_err(|_| connection_refused())?;
         Ok(ByteStream::new(local_end))

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use socket2::{Domain, Socket, Type};
 
 /// The maximum number of TCP connections that may wait to be accepted.
-const BACKLOG: i32 = 1_024;
+const TCP_LISTEN_BACKLOG: i32 = 1_024;
 
 /// Binds a non-blocking UDP socket. A socket on `[::]` also handles IPv4.
 ///
@@ -31,7 +31,7 @@ pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     #[cfg(not(windows))]
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
+    socket.listen(TCP_LISTEN_BACKLOG)?;
     Ok(socket.into())
 }
 

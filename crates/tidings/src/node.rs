@@ -9,7 +9,7 @@ mod lifecycle;
 
 mod own_keys;
 
-mod reading;
+mod read_state;
 
 mod watching;
 
@@ -17,7 +17,7 @@ mod services;
 
 mod topics;
 
-mod requests;
+mod change_requests;
 
 mod administration;
 
@@ -42,7 +42,7 @@ use crate::error::Error;
 use crate::live_nodes::LiveSnapshot;
 use crate::load_reports::LoadReports;
 use crate::memory_network::Network;
-use crate::rate_limit::LimitRegistry;
+use crate::rate_limit::RateLimitRegistry;
 use crate::status_report::DriverView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
@@ -124,14 +124,17 @@ pub struct Node {
     cluster: String,
     address: SharedAddress,
     commands: mpsc::Sender<Command>,
-    /// The event channel. Only the driver holds a strong sender, so that readers end when the driver does.
+    /// A weak sender of the event channel. Only the driver task holds a strong sender, so event readers end
+    /// when the driver stops.
     events: broadcast::WeakSender<Arc<Event>>,
     /// Set by the driver if it stops because another process uses this node's name.
     name_conflict: Arc<OnceLock<NameConflict>>,
     load_reports: LoadReports,
-    rate_limits: LimitRegistry,
-    /// The state that the driver publishes for readers, initialised on first use. It is unwind safe because a
-    /// panic leaves the cell unchanged, so programs may hold a `Node` across `catch_unwind`.
+    rate_limits: RateLimitRegistry,
+    /// The snapshot of the cluster that the driver publishes for readers, initialised on first use.
+    ///
+    /// A panic leaves the cell unchanged, so it is unwind safe and programs may hold a `Node` across
+    /// `catch_unwind`.
     live_snapshot: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<LiveSnapshot>>>>,
     /// The in-memory network that the node runs on, if any. Seed names are resolved in it.
     network: Option<Network>,
@@ -152,7 +155,7 @@ pub(crate) struct KeepAlive {
     _commands: mpsc::Sender<Command>,
 }
 
-/// A [`Node`] handle that does not keep the node running. The fields are the same as there.
+/// A weak [`Node`] handle, which does not keep the node running. Its fields mirror those of `Node`.
 #[derive(Debug, Clone)]
 pub(crate) struct WeakNode {
     commands: mpsc::WeakSender<Command>,
@@ -162,7 +165,7 @@ pub(crate) struct WeakNode {
     events: broadcast::WeakSender<Arc<Event>>,
     name_conflict: Arc<OnceLock<NameConflict>>,
     load_reports: LoadReports,
-    rate_limits: LimitRegistry,
+    rate_limits: RateLimitRegistry,
     live_snapshot: Arc<AssertUnwindSafe<OnceCell<watch::Receiver<LiveSnapshot>>>>,
     network: Option<Network>,
 }
@@ -226,7 +229,7 @@ pub struct KeyRecord {
 
 impl KeyRecord {
     /// Returns the revision (generation and version) of the write. Pass it to
-    /// [`Request::expecting`](crate::requests::Request::expecting) for a compare-and-swap.
+    /// [`Request::expecting`](crate::change_requests::Request::expecting) for a compare-and-swap.
     #[doc(alias = "stamp")]
     #[must_use]
     pub fn revision(&self) -> Revision {
@@ -252,7 +255,7 @@ impl Node {
         network: Option<Network>,
     ) -> Self {
         let load_reports = LoadReports::default();
-        let rate_limits = LimitRegistry::default();
+        let rate_limits = RateLimitRegistry::default();
         let live_snapshot = Arc::new(AssertUnwindSafe(OnceCell::new()));
         Self {
             name,
@@ -308,7 +311,7 @@ impl Node {
     }
 
     /// Returns the registry of the rate limits that this node uses.
-    pub(crate) fn rate_limits(&self) -> &LimitRegistry {
+    pub(crate) fn rate_limits(&self) -> &RateLimitRegistry {
         &self.rate_limits
     }
 
@@ -320,7 +323,7 @@ impl Node {
 
     /// Sends a write command to the driver, and retries it for up to `timeout` while the error has a [retry
     /// delay](Error::retry_after).
-    pub(crate) async fn retry_while_busy<T>(
+    pub(crate) async fn retry_write_while_throttled<T>(
         &self,
         timeout: Duration,
         build_command: impl Fn(oneshot::Sender<Result<T, Error>>) -> Command,
@@ -339,7 +342,7 @@ impl Node {
 
     /// Runs `change` on the state machine in the driver task. Once this returns, the change applies to all
     /// messages, including those already in flight to this node.
-    async fn reconfigure<T: Send + 'static>(
+    async fn reconfigure_core<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Gossiper) -> T + Send + 'static,
     ) -> Result<T, Error> {
@@ -357,8 +360,8 @@ impl Node {
         self.commands.send(command).await.map_err(|_| Error::Stopped)
     }
 
-    /// Sends the driver the command that `build_command` creates around a reply channel, and waits for the
-    /// reply.
+    /// Sends a command to the driver, and waits for the reply. `build_command` receives the reply channel and
+    /// returns the command.
     pub(crate) async fn call_driver<T>(
         &self,
         build_command: impl FnOnce(oneshot::Sender<T>) -> Command,
@@ -369,7 +372,7 @@ impl Node {
     }
 
     /// Runs `read` on the node's state in the driver task, and returns its result.
-    pub(crate) async fn inspect<T: Send + 'static>(
+    pub(crate) async fn inspect_state<T: Send + 'static>(
         &self,
         read: impl FnOnce(&DriverView<'_>) -> T + Send + 'static,
     ) -> Result<T, Error> {

@@ -2,8 +2,10 @@
 //! queries.
 //!
 //! The core sends the questions and receives the replies. This module has the public result types, and routes
-//! each reply from the driver task to the caller that waits for it. Cluster views and write traces use the
-//! same mechanism.
+//! each reply from the driver task to the caller that waits for it.
+//!
+//! Two diagnostics use the same mechanism: asking each node how it sees the cluster, and tracing how a write
+//! spreads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -41,7 +43,7 @@ pub struct Trace {
     pub arrivals: Vec<TraceArrival>,
     /// The live nodes that did not answer in time.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release does not support traces.
+    /// The live nodes whose release does not support tracing a write.
     pub older: Vec<NodeName>,
 }
 
@@ -116,12 +118,13 @@ pub struct Answer {
     pub value: Value,
 }
 
-/// The [`NodeDescription::level`] from which nodes support queries. This release advertises it.
+/// The lowest feature level ([`NodeDescription::level`]) at which a node supports queries. This release
+/// advertises this level.
 pub(crate) const QUERY_FEATURE_LEVEL: u16 = 1;
 
 impl Query {
-    /// Creates the copy of `query` for one subscriber. `subscriber_index` counts the answering subscribers on
-    /// this node.
+    /// Creates the copy of `query` for one subscriber. `subscriber_index` is that subscriber's position among
+    /// this node's subscribers that answer queries.
     pub(crate) fn new(
         query: &tidings_core::Query,
         subscriber_index: u32,
@@ -193,7 +196,7 @@ impl PendingQueries {
         Ok(self.register(core.query(now, topic, value, timeout)?))
     }
 
-    pub(crate) fn start_views_query(
+    pub(crate) fn start_membership_views_query(
         &mut self,
         core: &mut Gossiper,
         now: Time,
@@ -204,7 +207,7 @@ impl PendingQueries {
 
     /// Applies `request`, and asks all nodes how the write reached them. Returns the reply channel and the
     /// version of the write.
-    pub(crate) fn start_trace(
+    pub(crate) fn start_write_trace(
         &mut self,
         core: &mut Gossiper,
         now: Time,
@@ -240,8 +243,8 @@ impl PendingQueries {
 }
 
 impl QueryReplies {
-    /// Collects replies until the query ends. Returns the answers, and the nodes that reported their number
-    /// of subscribers.
+    /// Collects replies until the query ends. Returns the subscribers' answers, and the names of the nodes
+    /// that responded with their subscriber count.
     pub(crate) async fn collect_answers(mut self) -> (Answers, BTreeSet<NodeName>) {
         let mut answers = Answers::default();
         let mut responders = BTreeSet::new();
@@ -272,8 +275,9 @@ impl QueryReplies {
         (answers, responders)
     }
 
-    /// Collects replies until a query for cluster views ends, and returns the views sorted by node name.
-    pub(crate) async fn collect_views(mut self) -> Vec<NodeView> {
+    /// Collects each node's report of how it sees the cluster, until the query ends. Returns the reports
+    /// sorted by node name.
+    pub(crate) async fn collect_membership_views(mut self) -> Vec<NodeView> {
         let mut views = Vec::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
@@ -292,9 +296,9 @@ impl QueryReplies {
         views
     }
 
-    /// Collects replies until a trace ends. Returns the arrivals in order of time, and the nodes that do not
-    /// support traces.
-    pub(crate) async fn collect_arrivals(mut self) -> (Vec<TraceArrival>, BTreeSet<NodeName>) {
+    /// Collects each node's report of when a traced write reached it, until the query ends. Returns the
+    /// reports in order of arrival time, and the nodes that do not support tracing.
+    pub(crate) async fn collect_trace_arrivals(mut self) -> (Vec<TraceArrival>, BTreeSet<NodeName>) {
         let mut arrivals = Vec::new();
         let mut unsupported = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
@@ -321,8 +325,8 @@ impl QueryReplies {
     }
 }
 
-/// Returns the live nodes that are not in `responders`, in two lists: first those that support queries, then
-/// those whose release does not.
+/// Returns the live nodes that are missing from `responders`, in two lists. The first has the nodes that
+/// support queries, and the second has the nodes whose release is too old for queries.
 pub(crate) fn classify_non_responders(
     core: &Gossiper,
     now: Time,

@@ -20,7 +20,7 @@ use crate::node::Node;
 
 pub use tidings_services::limit::InvalidLimit;
 
-mod confirmation;
+mod share_confirmation;
 mod sync_task;
 
 /// A cluster-wide rate limit, such as 500 requests per second. Created by [`Node::rate_limit`].
@@ -55,46 +55,50 @@ mod sync_task;
 /// # Cancel safety
 /// [`acquire_timeout`](Self::acquire_timeout) is cancel safe: a dropped future consumes no permits.
 #[derive(Clone)]
-pub struct RateLimit(Arc<SharedLimit>);
+pub struct RateLimit(Arc<SharedRateLimit>);
 
-/// The data that all clones of a [`RateLimit`] and the sync task share.
-struct SharedLimit {
+/// The data that all clones of a [`RateLimit`] share with the background task that synchronises limits
+/// between nodes.
+struct SharedRateLimit {
     name: String,
-    state: Mutex<LimitState>,
+    state: Mutex<RateLimitState>,
     task_signal: Arc<SyncTaskSignal>,
 }
 
 /// This node's state for one rate limit.
-struct LimitState {
+struct RateLimitState {
     /// This node's share of the limit and its available permits. `None` once the node has stopped.
     quota: Option<Quota>,
-    /// How long an unreachable node keeps its share. `None` means until it returns or is removed.
+    /// How long an unreachable node's share of the rate limit stays reserved. `None` means until that node
+    /// returns or is removed.
     unreachable_share_ttl: Option<Duration>,
-    /// Whether this limit has had no requests lately, so that the sync task may update it less often. The
-    /// next request wakes the task.
+    /// Whether this rate limit has had no requests lately. The background task updates an idle limit less
+    /// often, until the next request wakes the task.
     is_idle: bool,
-    /// Whether the sync task has yet to update the quota for the first time.
-    is_new: bool,
+    /// Whether the background task has yet to calculate this node's share of the limit for the first time.
+    needs_first_update: bool,
 }
 
 /// The rate limits that a node uses, and the signal for the task that synchronises them with other nodes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LimitRegistry(Arc<Mutex<LimitRegistryState>>);
+pub(crate) struct RateLimitRegistry(Arc<Mutex<RateLimitRegistryState>>);
 
 #[derive(Default)]
-struct LimitRegistryState {
-    by_name: BTreeMap<String, Weak<SharedLimit>>,
-    /// `None` until the first limit spawns the sync task.
+struct RateLimitRegistryState {
+    by_name: BTreeMap<String, Weak<SharedRateLimit>>,
+    /// The signal that wakes the background task that synchronises the limits. `None` until the first limit
+    /// spawns that task.
     task_signal: Option<Arc<SyncTaskSignal>>,
 }
 
-/// The means to wake the sync task, and the origin of the clock that the task shares with its limits.
+/// Wakes the background task that synchronises rate limits between nodes. Also holds the start time from
+/// which the task and the limits measure time.
 struct SyncTaskSignal {
     wake: Notify,
     started_at: Instant,
 }
 
-/// How long an unreachable node keeps its share by default.
+/// How long an unreachable node's share of a rate limit stays reserved by default.
 const DEFAULT_UNREACHABLE_SHARE_TTL: Duration = Duration::from_secs(60);
 /// The retry delay that rejected requests get once the node has stopped.
 const RETRY_DELAY_AFTER_STOP: Duration = Duration::from_secs(1);
@@ -117,13 +121,13 @@ impl RateLimit {
         let rng_seed = getrandom::u64().unwrap_or_else(|_| node.name().id().0);
         let task_signal = node.rate_limits().ensure_sync_task(node);
         let quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
-        let state = Mutex::new(LimitState {
+        let state = Mutex::new(RateLimitState {
             quota: Some(quota),
             unreachable_share_ttl: Some(DEFAULT_UNREACHABLE_SHARE_TTL),
             is_idle: false,
-            is_new: true,
+            needs_first_update: true,
         });
-        let limit = Self(Arc::new(SharedLimit { name: name.to_owned(), state, task_signal }));
+        let limit = Self(Arc::new(SharedRateLimit { name: name.to_owned(), state, task_signal }));
         Ok(node.rate_limits().insert_or_get(limit, per_second))
     }
 
@@ -214,19 +218,19 @@ impl fmt::Debug for RateLimit {
     }
 }
 
-impl fmt::Debug for LimitRegistryState {
+impl fmt::Debug for RateLimitRegistryState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.by_name.keys()).finish()
     }
 }
 
-impl SharedLimit {
-    fn lock_state(&self) -> MutexGuard<'_, LimitState> {
+impl SharedRateLimit {
+    fn lock_state(&self) -> MutexGuard<'_, RateLimitState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for SharedLimit {
+impl Drop for SharedRateLimit {
     /// Wakes the sync task, which releases this node's share to the other nodes.
     fn drop(&mut self) {
         self.task_signal.wake.notify_one();
@@ -239,13 +243,13 @@ impl SyncTaskSignal {
     }
 }
 
-impl LimitRegistry {
-    fn lock(&self) -> MutexGuard<'_, LimitRegistryState> {
+impl RateLimitRegistry {
+    fn lock(&self) -> MutexGuard<'_, RateLimitRegistryState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the limits for which a handle still exists.
-    fn active_limits(&self) -> Vec<Arc<SharedLimit>> {
+    fn active_limits(&self) -> Vec<Arc<SharedRateLimit>> {
         self.lock().by_name.values().filter_map(Weak::upgrade).collect()
     }
 

@@ -1,4 +1,5 @@
-//! Adapts the library's readers to the `Stream` trait, for use with stream combinators.
+//! Adapts the library's readers, such as `Events`, `Watch` and `Subscription`, to the `Stream` trait, for use
+//! with stream combinators.
 //!
 //! A reader's `next` future borrows the reader, so a stream cannot store both. The adapter moves the reader
 //! into the future instead, and gets it back with each item.

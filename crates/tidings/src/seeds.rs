@@ -4,7 +4,7 @@
 //! repeatedly for as long as the node runs, because a name may move to other machines. The seeds also
 //! determine the default listen address.
 
-pub(crate) mod attempts;
+pub(crate) mod contact_attempts;
 mod resolver_files;
 mod srv;
 pub(crate) mod warnings;
@@ -148,8 +148,8 @@ impl IsolationFlag {
 }
 
 impl ContactPoints {
-    /// Passes `addresses` to `core` as its seeds or neighbours, without those that the socket's IP version
-    /// cannot reach.
+    /// Passes `addresses` to `core` as its seeds or neighbours. Leaves out addresses of an IP version that
+    /// the node's socket does not support.
     pub(crate) fn apply_to_core(&self, core: &mut Gossiper, now: Time, addresses: Vec<SocketAddr>) {
         let family = core.config().reach;
         let addresses = addresses.into_iter().filter(|address| family.covers(*address)).collect();
@@ -173,9 +173,9 @@ const MAX_RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// doubles with each lookup, up to [`MAX_RESOLVE_INTERVAL`].
 const MIN_RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between two log warnings that a name does not resolve.
-const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
-/// How long a node that is choosing its listen address waits for a remote seed, when the only usable seed so
-/// far is its own machine.
+const RESOLVE_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(3_600);
+/// How long a node that is choosing its listen address waits for a seed on another machine. This applies
+/// while all usable seeds are on the node's own machine.
 const REMOTE_SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits briefly for the seeds to resolve at startup, and returns the addresses found. Before it takes part
@@ -340,7 +340,7 @@ impl ResolveSchedule {
                 } else {
                     (2 * self.retry_delay).min(MAX_RESOLVE_INTERVAL)
                 };
-                if self.warned_at.is_none_or(|warned_at| now - warned_at >= LOG_INTERVAL) {
+                if self.warned_at.is_none_or(|warned_at| now - warned_at >= RESOLVE_FAILURE_LOG_INTERVAL) {
                     tracing::warn!(%seed, %error, "the name of a seed was not found: it is looked up again later");
                     self.warned_at = Some(now);
                 }
@@ -415,10 +415,10 @@ pub(crate) async fn default_listen_address(
             return (ip, DEFAULT_PORT).into();
         }
         if !has_warned && started_at.elapsed() >= FIRST_SEED_TIMEOUT {
-            let awaited =
+            let wait_reason =
                 if has_no_route { "a network that leads to the seeds" } else { "the name of a seed" };
             tracing::warn!(
-                "waiting for {awaited}, to find the address at which others reach this node; `listen` can set it"
+                "waiting for {wait_reason}, to find the address at which others reach this node; `listen` can set it"
             );
             has_warned = true;
         }
@@ -539,7 +539,8 @@ mod tests {
         }
     }
 
-    /// In particular, a trailing comma is an error, and does not add a seed on this machine.
+    /// Malformed seeds are rejected. In particular, a trailing comma is an error, and is not read as an extra
+    /// seed on this machine.
     #[test]
     fn parses_valid_seeds_and_rejects_malformed_ones() {
         for (input, expected) in [
@@ -586,8 +587,8 @@ mod tests {
         }
     }
 
-    /// A link-local address without a scope has no route on any machine, so it simulates a network that is
-    /// not up yet.
+    /// Uses a seed with a link-local address and no scope ID. No machine has a route to such an address, so
+    /// it simulates a network that is not up yet.
     #[tokio::test(start_paused = true)]
     async fn waits_for_a_route_to_the_seeds_before_choosing_an_address() {
         let unroutable_seeds = [Seed::new("[fe80::7]:1").unwrap()];

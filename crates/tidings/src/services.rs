@@ -65,17 +65,19 @@ pub use crate::live_service::LiveService;
 pub struct Services {
     node: WeakNode,
     _keep_alive: Option<KeepAlive>,
-    /// Signals that an event may have affected services. A receiver of the events themselves would keep their
-    /// values in memory for as long as this reader is idle.
-    changes: watch::Receiver<()>,
+    /// Signals that an event may have affected services.
+    ///
+    /// This is a bare signal because a receiver of the events would keep their values in memory for as long
+    /// as this reader is idle.
+    change_signal: watch::Receiver<()>,
     cached_directory: Arc<Directory>,
     /// When `cached_directory` was last fetched from the node.
     refreshed_at: Instant,
     /// The instances that `next` or `changed` last returned, or the initial ones. `changed` compares against
     /// them.
     last_returned: Arc<[Instance]>,
-    /// Whether `next` or `changed` has returned yet.
-    has_returned: bool,
+    /// Whether `next` or `changed` has returned a list of instances at least once.
+    has_returned_instances: bool,
 }
 
 /// The maximum age of the cached directory. Events usually invalidate it sooner, but no event reports that a
@@ -85,11 +87,11 @@ const CACHE_TTL: Duration = Duration::from_millis(500);
 impl Node {
     /// Builds a directory of all service instances from the node's current state.
     ///
-    /// `had_joined` says that an earlier directory found the node joined. The node then still counts as
-    /// joined, even if its seeds have changed since.
+    /// `had_joined` is true if the node had already joined its cluster when an earlier directory was built.
+    /// The node then still counts as joined, even if its seeds have changed since.
     async fn build_directory(&self, had_joined: bool) -> Result<Arc<Directory>, Error> {
         let (snapshot, unresponsive, descriptions, has_joined) = self
-            .inspect(|view| {
+            .inspect_state(|view| {
                 let now = view.now.moment;
                 let nodes = view.core.snapshot_with_prefix(Registration::PREFIX, now);
                 (nodes, view.core.unresponsive_nodes(now), view.core.descriptions(), view.has_joined())
@@ -106,17 +108,17 @@ impl Node {
 impl Services {
     pub(crate) async fn new(node: &Node) -> Result<Self, Error> {
         // Subscribe before reading the state, so that no change is missed in between.
-        let changes = node.inspect(|view| view.stats.service_changes.subscribe()).await?;
+        let changes = node.inspect_state(|view| view.stats.service_changes.subscribe()).await?;
         let directory = node.build_directory(false).await?;
         let instances = Arc::clone(directory.instances());
         Ok(Self {
             node: node.downgrade(),
             _keep_alive: Some(node.keep_alive()),
-            changes,
+            change_signal: changes,
             cached_directory: directory,
             refreshed_at: Instant::now(),
             last_returned: instances,
-            has_returned: false,
+            has_returned_instances: false,
         })
     }
 
@@ -194,12 +196,12 @@ impl Services {
     /// # Cancel safety
     /// This method is [cancel safe](Self#cancel-safety).
     pub async fn next(&mut self) -> Result<Arc<[Instance]>, Error> {
-        if self.has_returned {
+        if self.has_returned_instances {
             return self.changed().await;
         }
         let instances = self.current().await?;
         self.last_returned = Arc::clone(&instances);
-        self.has_returned = true;
+        self.has_returned_instances = true;
         Ok(instances)
     }
 
@@ -218,18 +220,18 @@ impl Services {
     pub async fn changed(&mut self) -> Result<Arc<[Instance]>, Error> {
         let previous = Arc::clone(&self.last_returned);
         let instances = self
-            .wait_for(|directory| {
+            .wait_for_directory(|directory| {
                 let instances = directory.instances();
                 if eq_ignoring_loads(instances, &previous) { None } else { Some(Arc::clone(instances)) }
             })
             .await?;
         self.last_returned = Arc::clone(&instances);
-        self.has_returned = true;
+        self.has_returned_instances = true;
         Ok(instances)
     }
 
     /// Calls `extract` on the directory now and after every refresh, until it returns a value.
-    pub(crate) async fn wait_for<T>(
+    pub(crate) async fn wait_for_directory<T>(
         &mut self,
         extract: impl Fn(&Directory) -> Option<T>,
     ) -> Result<T, Error> {
@@ -237,7 +239,7 @@ impl Services {
             if let Some(extracted) = extract(&*self.directory().await?) {
                 return Ok(extracted);
             }
-            if let Ok(Err(_)) = timeout(CACHE_TTL, self.changes.changed()).await {
+            if let Ok(Err(_)) = timeout(CACHE_TTL, self.change_signal.changed()).await {
                 return Err(Error::Stopped);
             }
             self.cached_directory = self.refresh_directory().await?;
@@ -256,7 +258,7 @@ impl Services {
     /// Returns whether an event since the last call may have changed the instances, and clears that flag.
     fn take_change_flag(&mut self) -> bool {
         // If the node has stopped, the cache is invalid, and the refresh reports the error.
-        self.changes.has_changed().is_err() || self.changes.borrow_and_update().has_changed()
+        self.change_signal.has_changed().is_err() || self.change_signal.borrow_and_update().has_changed()
     }
 }
 

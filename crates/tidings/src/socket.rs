@@ -12,13 +12,13 @@ use tokio::io::{Interest, unix::AsyncFd};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use crate::transport::{ByteStream, DynTransport, Incoming};
+use crate::transport::{ByteStream, DynTransport, TransportReceiver};
 
 /// A socket for datagrams: UDP, or a custom transport with its queue of incoming datagrams.
 #[derive(Debug)]
 pub(crate) enum DatagramSocket {
     Udp(Udp),
-    Custom(Arc<dyn DynTransport>, Incoming<(Vec<u8>, SocketAddr)>),
+    Custom(Arc<dyn DynTransport>, TransportReceiver<(Vec<u8>, SocketAddr)>),
 }
 
 /// A UDP socket that is registered for readability only. Tokio's `UdpSocket` would also wake the runtime
@@ -38,7 +38,7 @@ pub(crate) type Udp = UdpSocket;
 #[derive(Debug)]
 pub(crate) enum StreamListener {
     Tcp(TcpListener),
-    Custom(Incoming<(ByteStream, SocketAddr)>),
+    Custom(TransportReceiver<(ByteStream, SocketAddr)>),
 }
 
 /// A connector that opens streams to other nodes, over TCP or a custom transport.
@@ -56,8 +56,8 @@ const TRANSPORT_SEND_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Creates the sockets of a node that uses a custom `transport`.
 pub(crate) fn from_transport(transport: Arc<dyn DynTransport>) -> Sockets {
-    let datagrams = Incoming::new(&transport, <dyn DynTransport>::receive);
-    let streams = Incoming::new(&transport, <dyn DynTransport>::accept);
+    let datagrams = TransportReceiver::new(&transport, <dyn DynTransport>::receive);
+    let streams = TransportReceiver::new(&transport, <dyn DynTransport>::accept);
     (
         DatagramSocket::Custom(Arc::clone(&transport), datagrams),
         StreamListener::Custom(streams),

@@ -65,7 +65,7 @@ impl SocketErrors {
     }
 
     /// Returns a warning for each recent error from sending datagrams from `own_address`.
-    pub(crate) fn send_warnings(&self, own_address: SocketAddr) -> Vec<String> {
+    pub(crate) fn send_error_warnings(&self, own_address: SocketAddr) -> Vec<String> {
         let format_warning = |(error, record): (&String, &SocketErrorRecord)| {
             let SocketErrorRecord { destination: to, datagram_bytes, kind, .. } = record;
             if *kind == io::ErrorKind::InvalidInput && own_address.ip().is_loopback() {
@@ -85,7 +85,7 @@ impl SocketErrors {
 
     /// Returns a warning for each recent error of a custom transport. `operation` names what failed, such as
     /// "send to".
-    pub(crate) fn transport_warnings(&self, operation: &str) -> Vec<String> {
+    pub(crate) fn transport_error_warnings(&self, operation: &str) -> Vec<String> {
         let format_warning = |(error, record): (&String, &SocketErrorRecord)| {
             format!("the transport does not {operation} {} ({error}): mend it", record.destination)
         };
@@ -93,7 +93,7 @@ impl SocketErrors {
     }
 
     /// Returns a warning for each recent error from accepting streams.
-    pub(crate) fn accept_warnings(&self) -> Vec<String> {
+    pub(crate) fn accept_error_warnings(&self) -> Vec<String> {
         let format_warning = |(error, _): (&String, &SocketErrorRecord)| {
             format!("this machine accepts no more streams ({error}): allow the process more open files")
         };

@@ -62,21 +62,25 @@ pub struct Status {
     pub digest: String,
     /// Whether this node appears to hold the same state as its peers.
     ///
-    /// This is true if the node has [joined](Self::joined), its latest exchanges with eight different peers
-    /// (or all live peers, if there are fewer) found no difference, and its state has not changed since.
+    /// This is true if all of the following hold:
+    ///
+    /// - The node has [joined](Self::joined).
+    /// - Its latest gossip exchanges with eight different peers (or all live peers, if there are fewer) found
+    ///   no difference.
+    /// - Its state has not changed since those exchanges.
     pub converged: bool,
-    /// The time since an exchange last left this node with everything that its peer had. A few gossip
-    /// intervals are normal. It is zero if there are no peers.
-    #[cfg_attr(feature = "serde", serde(rename = "lag_ms", serialize_with = "crate::serialized::millis"))]
+    /// The time since this node last caught up fully with a peer in a gossip exchange. A few gossip intervals
+    /// are normal. It is zero if there are no peers.
+    #[cfg_attr(feature = "serde", serde(rename = "lag_ms", serialize_with = "crate::serde_impls::millis"))]
     pub lag: Duration,
-    /// Whether the node has joined its cluster: it has fetched the state of a node that had joined, or has
-    /// founded the cluster together with other new nodes.
+    /// Whether the node has joined its cluster. A node joins by fetching the state of a node that has already
+    /// joined, or by starting a new cluster together with other new nodes.
     ///
     /// A node without seeds counts as joined. So does a node whose only seed is itself, unless it [expects
     /// others](crate::Builder::expect_others) or its data directory lists other nodes.
     pub joined: bool,
-    /// Whether the node has found its cluster, and has not [joined](Self::joined) only because it is still
-    /// fetching the cluster's state.
+    /// Whether the node has found its cluster, but is still fetching the cluster's state and therefore has
+    /// not [joined](Self::joined) yet.
     pub joining: bool,
     /// Whether the node encrypts everything that it sends, and accepts only traffic that is encrypted with
     /// one of its keys.
@@ -87,7 +91,7 @@ pub struct Status {
     /// The number of gossip rounds since the node started.
     pub rounds: u64,
     /// Whether the node's gossip rounds push updates, pull them, or do both.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::serialized::text"))]
+    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::serde_impls::text"))]
     pub mode: Mode,
     /// The number of times that the node pulled state outside its gossip rounds, because a message showed
     /// that state was missing.
@@ -198,9 +202,10 @@ pub enum DiskHealth {
     /// state from the remaining files. If acknowledged writes were lost, [`Status::warnings`] says so. The
     /// log has the details.
     Recovered,
-    /// A damaged file was quarantined at startup, and its content is lost.
+    /// A damaged file was moved aside at startup, and its content is lost.
     Damaged,
-    /// Saving fails, so writes are rejected, or the disk does not respond, so writes wait.
+    /// The disk is failing. Either saves return errors and writes are rejected, or the disk does not respond
+    /// and writes wait.
     Failing,
 }
 

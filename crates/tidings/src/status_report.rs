@@ -3,7 +3,7 @@
 //! [`DriverStats`] holds what only the driver knows, such as traffic counters and I/O errors. [`DriverView`]
 //! combines those statistics with the core for read-only inspection.
 
-mod transfer_warnings;
+mod state_transfer_warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,14 +16,14 @@ use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-use crate::recent_drops::{DropCounts, RecentDrops, WARNING_WINDOW};
+use crate::recent_message_drops::{DropCounts, RecentDrops, WARNING_WINDOW};
 use crate::seeds::ResolvedSeeds;
-use crate::seeds::attempts::SeedAttempts;
+use crate::seeds::contact_attempts::SeedAttempts;
 use crate::socket_errors::SocketErrors;
 use crate::status::{BlockedStream, Contact, DiskHealth, Status, Traffic};
 
-/// The number of gossip rounds after which a node should know all running nodes, so that missing ones are
-/// reported.
+/// The number of gossip rounds after which a node should have heard of all running nodes. From then on, the
+/// status warns about former members that are still missing.
 const MISSING_NODE_WARNING_ROUNDS: u64 = 10;
 /// The number of consecutive late gossip rounds that triggers a warning.
 const LATE_ROUNDS_THRESHOLD: u32 = 5;
@@ -53,7 +53,7 @@ pub(crate) struct DriverStats {
     /// A channel that is notified of each event that may affect service instances.
     pub(crate) service_changes: watch::Sender<()>,
     /// The number of datagrams and streams that the driver dropped, by reason.
-    pub(crate) dropped: BTreeMap<&'static str, u64>,
+    pub(crate) drop_counts: BTreeMap<&'static str, u64>,
     /// The damaged files that were moved aside at startup.
     pub(crate) quarantined_files: Vec<PathBuf>,
     /// Whether the node recovered its state from damaged files at startup.
@@ -71,9 +71,9 @@ pub(crate) struct DriverStats {
     pub(crate) seed_attempts: SeedAttempts,
     /// The members from before this node's restart that it has learned nothing about since.
     pub(crate) missing_previous_members: Vec<NodeName>,
-    /// Whether the cluster is known to have other nodes. If so, a node whose seeds all lead back to itself
-    /// has not joined yet.
-    pub(crate) expects_others: bool,
+    /// Whether the cluster is known to have other nodes. If so, this node does not count as joined merely
+    /// because all of its seeds are its own addresses.
+    pub(crate) expects_other_nodes: bool,
     /// Samples of the drop counters over the last few minutes, so that warnings cover only recent drops.
     pub(crate) recent_drops: RecentDrops,
     /// The sender and arrival time of the last rejected datagram, by reason for the rejection.
@@ -101,22 +101,23 @@ pub(crate) struct DriverStats {
     /// Whether the node exchanges unencrypted traffic although it has keys.
     pub(crate) accepts_plaintext: bool,
     /// The fingerprint of a key that another node claims to use and this node lacks, if any.
-    pub(crate) unknown_peer_key: Option<String>,
-    /// The owners whose rejected updates have already been logged.
-    pub(crate) rejection_log: transfer_warnings::RejectionLog,
+    pub(crate) unknown_peer_key_fingerprint: Option<String>,
+    /// The nodes whose updates this node rejects, and for which that has already been logged.
+    pub(crate) rejected_update_log: state_transfer_warnings::RejectedUpdateLog,
 }
 
 impl DriverStats {
     /// Increments the counter of datagrams and streams that were dropped for `reason`.
     pub(crate) fn count_drop(&mut self, reason: &'static str) {
-        *self.dropped.entry(reason).or_default() += 1;
+        *self.drop_counts.entry(reason).or_default() += 1;
     }
 
-    /// Records the key fingerprint in an encrypted datagram, if the datagram is a key hint. A node without
-    /// keys uses this to report which key the other nodes have.
-    pub(crate) fn record_key_hint(&mut self, bytes: &[u8]) {
+    /// Records the fingerprint of a peer's encryption key, if the datagram is a key hint (a message that
+    /// names the key its sender uses). A node without keys uses this to report which key the other nodes
+    /// have.
+    pub(crate) fn record_peer_key_fingerprint(&mut self, bytes: &[u8]) {
         if let &[_, 3, byte_0, byte_1, byte_2, byte_3] = bytes {
-            self.unknown_peer_key =
+            self.unknown_peer_key_fingerprint =
                 Some(format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])));
         }
     }
@@ -126,8 +127,8 @@ impl DriverStats {
         self.last_rejected_senders.insert(reason, (from, Instant::now()));
     }
 
-    /// Returns a suffix for a warning that names the last sender of a datagram rejected for `reason`. The
-    /// suffix is empty if no such datagram arrived recently.
+    /// Returns text to append to a warning, which names the sender of the last datagram that was rejected for
+    /// `reason`. The text is empty if no such datagram arrived recently.
     fn last_sender_suffix(&self, reason: &str) -> String {
         let last_sender = self
             .last_rejected_senders
@@ -136,18 +137,18 @@ impl DriverStats {
         last_sender.map(|(from, _)| format!(", the last one from {from}")).unwrap_or_default()
     }
 
-    /// Samples the drop counters and logs changes in the rejected owners. The driver calls this in every
-    /// iteration of its event loop.
-    pub(crate) fn update_from_core(&mut self, core: &Gossiper) {
+    /// Samples the dropped-message counters, and logs when this node starts or stops rejecting another node's
+    /// updates. The driver calls this in every iteration of its event loop.
+    pub(crate) fn sample_drops_and_log_rejections(&mut self, core: &Gossiper) {
         let mut recent_drops = std::mem::take(&mut self.recent_drops);
         recent_drops.sample_if_due(|| self.total_drop_counts(core));
         self.recent_drops = recent_drops;
-        self.rejection_log.update(core);
+        self.rejected_update_log.update(core);
     }
 
     /// Returns the drop counts of the driver and the core combined, by reason.
     pub(crate) fn total_drop_counts(&self, core: &Gossiper) -> DropCounts {
-        let mut dropped = self.dropped.clone();
+        let mut dropped = self.drop_counts.clone();
         for (reason, count) in core.drop_counts() {
             *dropped.entry(reason).or_default() += count;
         }
@@ -239,23 +240,23 @@ impl DriverView<'_> {
         let mut warnings: Vec<String> =
             self.isolation_warning().into_iter().chain(self.silent_nodes_warning(unresponsive)).collect();
         if self.stats.has_custom_transport {
-            warnings.extend(self.stats.send_errors.transport_warnings("send to"));
-            warnings.extend(self.stats.accept_errors.transport_warnings("accept streams at"));
+            warnings.extend(self.stats.send_errors.transport_error_warnings("send to"));
+            warnings.extend(self.stats.accept_errors.transport_error_warnings("accept streams at"));
         } else {
             match &self.stats.lost_address_warning {
                 Some(warning) => warnings.push(warning.clone()),
-                None => warnings.extend(self.stats.send_errors.send_warnings(self.core.address())),
+                None => warnings.extend(self.stats.send_errors.send_error_warnings(self.core.address())),
             }
-            warnings.extend(self.stats.accept_errors.accept_warnings());
+            warnings.extend(self.stats.accept_errors.accept_error_warnings());
         }
         warnings.extend(self.late_rounds_warning());
         warnings.extend(self.link_warnings(unresponsive));
         warnings.extend(self.missing_nodes_warning());
         warnings.extend(self.rejected_datagram_warnings(dropped));
         warnings.extend(self.key_mismatch_warning(dropped));
-        warnings.extend(self.join_warning());
-        warnings.extend(transfer_warnings::rejection_warnings(self.core));
-        warnings.extend(self.stream_warning(blocked_streams));
+        warnings.extend(self.slow_join_warning());
+        warnings.extend(state_transfer_warnings::rejected_update_warnings(self.core));
+        warnings.extend(self.blocked_streams_warning(blocked_streams));
         if let Some(limit) = self.core.write_limit().filter(|_| self.core.is_throttling_writes()) {
             warnings.push(format!(
                 "the cluster receives more updates than it can process: this node may write only {limit} bytes per interval for \
@@ -319,7 +320,7 @@ impl DriverView<'_> {
         let names = if unlisted.is_empty() {
             names
         } else {
-            format!("{names} and {}", format_others(unlisted.len()))
+            format!("{names} and {}", format_count_of_others(unlisted.len()))
         };
         let (verb, subject_runs, object_pronoun) =
             if silent_count == 1 { ("does", "it runs", "it") } else { ("do", "they run", "them") };
@@ -370,7 +371,7 @@ impl DriverView<'_> {
         if let [first_node, rest @ ..] = unresponsive.one_way.as_slice() {
             let (others_suffix, verb_phrase) = match rest.len() {
                 0 => (String::new(), "runs, but does"),
-                count => (format!(" and {}", format_others(count)), "run, but do"),
+                count => (format!(" and {}", format_count_of_others(count)), "run, but do"),
             };
             warnings.push(format!(
                 "{first_node}{others_suffix} {verb_phrase} not answer this node: let UDP through both ways between the machines"
@@ -399,14 +400,14 @@ impl DriverView<'_> {
         nodes_without_key.map(|member| member.name).collect()
     }
 
-    /// Returns a warning if this node and others disagree about encryption: they use a key that this node
-    /// lacks, or only one side encrypts.
+    /// Returns a warning if this node and its peers disagree about encryption: a peer uses a key that this
+    /// node lacks, or only one side encrypts.
     fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
         let recent_count =
             |reason| self.stats.recent_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0));
         let own_keys = self.stats.key_fingerprints.join(", ");
         // This node may have received the key since the other node reported it.
-        let peer_key = self.stats.unknown_peer_key.as_deref();
+        let peer_key = self.stats.unknown_peer_key_fingerprint.as_deref();
         let has_peer_key =
             peer_key.is_some_and(|key| self.stats.key_fingerprints.iter().any(|own_key| own_key == key));
         if recent_count("encrypted") > 0 {
@@ -479,6 +480,6 @@ impl DriverView<'_> {
 }
 
 /// Formats a count as "1 other" or "7 others".
-fn format_others(count: usize) -> String {
+fn format_count_of_others(count: usize) -> String {
     format!("{count} other{}", if count == 1 { "" } else { "s" })
 }

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::encryption::{StreamCipher, StreamCipherFactory};
 use crate::socket::StreamConnector;
-use crate::transport::{ByteStream, Duplex};
+use crate::transport::{ByteStream, AsyncReadWrite};
 
 /// The set of a node's open streams, through which the driver opens, writes to and closes them.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Streams {
     cipher_factory: Option<StreamCipherFactory>,
     /// The maximum size of an incoming message on a stream that this node opened, in bytes.
     max_message_bytes: usize,
-    writers: BTreeMap<StreamId, mpsc::Sender<Vec<u8>>>,
+    write_queues: BTreeMap<StreamId, mpsc::Sender<Vec<u8>>>,
     /// The tasks of outgoing streams that are still connecting.
     connect_tasks: JoinSet<()>,
     events: mpsc::Sender<(StreamId, StreamEvent)>,
@@ -43,9 +43,9 @@ pub(crate) enum StreamEvent {
     /// Invalid bytes arrived, so the stream is being closed. The string is the reason, for the drop counters.
     InvalidData(&'static str),
     /// More bytes of an incomplete message arrived.
-    Progress,
+    ReadProgress,
     /// An outgoing message was written in full.
-    Written,
+    MessageWritten,
     /// The stream failed to open, or ended.
     Closed(StreamEnd),
     /// The stream could not be opened, because the custom transport does not support streams.
@@ -66,8 +66,8 @@ const OPEN_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a write may make no progress before the stream fails. This is long because a socket becomes
 /// writable only once much of its buffer is free, which takes many seconds on a slow link.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of bytes of an incomplete message that counts as progress. A peer that sends fewer in ten
-/// seconds is considered stalled.
+/// How many bytes of an incomplete message must arrive to count as progress. A peer that sends fewer bytes in
+/// ten seconds is considered stalled.
 const MIN_PROGRESS_BYTES: usize = 4 << 10;
 /// The size of each stream's read buffer, in bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -87,7 +87,7 @@ impl Streams {
                 connector,
                 cipher_factory: None,
                 max_message_bytes,
-                writers,
+                write_queues: writers,
                 connect_tasks,
                 events: event_sender,
             },
@@ -128,9 +128,9 @@ impl Streams {
         });
     }
 
-    /// Aborts all connection attempts, after which nothing here uses the transport. Streams that are already
-    /// open continue until they end.
-    pub(crate) async fn abort_connects(&mut self) {
+    /// Aborts all connection attempts, so that no stream task uses the transport any longer. Streams that are
+    /// already open continue until they end.
+    pub(crate) async fn abort_connection_attempts(&mut self) {
         self.connect_tasks.shutdown().await;
     }
 
@@ -149,7 +149,7 @@ impl Streams {
         is_initiator: bool,
     ) -> (StreamTask, mpsc::Sender<(StreamId, StreamEvent)>) {
         let (writer, outgoing) = mpsc::channel(WRITE_QUEUE_CAPACITY);
-        self.writers.insert(stream_id, writer);
+        self.write_queues.insert(stream_id, writer);
         let codec = self.codec.clone();
         let frames = FrameDecoder::new(max_message_bytes);
         let event_sender = self.events.clone();
@@ -161,9 +161,9 @@ impl Streams {
             cipher,
             accepts_plaintext: false,
             is_initiator,
-            unreported_bytes: 0,
-            frames,
-            outgoing,
+            bytes_since_last_event: 0,
+            frame_decoder: frames,
+            outgoing_messages: outgoing,
             events: event_sender.clone(),
         };
         (task, event_sender)
@@ -173,7 +173,7 @@ impl Streams {
     pub(crate) fn send(&mut self, stream_id: StreamId, message: &Message) -> usize {
         let bytes = frame(&self.codec.encode(message));
         let len = bytes.len();
-        if let Some(writer) = self.writers.get(&stream_id) {
+        if let Some(writer) = self.write_queues.get(&stream_id) {
             // If the queue is full or the stream is closed, the stream is going to end anyway.
             let _ = writer.try_send(bytes);
         }
@@ -183,7 +183,7 @@ impl Streams {
     /// Closes a stream once its queued messages are written. Also releases the entry of a stream that has
     /// already ended.
     pub(crate) fn close(&mut self, stream_id: StreamId) {
-        self.writers.remove(&stream_id);
+        self.write_queues.remove(&stream_id);
     }
 }
 
@@ -197,9 +197,9 @@ struct StreamTask {
     accepts_plaintext: bool,
     is_initiator: bool,
     /// The number of bytes received since the task last reported a message or progress to the driver.
-    unreported_bytes: usize,
-    frames: FrameDecoder,
-    outgoing: mpsc::Receiver<Vec<u8>>,
+    bytes_since_last_event: usize,
+    frame_decoder: FrameDecoder,
+    outgoing_messages: mpsc::Receiver<Vec<u8>>,
     events: mpsc::Sender<(StreamId, StreamEvent)>,
 }
 
@@ -209,15 +209,15 @@ impl StreamTask {
         let handshake_result = timeout(OPEN_CLOSE_TIMEOUT, self.handshake(&mut *stream, &mut buffer)).await;
         if let Err(error) = handshake_result.map_err(io::Error::from).flatten() {
             tracing::debug!(stream = self.id.0, %error, "a stream did not begin");
-            self.emit(StreamEvent::Closed(StreamEnd::Broken)).await;
+            self.emit_event(StreamEvent::Closed(StreamEnd::Broken)).await;
             return;
         }
         loop {
             let outcome = tokio::select! {
-                message = self.outgoing.recv() => match message {
+                message = self.outgoing_messages.recv() => match message {
                     Some(bytes) => {
                         let bytes = self.cipher.as_mut().map(|cipher| cipher.seal(&bytes)).unwrap_or(bytes);
-                        write_all_unless_stalled(&mut *stream, &bytes).await.map(|()| Some(StreamEvent::Written))
+                        write_all_unless_stalled(&mut *stream, &bytes).await.map(|()| Some(StreamEvent::MessageWritten))
                     }
                     None => return drop(timeout(OPEN_CLOSE_TIMEOUT, stream.shutdown()).await),
                 },
@@ -228,11 +228,11 @@ impl StreamTask {
                 },
             };
             match outcome {
-                Ok(Some(event)) => self.emit(event).await,
+                Ok(Some(event)) => self.emit_event(event).await,
                 Ok(None) => {}
                 Err(error) => {
                     tracing::debug!(stream = self.id.0, %error, "a stream ended");
-                    self.emit(StreamEvent::Closed(StreamEnd::Broken)).await;
+                    self.emit_event(StreamEvent::Closed(StreamEnd::Broken)).await;
                     return;
                 }
             }
@@ -241,7 +241,7 @@ impl StreamTask {
 
     /// Performs the encryption handshake, in which both sides announce their key. If plaintext is accepted,
     /// the peer's first byte decides whether the stream is encrypted at all.
-    async fn handshake(&mut self, stream: &mut dyn Duplex, buffer: &mut [u8]) -> io::Result<()> {
+    async fn handshake(&mut self, stream: &mut dyn AsyncReadWrite, buffer: &mut [u8]) -> io::Result<()> {
         let Some(hello) = self.cipher.as_ref().map(StreamCipher::hello) else { return Ok(()) };
         if self.accepts_plaintext {
             let len = stream.read(buffer).await?;
@@ -268,26 +268,26 @@ impl StreamTask {
     /// Decrypts and buffers received bytes, and emits each complete message. Returns a progress event if one
     /// is due.
     async fn on_bytes_received(&mut self, bytes: &[u8]) -> io::Result<Option<StreamEvent>> {
-        self.unreported_bytes += bytes.len();
+        self.bytes_since_last_event += bytes.len();
         match self.cipher.as_mut().map(|cipher| cipher.receive(bytes)) {
-            None => self.frames.push(bytes),
-            Some(Ok(content)) => self.frames.push(&content),
+            None => self.frame_decoder.push(bytes),
+            Some(Ok(content)) => self.frame_decoder.push(&content),
             Some(Err(error)) => return self.fail_with_invalid_data(error.reason()).await,
         }
         loop {
-            let next_frame = self.frames.next_message();
+            let next_frame = self.frame_decoder.next_message();
             let decoded = next_frame.and_then(|frame| match frame {
                 Some(bytes) => Ok(Some((self.codec.decode(&bytes)?, bytes.len()))),
                 None => Ok(None),
             });
             match decoded {
                 Ok(Some((message, len))) => {
-                    self.unreported_bytes = 0;
-                    self.emit(StreamEvent::Message(Box::new(message), len)).await;
+                    self.bytes_since_last_event = 0;
+                    self.emit_event(StreamEvent::Message(Box::new(message), len)).await;
                 }
-                Ok(None) if self.is_initiator && self.unreported_bytes >= MIN_PROGRESS_BYTES => {
-                    self.unreported_bytes = 0;
-                    return Ok(Some(StreamEvent::Progress));
+                Ok(None) if self.is_initiator && self.bytes_since_last_event >= MIN_PROGRESS_BYTES => {
+                    self.bytes_since_last_event = 0;
+                    return Ok(Some(StreamEvent::ReadProgress));
                 }
                 Ok(None) => return Ok(None),
                 Err(error) => return self.fail_with_invalid_data(error.reason()).await,
@@ -297,18 +297,18 @@ impl StreamTask {
 
     /// Reports invalid data to the driver, and returns the error that ends the stream.
     async fn fail_with_invalid_data(&self, reason: &'static str) -> io::Result<Option<StreamEvent>> {
-        self.emit(StreamEvent::InvalidData(reason)).await;
+        self.emit_event(StreamEvent::InvalidData(reason)).await;
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 
-    async fn emit(&self, event: StreamEvent) {
+    async fn emit_event(&self, event: StreamEvent) {
         // The node may have stopped.
         let _ = self.events.send((self.id, event)).await;
     }
 }
 
 /// Writes all of `bytes`, however long that takes on a slow link. Fails if the peer stops reading.
-async fn write_all_unless_stalled(stream: &mut dyn Duplex, mut bytes: &[u8]) -> io::Result<()> {
+async fn write_all_unless_stalled(stream: &mut dyn AsyncReadWrite, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         let written_len = timeout(WRITE_STALL_TIMEOUT, stream.write(bytes)).await??;
         if written_len == 0 {

@@ -82,10 +82,10 @@ pub struct Subscription {
 /// The state that a subscription shares with the driver task.
 #[derive(Debug)]
 pub(crate) struct SubscriptionInbox {
-    /// The position after the last item that was fetched into `buffered`.
-    reader: TopicReader,
+    /// The position in the topic after the last item that was fetched into this inbox.
+    fetched_cursor: TopicReader,
     /// The items that were fetched from the core but not yet returned to the caller.
-    buffered: VecDeque<CoreDelivery>,
+    buffered_deliveries: VecDeque<CoreDelivery>,
     /// The nodes that may have published messages which are not yet fetched.
     unread_publishers: BTreeSet<NodeId>,
     /// Whether the subscription answers queries.
@@ -108,9 +108,9 @@ const MAX_BUFFERED_MESSAGES: usize = 256;
 /// The number of buffered bytes at which a subscription stops fetching. Each subscription has its own copy of
 /// the buffered messages.
 const MAX_BUFFERED_BYTES: usize = 128 << 10;
-/// A batch may hold a publisher's backlog divided by this number, even beyond the byte limit, because each
-/// batch decodes the whole backlog again.
-const MIN_BATCH_DIVISOR: usize = 16;
+/// Sets the minimum size of one fetch: it may take a publisher's backlog divided by this number, even if that
+/// exceeds the byte limit. Each fetch decodes the whole backlog again, so small fetches would be slow.
+const BACKLOG_BATCH_DIVISOR: usize = 16;
 /// The maximum number of queries that wait for a subscription. Further ones are dropped, and go unanswered.
 const MAX_QUEUED_QUERIES: usize = 64;
 
@@ -125,7 +125,7 @@ impl Subscription {
         commands.send(Command::Subscribe(topic, start, reply)).await.map_err(|_| Error::Stopped)?;
         drop(commands);
         let (inbox, wakeup) = response.await.map_err(|_| Error::Stopped)??;
-        let delivered_cursor = lock_inbox(&inbox).reader.clone();
+        let delivered_cursor = lock_inbox(&inbox).fetched_cursor.clone();
         Ok(Self { inbox, delivered_cursor, wakeup, commands: weak_commands })
     }
 
@@ -144,7 +144,7 @@ impl Subscription {
                 if let Some(query) = inbox.queries.pop_front() {
                     return Some(Delivery::Query(query));
                 }
-                (inbox.buffered.pop_front(), !inbox.unread_publishers.is_empty())
+                (inbox.buffered_deliveries.pop_front(), !inbox.unread_publishers.is_empty())
             };
             if let Some(delivery) = delivery {
                 self.delivered_cursor.advance_past(&delivery);
@@ -201,8 +201,8 @@ impl Subscription {
 impl SubscriptionInbox {
     fn new(reader: TopicReader, unread_publishers: BTreeSet<NodeId>) -> Self {
         Self {
-            reader,
-            buffered: VecDeque::new(),
+            fetched_cursor: reader,
+            buffered_deliveries: VecDeque::new(),
             unread_publishers,
             answers_queries: false,
             queries: VecDeque::new(),
@@ -211,14 +211,14 @@ impl SubscriptionInbox {
 
     /// Fetches messages from the unread publishers until the buffer is full.
     fn refill(&mut self, core: &Gossiper, now: Time) {
-        let mut buffered_bytes: usize = self.buffered.iter().map(buffered_size).sum();
-        while self.buffered.len() < MAX_BUFFERED_MESSAGES
+        let mut buffered_bytes: usize = self.buffered_deliveries.iter().map(buffered_size).sum();
+        while self.buffered_deliveries.len() < MAX_BUFFERED_MESSAGES
             && buffered_bytes < MAX_BUFFERED_BYTES
             && let Some(publisher) = self.unread_publishers.pop_first()
         {
-            let backlog = core.read_topic(now, &mut self.reader, publisher);
+            let backlog = core.read_topic(now, &mut self.fetched_cursor, publisher);
             let max_bytes =
-                MAX_BUFFERED_BYTES.max(backlog.iter().map(buffered_size).sum::<usize>() / MIN_BATCH_DIVISOR);
+                MAX_BUFFERED_BYTES.max(backlog.iter().map(buffered_size).sum::<usize>() / BACKLOG_BATCH_DIVISOR);
             let mut backlog = backlog.into_iter().peekable();
             while let Some(delivery) = backlog.next() {
                 buffered_bytes += buffered_size(&delivery);
@@ -227,12 +227,12 @@ impl SubscriptionInbox {
                     && backlog.peek().is_some();
                 if is_batch_full {
                     // Rewind the reader to this message. The rest stays in the core until it is needed.
-                    self.reader.advance_past(&delivery);
+                    self.fetched_cursor.advance_past(&delivery);
                     self.unread_publishers.insert(publisher);
-                    self.buffered.push_back(delivery);
+                    self.buffered_deliveries.push_back(delivery);
                     return;
                 }
-                self.buffered.push_back(delivery);
+                self.buffered_deliveries.push_back(delivery);
             }
         }
     }
@@ -257,7 +257,7 @@ struct Subscriber {
 }
 
 /// What the driver returns for a new subscription: the shared inbox, and the receiver of wakeups.
-pub(crate) type SubscriptionParts = (Arc<Mutex<SubscriptionInbox>>, mpsc::Receiver<()>);
+pub(crate) type SubscriptionInboxAndWakeup = (Arc<Mutex<SubscriptionInbox>>, mpsc::Receiver<()>);
 
 impl Subscriptions {
     /// Registers a subscription to `topic` that starts at `start`.
@@ -267,7 +267,7 @@ impl Subscriptions {
         now: Time,
         topic: Topic,
         start: StartPosition,
-    ) -> Result<SubscriptionParts, Error> {
+    ) -> Result<SubscriptionInboxAndWakeup, Error> {
         let reader = match start {
             StartPosition::Since(max_age) => core.topic_reader(now, topic.clone(), max_age),
             StartPosition::Position(position) => {
@@ -302,8 +302,8 @@ impl Subscriptions {
         }
     }
 
-    /// Delivers incoming queries to the subscriptions that answer queries, and reports their number to the
-    /// core.
+    /// Delivers each incoming query to the subscriptions that answer queries, and tells the core how many
+    /// subscriptions received it.
     pub(crate) fn dispatch_queries(
         &mut self,
         core: &mut Gossiper,

@@ -3,7 +3,7 @@
 //! Implement [`Transport`] and pass it to [`Builder::transport`](crate::Builder::transport). For tests, the
 //! in-memory [`Network`](crate::testing::Network) is simpler.
 
-// `DynTransport` erases the transport's type. `Incoming` keeps a receive or accept call alive across the
+// `DynTransport` erases the transport's type. `TransportReceiver` keeps a receive or accept call alive across the
 // driver's `select!`, so that implementations do not have to be cancel safe.
 
 use std::fmt;
@@ -143,11 +143,11 @@ pub trait Transport: Send + Sync + 'static {
 }
 
 /// A reliable, ordered, bidirectional byte stream between two nodes, as provided by a [`Transport`].
-pub struct ByteStream(pub(crate) Box<dyn Duplex>);
+pub struct ByteStream(pub(crate) Box<dyn AsyncReadWrite>);
 
 /// `AsyncRead` and `AsyncWrite` as one trait, so that a trait object can have both.
-pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+pub(crate) trait AsyncReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncReadWrite for T {}
 
 impl ByteStream {
     /// Wraps any async stream, such as tokio's `TcpStream`.
@@ -236,14 +236,14 @@ type ReceiveFn<T> = for<'a> fn(&'a (dyn DynTransport + 'static)) -> IoFuture<'a,
 ///
 /// The pending call of the transport is stored here, so it survives when a waiter is cancelled.
 #[derive(Debug)]
-pub(crate) struct Incoming<T>(Mutex<IncomingState<T>>);
+pub(crate) struct TransportReceiver<T>(Mutex<TransportReceiverState<T>>);
 
 /// A transport together with the method to call on it repeatedly.
-type BoundReceiveFn<T> = (Arc<dyn DynTransport>, ReceiveFn<T>);
+type TransportAndReceiveFn<T> = (Arc<dyn DynTransport>, ReceiveFn<T>);
 
 #[derive(Debug)]
-struct IncomingState<T> {
-    results: ReaderStream<BoundReceiveFn<T>, io::Result<T>>,
+struct TransportReceiverState<T> {
+    results: ReaderStream<TransportAndReceiveFn<T>, io::Result<T>>,
     /// A result that has arrived but has not been taken yet.
     ready_result: Option<io::Result<T>>,
 }
@@ -251,7 +251,7 @@ struct IncomingState<T> {
 /// How long to wait after an error before calling the transport again.
 const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 
-impl<T: Send + 'static> Incoming<T> {
+impl<T: Send + 'static> TransportReceiver<T> {
     pub(crate) fn new(transport: &Arc<dyn DynTransport>, receive: ReceiveFn<T>) -> Self {
         let results = ReaderStream::new((Arc::clone(transport), receive), |(transport, receive)| {
             Box::pin(async move {
@@ -262,7 +262,7 @@ impl<T: Send + 'static> Incoming<T> {
                 Some((result, (transport, receive)))
             })
         });
-        Self(Mutex::new(IncomingState { results, ready_result: None }))
+        Self(Mutex::new(TransportReceiverState { results, ready_result: None }))
     }
 
     /// Waits until [`try_next`](Self::try_next) has a result to return.
@@ -288,14 +288,14 @@ impl<T: Send + 'static> Incoming<T> {
     }
 
     fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
-        let IncomingState { results, ready_result } = &mut *self.lock_state();
+        let TransportReceiverState { results, ready_result } = &mut *self.lock_state();
         if ready_result.is_none() {
             *ready_result = ready!(Pin::new(results).poll_next(context));
         }
         Poll::Ready(())
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, IncomingState<T>> {
+    fn lock_state(&self) -> MutexGuard<'_, TransportReceiverState<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

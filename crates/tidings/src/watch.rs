@@ -56,8 +56,8 @@ pub struct Watch {
     /// The unread events that describe the state at the time of the last snapshot.
     initial_events: VecDeque<Event>,
     changes: broadcast::Receiver<Arc<Event>>,
-    position: u64,
-    /// Whether the last item was a gap, so that a new snapshot must be fetched next.
+    event_position: u64,
+    /// Whether the watch has just reported that it missed events, so that it must fetch a new snapshot next.
     needs_resync: bool,
     commands: mpsc::WeakSender<Command>,
 }
@@ -66,15 +66,15 @@ pub struct Watch {
 pub(crate) struct WatchSnapshot {
     initial_events: VecDeque<Event>,
     changes: broadcast::Receiver<Arc<Event>>,
-    position: u64,
+    event_position: u64,
 }
 
 impl Watch {
     /// Creates a watch of the keys with `prefix`, on the node whose driver receives `commands`.
     pub(crate) async fn new(commands: mpsc::WeakSender<Command>, prefix: String) -> Result<Self, Error> {
-        let WatchSnapshot { initial_events, changes, position } =
+        let WatchSnapshot { initial_events, changes, event_position: position } =
             fetch_snapshot(&commands, prefix.clone()).await?;
-        Ok(Self { prefix, initial_events, changes, position, needs_resync: false, commands })
+        Ok(Self { prefix, initial_events, changes, event_position: position, needs_resync: false, commands })
     }
 
     /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
@@ -90,7 +90,7 @@ impl Watch {
                 let snapshot = fetch_snapshot(&self.commands, self.prefix.clone()).await.ok()?;
                 self.initial_events = snapshot.initial_events;
                 self.changes = snapshot.changes;
-                self.position = snapshot.position;
+                self.event_position = snapshot.event_position;
                 self.needs_resync = false;
             }
             if let Some(event) = self.initial_events.pop_front() {
@@ -98,7 +98,7 @@ impl Watch {
             }
             match self.changes.recv().await {
                 Ok(event) => {
-                    self.position += 1;
+                    self.event_position += 1;
                     if matches_prefix(&event, &self.prefix) {
                         return Some(Notice::Event(Arc::unwrap_or_clone(event)));
                     }
@@ -126,12 +126,12 @@ impl Watch {
     /// position of the last change that the state includes.
     #[must_use]
     pub fn position(&self) -> u64 {
-        self.position
+        self.event_position
     }
 }
 
-/// Fetches the current state and a receiver of later changes. The driver does both between two events, so no
-/// change is missed or repeated.
+/// Fetches the current state, and subscribes to later changes. The driver emits no event between these two
+/// steps, so no change is missed or repeated.
 async fn fetch_snapshot(
     weak_commands: &mpsc::WeakSender<Command>,
     prefix: String,
@@ -155,7 +155,7 @@ impl DriverView<'_> {
         WatchSnapshot {
             initial_events,
             changes: self.events.subscribe(),
-            position: self.stats.emitted_event_count,
+            event_position: self.stats.emitted_event_count,
         }
     }
 

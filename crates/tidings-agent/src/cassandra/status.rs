@@ -31,7 +31,7 @@ pub(crate) struct StatusArgs {
 }
 
 /// How long to wait for the nodes to respond. A node counts as down if it does not respond in this time and
-/// no other node has a newer heartbeat from it.
+/// no other node reports a newer heartbeat for it.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of `tidings cassandra status`, which is also its JSON output.
@@ -62,7 +62,8 @@ pub(super) struct CassandraNodeBody {
     /// The address at which the node accepts CQL clients, provided that `serves_clients` is true.
     clients: Option<String>,
     serves_clients: bool,
-    /// The node's start time, or null if the node has been down since the other nodes started.
+    /// The node's start time. Null if the node was already down when the other nodes started, and has not
+    /// been up since.
     started_at: Option<String>,
     /// The peers for which this node holds outdated gossip state.
     behind: Vec<ReplicaLagBody>,
@@ -73,8 +74,8 @@ pub(super) struct CassandraNodeBody {
 struct ReplicaLagBody {
     /// The peer whose state is outdated.
     on: SocketAddr,
-    /// The number of missing versions, of which a node produces about one per second. Null if the lagging
-    /// node does not know that the peer is running.
+    /// How many versions of the peer's state the lagging node is missing. A node produces about one version
+    /// per second. Null if the lagging node does not know that the peer is running.
     versions: Option<u32>,
 }
 
@@ -87,7 +88,8 @@ pub(super) async fn run(args: &StatusArgs) -> Result<(), CliError> {
     })
 }
 
-/// Polls every node, and reports once all have answered or [`SURVEY_TIMEOUT`] has passed.
+/// Polls every Cassandra node, and returns the status report once all have answered or [`SURVEY_TIMEOUT`] has
+/// passed.
 async fn survey_cluster(config: &CassandraConfig) -> Result<CassandraStatusReport, CliError> {
     let mut driver = connect(config).await?;
     driver.observer.start_survey();
@@ -343,7 +345,7 @@ mod tests {
         let down_address = ([10, 0, 0, 2], 7000).into();
         let observer = mock::observer_with_states(vec![
             (up_address, mock::normal_state("a")),
-            (down_address, mock::placeholder_state("b")),
+            (down_address, mock::never_seen_peer_state("b")),
         ]);
         let members = observer.members().iter();
         let mut nodes: Vec<_> = members

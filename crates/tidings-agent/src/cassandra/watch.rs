@@ -35,15 +35,17 @@ struct CassandraEventBody {
     at: String,
     #[serde(rename = "type")]
     kind: &'static str,
-    /// The node that changed. Null for `synced`, `disconnected` and `reconnected`, which concern the
-    /// observer.
+    /// The Cassandra node that changed. Null for the event types `synced`, `disconnected` and `reconnected`,
+    /// which describe this command's own connection to the cluster.
     node: Option<SocketAddr>,
-    /// The node's gossiped state. Null if the node has been forgotten, or if the event concerns the observer.
+    /// The node's gossiped state. Null if the node has been dropped from gossip, or if the event is about
+    /// this command's own connection.
     state: Option<CassandraNodeBody>,
 }
 
 impl CassandraEventBody {
-    /// Creates an event that concerns the observer itself rather than a Cassandra node.
+    /// Creates an event about this command's own connection to the cluster, rather than about a Cassandra
+    /// node.
     fn without_node(kind: &'static str) -> Self {
         Self { at: time::timestamp_now(), kind, node: None, state: None }
     }

@@ -80,12 +80,12 @@ impl DemoCluster {
     /// Performs an action requested by the web page, and returns a sentence that describes it to the user.
     pub(super) async fn perform_action(&mut self, action: DemoAction) -> Result<String, Problem> {
         let description = match action {
-            DemoAction::Kill { node } => self.kill_target(node).await?,
-            DemoAction::Start { node } => self.restart_target(node).await?,
-            DemoAction::Pause { node } => self.pause_target(node).await?,
-            DemoAction::Resume { node } => self.resume_target(node)?,
-            DemoAction::Slow { node } => self.slow_down_target(node)?,
-            DemoAction::Write { node } => self.write_colour_on_target(node).await?,
+            DemoAction::Kill { node } => self.kill_node(node).await?,
+            DemoAction::Start { node } => self.restart_node(node).await?,
+            DemoAction::Pause { node } => self.pause_node(node).await?,
+            DemoAction::Resume { node } => self.resume_node(node)?,
+            DemoAction::Slow { node } => self.slow_down_node(node)?,
+            DemoAction::Write { node } => self.write_colour_key_on_node(node).await?,
             DemoAction::Cut {} => self.partition_network(),
             DemoAction::Lose { share } => self.set_loss_rate(share)?,
             DemoAction::Heal {} => self.heal_all_faults().await?,
@@ -94,7 +94,7 @@ impl DemoCluster {
         Ok(description)
     }
 
-    async fn kill_target(&mut self, requested: Option<String>) -> Result<String, Problem> {
+    async fn kill_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let candidates = self.responsive_non_seed_names().collect();
         let name = self.choose_target_node(requested, candidates, "runs beside the one of this page")?;
         self.clear_node_faults(&name);
@@ -102,13 +102,13 @@ impl DemoCluster {
         Ok(killed_message(&name))
     }
 
-    async fn restart_target(&mut self, requested: Option<String>) -> Result<String, Problem> {
+    async fn restart_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let name = self.choose_target_node(requested, self.killed_node_names(), "was killed")?;
         self.restart(&name).await?;
         Ok(restarted_message(&name))
     }
 
-    async fn pause_target(&mut self, requested: Option<String>) -> Result<String, Problem> {
+    async fn pause_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let candidates = self.responsive_non_seed_names().collect();
         let name = self.choose_target_node(requested, candidates, "runs beside the one of this page")?;
         let Some(node) = self.node(&name) else { return Err(tidings::Error::Stopped.into()) };
@@ -117,7 +117,7 @@ impl DemoCluster {
         Ok(format!("{name} is paused. To the others, that looks like a crash."))
     }
 
-    fn resume_target(&mut self, requested: Option<String>) -> Result<String, Problem> {
+    fn resume_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let candidates = self.injected_faults.paused_nodes.keys().cloned().collect();
         let name = self.choose_target_node(requested, candidates, "is paused")?;
         // Dropping the pause guard resumes the node.
@@ -125,7 +125,7 @@ impl DemoCluster {
         Ok(format!("{name} resumes."))
     }
 
-    fn slow_down_target(&mut self, requested: Option<String>) -> Result<String, Problem> {
+    fn slow_down_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let candidates = self
             .responsive_non_seed_names()
             .filter(|name| !self.injected_faults.slow_nodes.contains(name))
@@ -139,10 +139,10 @@ impl DemoCluster {
         Ok(format!("All that {name} sends arrives {} ms later.", self.slow_node_delay().as_millis()))
     }
 
-    async fn write_colour_on_target(&mut self, requested: Option<String>) -> Result<String, Problem> {
+    async fn write_colour_key_on_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let name = self.choose_target_node(requested, self.responsive_node_names(), "runs")?;
-        self.page_write_count += 1;
-        let colour = COLOUR_VALUES[self.page_write_count % COLOUR_VALUES.len()];
+        self.web_page_write_count += 1;
+        let colour = COLOUR_VALUES[self.web_page_write_count % COLOUR_VALUES.len()];
         self.set_key(&name, COLOUR_KEY, colour).await?;
         Ok(format!("{name} sets {COLOUR_KEY} = {colour}."))
     }
@@ -200,7 +200,8 @@ impl DemoCluster {
         self.responsive_nodes().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the names of the responsive nodes except the seed, which serves the web page.
+    /// Returns the names of the nodes that are running and not paused. The seed is left out, because it
+    /// serves the web page.
     fn responsive_non_seed_names(&self) -> impl Iterator<Item = String> {
         self.responsive_nodes()
             .map(|(name, _)| name.clone())

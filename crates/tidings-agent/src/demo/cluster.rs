@@ -24,8 +24,9 @@ pub(super) struct DemoCluster {
     pub(super) loss_rate: f64,
     /// The faults injected from the web page after the walkthrough.
     pub(super) injected_faults: InjectedFaults,
-    /// The number of writes requested from the web page, which selects the next value to write.
-    pub(super) page_write_count: usize,
+    /// The number of writes that the web page has requested so far. The count selects the next value to
+    /// write.
+    pub(super) web_page_write_count: usize,
     node_names: Vec<String>,
     running_nodes: BTreeMap<String, Node>,
     seed_address: Option<SocketAddr>,
@@ -34,11 +35,12 @@ pub(super) struct DemoCluster {
     /// The traffic that killed nodes had sent before they stopped.
     stopped_nodes_traffic: TrafficTotals,
     phase_start: PhaseStart,
-    /// The most recent traffic totals and the time they were computed. A burst of events reuses them, so that
-    /// querying every node's counters does not slow the burst down.
+    /// The most recent traffic totals and the time they were computed. They are reused during a burst of
+    /// events, because querying every node's counters for each event would be too slow.
     cached_traffic: (Instant, TrafficTotals),
-    /// The index in `running_nodes` of the last node that failed the check in [`Self::common_digest`].
-    last_divergent_index: AtomicUsize,
+    /// The index in `running_nodes` of the node at which [`Self::common_digest`] last found a mismatch. The
+    /// next call checks that node first.
+    last_divergent_node_index: AtomicUsize,
     event_sender: mpsc::UnboundedSender<ObservedEvent>,
     event_receiver: mpsc::UnboundedReceiver<ObservedEvent>,
 }
@@ -56,9 +58,9 @@ pub(super) struct ObservedEvent {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct TrafficTotals {
     /// The number of datagrams sent.
-    pub(super) datagrams: u64,
+    pub(super) sent_datagrams: u64,
     /// The number of bytes sent, in datagrams and streams.
-    pub(super) bytes: u64,
+    pub(super) sent_bytes: u64,
     /// The number of datagrams dropped by simulated packet loss.
     pub(super) lost_datagrams: u64,
 }
@@ -71,10 +73,11 @@ pub(super) struct PhaseMeasurement {
     /// The time since the phase began, in gossip rounds.
     pub(super) rounds: f64,
     /// The traffic sent since the phase began.
-    pub(super) sent: TrafficTotals,
+    pub(super) sent_traffic: TrafficTotals,
 }
 
-/// The time and the traffic totals at the start of a phase, which measurements are relative to.
+/// The time and the traffic totals at the start of a demo phase. The phase's measurements are relative to
+/// these values.
 #[derive(Debug, Clone, Copy)]
 struct PhaseStart {
     started_at: Instant,
@@ -109,7 +112,7 @@ impl DemoCluster {
             rng_seed,
             loss_rate,
             injected_faults: InjectedFaults::default(),
-            page_write_count: 0,
+            web_page_write_count: 0,
             node_names: (1..=node_count).map(|number| format!("node-{number:0digit_count$}")).collect(),
             running_nodes: BTreeMap::new(),
             seed_address: None,
@@ -117,7 +120,7 @@ impl DemoCluster {
             stopped_nodes_traffic: TrafficTotals::default(),
             phase_start: PhaseStart { started_at: now, traffic_at_start: TrafficTotals::default() },
             cached_traffic: (now, TrafficTotals::default()),
-            last_divergent_index: AtomicUsize::new(0),
+            last_divergent_node_index: AtomicUsize::new(0),
             event_sender,
             event_receiver,
         }
@@ -165,7 +168,8 @@ impl DemoCluster {
         node.stop().await;
     }
 
-    /// Starts a killed node again. Returns the generation that the other nodes remember, and the new one.
+    /// Starts a killed node again. Returns the node's previous generation, which the other nodes still
+    /// remember, and its new generation.
     pub(super) async fn restart(&mut self, name: &str) -> Result<(Generation, Generation), Error> {
         let members = self.members_seen_by_seed().await;
         let old_generation =
@@ -231,13 +235,13 @@ impl DemoCluster {
             self.cached_traffic = (Instant::now(), self.total_traffic().await);
         }
         let elapsed = ended_at.saturating_duration_since(self.phase_start.started_at);
-        let TrafficTotals { datagrams, bytes, lost_datagrams } = self.cached_traffic.1;
+        let TrafficTotals { sent_datagrams: datagrams, sent_bytes: bytes, lost_datagrams } = self.cached_traffic.1;
         let sent = TrafficTotals {
-            datagrams: datagrams.saturating_sub(self.phase_start.traffic_at_start.datagrams),
-            bytes: bytes.saturating_sub(self.phase_start.traffic_at_start.bytes),
+            sent_datagrams: datagrams.saturating_sub(self.phase_start.traffic_at_start.sent_datagrams),
+            sent_bytes: bytes.saturating_sub(self.phase_start.traffic_at_start.sent_bytes),
             lost_datagrams: lost_datagrams.saturating_sub(self.phase_start.traffic_at_start.lost_datagrams),
         };
-        PhaseMeasurement { elapsed, rounds: elapsed.div_duration_f64(self.gossip_interval), sent }
+        PhaseMeasurement { elapsed, rounds: elapsed.div_duration_f64(self.gossip_interval), sent_traffic: sent }
     }
 
     /// Returns the total traffic sent since the demo began, including that of killed nodes.
@@ -250,7 +254,7 @@ impl DemoCluster {
     }
 
     /// Returns whether every running node has a replica of the node `name` that satisfies `condition`.
-    pub(super) async fn holds_on_all_nodes(
+    pub(super) async fn all_replicas_satisfy(
         &self,
         name: &str,
         condition: impl Fn(&NodeState) -> bool,
@@ -259,8 +263,8 @@ impl DemoCluster {
         states.iter().all(|state| matches!(state, Ok(Some(state)) if condition(state)))
     }
 
-    /// Returns whether every node sees all others as live and holds a key of each. Once all digests are
-    /// equal, it is enough to check the keys on one node.
+    /// Returns whether every node sees all others as live and has received a key from each of them. Once all
+    /// digests are equal, it is enough to check the keys on one node.
     pub(super) async fn is_fully_joined(&self) -> bool {
         if self.common_digest(|status| status.live == self.node_count()).await.is_none() {
             return false;
@@ -269,8 +273,8 @@ impl DemoCluster {
         seed.snapshot().await.is_ok_and(|snapshot| snapshot.nodes.iter().all(|node| !node.entries.is_empty()))
     }
 
-    /// Returns whether all nodes are running, report that gossip finds nothing more to send, and have the
-    /// same digest.
+    /// Returns whether the cluster has converged: all nodes are running, each reports that gossip has nothing
+    /// more to send, and all have the same digest.
     pub(super) async fn is_converged(&self) -> bool {
         self.running_nodes.len() == self.node_count()
             && self.common_digest(|status| status.converged).await.is_some()
@@ -284,7 +288,7 @@ impl DemoCluster {
     pub(super) async fn common_digest(&self, condition: impl Fn(&Status) -> bool) -> Option<String> {
         let nodes: Vec<_> = self.running_nodes.values().collect();
         let first_digest = nodes.first()?.status().await.ok().filter(&condition)?.digest;
-        let start_index = self.last_divergent_index.load(Relaxed).min(nodes.len());
+        let start_index = self.last_divergent_node_index.load(Relaxed).min(nodes.len());
         let (wrapped_nodes, leading_nodes) = nodes.split_at(start_index);
         let batches = leading_nodes
             .chunks(STATUS_QUERY_BATCH_SIZE)
@@ -297,7 +301,7 @@ impl DemoCluster {
             if let Some(batch_index) = statuses.iter().position(|status| !agrees(status)) {
                 let name = batch[batch_index].name().as_str();
                 let node_index = self.running_nodes.keys().position(|other| other == name);
-                self.last_divergent_index.store(node_index.unwrap_or_default(), Relaxed);
+                self.last_divergent_node_index.store(node_index.unwrap_or_default(), Relaxed);
                 return None;
             }
         }
@@ -374,10 +378,10 @@ impl std::ops::Add for TrafficTotals {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        let Self { datagrams, bytes, lost_datagrams } = other;
+        let Self { sent_datagrams: datagrams, sent_bytes: bytes, lost_datagrams } = other;
         Self {
-            datagrams: self.datagrams + datagrams,
-            bytes: self.bytes + bytes,
+            sent_datagrams: self.sent_datagrams + datagrams,
+            sent_bytes: self.sent_bytes + bytes,
             lost_datagrams: self.lost_datagrams + lost_datagrams,
         }
     }
@@ -387,6 +391,6 @@ impl From<&Counters> for TrafficTotals {
     fn from(counters: &Counters) -> Self {
         let sent = &counters.sent;
         let lost_datagrams = counters.dropped.get("lost").copied().unwrap_or_default();
-        Self { datagrams: sent.datagrams, bytes: sent.datagram_bytes + sent.stream_bytes, lost_datagrams }
+        Self { sent_datagrams: sent.datagrams, sent_bytes: sent.datagram_bytes + sent.stream_bytes, lost_datagrams }
     }
 }

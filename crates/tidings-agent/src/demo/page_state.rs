@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tidings::Node;
 use tidings_api::time::saturating_millis;
-use tidings_daemon::http::exchanges::ExchangeBody;
+use tidings_daemon::http::gossip_exchanges::ExchangeBody;
 use tidings_daemon::http::problem::{Problem, ProblemKind};
 use tidings_daemon::http::state::AppState;
 use tokio::sync::{mpsc, oneshot};
@@ -66,10 +66,10 @@ pub(super) struct InjectedFaultsBody {
 
 /// The maximum number of steps of the current phase that are kept for the web page.
 const MAX_STEPS_SHOWN: usize = 10;
-/// The maximum age of the gossip exchanges that the web page is sent.
+/// Gossip exchanges older than this are not sent to the web page.
 const MAX_EXCHANGE_AGE: Duration = Duration::from_secs(3);
-/// How long to wait for a node to list its recent exchanges. A node that has just been paused would never
-/// respond.
+/// How long to wait for a node to list its recent gossip exchanges. The timeout is needed because a node that
+/// has just been paused would never respond.
 const EXCHANGE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl DemoPageState {

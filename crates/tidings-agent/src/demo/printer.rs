@@ -11,13 +11,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::Serialize;
 use tidings_api::error::CliError;
-use tidings_cli::output::{self, Column, OutputFormat, colourise_state};
+use tidings_cli::output::{self, Column, OutputFormat, colourise_member_state};
 
 use crate::demo::cluster::{DemoCluster, PhaseMeasurement};
 use crate::demo::page_state::DemoPageState;
 
-/// One step of the walkthrough, with the time and traffic since its phase began. Also the JSON form of the
-/// step.
+/// One step of the demo's walkthrough, with the time and traffic since its phase began. This struct is also
+/// the step's JSON output.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct DemoStep {
     /// The step's machine-readable name, for example `converged`.
@@ -67,9 +67,9 @@ impl DemoStep {
         Self {
             ms: u64::try_from(measurement.elapsed.as_millis()).unwrap_or(u64::MAX),
             rounds: round_to_tenths(measurement.rounds),
-            datagrams: measurement.sent.datagrams,
-            bytes: measurement.sent.bytes,
-            lost: measurement.sent.lost_datagrams,
+            datagrams: measurement.sent_traffic.sent_datagrams,
+            bytes: measurement.sent_traffic.sent_bytes,
+            lost: measurement.sent_traffic.lost_datagrams,
             ..self
         }
     }
@@ -159,7 +159,8 @@ impl DemoPrinter {
         self.emit_step(step, Some(line))
     }
 
-    /// Prints that another node has reached a step, making `reached_count` of `total_nodes`.
+    /// Prints that one more node has reached a step, so that `reached_count` of `total_nodes` have now
+    /// reached it.
     ///
     /// In a large cluster, text output includes only the counts that are powers of two, and the last one.
     pub(super) fn print_node_progress(
@@ -299,7 +300,7 @@ async fn render_live_table(cluster: &DemoCluster, use_colours: bool) -> String {
     let table = output::format_table(&columns, rows);
     let mut table_text = String::from("\u{1b}[?7l\n");
     for line in table.lines() {
-        table_text.push_str(&colourise_state(line, use_colours));
+        table_text.push_str(&colourise_member_state(line, use_colours));
         table_text.push('\n');
     }
     let hidden_count = members.len().saturating_sub(MAX_TABLE_ROWS);

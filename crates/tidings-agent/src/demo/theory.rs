@@ -14,13 +14,14 @@ pub(super) fn expected_spread_rounds(node_count: usize) -> f64 {
     (ln_node_count / 3_f64.ln() + ln_node_count.log2()).max(1.0)
 }
 
-/// The expected number of rounds until the first node detects a crash, regardless of cluster size.
+/// The expected number of gossip rounds until the first node detects a crash, regardless of cluster size.
 ///
 /// On average, a probe of the crashed node fails after one round. The node then has two more rounds to
-/// respond, which is the `patience` that every node is given.
+/// respond, which is the demo's `patience` setting (the suspicion timeout).
 pub(super) const EXPECTED_DETECTION_ROUNDS: f64 = 3.0;
 
-/// Returns a gossip interval at which the walkthrough, about forty rounds long, takes half of `time_limit`.
+/// Returns a gossip interval at which the demo's walkthrough, about forty rounds long, takes half of
+/// `time_limit`.
 ///
 /// The interval is clamped to between 20 and 200 ms, and then raised to at least 0.5 ms per node, so that a
 /// large cluster does not saturate a small machine's CPU.

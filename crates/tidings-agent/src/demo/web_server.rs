@@ -61,7 +61,7 @@ pub(super) async fn serve(
         default_zone: None,
         gossip_timing: GossipTiming { gossip_interval, ..GossipTiming::from(&config) },
         seeds_source: None,
-        gossip_settings: None,
+        gossip_address_settings: None,
     };
     let app_state = Arc::new(AppState::new(node.clone(), event_log, app_config));
     let (shutdown_sender, shutdown_receiver) = oneshot::channel::<()>();

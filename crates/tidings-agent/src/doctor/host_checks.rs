@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidings::diagnostics::Diagnosis;
 use tidings_api::body::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_cli::client::{Client, ClientArgs};
+use tidings_cli::client::{AgentClient, ClientArgs};
 use tidings_cli::commands::status_problems;
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
 use tidings_daemon::config::AgentConfig;
@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use crate::doctor::{DoctorFindings, key_file};
 
 /// The results of checking the local machine.
-pub(super) struct HostChecks {
+pub(super) struct HostCheckResults {
     /// The status of the agent at the configured API address, or the error from requesting it.
     agent_status: Result<StatusBody, String>,
     /// The open file limit of the running agent, or of this process if the agent does not report one.
@@ -36,12 +36,12 @@ pub(super) struct HostChecks {
 const AGENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of gossip rounds that a running agent must have completed before its lack of contact with other
 /// nodes is reported as a problem.
-const ROUNDS_BEFORE_REPORTING_SILENCE: u64 = 5;
+const ROUNDS_BEFORE_REPORTING_NO_CONTACT: u64 = 5;
 /// The lowest acceptable open file limit. Below it, event streams and other connections soon run out of file
 /// descriptors.
 const MIN_OPEN_FILE_LIMIT: usize = 1_024;
 
-impl HostChecks {
+impl HostCheckResults {
     pub(super) async fn run(config: &AgentConfig) -> Self {
         let client = local_agent_client(config, AGENT_REQUEST_TIMEOUT);
         let request_task = tokio::task::spawn_blocking(move || {
@@ -136,7 +136,7 @@ impl HostChecks {
             ));
         }
         let receives_nothing = self.running_agent_status(diagnosis).is_some_and(|status| {
-            status.rounds >= ROUNDS_BEFORE_REPORTING_SILENCE && status.live <= 1 + status.silent
+            status.rounds >= ROUNDS_BEFORE_REPORTING_NO_CONTACT && status.live <= 1 + status.silent
         });
         if receives_nothing && has_remote_seed_answered(diagnosis) {
             findings.problems.push(format!(
@@ -158,8 +158,8 @@ fn has_remote_seed_answered(diagnosis: &Diagnosis) -> bool {
     diagnosis.seeds.iter().flat_map(|seed| &seed.addresses).any(|address| address.answers && !address.is_self)
 }
 
-/// Returns whether `fault` is to be expected while the agent is running: its port or data directory is in
-/// use.
+/// Returns whether `fault` only says that the port or the data directory is in use, which is expected while
+/// the agent is running.
 fn is_caused_by_running_agent(fault: &tidings::Error) -> bool {
     if let tidings::Error::Bind { source, .. } = fault {
         return source.kind() == std::io::ErrorKind::AddrInUse;
@@ -180,7 +180,7 @@ fn format_error(error: CliError) -> String {
 }
 
 /// Creates a client for the API of the local agent that `config` describes.
-fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<Client, CliError> {
+fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<AgentClient, CliError> {
     let address = config.api.socket_url().unwrap_or_else(|| config.api.to_string());
     let api = address
         .parse()
@@ -188,5 +188,5 @@ fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<Client,
     let output_args = OutputArgs { output: OutputFormat::Json };
     let api_token_file = config.api_token_file.clone();
     let api_ca = config.api_cert.clone();
-    Client::new(&ClientArgs { api, api_token_file, api_ca, output_args }, timeout)
+    AgentClient::new(&ClientArgs { api, api_token_file, api_ca, output_args }, timeout)
 }

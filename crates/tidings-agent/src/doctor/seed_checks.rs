@@ -16,8 +16,8 @@ use tidings_daemon::config::AgentConfig;
 
 use crate::doctor::DoctorFindings;
 
-/// The clock difference from which a note says that a seed's clock is ahead or behind, rather than in
-/// agreement.
+/// The smallest clock difference at which `tidings doctor` reports a seed's clock as ahead or behind. Below
+/// it, the clocks are reported as agreeing.
 const NOTABLE_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
 /// Adds the problems and notes for every seed to `findings`. An address shared by several seeds is reported
@@ -39,9 +39,9 @@ pub(super) fn add_seed_findings(config: &AgentConfig, diagnosis: &Diagnosis, fin
     }
 }
 
-/// Returns a note if no seed leads to another node. `status` is the local agent's status, if the agent is
-/// running.
-pub(super) fn no_peers_note(
+/// Returns a note if the configured seeds include no node other than this one. `status` is the local agent's
+/// status, if the agent is running.
+pub(super) fn note_if_no_peers_found(
     diagnosis: &Diagnosis,
     status: Option<&StatusBody>,
     is_loopback_only: bool,
@@ -124,11 +124,11 @@ impl ProbedAddress<'_> {
             probe.clock.and_then(|clock_problem| clock_skew_problem(display_name, clock_problem.ahead));
         let problems = [self.tcp_problem(), self.datagram_size_problem(), clock_problem];
         findings.problems.extend(problems.into_iter().flatten());
-        findings.notes.push(self.describe_working_checks());
+        findings.notes.push(self.describe_successful_probes());
         self.check_advertised_address(findings);
     }
 
-    fn describe_working_checks(&self) -> String {
+    fn describe_successful_probes(&self) -> String {
         let Self { probe_result: probe, display_name, diagnosis, .. } = self;
         let tcp = if probe.stream == StreamDiagnosis::Answered { " and TCP" } else { "" };
         let mut text = format!("{display_name} answers by UDP{tcp}");
@@ -265,8 +265,8 @@ impl ProbedAddress<'_> {
         ))
     }
 
-    /// Reports if the seed saw this node at an IP address other than the advertised one, as happens behind
-    /// NAT.
+    /// Adds a finding if the seed saw this node at an IP address other than the advertised one, as happens
+    /// behind NAT.
     fn check_advertised_address(&self, findings: &mut DoctorFindings) {
         let display_name = &self.display_name;
         let advertised = self.diagnosis.advertised;

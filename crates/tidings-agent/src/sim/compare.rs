@@ -44,7 +44,8 @@ type Baseline = BTreeMap<String, ScenarioCost>;
 /// The simulated time and the traffic that one run of a scenario takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct ScenarioCost {
-    /// The length of the run in gossip intervals, including the quiet period at its end.
+    /// The length of the run in gossip intervals, including the final period in which the cluster is left to
+    /// converge.
     rounds: u64,
     messages: u64,
     bytes: u64,

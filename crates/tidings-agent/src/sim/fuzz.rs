@@ -1,5 +1,5 @@
 //! `tidings sim fuzz`: generates a random scenario from each random seed, and checks the protocol's promises
-//! in it.
+//! (invariants) while it runs.
 //!
 //! For each failing seed, the text output gives a replay command and saves the scenario, shrunk if possible.
 //! The command also fails if some kind of event never occurred, because that is a gap in coverage.

@@ -72,7 +72,7 @@ enum ExperimentSelection {
 
 /// One row of an experiment's results, in the JSON output.
 #[derive(Debug, Serialize)]
-struct RowBody<'a> {
+struct ExperimentRowJson<'a> {
     experiment: &'static str,
     #[serde(serialize_with = "serialize_params")]
     params: &'a Row,
@@ -115,7 +115,7 @@ pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     }
     let findings = run_experiments(args, &experiments, &spread)?;
     if args.output_args.output == OutputFormat::Json {
-        let rows: Vec<_> = findings.iter().flat_map(|findings| &findings.rows).map(RowBody::from).collect();
+        let rows: Vec<_> = findings.iter().flat_map(|findings| &findings.rows).map(ExperimentRowJson::from).collect();
         output::print_line(&to_json(&rows)?)?;
     }
     if let Some(folder) = folder {
@@ -194,7 +194,7 @@ fn print_findings(format: OutputFormat, findings: &Findings) -> Result<(), CliEr
         OutputFormat::Json => Ok(()),
         OutputFormat::Jsonl => {
             for row in &findings.rows {
-                output::print_line(&to_json(&RowBody::from(row))?)?;
+                output::print_line(&to_json(&ExperimentRowJson::from(row))?)?;
             }
             Ok(())
         }
@@ -280,19 +280,19 @@ fn to_json(body: &impl Serialize) -> Result<String, CliError> {
 }
 
 fn serialize_params<S: Serializer>(row: &Row, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(row.params.iter().map(|(name, param)| (name, ParamBody::from(param))))
+    serializer.collect_map(row.params.iter().map(|(name, param)| (name, ExperimentParamJson::from(param))))
 }
 
 /// The value of an experiment's parameter, serialised as a plain JSON string or number.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-enum ParamBody<'a> {
+enum ExperimentParamJson<'a> {
     Word(&'a str),
     Whole(u64),
     Real(f64),
 }
 
-impl<'a> From<&'a Param> for ParamBody<'a> {
+impl<'a> From<&'a Param> for ExperimentParamJson<'a> {
     fn from(param: &'a Param) -> Self {
         match param {
             Param::Word(word) => Self::Word(word),
@@ -302,7 +302,7 @@ impl<'a> From<&'a Param> for ParamBody<'a> {
     }
 }
 
-impl<'a> From<&'a Row> for RowBody<'a> {
+impl<'a> From<&'a Row> for ExperimentRowJson<'a> {
     fn from(row: &'a Row) -> Self {
         Self {
             experiment: row.experiment.name(),

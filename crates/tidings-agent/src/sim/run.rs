@@ -1,7 +1,7 @@
 //! `tidings sim run` and `tidings sim replay`: run one scenario in the simulator.
 //!
 //! `run` prints a summary and traffic counts, and `replay` prints the trace of events. Both fail if the run
-//! violates one of the protocol's promises.
+//! violates one of the protocol's promises (invariants).
 
 mod json;
 mod summary;

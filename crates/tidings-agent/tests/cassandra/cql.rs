@@ -38,8 +38,8 @@ impl CqlConnection {
         self.request(OPCODE_REGISTER, &event_types).expect("the node accepts the subscription");
     }
 
-    /// Returns all events that the node has pushed so far. A round trip first collects any that are still
-    /// unread.
+    /// Returns all events that the node has pushed so far. It first sends a request and waits for the
+    /// response, which reads any events still pending on the socket.
     pub(crate) fn events(&mut self) -> &[String] {
         self.request(OPCODE_OPTIONS, &[]).expect("the node answers");
         &self.events

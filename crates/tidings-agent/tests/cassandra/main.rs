@@ -88,7 +88,7 @@ fn observers_do_not_appear_in_peer_tables_gossip_or_events() {
 
 #[test]
 #[ignore = "starts a real Cassandra node"]
-fn status_does_not_affect_a_single_node_and_explains_wrong_settings() {
+fn status_command_leaves_a_one_node_ring_unchanged_and_explains_wrong_settings() {
     let ring = CassandraRing::new();
     ring.start(1);
     let mut client = ring.connect_cql(1);
@@ -113,7 +113,7 @@ fn status_does_not_affect_a_single_node_and_explains_wrong_settings() {
 
 #[test]
 #[ignore = "starts real Cassandra nodes, which takes minutes and 1.5 GB of memory"]
-fn status_watch_and_dns_track_ring_changes() {
+fn ring_changes_appear_in_status_command_watch_command_and_dns() {
     let ring = CassandraRing::new();
     for node in 1..=3 {
         ring.start(node);
@@ -192,8 +192,8 @@ fn query_membership(client: &mut CqlConnection) -> [Vec<Value>; 3] {
     ]
 }
 
-/// Waits for five gossip rounds of node 1, which is long enough for anything that an observer sent to one
-/// node to reach all three.
+/// Waits for five gossip rounds of node 1. In that time, anything that an observer has sent to one Cassandra
+/// node reaches all three nodes.
 fn wait_for_gossip_rounds(client: &mut CqlConnection) {
     let mut read_heartbeat = || {
         let rows = client.select("address, heartbeat", GOSSIP_INFO_TABLE);

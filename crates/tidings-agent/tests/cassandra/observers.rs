@@ -85,8 +85,8 @@ impl WatchProcess {
         watch
     }
 
-    /// Reads events until all of `expected` have occurred, in any order, and returns the others. An event is written as its
-    /// type and the number of its node, such as `down 3`.
+    /// Reads events until all of `expected` have occurred, in any order, and returns the unexpected events
+    /// that it read meanwhile. An event is written as its type and the number of its node, such as `down 3`.
     #[track_caller]
     pub(crate) fn wait_for_events(&self, expected: &[&str]) -> Vec<String> {
         let mut missing = expected.to_vec();
@@ -154,7 +154,8 @@ impl ObservingAgent {
         (1..=u8::MAX).filter(|node| addresses.contains(&node_ip(*node))).collect()
     }
 
-    /// Returns the number of Cassandra instances that the agent marks as doubtful.
+    /// Returns the number of Cassandra instances that the agent marks as doubtful (it cannot confirm that
+    /// they are healthy).
     pub(crate) fn doubtful_instance_count(&self) -> usize {
         let instances = self.run_json_command(&["services", "cassandra"]);
         instances.as_array().expect("a list").iter().filter(|instance| instance["doubtful"] == true).count()

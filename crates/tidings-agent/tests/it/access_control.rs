@@ -11,7 +11,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::{
-    Agent, CommandOutput, HttpResponse, fail_to_start, http_request, run, tidings_command, wait_for_log,
+    Agent, CommandOutput, HttpResponse, run_agent_expecting_startup_failure, http_request, run, tidings_command, wait_for_log,
 };
 
 /// A temporary directory for token files, certificates, logs and sockets.
@@ -143,7 +143,7 @@ fn sighup_reloads_tokens_without_printing_them() {
 #[test]
 fn invalid_token_file_prevents_startup() {
     let dir = TestDir::new();
-    let try_start = |token_file: &str| fail_to_start(&["--name", "a", "--api-token-file", token_file]);
+    let try_start = |token_file: &str| run_agent_expecting_startup_failure(&["--name", "a", "--api-token-file", token_file]);
     try_start(&dir.path("missing")).assert_failed(1, "missing can't be read: ");
     try_start(&dir.write("empty", "\n")).assert_failed(1, "empty has no token");
     try_start(&dir.write("short", "secret"))
@@ -152,7 +152,8 @@ fn invalid_token_file_prevents_startup() {
     assert!(!output.stderr.contains("secret"), "{}", output.stderr);
 }
 
-/// The command prints the warning and then fails to read the token file, so this test sends nothing.
+/// The command prints the warning and then fails to read the token file, so the test never contacts the
+/// remote host.
 #[test]
 fn warns_before_sending_a_token_to_a_remote_host_unencrypted() {
     let missing_file = TestDir::new().path("missing");
@@ -254,7 +255,7 @@ fn unusable_certificate_or_key_prevents_startup() {
     let cert = dir.path("cert.pem");
     let key = dir.path("key.pem");
     let try_start =
-        |cert: &str, key: &str| fail_to_start(&["--name", "a", "--api-cert", cert, "--api-key", key]);
+        |cert: &str, key: &str| run_agent_expecting_startup_failure(&["--name", "a", "--api-cert", cert, "--api-key", key]);
     try_start(&cert, &dir.write("other.pem", &other_key))
         .assert_failed(1, "other.pem does not fit the certificate");
     try_start(&cert, &dir.path("missing")).assert_failed(1, "missing can't be read");
@@ -322,7 +323,7 @@ fn unix_socket_is_owner_only_and_needs_no_token() {
     stream.read_to_string(&mut response).expect("the agent answers");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 
-    fail_to_start(&["--name", "b", "--api", &endpoint]).assert_failed(1, "another process serves it");
+    run_agent_expecting_startup_failure(&["--name", "b", "--api", &endpoint]).assert_failed(1, "another process serves it");
     agent.run_ok(&["leave"]);
     assert!(agent.wait_for_exit().success());
     assert!(!Path::new(&path).exists());
@@ -341,7 +342,7 @@ fn replaces_a_stale_unix_socket_but_not_a_regular_file() {
     agent.run_ok(&["status"]);
 
     let regular_file = dir.write("mine", "a file");
-    fail_to_start(&["--name", "b", "--api", &format!("unix:{regular_file}")])
+    run_agent_expecting_startup_failure(&["--name", "b", "--api", &format!("unix:{regular_file}")])
         .assert_failed(1, "another file has this path");
     assert_eq!(fs::read_to_string(&regular_file).expect("it is there"), "a file");
 }

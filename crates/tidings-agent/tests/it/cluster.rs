@@ -40,7 +40,7 @@ fn write_on_one_agent_reaches_all_agents() {
 }
 
 #[test]
-fn crash_is_detected_and_restart_keeps_the_keys_in_a_new_generation() {
+fn crashed_node_is_detected_and_restarts_with_its_keys_and_a_new_generation() {
     let data_dir = TempDir::new().expect("a directory");
     let mut agents = start_cluster(5, &data_dir);
     let victim = agents.pop().expect("five agents");
@@ -104,8 +104,8 @@ fn sigterm_and_sigint_cause_a_graceful_leave() {
     }
 }
 
-/// Terminals and supervisors often send a signal twice. The only peer that could confirm the leave is killed
-/// first, so the leave lasts long enough for further signals to arrive.
+/// Terminals and supervisors often send a signal twice. The test first kills the only peer that could confirm
+/// the agent's leave. The leave therefore lasts long enough for further signals to arrive.
 #[test]
 fn repeated_signals_are_ignored_and_an_unconfirmed_leave_is_logged() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -127,10 +127,10 @@ fn repeated_signals_are_ignored_and_an_unconfirmed_leave_is_logged() {
     assert!(log_contains("nobody confirmed the departure") && log_contains("left"));
 }
 
-/// New nodes see each other at once, but become ready only after they have searched for a node that has
-/// already joined.
+/// In a new cluster, the agents see each other at once. However, an agent becomes ready only after it has
+/// finished searching for an existing cluster to join.
 #[test]
-fn agent_is_ready_once_wait_at_least_returns_after_a_cold_start() {
+fn wait_command_with_member_minimum_returns_only_when_a_new_agent_is_ready() {
     let addresses = [reserve_address(), reserve_address()].map(|address| address.to_string());
     let start = |name, listen| {
         Agent::start(name, &["--listen", listen, "--seed", &addresses[0], "--seed", &addresses[1]])

@@ -16,7 +16,7 @@ fn field_names(object: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn members_lists_the_node_itself() {
+fn members_command_lists_the_node_itself() {
     let agent = Agent::start("api-1", &[]);
     let members = agent.run_json(&["members"]);
     assert_eq!(
@@ -220,7 +220,7 @@ fn json_output_matches_the_http_response_body() {
 }
 
 #[test]
-fn wait_returns_when_all_conditions_hold() {
+fn wait_command_returns_when_all_conditions_hold() {
     let agent = Agent::start("api-1", &[]);
     agent.run_ok(&["set", "a/b", "x=y"]);
     let stdout = agent.run_ok(&["wait", "--members", "1", "--key", "api-1/a/b=x=y"]);
@@ -232,7 +232,7 @@ fn wait_returns_when_all_conditions_hold() {
 }
 
 #[test]
-fn wait_accepts_a_minimum_member_count_and_keys_with_an_equals_sign() {
+fn wait_command_accepts_a_minimum_member_count_and_keys_containing_equals_signs() {
     let agent = Agent::start("api-1", &[]);
     agent.run_ok(&["set", "a=b", "c=d"]);
     let stdout = agent.run_ok(&["wait", "--at-least", "1", "--key", "api-1/a\\=b=c=d"]);
@@ -245,7 +245,7 @@ fn wait_accepts_a_minimum_member_count_and_keys_with_an_equals_sign() {
 }
 
 #[test]
-fn status_check_fails_when_a_node_is_unreachable() {
+fn status_command_with_check_flag_fails_when_a_node_is_unreachable() {
     let agent = Agent::start("api-1", &[]);
     let status = agent.run_json(&["status", "--check"]);
     assert_eq!((&status["ok"], &status["reasons"]), (&json!(true), &json!([])));

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, CommandOutput, fail_to_start, run, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_agent_expecting_startup_failure, run, tidings_command};
 
 fn parse_json_lines(text: &str) -> Vec<Value> {
     text.lines()
@@ -160,14 +160,14 @@ fn unusable_data_directory_exits_with_1() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
     let owning_agent = Agent::start("holder", &["--data-dir", path]);
-    let try_start = |name: &str| fail_to_start(&["--name", name, "--data-dir", path]);
+    let try_start = |name: &str| run_agent_expecting_startup_failure(&["--name", name, "--data-dir", path]);
     try_start("holder").assert_failed(1, "another process uses the data directory");
     owning_agent.run_ok(&["leave"]);
     drop(owning_agent);
     try_start("other").assert_failed(1, "belongs to the node holder");
     let file = dir.path().join("file");
     std::fs::write(&file, "").expect("the directory takes a file");
-    fail_to_start(&["--name", "a", "--data-dir", file.to_str().expect("a path in UTF-8")])
+    run_agent_expecting_startup_failure(&["--name", "a", "--data-dir", file.to_str().expect("a path in UTF-8")])
         .assert_failed(1, "cannot use the data directory");
 }
 

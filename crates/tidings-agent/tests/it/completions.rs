@@ -40,7 +40,7 @@ fn completion_script_of_each_shell_lists_the_commands() {
     run(&["completions", "tcsh"]).assert_failed(2, "tcsh");
 }
 
-/// The script calls the completion function as bash does when Tab is pressed.
+/// The test's shell script calls the completion function in the same way as bash does when Tab is pressed.
 #[test]
 fn completions_offer_the_agents_nodes_keys_and_services() {
     let ann = Agent::start("ann", &[]);

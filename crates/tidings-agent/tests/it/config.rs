@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, CommandOutput, fail_to_start, run, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_agent_expecting_startup_failure, run, tidings_command};
 
 /// A temporary configuration file, which is deleted on drop.
 struct ConfigFile {
@@ -28,7 +28,7 @@ impl ConfigFile {
     }
 
     /// Returns the origin that `config show` prints for a setting on the given line of this file.
-    fn line(&self, origin_of_line: usize) -> String {
+    fn origin_for_line(&self, origin_of_line: usize) -> String {
         format!("file {}:{origin_of_line}", self.path)
     }
 }
@@ -85,9 +85,9 @@ fn flags_override_environment_which_overrides_file_and_defaults() {
         "an empty variable is none"
     );
     let only_file = file.show_config(&json_flags, &[]);
-    assert_eq!(value_and_origin(&only_file, "interval"), (json!("2m"), file.line(2)));
-    assert_eq!(value_and_origin(&only_file, "seed"), (json!(["a:1", "b:2"]), file.line(3)));
-    assert_eq!(value_and_origin(&only_file, "fanout"), (json!(3), file.line(4)));
+    assert_eq!(value_and_origin(&only_file, "interval"), (json!("2m"), file.origin_for_line(2)));
+    assert_eq!(value_and_origin(&only_file, "seed"), (json!(["a:1", "b:2"]), file.origin_for_line(3)));
+    assert_eq!(value_and_origin(&only_file, "fanout"), (json!(3), file.origin_for_line(4)));
     let defaults = show_config(&["--name", "a", "-o", "json"], &[]);
     assert_eq!(value_and_origin(&defaults, "interval"), (json!("1s"), "default".to_owned()));
     assert_eq!(value_and_origin(&defaults, "seed"), (json!([]), "default".to_owned()));
@@ -151,7 +151,7 @@ fn every_setting_can_come_from_a_flag_a_variable_or_the_file() {
     // Seeds and neighbours exclude each other.
     for omitted_key in ["seed", "neighbour"] {
         let given_settings: Vec<_> = settings.into_iter().filter(|(key, _)| *key != omitted_key).collect();
-        for (layer, output) in show_config_via_each_layer(&given_settings) {
+        for (layer, output) in show_config_from_flags_env_and_file(&given_settings) {
             assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""));
             let lines = output.stdout.lines().skip(1);
             let rows = lines.map(|line| line.split_whitespace().take(3).collect::<Vec<_>>());
@@ -165,9 +165,9 @@ fn every_setting_can_come_from_a_flag_a_variable_or_the_file() {
     }
 }
 
-/// Runs `config show` three times, passing `settings` as flags, as variables and in a file. Returns each
-/// layer's name with its output.
-fn show_config_via_each_layer(settings: &[(&str, &str)]) -> [(&'static str, CommandOutput); 3] {
+/// Runs `config show` three times, passing `settings` as flags, as environment variables and in a file.
+/// Returns the name of each of these sources with the command's output.
+fn show_config_from_flags_env_and_file(settings: &[(&str, &str)]) -> [(&'static str, CommandOutput); 3] {
     let mut flags = vec![];
     let mut variables = vec![];
     let mut file_text = String::new();
@@ -272,7 +272,7 @@ fn agent_applies_settings_from_its_config_file() {
 }
 
 /// Clients also use `TIDINGS_API` to find their agent. If the variable holds an address that this machine
-/// cannot listen on, the agent must still serve the address from its file.
+/// cannot listen on, the agent must still listen on the API address from its configuration file.
 #[test]
 fn remote_address_in_tidings_api_does_not_override_the_listen_address() {
     let file = ConfigFile::new("api = \"127.0.0.1:4\"\n");
@@ -286,7 +286,7 @@ fn remote_address_in_tidings_api_does_not_override_the_listen_address() {
     );
     assert_eq!(
         api_setting(&[("TIDINGS_API", "http://tidings.example:80")]),
-        (json!("127.0.0.1:4"), file.line(1))
+        (json!("127.0.0.1:4"), file.origin_for_line(1))
     );
     let both_variables = [("TIDINGS_API", "127.0.0.1:5"), ("TIDINGS_API_LISTEN", "127.0.0.1:6")];
     assert_eq!(
@@ -303,7 +303,7 @@ fn remote_address_in_tidings_api_does_not_override_the_listen_address() {
         )
     };
     let both_endpoints = json!(["127.0.0.1:4", "unix:/run/t.sock"]);
-    assert_eq!(api_setting_with_variable("unix:/run/t.sock"), (both_endpoints, two_endpoint_file.line(1)));
+    assert_eq!(api_setting_with_variable("unix:/run/t.sock"), (both_endpoints, two_endpoint_file.origin_for_line(1)));
     assert_eq!(
         api_setting_with_variable("unix:/run/u.sock"),
         (json!("unix:/run/u.sock"), origin_of_variable("TIDINGS_API"))
@@ -344,7 +344,7 @@ fn log_level_comes_from_a_flag_or_either_variable() {
 fn rejects_an_unknown_key_and_suggests_the_closest_match() {
     for (key, suggestion) in [("intervall", "interval"), ("data-dir", "data_dir"), ("seeds", "seed")] {
         let file = ConfigFile::new(&format!("# mine\nname = \"a\"\n{key} = \"x\"\n"));
-        for output in [file.show_config(&[], &[]), fail_to_start(&["--config", &file.path])] {
+        for output in [file.show_config(&[], &[]), run_agent_expecting_startup_failure(&["--config", &file.path])] {
             output.assert_failed(2, &format!("{}:3 has the unknown key {key:?}", file.path));
             output.assert_failed(
                 2,
@@ -385,7 +385,7 @@ fn warns_about_an_unknown_environment_variable() {
 #[test]
 fn invalid_value_error_names_its_origin_and_the_accepted_values() {
     let file = ConfigFile::new("name = \"a\"\n\nmax_bytes = 8_388_608\n");
-    let expected_message = format!("max_bytes can't be 8_388_608 ({})", file.line(3));
+    let expected_message = format!("max_bytes can't be 8_388_608 ({})", file.origin_for_line(3));
     file.show_config(&[], &[]).assert_failed(2, &expected_message);
     file.show_config(&[], &[])
         .assert_failed(2, "\nfix: give a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB\n");
@@ -441,7 +441,7 @@ fn invalid_service_error_names_its_line_and_a_specific_fix() {
             2,
             &format!(
                 "{} is wrong: [[service]] number 2 {expected_message}\nfix: {expected_fix}",
-                file.line(6)
+                file.origin_for_line(6)
             ),
         );
     }
@@ -533,7 +533,7 @@ fn rejects_incomplete_tls_and_token_settings() {
         (&["--api", "127.0.0.1:1", "--api", "127.0.0.1:2"], "api can't be", "give an address as"),
     ] {
         let args = [&["--name", "a"], args].concat();
-        for output in [show_config(&args, &[]), fail_to_start(&args)] {
+        for output in [show_config(&args, &[]), run_agent_expecting_startup_failure(&args)] {
             output.assert_failed(2, expected_message);
             output.assert_failed(2, &format!("\nfix: {expected_fix}"));
         }
@@ -552,7 +552,7 @@ fn rejects_seeds_together_with_neighbours() {
     let expected_fix =
         "fix: give neighbours alone if this node may gossip with nobody else, and seeds alone if it may\n";
     let conflicting_flags = ["--name", "a", "--seed", "a:1", "--neighbour", "b:2"];
-    for output in [show_config(&conflicting_flags, &[]), fail_to_start(&conflicting_flags)] {
+    for output in [show_config(&conflicting_flags, &[]), run_agent_expecting_startup_failure(&conflicting_flags)] {
         output.assert_failed(2, "a node has seeds or neighbours, and not both");
         assert!(output.stderr.ends_with(expected_fix), "{}", output.stderr);
     }

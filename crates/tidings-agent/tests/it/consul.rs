@@ -72,8 +72,8 @@ fn array_len(list: &Value) -> usize {
 
 /// Describes the first difference between `actual` and `pattern`, or returns `None` if they match.
 ///
-/// A string in the pattern names a kind of value, such as `number`, or requires an exact text if it has the
-/// form `=TEXT`.
+/// A string in the pattern names a kind of JSON value, such as `number`. A string of the form `=TEXT` instead
+/// requires exactly the string `TEXT`.
 fn find_mismatch(pattern: &Value, actual: &Value) -> Option<String> {
     let is_match = match pattern {
         Value::Object(fields) => {
@@ -362,6 +362,6 @@ fn blocking_queries_cannot_exhaust_file_descriptors() {
 fn startup_fails_if_the_consul_port_is_in_use() {
     let occupying_listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = occupying_listener.local_addr().expect("an address").to_string();
-    crate::harness::fail_to_start(&["--name", "a", "--consul", &address])
+    crate::harness::run_agent_expecting_startup_failure(&["--name", "a", "--consul", &address])
         .assert_failed(1, "Consul's API can't be served on");
 }

@@ -7,7 +7,7 @@ use crate::harness::{Agent, reserve_address};
 use crate::services::dns_lookup;
 
 /// Registers an instance of `service` at `pod`, waits until `seed` has the instance, and then kills `pod`.
-fn crash_with_instance(seed: &Agent, pod: Agent, service: &str) {
+fn register_instance_then_crash(seed: &Agent, pod: Agent, service: &str) {
     pod.run_ok(&["service", "register", service, "--address", ":8080"]);
     seed.run_ok(&["wait", "--service", service]);
     pod.signal("KILL");
@@ -18,7 +18,7 @@ fn crash_with_instance(seed: &Agent, pod: Agent, service: &str) {
 #[test]
 fn a_new_agent_never_reports_a_dead_node_as_live() {
     let seed = Agent::start("seed", &[]);
-    crash_with_instance(&seed, Agent::join("pod", &seed, &[]), "web");
+    register_instance_then_crash(&seed, Agent::join("pod", &seed, &[]), "web");
 
     let new_agent = Agent::join("newcomer", &seed, &[]);
     let instances = new_agent.poll_json_until("/v1/services/web", |instances| instances[0]["node"] == "pod");
@@ -27,11 +27,11 @@ fn a_new_agent_never_reports_a_dead_node_as_live() {
 }
 
 #[test]
-fn dead_node_stops_being_a_fallback_once_its_address_is_reused() {
+fn lookups_stop_falling_back_to_a_dead_node_once_its_address_is_reused() {
     let address = reserve_address().to_string();
     let seed = Agent::start("seed", &["--dns", "127.0.0.1:0"]);
     let dns_server = seed.dns_address.expect("the agent serves DNS");
-    crash_with_instance(&seed, Agent::join("pay-1", &seed, &["--listen", &address]), "pay");
+    register_instance_then_crash(&seed, Agent::join("pay-1", &seed, &["--listen", &address]), "pay");
     assert_eq!(seed.run_ok(&["pick", "pay"]).trim(), "127.0.0.1:8080", "a doubtful instance is a fallback");
 
     let _successor = Agent::join("blog-1", &seed, &["--listen", &address]);

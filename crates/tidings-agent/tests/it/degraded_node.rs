@@ -14,9 +14,9 @@ fn register_checked_service(agent: &Agent) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("an address").port();
     let address = format!(":{port}");
-    let check = format!("tcp://:{port}");
+    let check_url = format!("tcp://:{port}");
     let flags =
-        ["--id", "1", "--address", &address, "--check", &check, "--every", "100ms", "--timeout", "5s"];
+        ["--id", "1", "--address", &address, "--check", &check_url, "--every", "100ms", "--timeout", "5s"];
     assert!(agent.run_ok(&[&["service", "register", "web"][..], &flags].concat()).contains("is passing"));
     listener
 }
@@ -79,7 +79,7 @@ fn health_changes_spread_while_the_disk_fails_or_hangs() {
     }
 }
 
-/// The node's keys have used up `max_bytes`.
+/// The node's keys already fill its state size limit, the `max_bytes` setting.
 #[test]
 fn node_at_its_size_limit_still_reports_a_failing_service() {
     let agent = Agent::start("one", &["--max-bytes", "2KiB"]);
@@ -92,7 +92,8 @@ fn node_at_its_size_limit_still_reports_a_failing_service() {
     peer.poll_json_until("/v1/services/web", |instances| has_health(instances, "failing"));
 }
 
-/// While a service fails its check, the status of the node that runs the check must not say "all is well".
+/// While a service fails its health check, `tidings status` on the node that runs the check must not say "all
+/// is well".
 #[test]
 fn status_reports_a_failing_service_as_a_problem() {
     let agent = Agent::start("a", &[]);
@@ -106,7 +107,8 @@ fn status_reports_a_failing_service_as_a_problem() {
     agent.poll_json_until("/v1/status", |status| status["ok"] == true);
 }
 
-/// A check that the agent cannot run says nothing about the instance's health.
+/// If the agent cannot run a health check, it has learned nothing about the instance, so the instance's
+/// health must not change.
 #[cfg(target_os = "linux")]
 #[test]
 fn instance_keeps_its_health_while_the_agent_is_out_of_file_descriptors() {
@@ -130,8 +132,8 @@ fn instance_keeps_its_health_while_the_agent_is_out_of_file_descriptors() {
     assert!(!log.contains("fails its check"), "{log}");
 }
 
-/// Behind NAT, the machine never has the advertised address. The agent must not report it as lost just
-/// because it could not check for a while.
+/// Behind NAT, the advertised address is never assigned to the machine itself. The agent must not report that
+/// address as lost just because it could not check its addresses for a while.
 #[cfg(target_os = "linux")]
 #[test]
 fn running_out_of_file_descriptors_is_not_mistaken_for_a_lost_address() {
@@ -165,18 +167,18 @@ fn running_out_of_file_descriptors_is_not_mistaken_for_a_lost_address() {
 }
 
 #[test]
-fn logs_a_silent_seed_and_its_recovery() {
+fn logs_an_unresponsive_seed_and_its_recovery() {
     let dir = tempfile::tempdir().expect("a directory");
-    let log = dir.path().join("log");
+    let log_path = dir.path().join("log");
     let seed = reserve_address().to_string();
-    let _agent = Agent::start_with_log_file("one", &["--seed", &seed], &log);
-    wait_for_log(&log, &[&format!("no seed has answered: {seed} never answered")]);
+    let _agent = Agent::start_with_log_file("one", &["--seed", &seed], &log_path);
+    wait_for_log(&log_path, &[&format!("no seed has answered: {seed} never answered")]);
     let _seed = Agent::start("seed", &["--listen", &seed]);
-    wait_for_log(&log, &["the seeds answer"]);
+    wait_for_log(&log_path, &["the seeds answer"]);
 }
 
-/// A node that is cut off for longer than `forget_after` has no unreachable members left, but must still
-/// report its silent seeds.
+/// A node that is cut off for longer than `forget_after` has forgotten all its unreachable members. It must
+/// still report that its seeds do not respond.
 #[test]
 fn node_that_forgot_all_peers_still_reports_a_problem() {
     let seed = Agent::start("one", &[]);
@@ -195,10 +197,10 @@ fn node_that_forgot_all_peers_still_reports_a_problem() {
     );
 }
 
-/// A DNS seed name may resolve to this node before it resolves to the others. With `never`, the node does not
-/// found a cluster in that case.
+/// A seed's DNS name may resolve to this node before it resolves to the other nodes. With `ready_alone_after`
+/// set to `never`, the node does not start a new cluster on its own in that case.
 #[test]
-fn node_that_is_its_own_only_seed_is_ready_unless_ready_alone_after_is_never() {
+fn node_seeded_only_by_itself_becomes_ready_unless_configured_to_wait_for_peers() {
     let own_address = reserve_address().to_string();
     let readyz_status = |args: &[&str]| {
         let agent =

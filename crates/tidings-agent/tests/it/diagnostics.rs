@@ -1,12 +1,12 @@
-//! Tests the diagnostics that explain a node's state (`tidings why`) and compare the views of all nodes
-//! (`tidings views`).
+//! Tests `tidings why`, which explains a node's state, and `tidings views`, which compares how the nodes see
+//! each other.
 
 use serde_json::{Value, json};
 
 use crate::harness::Agent;
 
 #[test]
-fn why_still_explains_a_crash_after_the_agent_was_restarted() {
+fn why_command_still_explains_a_crash_after_the_agent_was_restarted() {
     let dir = tempfile::tempdir().expect("a directory");
     let data_dir = dir.path().to_str().expect("text");
     let mut ann = Agent::start("ann", &["--data-dir", data_dir, "--interval", "100ms"]);
@@ -65,9 +65,10 @@ fn assert_history_is_consistent(agent: &Agent, node: &str) {
     assert_eq!(timeline_rows, why_rows);
 }
 
-/// After a paused node resumes, ann has contact with it either directly or through the third node.
+/// After a paused node resumes, the node `ann` learns that it is alive either directly or through the third
+/// node.
 #[test]
-fn why_names_the_node_that_had_contact_with_a_recovered_node() {
+fn why_command_names_the_peer_that_had_contact_with_a_recovered_node() {
     let ann = Agent::start("ann", &["--interval", "100ms"]);
     let peers = ["bob", "cid"].map(|name| Agent::join(name, &ann, &["--interval", "100ms"]));
     ann.wait_for_members(3);
@@ -137,7 +138,7 @@ fn tables_show_a_suspected_node_as_suspected_rather_than_live() {
 }
 
 #[test]
-fn views_show_agreement_and_unreachable_nodes() {
+fn views_command_shows_whether_nodes_agree_and_which_are_unreachable() {
     let ann = Agent::start("ann", &["--interval", "100ms"]);
     let bob = Agent::join("bob", &ann, &["--interval", "100ms"]);
     let cid = Agent::join("cid", &ann, &["--interval", "100ms"]);
@@ -171,7 +172,7 @@ fn views_show_agreement_and_unreachable_nodes() {
 }
 
 #[test]
-fn exchanges_list_the_peers_that_a_node_gossiped_with() {
+fn exchanges_route_lists_the_peers_that_a_node_gossiped_with() {
     let ann = Agent::start("ann", &[]);
     let _bob = Agent::join("bob", &ann, &[]);
     let has_answered_exchange = |exchanges: &Value| {
@@ -184,7 +185,7 @@ fn exchanges_list_the_peers_that_a_node_gossiped_with() {
 }
 
 #[test]
-fn why_json_lists_joined_and_live_for_a_new_node() {
+fn why_command_lists_the_states_joined_and_live_for_a_new_node_as_json() {
     let ann = Agent::start("ann", &[]);
     let bob = Agent::join("bob", &ann, &[]);
     ann.wait_for_members(2);

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::harness::Agent;
 use crate::machines::Machines;
-use crate::resilience::before_join::SILENT_SEED_FLAGS;
+use crate::resilience::before_join::UNREACHABLE_SEED_FLAGS;
 use crate::resilience::{launch_script, open_connections, terminate};
 use crate::services;
 
@@ -146,7 +146,7 @@ fn every_response_to_an_edns_query_has_an_opt_record() {
 fn returns_servfail_instead_of_nxdomain_before_joining() {
     let start_agent = |ready_alone_after| {
         let args =
-            [&SILENT_SEED_FLAGS[..], &["--ready-alone-after", ready_alone_after, "--dns", "127.0.0.1:0"]]
+            [&UNREACHABLE_SEED_FLAGS[..], &["--ready-alone-after", ready_alone_after, "--dns", "127.0.0.1:0"]]
                 .concat();
         let agent = Agent::start("a", &args);
         agent.run_ok(&["service", "register", "web", "--address", "10.0.0.7:80"]);
@@ -165,8 +165,8 @@ fn returns_servfail_instead_of_nxdomain_before_joining() {
     assert_eq!(services::dns_lookup(server, "db.service.tidings", Rtype::A).rcode, Rcode::SERVFAIL);
 }
 
-/// Some clients mistake a truncated response for a complete one, and over loopback there is no need to
-/// truncate.
+/// Some DNS clients mistake a truncated response for a complete one. The server avoids truncating over
+/// loopback, where large datagrams are safe.
 #[test]
 fn loopback_client_gets_untruncated_responses_up_to_its_buffer_size() {
     let agent = Agent::start("a", &["--dns", "127.0.0.1:0"]);

@@ -10,8 +10,8 @@ pub(crate) struct Example {
     /// The block's info string, for example `console` or `toml`.
     pub(crate) language: String,
     pub(crate) text: String,
-    /// The machines that the preceding paragraph names, as in "On api-2:". If it names none, those of the
-    /// previous example.
+    /// The machines on which the example runs, as named in the paragraph before it ("On api-2:"). If that
+    /// paragraph names none, the machines of the previous example apply.
     pub(crate) machines: Vec<&'static str>,
 }
 

@@ -32,12 +32,14 @@ const WAIT_FOR_CLUSTER: &str = "tidings wait --at-least 3 --converged";
 const START_WEB_SERVER: &str = "mkdir site; echo fine >site/health; hostname >site/index.html
     python3 -m http.server --directory site 8080 >web.log 2>&1 &
     curl -s --retry 9 --retry-connrefused http://127.0.0.1:8080/";
-/// The shell command that provides the scenario files, which a reader has in a checkout.
+/// The shell command that copies the simulator's scenario files into the working directory. A reader of the
+/// documentation has them in a checkout of the repository.
 const COPY_SCENARIOS: &str = concat!("cp -r '", env!("CARGO_MANIFEST_DIR"), "/../../scenarios' .");
 
-/// The setup that pages assume without showing it, as `(page, command prefix, machines, script)`.
+/// The setup steps that documentation pages assume without showing them, as
+/// `(page, command prefix, machines, script)`.
 ///
-/// The script runs on those machines just before the page's first command that starts with the prefix.
+/// Each script runs on the listed machines just before the page's first command that starts with the prefix.
 const SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/command-line.md", "", &MACHINES, START_CLUSTER_AGENT),
     ("docs/command-line.md", "", &MACHINES, WAIT_FOR_CLUSTER),
@@ -119,7 +121,8 @@ const PYTHON_PROGRAMS: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// Commands whose output varies at random, each with the words that count as equal in that output.
+/// Commands whose output varies at random. Each command is paired with a list of words that are treated as
+/// equal when its output is compared.
 const INTERCHANGEABLE_WORDS: [(&str, &[&str]); 2] =
     [("tidings trace", &["api-2", "api-3", "rumor", "round"]), ("$(tidings pick", &["api-2", "api-3"])];
 
@@ -133,8 +136,8 @@ fn normalise_output(command: &str, text: &str) -> String {
     while let Some(next_char) = rest.chars().next() {
         let name_len = fixed_names
             .iter()
-            .find(|name_len| rest.starts_with(**name_len))
-            .map_or(0, |name_len| name_len.len());
+            .find(|name| rest.starts_with(**name))
+            .map_or(0, |name| name.len());
         let is_number_char = |c: char| c.is_ascii_digit() || c == '.';
         let number_len = if next_char.is_ascii_digit() {
             rest.find(|c| !is_number_char(c)).unwrap_or(rest.len())
@@ -211,8 +214,8 @@ fn check_command(
     })
 }
 
-/// Returns the commands that test an example. An example that shows a file is written to all machines, and
-/// tested by a command that reads the file.
+/// Returns the commands that test a documentation example. If the example shows the contents of a file, this
+/// function writes the file to all machines and returns a command that reads it.
 fn commands_for_example(
     machines: &Machines,
     Example { language: kind, text, .. }: &Example,
@@ -311,7 +314,7 @@ page_tests! {
 }
 
 #[test]
-fn every_page_with_examples_is_tested_and_every_exception_is_used() {
+fn every_page_with_examples_is_tested_and_every_special_case_matches_an_example() {
     let mut examples = Vec::new();
     for page in doc_examples::all_pages() {
         let mut page_examples = doc_examples::parse_examples(&doc_examples::read_page(&page));
@@ -361,7 +364,7 @@ fn excerpt_may_omit_lines_only_at_an_ellipsis() {
 }
 
 #[test]
-fn no_command_of_the_gossip_introduction_is_only_syntax_checked() {
+fn all_commands_on_the_gossip_introduction_page_are_really_run() {
     let examples = doc_examples::parse_examples(&doc_examples::read_page("docs/how-gossip-works.md"));
     let commands: Vec<_> =
         examples.iter().flat_map(|example| doc_examples::parse_commands(&example.text)).collect();

@@ -77,7 +77,8 @@ fn no_agent_returns_a_drained_instance_until_its_process_is_replaced() {
     assert_eq!(health_and_reason(&owner.get_json("/v1/services/web")), IN_SERVICE);
 }
 
-/// The agent cannot see the socket of an instance on another machine, so it relies on the heartbeats.
+/// The agent cannot see the socket of a service instance on another machine, so it detects the instance's
+/// restart from its TTL heartbeats.
 #[test]
 fn drain_ends_when_ttl_heartbeats_stop_and_then_resume() {
     let agent = Agent::start("a", &[]);
@@ -97,7 +98,7 @@ fn drain_ends_when_ttl_heartbeats_stop_and_then_resume() {
 }
 
 #[test]
-fn drain_survives_an_agent_restart_and_other_instances_return() {
+fn agent_restart_keeps_the_drain_and_returns_undrained_instances_to_service() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--data-dir", dir.path().to_str().expect("UTF-8")];
     let mut agent = Agent::start("a", &flags);

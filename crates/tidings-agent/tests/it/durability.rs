@@ -15,9 +15,9 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, CommandOutput, tidings_command};
 
-const INCARNATIONS: u64 = 200;
+const AGENT_RUN_COUNT: u64 = 200;
 /// The number of concurrent writers. With several, a kill is likely to interrupt some writes.
-const WRITERS: usize = 3;
+const WRITER_COUNT: usize = 3;
 
 /// A write for which the agent returned status 200.
 struct AcknowledgedWrite {
@@ -35,9 +35,9 @@ struct KeyState {
 }
 
 /// A linear congruential generator, which makes the test's random choices repeatable.
-struct Lcg(u64);
+struct LinearCongruentialRng(u64);
 
-impl Lcg {
+impl LinearCongruentialRng {
     fn next_below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
@@ -83,7 +83,8 @@ fn spawn_writer(
     })
 }
 
-/// Starts an agent and kills it after `delay_reads` reads of its state file, which serve as a short delay.
+/// Starts an agent and kills it during startup. To delay the kill slightly, this function first reads the
+/// agent's state file `delay_reads` times.
 fn kill_while_starting(dir: &Path, delay_reads: u64) {
     let mut command = tidings_command();
     command.args(["agent", "--name", "node", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
@@ -99,7 +100,7 @@ fn kill_while_starting(dir: &Path, delay_reads: u64) {
 /// Returns the agent's generation, and the state of each writer's key.
 fn read_recovered_state(agent: &Agent) -> (u64, Vec<KeyState>) {
     let state = &agent.get_json("/v1/kv?owner=@self")[0];
-    let mut keys = vec![KeyState::default(); WRITERS];
+    let mut keys = vec![KeyState::default(); WRITER_COUNT];
     for entry in state["entries"].as_array().expect("entries") {
         let key = entry["key"].as_str().and_then(|key| key.strip_prefix("key-")).expect("a writer's key");
         let value = entry["value"].as_str().expect("text").trim_end().parse().expect("a number");
@@ -118,13 +119,13 @@ fn read_recovered_state(agent: &Agent) -> (u64, Vec<KeyState>) {
 fn two_hundred_kills_lose_no_acknowledged_write_and_reuse_no_generation() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
-    let mut rng = Lcg(69);
-    let mut expected_keys = vec![KeyState::default(); WRITERS];
+    let mut rng = LinearCongruentialRng(69);
+    let mut expected_keys = vec![KeyState::default(); WRITER_COUNT];
     let mut writes_by_version = BTreeMap::new();
     let mut latest_generation = 0;
     let mut acknowledged_count = 0;
     let mut recovered_in_flight = 0;
-    for incarnation in 0..INCARNATIONS {
+    for incarnation in 0..AGENT_RUN_COUNT {
         if incarnation % 4 == 3 {
             kill_while_starting(dir.path(), rng.next_below(1_500));
         }
@@ -161,7 +162,7 @@ fn two_hundred_kills_lose_no_acknowledged_write_and_reuse_no_generation() {
     println!(
         "{acknowledged_count} writes acknowledged; {recovered_in_flight} more were found that were on their way"
     );
-    assert!(acknowledged_count > INCARNATIONS && recovered_in_flight > 0);
+    assert!(acknowledged_count > AGENT_RUN_COUNT && recovered_in_flight > 0);
 }
 
 /// Writes to the agent, and kills it after `ack_count` acknowledgements. Returns all writes that were
@@ -203,8 +204,8 @@ fn agent_that_cannot_save_its_generation_does_not_start() {
     agent.run_ok(&["set", "there is", "room"]);
 }
 
-/// While the running agent cannot save, writes fail and the status reports the disk. Both recover once the
-/// disk works again.
+/// While the running agent cannot save its state, writes fail and its status reports a disk problem. Once the
+/// disk works again, writes succeed and the problem disappears.
 #[test]
 fn agent_reports_a_failing_disk_and_recovers_with_it() {
     let dir = TempDir::new().expect("a directory");

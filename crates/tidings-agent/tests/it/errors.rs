@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::{TcpListener, UdpSocket};
 use std::process::Stdio;
 
-use crate::harness::{Agent, CommandOutput, fail_to_start, run, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_agent_expecting_startup_failure, run, tidings_command};
 
 #[test]
 fn status_warns_about_messages_from_another_cluster() {
@@ -23,7 +23,7 @@ fn status_warns_about_messages_from_another_cluster() {
 fn startup_fails_if_the_gossip_port_is_in_use() {
     let occupying_socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let occupied_address = occupying_socket.local_addr().expect("an address").to_string();
-    let output = fail_to_start(&["--name", "late", "--listen", &occupied_address]);
+    let output = run_agent_expecting_startup_failure(&["--name", "late", "--listen", &occupied_address]);
     output.assert_failed(1, &format!("cannot listen for gossip on {occupied_address}"));
     assert!(output.stderr.contains("another port"), "{}", output.stderr);
     assert_eq!(output.stdout, "");
@@ -33,20 +33,20 @@ fn startup_fails_if_the_gossip_port_is_in_use() {
 fn startup_fails_if_the_api_port_is_in_use() {
     let occupying_socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let occupied_address = occupying_socket.local_addr().expect("an address").to_string();
-    let output = fail_to_start(&["--name", "late", "--api", &occupied_address]);
+    let output = run_agent_expecting_startup_failure(&["--name", "late", "--api", &occupied_address]);
     output.assert_failed(1, &format!("the API can't be served on {occupied_address}"));
     assert_eq!(output.stdout, "");
 }
 
 #[test]
 fn invalid_agent_flags_exit_with_2() {
-    fail_to_start(&["--name", "not a name"]).assert_failed(2, "name");
-    fail_to_start(&["--name", "a", "--listen", "0.0.0.0:0"]).assert_failed(2, "0.0.0.0");
-    fail_to_start(&["--name", "a", "--seed", "no port"]).assert_failed(2, "no port");
-    fail_to_start(&["--name", "a", "--interval", "soon"]).assert_failed(2, "soon");
-    fail_to_start(&["--name", &"x".repeat(69)])
+    run_agent_expecting_startup_failure(&["--name", "not a name"]).assert_failed(2, "name");
+    run_agent_expecting_startup_failure(&["--name", "a", "--listen", "0.0.0.0:0"]).assert_failed(2, "0.0.0.0");
+    run_agent_expecting_startup_failure(&["--name", "a", "--seed", "no port"]).assert_failed(2, "no port");
+    run_agent_expecting_startup_failure(&["--name", "a", "--interval", "soon"]).assert_failed(2, "soon");
+    run_agent_expecting_startup_failure(&["--name", &"x".repeat(69)])
         .assert_failed(2, "it has 69 characters, and at most 64 are allowed");
-    fail_to_start(&["--name", "a", "--listen", "::1:8434"])
+    run_agent_expecting_startup_failure(&["--name", "a", "--listen", "::1:8434"])
         .assert_failed(2, "brackets before its port: [::1]:8434");
 }
 
@@ -98,7 +98,7 @@ fn response_timeout_exits_with_4() {
 }
 
 #[test]
-fn wait_timeout_exits_with_4_and_lists_the_unmet_conditions() {
+fn wait_command_exits_with_4_on_timeout_and_lists_the_unmet_conditions() {
     let agent = Agent::start("api-1", &[]);
     agent.run_ok(&["set", "k", "old"]);
     let wait_args =
@@ -157,7 +157,7 @@ fn errors_suggest_the_closest_existing_name() {
     assert_eq!(agent.run_ok(&["services", "wbe", "-o", "json"]), "[]\n");
 }
 
-/// Commands that change something require the full node name.
+/// Only read-only commands accept a short node name. Commands that change something require the full name.
 #[test]
 fn read_commands_accept_a_node_name_without_its_domain() {
     let agent = Agent::start("node-7.eu.example.org", &[]);

@@ -89,12 +89,12 @@ impl EventStream {
 
     /// Reads `count` events, and returns a one-line summary of each.
     fn next_summaries(&mut self, count: usize) -> Vec<String> {
-        (0..count).map(|_| summarise(&self.next_event().expect("an event"))).collect()
+        (0..count).map(|_| summarise_event(&self.next_event().expect("an event"))).collect()
     }
 }
 
-/// A typical client that mirrors the agent's keys in a map. Like Firefox, Safari and the `eventsource`
-/// package, it records an ID only together with an event.
+/// A typical event stream client that mirrors the agent's keys in a map. Like Firefox, Safari and the
+/// `eventsource` package, it remembers an event ID only if the ID arrives together with event data.
 #[derive(Default)]
 struct MirroringClient {
     last_event_id: Option<String>,
@@ -118,7 +118,7 @@ impl MirroringClient {
                 "deleted" => drop(self.keys.remove(&key)),
                 _ => {}
             }
-            if summarise(&event) == last_summary {
+            if summarise_event(&event) == last_summary {
                 return;
             }
         }
@@ -140,7 +140,7 @@ fn request_stream(address: SocketAddr, path: &str, last_event_id: Option<&str>) 
 }
 
 /// Formats an event as `TYPE NODE KEY VALUE`.
-fn summarise(event: &Value) -> String {
+fn summarise_event(event: &Value) -> String {
     let field_text = |field: &str| event[field].as_str().unwrap_or_default().to_owned();
     format!("{} {} {} {}", field_text("type"), field_text("node"), field_text("key"), field_text("value"))
         .trim_end()
@@ -177,7 +177,7 @@ impl WatchProcess {
     /// Parses the next output line as a JSON event, and returns its summary.
     fn next_summary(&mut self) -> String {
         let line = self.next_line();
-        summarise(&serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:?}")))
+        summarise_event(&serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:?}")))
     }
 }
 
@@ -204,8 +204,8 @@ fn stream_starts_with_a_snapshot_followed_by_changes() {
     assert_eq!(agent.request("DELETE", "/v1/kv/@self/color", b"").status, 200);
     let set_event = events.next_event().expect("an event");
     let deleted_event = events.next_event().expect("an event");
-    assert_eq!(summarise(&set_event), "set api-1 color blue");
-    assert_eq!(summarise(&deleted_event), "deleted api-1 color");
+    assert_eq!(summarise_event(&set_event), "set api-1 color blue");
+    assert_eq!(summarise_event(&deleted_event), "deleted api-1 color");
     assert_eq!(set_event["seq"].as_u64(), snapshot[0]["seq"].as_u64().map(|seq| seq + 1));
     assert_eq!(set_event["generation"], agent.get_json("/v1/status")["generation"]);
     assert!(
@@ -257,7 +257,7 @@ fn resumed_stream_neither_loses_nor_repeats_events() {
 }
 
 #[test]
-fn resuming_too_late_yields_a_gap_and_a_snapshot() {
+fn resuming_too_late_yields_a_gap_event_and_a_snapshot() {
     let agent = Agent::start("api-1", &[]);
     let mut events = EventStream::open(&agent, "", None);
     put_key(&agent, "count", "first");
@@ -297,8 +297,8 @@ fn client_that_reads_ids_only_from_events_stays_consistent() {
     assert_eq!(client.keys(), ["c", "d"]);
 }
 
-/// A browser's connection may break before the first change or message, so each stream must send an ID at
-/// once.
+/// A browser's connection may break before the first change or message arrives. Each stream must therefore
+/// send an event ID at once, from which the browser can resume.
 #[test]
 fn every_stream_route_can_be_resumed_from_its_first_id() {
     let agent = Agent::start("api-1", &[]);
@@ -328,10 +328,10 @@ fn every_stream_route_can_be_resumed_from_its_first_id() {
     }
 }
 
-/// Without a newer ID, a reader would get a gap and a full snapshot once the agent has discarded the filtered
-/// events.
+/// The stream must advance its event ID even when it filters out all events. Otherwise a reader would resume
+/// from an ID that the agent has already discarded, and would get a `gap` event and a full snapshot.
 #[test]
-fn stream_advances_the_id_past_filtered_events() {
+fn stream_advances_the_event_id_past_filtered_events() {
     let agent = Agent::start("api-1", &[]);
     let mut events = EventStream::open(&agent, "?prefix=none/", None);
     events.next_summaries(3);
@@ -389,7 +389,7 @@ pub(crate) fn read_response_body(connection: &mut BufReader<TcpStream>) -> Vec<u
 }
 
 #[test]
-fn unknown_last_event_id_yields_a_gap() {
+fn unknown_last_event_id_yields_a_gap_event() {
     let agent = Agent::start("api-1", &[]);
     let mut events = EventStream::open(&agent, "", None);
     put_key(&agent, "color", "green");
@@ -403,10 +403,10 @@ fn unknown_last_event_id_yields_a_gap() {
     }
 }
 
-/// Otherwise, every restart of the agent would make a resuming client replace its state with a nearly empty
-/// snapshot.
+/// A restarted agent sends the `gap` event and its snapshot only after it has joined the cluster. Otherwise a
+/// resuming client would replace its state with a nearly empty snapshot.
 #[test]
-fn gap_is_delayed_until_the_agent_has_joined() {
+fn gap_event_is_delayed_until_the_agent_has_joined() {
     let silent_seed = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let seed = silent_seed.local_addr().expect("it has one").to_string();
     let ann = Agent::start("ann", &["--seed", &seed, "--ready-alone-after", "never"]);
@@ -418,7 +418,7 @@ fn gap_is_delayed_until_the_agent_has_joined() {
     );
     let mut resumed = EventStream::open(&ann, "", Some("of-before-7"));
     let _bob = Agent::join("bob", &ann, &[]);
-    let summaries: Vec<_> = std::iter::from_fn(|| Some(summarise(&resumed.next_event()?)))
+    let summaries: Vec<_> = std::iter::from_fn(|| Some(summarise_event(&resumed.next_event()?)))
         .take_while(|event| event != "synced ann")
         .collect();
     assert_eq!(summaries[0], "gap ann");

@@ -104,7 +104,7 @@ fn with_default_flags<'a>(args: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Runs an agent that is expected to exit during startup, and returns its output.
-pub(crate) fn fail_to_start(args: &[&str]) -> CommandOutput {
+pub(crate) fn run_agent_expecting_startup_failure(args: &[&str]) -> CommandOutput {
     run(&[&["agent"][..], &with_default_flags(args)].concat())
 }
 
@@ -234,9 +234,9 @@ impl Agent {
     }
 
     /// Sends the agent a signal, given by its name, for example `HUP`.
-    pub(crate) fn signal(&self, send_signal: &str) {
+    pub(crate) fn signal(&self, signal_name: &str) {
         let pid = self.child.id().to_string();
-        let status = Command::new("kill").args(["-s", send_signal, &pid]).status().expect("kill runs");
+        let status = Command::new("kill").args(["-s", signal_name, &pid]).status().expect("kill runs");
         assert!(status.success());
     }
 

@@ -307,8 +307,9 @@ fn cluster_follows_a_machine_through_address_changes() {
     }
 }
 
-/// A machine loses its IPv4 address, and later has only an IPv4 address. The node follows because its peer is
-/// reachable over both, and its status reports the setting that cannot follow.
+/// A machine loses its IPv4 address, and later has only an IPv4 address. The node switches to the remaining
+/// address each time, because its peer is reachable over both IPv4 and IPv6. Its status reports the setting
+/// that still names the lost address.
 #[test]
 #[ignore = "needs root and ip"]
 fn cluster_follows_a_machine_from_ipv4_to_ipv6_and_back() {

@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::harness::{Agent, http_request};
 
 #[test]
-fn values_are_put_got_and_deleted() {
+fn put_get_and_delete_work_on_a_key() {
     let agent = Agent::start("api-1", &[]);
     let put_response = agent.request("PUT", "/v1/kv/@self/a/b", b"raw");
     assert_eq!(put_response.status, 200, "{}", put_response.body);
@@ -95,7 +95,7 @@ fn rejects_an_unknown_host_header() {
 }
 
 #[test]
-fn host_check_allows_configured_names_http_1_0_and_probes() {
+fn host_header_check_allows_configured_names_http_1_0_and_health_probes() {
     let agent = Agent::start("api-1", &["--api-host", "Tidings.Example", "--api-host", "upstream"]);
     for host in ["tidings.example", "tidings.example:443", "UPSTREAM."] {
         let response =
@@ -161,7 +161,7 @@ fn liveness_and_readiness_probes_succeed() {
 }
 
 #[test]
-fn node_with_silent_seeds_is_not_ready_before_ready_alone_after() {
+fn node_with_unresponsive_seeds_is_not_ready_until_its_join_timeout() {
     let silent_seed = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port is free");
     let seed = silent_seed.local_addr().expect("it is bound").to_string();
     let waiting_agent = Agent::start("lonely", &["--seed", &seed, "--ready-alone-after", "never"]);
@@ -188,7 +188,7 @@ fn a_put_answers_200_for_a_new_key_and_for_an_existing_one() {
 }
 
 #[test]
-fn routes_that_always_ignored_unknown_parameters_still_do() {
+fn older_routes_keep_ignoring_unknown_parameters() {
     let agent = Agent::start("api-1", &[]);
     agent.run_ok(&["set", "k", "v"]);
     agent.run_ok(&["service", "register", "web", "--address", ":80"]);
@@ -215,7 +215,7 @@ fn routes_that_always_ignored_unknown_parameters_still_do() {
 }
 
 #[test]
-fn a_target_that_its_owner_marks_as_doubtful_is_not_live_for_prometheus() {
+fn prometheus_target_is_not_live_if_its_owner_marks_it_as_doubtful() {
     let agent = Agent::start("api-1", &[]);
     let doubtful_registration = tidings::services::Registration::new(80).doubtful("no answer").to_value();
     assert_eq!(

@@ -1,5 +1,5 @@
-//! Tests which instances a lookup returns: instances in the local zone are preferred, and doubtful instances
-//! serve as a fallback.
+//! Tests which service instances a lookup returns. Instances in the local zone are preferred. Doubtful
+//! instances (whose health cannot be confirmed) serve as a fallback.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

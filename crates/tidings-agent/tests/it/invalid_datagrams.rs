@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::harness::Agent;
 
-/// The number of random datagrams, and of corrupted ones, that each agent is sent.
+/// The number of random datagrams that the test sends to each agent. It sends the same number of corrupted
+/// datagrams.
 const DATAGRAMS_PER_KIND: usize = 10_000;
 
 /// The number of datagrams that are sent at once. It is small enough to fit into the socket's buffer while
@@ -57,8 +58,8 @@ fn capture_datagram(socket: &UdpSocket, agent: &Agent) -> Vec<u8> {
     bytes
 }
 
-/// Sends [`DATAGRAMS_PER_KIND`] datagrams to `agent`, and waits after each batch until the agent has dropped
-/// at least one more. Some datagrams may be lost.
+/// Sends [`DATAGRAMS_PER_KIND`] datagrams to `agent` in batches. After each batch, it waits until the agent's
+/// count of dropped datagrams has risen. Some datagrams may be lost before they reach the agent.
 fn send_datagrams(socket: &UdpSocket, agent: &Agent, mut next_datagram: impl FnMut() -> Vec<u8>) {
     let mut status = agent.get_json("/v1/status");
     for _ in 0..DATAGRAMS_PER_KIND / BATCH_SIZE {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, fail_to_start, run, wait_for_log};
+use crate::harness::{Agent, run_agent_expecting_startup_failure, run, wait_for_log};
 
 /// Writes a key file that only its owner may read, and returns its path. Each agent needs its own file.
 fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
@@ -32,8 +32,8 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Returns the fingerprints of the keys of `node`, as known to `agent`. The first one is the key that `node`
-/// encrypts with.
+/// Returns the fingerprints of the encryption keys of `node`, as known to `agent`. The first one belongs to
+/// the key that `node` encrypts with.
 fn key_fingerprints(agent: &Agent, node: &str) -> Vec<String> {
     let keyrings = agent.run_json(&["keyring", "list"]);
     let keyrings = keyrings.as_array().expect("an array");
@@ -51,8 +51,8 @@ fn wait_for_all_keyrings(agent: &Agent, condition: impl Fn(&[Value]) -> bool) {
     });
 }
 
-/// Ten agents write continuously while their key is replaced. No write may be lost, and no node may be
-/// declared unreachable.
+/// Ten agents write continuously while the cluster's encryption key is rotated. No write may be lost, and no
+/// node may be declared unreachable.
 #[test]
 fn key_rotation_under_load_loses_no_writes_and_no_members() {
     let dir = TempDir::new().expect("a directory");
@@ -163,9 +163,9 @@ fn encryption_can_be_enabled_in_a_running_cluster() {
 fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
     let dir = TempDir::new().expect("a directory");
     let invalid_key_file = write_key_file(&dir, "wrong", &["not a key at all"]);
-    let output = fail_to_start(&["--key-file", &invalid_key_file]);
+    let output = run_agent_expecting_startup_failure(&["--key-file", &invalid_key_file]);
     output.assert_failed(1, "line 1 has no key: it is not base64");
-    fail_to_start(&["--key-file", "/no/such/file"]).assert_failed(1, "cannot use the key file /no/such/file");
+    run_agent_expecting_startup_failure(&["--key-file", "/no/such/file"]).assert_failed(1, "cannot use the key file /no/such/file");
 
     let plaintext_agent = Agent::start("plain", &[]);
     let key_file = write_key_file(&dir, "key", &[&generate_key()]);
@@ -182,8 +182,8 @@ fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
     assert!(!list_output.stdout.contains(fs::read_to_string(&key_file).expect("a key").trim()));
 }
 
-/// A node that cannot write its key file is reported, but still uses the new key. It saves the next change
-/// once the file is writable again.
+/// A node that cannot write its key file is reported, but still uses the new encryption key. Once the file is
+/// writable again, the node saves the next keyring change.
 #[test]
 fn reports_a_node_that_cannot_save_its_keys() {
     let dir = TempDir::new().expect("a directory");
@@ -212,8 +212,8 @@ fn reports_a_node_that_cannot_save_its_keys() {
     assert!(!stuck_agent.run_ok(&["status"]).contains("the key file"));
 }
 
-/// The keys change while a node is down. After its return, its status names the key that it lacks, as does
-/// the status of a node without any keys.
+/// The encryption keys are rotated while a node is down. When the node returns, its status names the key that
+/// it lacks. So does the status of a node that has no keys at all.
 #[test]
 fn node_that_missed_a_rotation_reports_the_key_it_lacks() {
     let dir = TempDir::new().expect("a directory");

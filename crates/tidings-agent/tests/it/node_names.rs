@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, fail_to_start};
+use crate::harness::{Agent, run_agent_expecting_startup_failure};
 
 #[test]
 fn agent_with_a_duplicate_name_fails_to_start_and_the_original_keeps_running() {
@@ -20,7 +20,7 @@ fn agent_with_a_duplicate_name_fails_to_start_and_the_original_keeps_running() {
     let generation = original.member("twin")["generation"].clone();
     // The conflict is found whether the seed is the node that has the name, or another member.
     for seed in [&original, &peer] {
-        let duplicate_output = fail_to_start(&["--name", "twin", "--seed", &seed.gossip_address.to_string()]);
+        let duplicate_output = run_agent_expecting_startup_failure(&["--name", "twin", "--seed", &seed.gossip_address.to_string()]);
         duplicate_output.assert_failed(1, "the name twin is taken: ");
         duplicate_output.assert_failed(
             1,
@@ -105,7 +105,7 @@ fn get_over_unix_socket(socket: &Path, path: &str) -> Option<String> {
     Some(response)
 }
 
-/// During a replacement, the new agent is started before the old one exits.
+/// When an agent is replaced, the new agent starts before the old one with the same name exits.
 #[test]
 fn agent_waiting_for_its_predecessor_is_live_but_not_ready() {
     let dir = TempDir::new().expect("a directory");

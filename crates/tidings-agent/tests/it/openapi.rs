@@ -319,8 +319,9 @@ fn token_requirements_match_the_openapi_document() {
     }
 }
 
-/// Parses the routes in the first cell of a table row of the manual. In "`GET`, `PUT /a/b`, `…/c`", both
-/// methods apply to `/a/b` and to `/a/c`.
+/// Parses the routes in the first cell of a table row of the manual. A cell can list several methods and
+/// paths, and `…` repeats the previous path's prefix. For example, "`GET`, `PUT /a/b`, `…/c`" means both
+/// methods on `/a/b` and on `/a/c`.
 fn parse_routes(row: &str) -> Vec<String> {
     let cell = row.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
     let mut methods = Vec::new();

@@ -56,7 +56,7 @@ fn removed_node_is_forgotten_everywhere_and_can_rejoin() {
     assert_eq!(seed.get_json("/v1/members?all=true").as_array().map(Vec::len), Some(3));
 }
 
-/// After a power cut, the nodes that restart must report those that do not.
+/// After a power cut, the nodes that restart must report the former members that have not come back.
 #[test]
 fn restarted_agent_reports_a_missing_former_member_until_it_is_removed() {
     let dir = tempfile::TempDir::new().expect("a directory");

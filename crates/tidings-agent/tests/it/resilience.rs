@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::harness::{Agent, HttpResponse};
 
 pub(crate) mod before_join;
-mod clients;
+mod greedy_clients;
 mod container;
 mod log;
 

@@ -59,7 +59,7 @@ fn failing_maintenance_and_unreachable_instances_are_not_live() {
     let web = WebServer::start();
     let first_agent = Agent::start("one", &[]);
     let second_agent = Agent::join("other", &first_agent, &[]);
-    let check = format!("http://:{}/health", web.address.port());
+    let check_url = format!("http://:{}/health", web.address.port());
     let address = format!(":{}", web.address.port());
     let register_args = [
         "service",
@@ -70,7 +70,7 @@ fn failing_maintenance_and_unreachable_instances_are_not_live() {
         "--id",
         "1",
         "--check",
-        &check,
+        &check_url,
         "--every",
         "100ms",
     ];
@@ -117,7 +117,7 @@ fn failing_maintenance_and_unreachable_instances_are_not_live() {
 }
 
 #[test]
-fn unchanged_registration_or_similar_load_causes_no_write() {
+fn repeating_a_registration_or_reporting_a_similar_load_writes_no_key() {
     let agent = Agent::start("a", &[]);
     let body = br#"{"address": ":80", "tags": ["a=b"]}"#;
     let put_and_get_version = |path: &str, body: &[u8]| {
@@ -250,7 +250,7 @@ fn ttl_heartbeat_can_report_a_failure() {
 }
 
 #[test]
-fn failing_instance_is_deregistered_after_remove_after() {
+fn failing_instance_is_deregistered_after_its_removal_delay() {
     let agent = Agent::start("a", &[]);
     let body = br#"{"address": ":1", "check": "ttl:100ms", "remove_after": "200ms"}"#;
     let registered = agent.request("PUT", "/v1/services/web/1", body).json();
@@ -342,7 +342,7 @@ fn invalid_service_requests_are_rejected_with_the_cause() {
 }
 
 #[test]
-fn agents_route_keys_identically_and_round_robin_covers_all_instances() {
+fn all_agents_hash_keys_to_the_same_owners_and_round_robin_picks_every_instance() {
     let first_agent = Agent::start("one", &["--zone", "a"]);
     let peers = ["two", "three"].map(|name| Agent::join(name, &first_agent, &["--zone", "b"]));
     for agent in peers.iter().chain([&first_agent]) {
@@ -499,7 +499,8 @@ fn command_checks_from_the_config_file_run_and_are_killed_on_timeout() {
     assert_eq!(String::from_utf8_lossy(&leftover_processes.stdout), "", "commands end with the agent");
 }
 
-/// A reload applies the changed fields of an instance, but does not count as a TTL heartbeat.
+/// Reloading the configuration applies the changed fields of a service instance, but does not count as a TTL
+/// heartbeat.
 #[test]
 fn sighup_applies_changes_to_configured_services() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -525,8 +526,8 @@ fn sighup_applies_changes_to_configured_services() {
     assert!(agent.run_ok(&["service", "renew", "web"]).contains("is passing"));
 }
 
-/// After SIGHUP, as after a restart, the file's definition of an instance overrides changes that were made
-/// over the API.
+/// After SIGHUP, as after a restart, the configuration file's definition of an instance overrides changes
+/// that were made over the API.
 #[test]
 fn sighup_restores_configured_services_that_were_changed_over_the_api() {
     let dir = tempfile::tempdir().expect("a directory");

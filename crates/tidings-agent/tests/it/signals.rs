@@ -83,7 +83,8 @@ fn signals_ignored_at_startup_stay_ignored() {
 
 const TOKEN: &str = "the-first-token-of-this-test";
 
-/// Starts an agent whose reload is stuck reading the token file, as on a hung mount, until the returned file is closed.
+/// Starts an agent and triggers a configuration reload that blocks while reading the token file, as on a hung
+/// mount. The reload stays blocked until the returned file is closed.
 fn start_with_hung_reload(token_file: &Path, log_path: &Path) -> (Agent, File) {
     fs::write(token_file, TOKEN).expect("the file is written");
     let agent =

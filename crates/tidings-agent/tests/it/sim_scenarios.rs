@@ -17,7 +17,8 @@ fn parse_json(output: &CommandOutput) -> Value {
         .unwrap_or_else(|error| panic!("{error}: {}{}", output.stdout, output.stderr))
 }
 
-/// This test varies only the number of threads. CI also compares builds with and without optimisation.
+/// This test only checks that the trace hash is the same for different thread counts. CI also compares the
+/// hashes of builds with and without optimisation.
 #[test]
 fn fuzz_trace_hash_does_not_depend_on_the_thread_count() {
     let output = run(&["sim", "fuzz", "--seeds", "0..20", "-o", "json"]);

@@ -1,5 +1,5 @@
-//! Tests failure detection between real agents: the evidence that they show for a suspicion, and that an
-//! agent does not blame its peers for its own pause.
+//! Tests failure detection between real agents: that an agent shows why it suspects a node, and that it does
+//! not blame its peers for its own pause.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::harness::Agent;
 
 #[test]
-fn state_shows_the_components_of_phi_and_the_accusers() {
+fn state_command_shows_the_components_of_phi_and_the_nodes_that_reported_failures() {
     let witness = Agent::start("witness", &[]);
     let peers = [Agent::join("a", &witness, &[]), Agent::join("b", &witness, &[])];
     for agent in [&witness, &peers[0], &peers[1]] {
@@ -55,7 +55,8 @@ fn state_shows_the_components_of_phi_and_the_accusers() {
     );
 }
 
-/// The silence that an agent observes while it is paused by SIGSTOP is no evidence against its peers.
+/// An agent that is paused by SIGSTOP hears nothing from its peers. It must not take that as a sign that they
+/// have failed.
 #[test]
 fn paused_agent_declares_no_peer_unreachable_after_it_resumes() {
     let dir = TempDir::new().expect("a directory");

@@ -137,8 +137,8 @@ fn check_results_are_fetched_from_the_nodes_that_run_the_checks() {
         .and_then(|listener| listener.local_addr())
         .expect("a port")
         .port();
-    let check = format!("tcp://:{port}");
-    bob.run_ok(&["service", "register", "pay", "--address", ":80", "--check", &check, "--every", "100ms"]);
+    let check_url = format!("tcp://:{port}");
+    bob.run_ok(&["service", "register", "pay", "--address", ":80", "--check", &check_url, "--every", "100ms"]);
     cid.run_ok(&["service", "register", "pay", "--address", ":80"]);
     let cluster = ann.get_json("/v1/status")["cluster"].as_str().expect("text").to_owned();
     let runtime = tokio::runtime::Runtime::new().expect("threads");
@@ -185,7 +185,7 @@ fn check_results_are_fetched_from_the_nodes_that_run_the_checks() {
 }
 
 #[test]
-fn entry_shows_when_the_agent_received_it() {
+fn key_entry_shows_when_the_agent_received_it() {
     let ann = Agent::start("ann", &[]);
     ann.run_ok(&["set", "color", "green"]);
     let first_time = ann.poll_json_until("/v1/kv/ann/color", |entry| entry["at"].is_string())["at"].clone();

@@ -1,7 +1,7 @@
 //! Tests the gossip modes (push, pull and push-pull), and topologies in which a node gossips only with its
 //! configured neighbours.
 
-use crate::harness::{Agent, fail_to_start};
+use crate::harness::{Agent, run_agent_expecting_startup_failure};
 
 #[test]
 fn writes_spread_along_a_line_of_agents_with_mixed_modes() {
@@ -46,12 +46,12 @@ fn agent_with_neighbours_gossips_only_with_them() {
 
 #[test]
 fn invalid_mode_or_neighbour_exits_with_2() {
-    let output = fail_to_start(&["--name", "a", "--mode", "both"]);
+    let output = run_agent_expecting_startup_failure(&["--name", "a", "--mode", "both"]);
     output.assert_failed(2, "mode can't be \"both\" (flag --mode)");
     output.assert_failed(2, "\nfix: give push, pull or push-pull\n");
-    let output = fail_to_start(&["--name", "a", "--neighbour", "a:1", "--neighbour", "no where"]);
+    let output = run_agent_expecting_startup_failure(&["--name", "a", "--neighbour", "a:1", "--neighbour", "no where"]);
     output.assert_failed(2, "neighbour can't be \"no where\" (flag --neighbour)");
     output.assert_failed(2, "\nfix: give a list of HOST:PORT");
-    fail_to_start(&["--name", "a", "--neighbour", "a:1", "--seed", "b:2"])
+    run_agent_expecting_startup_failure(&["--name", "a", "--neighbour", "a:1", "--seed", "b:2"])
         .assert_failed(2, "a node has seeds or neighbours, and not both");
 }

@@ -9,9 +9,9 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use tidings_cassandra::{Framing, Initiate, MAX_MEMBERS, Observer, encode_frame};
 
-use crate::captured::{captures_of_kinds, decode_messages};
+use crate::captured_traffic::{captures_of_kinds, decode_messages};
 use crate::observer::connected_observer;
-use crate::ring::node_address;
+use crate::simulated_ring::node_address;
 
 /// Drains the observer's outgoing messages, and returns their total size in bytes when framed.
 fn drain_sent_bytes(observer: &mut Observer) -> usize {

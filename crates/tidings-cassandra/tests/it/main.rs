@@ -1,8 +1,9 @@
 //! Integration tests for the Cassandra observer.
 //!
-//! They use bytes captured from real nodes (`captured`) and a simulated ring in virtual time (`ring`).
+//! They use bytes captured from real nodes (`captured_traffic`) and a simulated ring in virtual time
+//! (`simulated_ring`).
 
-mod captured;
+mod captured_traffic;
 mod corrupted_input;
 mod observer;
-mod ring;
+mod simulated_ring;

@@ -7,10 +7,11 @@ use tidings_cassandra::{
     Body, Change, DISCONNECT_AFTER, Identity, Message, Observer, ReplicaLag, SILENCE_TIMEOUT, Status, value,
 };
 
-use crate::captured::captured_message;
-use crate::ring::{Ring, node_address, observer_identity};
+use crate::captured_traffic::captured_message;
+use crate::simulated_ring::{SimulatedRing, node_address, observer_identity};
 
-/// Returns an observer that has received the full state of the three captured nodes.
+/// Returns an observer that has received the full gossip state of a real three-node cluster, replayed from
+/// captured traffic.
 pub(crate) fn connected_observer() -> Observer {
     let mut observer = Observer::new(observer_identity(), vec![node_address(1)], Duration::ZERO);
     observer.handle_message(Duration::ZERO, node_address(1), captured_message("node_ack_full_state"));
@@ -22,7 +23,7 @@ fn status_change(from: Status, to: Status) -> Change {
 }
 
 #[test]
-fn a_full_fetch_reveals_all_members() {
+fn fetching_the_full_state_discovers_all_members() {
     let mut observer = connected_observer();
     let events: Vec<_> =
         std::iter::from_fn(|| observer.poll_event()).map(|event| (event.node, event.change)).collect();
@@ -48,10 +49,10 @@ fn never_replies_to_requests_from_nodes() {
 
 #[test]
 #[expect(deprecated, reason = "programs written for 0.1.0 use these")]
-fn a_host_id_does_not_make_the_observer_a_member() {
+fn observer_with_a_host_id_does_not_join_the_cluster() {
     let identity =
         Identity { host_id: Some("99999999-0000-4000-8000-000000000009".to_owned()), ..observer_identity() };
-    let mut ring = Ring::new(3, 1);
+    let mut ring = SimulatedRing::new(3, 1);
     ring.observer = Observer::new(identity, vec![node_address(1)], Duration::ZERO);
     assert_eq!(ring.run_for_secs(30).len(), 3);
     ring.observer.leave();
@@ -60,7 +61,7 @@ fn a_host_id_does_not_make_the_observer_a_member() {
 
 #[test]
 fn polling_a_thousand_nodes_is_cheap() {
-    let mut ring = Ring::new(1_000, 256);
+    let mut ring = SimulatedRing::new(1_000, 256);
     assert_eq!(ring.run_for_secs(2).len(), 1_000);
     ring.sent_syns.clear();
     assert_eq!(ring.run_for_secs(60), []);
@@ -75,10 +76,10 @@ fn polling_a_thousand_nodes_is_cheap() {
 }
 
 #[test]
-fn a_survey_polls_a_thousand_nodes_within_five_seconds() {
-    let mut ring = Ring::new(1_000, 1);
+fn survey_mode_polls_each_of_a_thousand_nodes_within_five_seconds() {
+    let mut ring = SimulatedRing::new(1_000, 1);
     for node_number in 901..=1_000 {
-        ring.kill(node_number);
+        ring.kill_node(node_number);
     }
     ring.observer.start_survey();
     ring.run_for_secs(5);
@@ -88,8 +89,8 @@ fn a_survey_polls_a_thousand_nodes_within_five_seconds() {
 #[test]
 fn reports_a_crash_once_after_the_silence_timeout() {
     for ring_size in [2, 3, 100] {
-        let mut ring = Ring::with_connected_observer(ring_size);
-        ring.kill(1);
+        let mut ring = SimulatedRing::with_connected_observer(ring_size);
+        ring.kill_node(1);
         assert_eq!(ring.run_for_secs(SILENCE_TIMEOUT.as_secs() - 2), [], "{ring_size} nodes");
         assert_eq!(ring.run_for_secs(3), [(node_address(1), Change::Silent)], "{ring_size} nodes");
         assert_eq!(ring.run_for_secs(60), [], "{ring_size} nodes");
@@ -101,7 +102,7 @@ fn reports_a_crash_once_after_the_silence_timeout() {
 
 #[test]
 fn nodes_that_the_observer_cannot_reach_stay_up_through_gossip() {
-    let mut ring = Ring::with_connected_observer(100);
+    let mut ring = SimulatedRing::with_connected_observer(100);
     ring.unreachable_nodes = (1..=50).map(node_address).collect();
     for _ in 0..120 {
         assert_eq!(ring.run_for_secs(1), []);
@@ -111,46 +112,46 @@ fn nodes_that_the_observer_cannot_reach_stay_up_through_gossip() {
 
 #[test]
 fn emits_an_event_for_each_status_change() {
-    let mut ring = Ring::with_connected_observer(3);
+    let mut ring = SimulatedRing::with_connected_observer(3);
     ring.set_status(2, "LEAVING,1");
     assert_eq!(ring.run_for_secs(3), [(node_address(2), status_change(Status::Normal, Status::Leaving))]);
     ring.set_status(2, "LEFT,1,1795680000000");
-    ring.kill(2);
+    ring.kill_node(2);
     assert_eq!(ring.run_for_secs(3), [(node_address(2), status_change(Status::Leaving, Status::Left))]);
-    ring.start(3, 3, "NORMAL,1");
+    ring.start_node(3, 3, "NORMAL,1");
     assert_eq!(ring.run_for_secs(3), [(node_address(3), Change::Restarted)]);
     ring.shut_down(3);
     assert_eq!(ring.run_for_secs(30), [(node_address(3), status_change(Status::Normal, Status::Shutdown))]);
-    ring.start(3, 3, "NORMAL,1");
+    ring.start_node(3, 3, "NORMAL,1");
     assert_eq!(ring.run_for_secs(3), [(node_address(3), Change::Restarted)]);
 }
 
 #[test]
 fn removing_a_stopped_node_is_reported() {
-    let mut ring = Ring::with_connected_observer(3);
+    let mut ring = SimulatedRing::with_connected_observer(3);
     ring.shut_down(3);
     ring.run_for_secs(3);
     // `nodetool removenode` writes the status in a new generation.
-    ring.start(3, 3, "removed,99999999-0000-4000-8000-000000000003,1795680000000");
-    ring.kill(3);
+    ring.start_node(3, 3, "removed,99999999-0000-4000-8000-000000000003,1795680000000");
+    ring.kill_node(3);
     assert_eq!(ring.run_for_secs(3), [(node_address(3), status_change(Status::Shutdown, Status::Removed))]);
 }
 
 #[test]
 fn a_restarting_node_stays_in_the_ring() {
-    let mut ring = Ring::with_connected_observer(3);
+    let mut ring = SimulatedRing::with_connected_observer(3);
     ring.start_without_status(3);
     assert_eq!(ring.run_for_secs(3), [(node_address(3), Change::Restarted)]);
     assert!(ring.member(3).is_in_ring());
 }
 
 #[test]
-fn new_replacing_and_forgotten_nodes_are_reported_within_thirty_seconds() {
+fn reports_added_replaced_and_forgotten_nodes_within_thirty_seconds() {
     for fetch_phase_secs in 0..20 {
-        let mut ring = Ring::with_connected_observer(3);
-        ring.kill(3);
+        let mut ring = SimulatedRing::with_connected_observer(3);
+        ring.kill_node(3);
         ring.run_for_secs(20 + fetch_phase_secs);
-        ring.start(4, 3, "BOOT_REPLACE,127.0.0.3:7000");
+        ring.start_node(4, 3, "BOOT_REPLACE,127.0.0.3:7000");
         ring.full_fetches_to_drop = 1;
         assert_eq!(
             ring.run_for_secs(30),
@@ -174,18 +175,18 @@ fn new_replacing_and_forgotten_nodes_are_reported_within_thirty_seconds() {
 
 #[test]
 fn keeps_a_member_that_only_one_node_has_forgotten() {
-    let mut ring = Ring::with_connected_observer(3);
-    ring.kill(3);
-    ring.view_overrides.insert((node_address(1), node_address(3)), None);
+    let mut ring = SimulatedRing::with_connected_observer(3);
+    ring.kill_node(3);
+    ring.per_node_state_overrides.insert((node_address(1), node_address(3)), None);
     assert_eq!(ring.run_for_secs(200), [(node_address(3), Change::Silent)]);
 }
 
 #[test]
 fn reports_replica_lag_for_a_node_with_outdated_state() {
-    let mut ring = Ring::with_connected_observer(3);
+    let mut ring = SimulatedRing::with_connected_observer(3);
     let stale_state = ring.state_mut(2).clone();
-    ring.view_overrides.insert((node_address(3), node_address(2)), Some(stale_state));
-    ring.view_overrides.insert((node_address(3), node_address(1)), None);
+    ring.per_node_state_overrides.insert((node_address(3), node_address(2)), Some(stale_state));
+    ring.per_node_state_overrides.insert((node_address(3), node_address(1)), None);
     ring.run_for_secs(40);
     let [missing_state_lag, ReplicaLag { on: lagging_on, versions: Some(missing_versions) }] =
         ring.member(3).replica_lags()
@@ -199,21 +200,21 @@ fn reports_replica_lag_for_a_node_with_outdated_state() {
     assert!((36..=40).contains(missing_versions), "{missing_versions}");
     assert_eq!(ring.member(1).replica_lags(), []);
 
-    ring.view_overrides.clear();
+    ring.per_node_state_overrides.clear();
     ring.run_for_secs(4);
     assert_eq!(ring.member(3).replica_lags(), []);
 }
 
 #[test]
 fn a_node_that_stayed_down_after_a_cluster_restart_is_still_a_ring_member() {
-    let mut ring = Ring::new(3, 4);
+    let mut ring = SimulatedRing::new(3, 4);
     ring.replace_with_placeholder(3);
     ring.run_for_secs(5);
     assert_eq!((ring.member(3).status(), ring.member(3).token_count()), (Status::Normal, 4));
     assert_eq!(ring.is_up(3), None);
     assert_eq!([ring.member(1).replica_lags(), ring.member(2).replica_lags()], [[], []]);
     assert_eq!(ring.run_for_secs(60), [(node_address(3), Change::Silent)]);
-    ring.start(3, 3, "NORMAL,1");
+    ring.start_node(3, 3, "NORMAL,1");
     assert_eq!(ring.run_for_secs(3), [(node_address(3), Change::Heard)]);
 }
 
@@ -229,7 +230,7 @@ fn captured_placeholder_states_count_as_ring_members() {
 
 #[test]
 fn an_observer_that_is_cut_off_declares_nobody_down() {
-    let mut ring = Ring::with_connected_observer(3);
+    let mut ring = SimulatedRing::with_connected_observer(3);
     ring.unreachable_nodes = (1..=3).map(node_address).collect();
     assert_eq!(ring.run_for_secs(DISCONNECT_AFTER.as_secs() + 1), []);
     assert!(!ring.observer.is_connected());
@@ -239,7 +240,7 @@ fn an_observer_that_is_cut_off_declares_nobody_down() {
     assert!(ring.sent_syns.iter().all(|syn| !syn.is_full_fetch), "a node may be queuing its replies");
 
     // Node 3 has a newer heartbeat than the observer knows, but that does not show that it is still running.
-    ring.kill(3);
+    ring.kill_node(3);
     ring.run_for_secs(100);
     ring.unreachable_nodes.clear();
     assert_eq!(ring.run_for_secs(3), []);
@@ -249,7 +250,7 @@ fn an_observer_that_is_cut_off_declares_nobody_down() {
 
 #[test]
 fn a_paused_observer_declares_nobody_down() {
-    let mut ring = Ring::with_connected_observer(3);
+    let mut ring = SimulatedRing::with_connected_observer(3);
     ring.now += Duration::from_secs(600);
     assert_eq!(ring.run_for_secs(30), []);
     assert_eq!(ring.is_up(3), Some(true));
@@ -257,7 +258,7 @@ fn a_paused_observer_declares_nobody_down() {
 
 #[test]
 fn the_observer_reconnects_after_the_whole_ring_was_stopped() {
-    let mut ring = Ring::with_connected_observer(3);
+    let mut ring = SimulatedRing::with_connected_observer(3);
     for node_number in 1..=3 {
         ring.set_status(node_number, "shutdown,true");
     }
@@ -268,23 +269,23 @@ fn the_observer_reconnects_after_the_whole_ring_was_stopped() {
     assert_eq!(ring.run_for_secs(600), []);
 
     // The seed stays down at first.
-    ring.start(2, 2, "NORMAL,1");
+    ring.start_node(2, 2, "NORMAL,1");
     assert_eq!(ring.run_for_secs(3), [(node_address(2), Change::Restarted)]);
     assert_eq!(ring.run_for_secs(200), []);
     assert_eq!([1, 2, 3].map(|node_number| ring.is_up(node_number)), [Some(false), Some(true), Some(false)]);
     assert_eq!(ring.member(2).replica_lags(), []);
-    ring.start(1, 1, "NORMAL,1");
+    ring.start_node(1, 1, "NORMAL,1");
     assert_eq!(ring.run_for_secs(30), [(node_address(1), Change::Restarted)]);
 }
 
 #[test]
 fn the_observer_follows_a_ring_that_returns_at_other_addresses() {
-    let mut ring = Ring::with_connected_observer(2);
+    let mut ring = SimulatedRing::with_connected_observer(2);
     ring.running_nodes.clear();
     ring.gossip_states.clear();
     ring.run_for_secs(60);
-    ring.start(11, 1, "NORMAL,1");
-    ring.start(12, 2, "NORMAL,1");
+    ring.start_node(11, 1, "NORMAL,1");
+    ring.start_node(12, 2, "NORMAL,1");
     ring.observer.set_seeds(vec![node_address(11)]);
     let expected = [
         (node_address(11), Change::Met(Status::Normal)),

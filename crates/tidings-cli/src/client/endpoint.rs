@@ -42,8 +42,8 @@ impl ApiEndpoint {
         }
     }
 
-    /// Returns the same host with the default API port, or `None` unless this endpoint has the default gossip
-    /// port.
+    /// If this endpoint has the default gossip port, returns the same host with the default API port.
+    /// Otherwise returns `None`.
     pub(super) fn swap_gossip_port_for_api_port(&self) -> Option<Self> {
         let Self::Network { authority, .. } = self else { return None };
         let host = authority.as_str().strip_suffix(&format!(":{DEFAULT_GOSSIP_PORT}"))?;
@@ -76,8 +76,8 @@ impl ApiEndpoint {
 impl FromStr for ApiEndpoint {
     type Err = String;
 
-    /// Parses `HOST`, `HOST:PORT`, a URL or `unix:PATH`. Of a comma-separated list, which the agent's own
-    /// setting allows, only the first item is used.
+    /// Parses `HOST`, `HOST:PORT`, a URL or `unix:PATH`. A comma-separated list is also accepted, as in the
+    /// agent's own `api` setting, but only its first item is used.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = trim_and_unquote(text)
             .split(',')

@@ -1,8 +1,8 @@
-//! The fields that filters may select, for each kind of item in a response.
+//! The fields that Consul filter expressions may select, for each kind of item in a response.
 //!
-//! These include fields that are always empty here, such as `Kind` and `Proxy`, because clients use them to
-//! exclude mesh proxies. A check's `Type` is left out: agents do not gossip it, so a filter on it would
-//! select the wrong checks.
+//! Some fields, such as `Kind` and `Proxy`, are always empty in Tidings. They are listed because clients
+//! filter on them to exclude service mesh proxies. A health check's `Type` is not listed: agents do not
+//! gossip it, so a filter on it would select the wrong checks.
 
 use FieldType::{Bool, Integer, List, Map, String, Struct};
 
@@ -33,34 +33,34 @@ impl FieldType {
     }
 }
 
-const TAGGED_ADDRESSES: FieldType = Map(&Struct(&[("Address", String), ("Port", Integer)]));
-const WEIGHTS: FieldType = Struct(&[("Passing", Integer), ("Warning", Integer)]);
-const CONNECT: FieldType = Struct(&[("Native", Bool)]);
-const MESH_GATEWAY: FieldType = Struct(&[("Mode", String)]);
+const TAGGED_ADDRESSES_SCHEMA: FieldType = Map(&Struct(&[("Address", String), ("Port", Integer)]));
+const WEIGHTS_SCHEMA: FieldType = Struct(&[("Passing", Integer), ("Warning", Integer)]);
+const CONNECT_SCHEMA: FieldType = Struct(&[("Native", Bool)]);
+const MESH_GATEWAY_SCHEMA: FieldType = Struct(&[("Mode", String)]);
 
-const UPSTREAM: FieldType = Struct(&[
+const UPSTREAM_SCHEMA: FieldType = Struct(&[
     ("Datacenter", String),
     ("DestinationName", String),
     ("DestinationNamespace", String),
     ("DestinationType", String),
     ("LocalBindAddress", String),
     ("LocalBindPort", Integer),
-    ("MeshGateway", MESH_GATEWAY),
+    ("MeshGateway", MESH_GATEWAY_SCHEMA),
 ]);
 
-const PROXY: FieldType = Struct(&[
+const PROXY_SCHEMA: FieldType = Struct(&[
     ("DestinationServiceID", String),
     ("DestinationServiceName", String),
     ("LocalServiceAddress", String),
     ("LocalServicePort", Integer),
-    ("MeshGateway", MESH_GATEWAY),
+    ("MeshGateway", MESH_GATEWAY_SCHEMA),
     ("Mode", String),
     ("TransparentProxy", Struct(&[("OutboundListenerPort", Integer)])),
-    ("Upstreams", List(&UPSTREAM)),
+    ("Upstreams", List(&UPSTREAM_SCHEMA)),
 ]);
 
 /// The filterable fields of a node in `catalog/nodes`.
-pub(crate) const NODE: FieldType = Struct(&[
+pub(crate) const NODE_SCHEMA: FieldType = Struct(&[
     ("Address", String),
     ("Datacenter", String),
     ("ID", String),
@@ -71,9 +71,9 @@ pub(crate) const NODE: FieldType = Struct(&[
 ]);
 
 /// The filterable fields of an instance in `agent/services` and `catalog/node/NAME`.
-pub(crate) const SERVICE: FieldType = Struct(&[
+pub(crate) const SERVICE_SCHEMA: FieldType = Struct(&[
     ("Address", String),
-    ("Connect", CONNECT),
+    ("Connect", CONNECT_SCHEMA),
     ("Datacenter", String),
     ("EnableTagOverride", Bool),
     ("ID", String),
@@ -81,16 +81,16 @@ pub(crate) const SERVICE: FieldType = Struct(&[
     ("Meta", Map(&String)),
     ("PeerName", String),
     ("Port", Integer),
-    ("Proxy", PROXY),
+    ("Proxy", PROXY_SCHEMA),
     ("Service", String),
-    ("TaggedAddresses", TAGGED_ADDRESSES),
+    ("TaggedAddresses", TAGGED_ADDRESSES_SCHEMA),
     ("Tags", List(&String)),
-    ("Weights", WEIGHTS),
+    ("Weights", WEIGHTS_SCHEMA),
 ]);
 
 /// The filterable fields of a check in `agent/checks`, `health/checks/NAME`, `health/node/NAME` and
 /// `health/state/STATUS`.
-pub(crate) const CHECK: FieldType = Struct(&[
+pub(crate) const HEALTH_CHECK_SCHEMA: FieldType = Struct(&[
     ("CheckID", String),
     ("Name", String),
     ("Node", String),
@@ -103,28 +103,28 @@ pub(crate) const CHECK: FieldType = Struct(&[
 ]);
 
 /// The filterable fields of an item in `health/service/NAME`.
-pub(crate) const HEALTH_ENTRY: FieldType =
-    Struct(&[("Checks", List(&CHECK)), ("Node", NODE), ("Service", SERVICE)]);
+pub(crate) const HEALTH_ENTRY_SCHEMA: FieldType =
+    Struct(&[("Checks", List(&HEALTH_CHECK_SCHEMA)), ("Node", NODE_SCHEMA), ("Service", SERVICE_SCHEMA)]);
 
 /// The filterable fields of an item in `catalog/service/NAME`. `catalog/services` also filters these items,
 /// before grouping them by name.
-pub(crate) const CATALOG_ENTRY: FieldType = Struct(&[
+pub(crate) const CATALOG_ENTRY_SCHEMA: FieldType = Struct(&[
     ("Address", String),
     ("Datacenter", String),
     ("ID", String),
     ("Node", String),
     ("NodeMeta", Map(&String)),
     ("ServiceAddress", String),
-    ("ServiceConnect", CONNECT),
+    ("ServiceConnect", CONNECT_SCHEMA),
     ("ServiceEnableTagOverride", Bool),
     ("ServiceID", String),
     ("ServiceKind", String),
     ("ServiceMeta", Map(&String)),
     ("ServiceName", String),
     ("ServicePort", Integer),
-    ("ServiceProxy", PROXY),
-    ("ServiceTaggedAddresses", TAGGED_ADDRESSES),
+    ("ServiceProxy", PROXY_SCHEMA),
+    ("ServiceTaggedAddresses", TAGGED_ADDRESSES_SCHEMA),
     ("ServiceTags", List(&String)),
-    ("ServiceWeights", WEIGHTS),
+    ("ServiceWeights", WEIGHTS_SCHEMA),
     ("TaggedAddresses", Map(&String)),
 ]);

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::Gossiper;
-use crate::protocol::peers::address_book::{AddressBook, AddressDoubt};
+use crate::protocol::peers::address_book::{AddressBook, WrongAddressSigns};
 use crate::protocol::peers::displaced_addresses::DisplacedAddresses;
 use crate::protocol::peers::path_mtu::PathMtus;
 use crate::state::cluster::Cluster;
@@ -19,8 +19,8 @@ use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::wire::message::Sender;
 
-/// The number of missed responses at a node's known address after which its observed source address is tried
-/// too.
+/// After a node has missed this many responses at its known address, the source address of its messages is
+/// tried too.
 const MISSES_BEFORE_FALLBACK: u8 = 2;
 
 impl Gossiper {
@@ -46,8 +46,9 @@ impl Gossiper {
         }
     }
 
-    /// Sends a SYN to one advertised address that an observed address has replaced, in case it works again. A
-    /// missing response does not count as a failed probe of any node.
+    /// Sends a SYN to the advertised address of one peer that is currently reached at its observed source
+    /// address instead. This tests whether the advertised address works again. A missing response does not
+    /// count as a failed probe of any node.
     pub(super) fn retry_advertised_address(&mut self, now: Time) {
         if self.contacts.has_neighbours() {
             return; // Only the configured addresses may be contacted.
@@ -71,7 +72,7 @@ pub(super) struct RouteTable<'a> {
 impl<'a> RouteTable<'a> {
     /// Returns the live nodes that this node may gossip with.
     pub(super) fn gossip_partners(&self) -> Cow<'a, [NodeId]> {
-        self.contacts.partners_in(self.cluster, MemberState::Live)
+        self.contacts.gossip_partners_in_state(self.cluster, MemberState::Live)
     }
 
     /// Returns the address at which to contact node `id` now, or `None` if the node is unknown or the address
@@ -79,7 +80,7 @@ impl<'a> RouteTable<'a> {
     /// address and the source address of its messages.
     pub(super) fn address_to_try(&self, id: NodeId) -> Option<SocketAddr> {
         let endpoint = self.cluster.endpoint(id)?;
-        let AddressDoubt { observed_address, missed_answers } = self.contacts.address_doubt(id);
+        let WrongAddressSigns { observed_address, missed_answers } = self.contacts.wrong_address_signs(id);
         // A hash picks the address, because strict alternation could lock onto one address for some numbers
         // of misses per round.
         let hash =
@@ -114,7 +115,7 @@ impl<'a> RouteTable<'a> {
     pub(super) fn max_datagram_bytes(&self, id: Option<NodeId>) -> usize {
         const MAX_BYTES_AFTER_MISSES: [(u8, usize); 2] = [(6, 512), (3, 1_200)];
         let Some(id) = id else { return self.config.datagram };
-        let missed_answers = self.contacts.address_doubt(id).missed_answers;
+        let missed_answers = self.contacts.wrong_address_signs(id).missed_answers;
         let limit_after_misses = MAX_BYTES_AFTER_MISSES
             .into_iter()
             .find(|(min_misses, _)| missed_answers >= *min_misses)
@@ -129,8 +130,8 @@ impl<'a> RouteTable<'a> {
             && self.cluster.member_state(id) == Some(MemberState::Live)
     }
 
-    /// Counts the distinct addresses that this node could ask for a second opinion, including
-    /// `extra_address`. At most 64 are considered.
+    /// Counts the distinct addresses of live nodes, seeds and remembered peers, plus `extra_address`. The
+    /// result is at most 64. It shows how many peers could confirm that this node's generation is refused.
     pub(super) fn count_known_addresses(&self, extra_address: SocketAddr) -> usize {
         let live_addresses =
             self.cluster.live_members().iter().filter_map(|&id| Some(self.cluster.endpoint(id)?.address()));
@@ -183,26 +184,26 @@ impl AddressTracker<'_> {
             Some((from, generation))
         };
         self.contacts
-            .set_address_doubt(id, AddressDoubt { observed_address, ..self.contacts.address_doubt(id) });
+            .set_wrong_address_signs(id, WrongAddressSigns { observed_address, ..self.contacts.wrong_address_signs(id) });
     }
 
     /// Counts a missed response of node `id`, if `address` is its known address.
     pub(super) fn on_address_failed(&mut self, id: NodeId, address: SocketAddr) {
         if self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.address() == address) {
-            let AddressDoubt { observed_address, missed_answers } = self.contacts.address_doubt(id);
-            self.contacts.set_address_doubt(
+            let WrongAddressSigns { observed_address, missed_answers } = self.contacts.wrong_address_signs(id);
+            self.contacts.set_wrong_address_signs(
                 id,
-                AddressDoubt { observed_address, missed_answers: missed_answers.saturating_add(1) },
+                WrongAddressSigns { observed_address, missed_answers: missed_answers.saturating_add(1) },
             );
         }
     }
 
     /// Records that node `id` responded at `address`. If the node has been missing responses at its known
-    /// address, `address` replaces that one. The advertised address takes precedence whenever the node
-    /// responds there.
+    /// address, `address` becomes the known address. The advertised address takes precedence whenever the
+    /// node responds there.
     pub(super) fn on_address_answered(&mut self, id: NodeId, address: SocketAddr) {
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
-        let AddressDoubt { observed_address, missed_answers } = self.contacts.address_doubt(id);
+        let WrongAddressSigns { observed_address, missed_answers } = self.contacts.wrong_address_signs(id);
         let is_current_address = endpoint.address() == address;
         let is_advertised = self.displaced_addresses.advertised_address(id) == Some(address);
         if is_advertised {
@@ -215,7 +216,7 @@ impl AddressTracker<'_> {
             self.update_routability(id);
         }
         if is_current_address || is_advertised || missed_answers >= MISSES_BEFORE_FALLBACK {
-            self.contacts.set_address_doubt(id, AddressDoubt { observed_address, missed_answers: 0 });
+            self.contacts.set_wrong_address_signs(id, WrongAddressSigns { observed_address, missed_answers: 0 });
         }
     }
 
@@ -234,10 +235,10 @@ impl AddressTracker<'_> {
         self.displaced_addresses.remove(id);
         let observed_address = self
             .contacts
-            .address_doubt(id)
+            .wrong_address_signs(id)
             .observed_address
             .filter(|(_, observed_generation)| *observed_generation >= generation);
-        self.contacts.set_address_doubt(id, AddressDoubt { observed_address, missed_answers: 0 });
+        self.contacts.set_wrong_address_signs(id, WrongAddressSigns { observed_address, missed_answers: 0 });
         self.update_routability(id);
     }
 }
@@ -260,7 +261,8 @@ mod tests {
         ([10, 0, 0, last_octet], 1).into()
     }
 
-    /// Introduces bob to ann with the given `generation`, at the address that ends in `last_octet`.
+    /// Makes node bob known to node ann, with the given `generation` and an IP address that ends in
+    /// `last_octet`.
     fn introduce_bob(ann: &mut Gossiper, generation: u64, last_octet: u8) -> NodeId {
         let name = NodeName::new("bob").unwrap();
         let owner = name.id();
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn contacts_and_introduces_a_moved_node_at_its_new_address() {
+    fn uses_and_gossips_the_new_address_of_a_moved_node() {
         let mut ann = new_ann();
         let bob = introduce_bob(&mut ann, 1, 2);
         for (name, last_octet) in [("bob", 3), ("ann", 4), ("stranger", 5)] {
@@ -344,10 +346,10 @@ mod tests {
         assert!(moved_nodes.len() == 2 && moved_nodes.contains(&"bob".to_owned()), "{moved_nodes:?}");
     }
 
-    /// The observed address is tried within twelve rounds, however many attempts each round makes at the
-    /// known one.
+    /// The node tries a peer's observed source address within twelve rounds, however many attempts per round
+    /// fail at the peer's known address.
     #[test]
-    fn tries_the_observed_address_at_any_miss_rate() {
+    fn tries_the_observed_address_however_often_the_known_address_fails() {
         for misses_per_round in 1..=4 {
             let mut ann = new_ann();
             let bob = introduce_bob(&mut ann, 1, 2);
@@ -379,8 +381,9 @@ mod tests {
         }
     }
 
-    /// Rule A3 (address fallback): addresses observed in an earlier incarnation do not count. The address of
-    /// a new incarnation may be observed before that incarnation is introduced.
+    /// Rule A3 (address fallback): source addresses observed in a peer's earlier incarnation are not tried. A
+    /// message from the new incarnation may arrive, and reveal its address, before this node has learned of
+    /// that incarnation.
     #[test]
     fn ignores_addresses_observed_in_an_earlier_incarnation() {
         let mut ann = new_ann();

@@ -17,7 +17,8 @@ impl Gossiper {
         self.drop_expired(now);
     }
 
-    /// Ends a call by running the follow-up work that its steps queued, such as probes and reports.
+    /// Ends a `Gossiper` call by running the follow-up work that was queued during the call, such as sending
+    /// probes and probe reports.
     pub(super) fn end_call(&mut self, now: Time) {
         self.program_kernel(now).reply_to_own_queries();
         if !self.is_active() {
@@ -32,11 +33,12 @@ impl Gossiper {
         for id in std::mem::take(&mut self.outbox.probe_targets) {
             self.send_probe(now, id, self.config.datagram);
         }
-        self.broadcast_evidence(now);
+        self.broadcast_failure_evidence(now);
         self.gossip_with_waiting_nodes(now);
     }
 
-    /// Starts an exchange with each node that is waiting for a write, as far as the round's budget allows.
+    /// Starts an exchange with each node that is waiting for one of this node's writes, such as the outcome
+    /// of a request. Stops when the round's budget of extra exchanges is used up.
     fn gossip_with_waiting_nodes(&mut self, now: Time) {
         for id in drain_ids(&mut self.outbox.nodes_awaiting_writes) {
             if self.round_budget.repeat_exchanges > 0

@@ -1,9 +1,10 @@
-//! Dispatches incoming messages, and handles those of a gossip exchange.
+//! Dispatches incoming messages, and handles the messages of a gossip exchange.
 //!
-//! An exchange is Scuttlebutt's three-way handshake, named as in Cassandra: SYN, ACK and ACK2. Unlike there,
-//! a SYN carries a hash of the whole state and only part of the digest, and a deeper digest follows if that
-//! does not explain the difference. The messages also piggyback heartbeats and failure evidence. Responses to
-//! unvalidated addresses are limited in size, as in QUIC, to prevent amplification.
+//! An exchange is Scuttlebutt's three-way handshake, named as in Cassandra: SYN, ACK and ACK2. Unlike in
+//! Cassandra, a SYN carries a hash of the whole state and only part of the digest. If that part does not
+//! explain why the hashes differ, the next SYN carries more of the digest. The messages also piggyback
+//! heartbeats and reports of failed probes. Responses to unvalidated addresses are limited in size, as in
+//! QUIC, to prevent amplification.
 
 use std::cmp::Ordering;
 use std::net::SocketAddr;
@@ -41,7 +42,7 @@ impl Gossiper {
             return self.name_checker().receive_name_reply(received, name_holder);
         }
         if let Body::Check(_) = body {
-            return self.receive_diagnostic_check(received);
+            return self.receive_connectivity_check(received);
         }
         if !self.is_active() {
             return Err(RejectedMessageError::Absent);
@@ -59,7 +60,7 @@ impl Gossiper {
     fn receive_from_peer(&mut self, received: &Envelope, body: Body) -> Result<(), RejectedMessageError> {
         let &Envelope { now, from, sender, .. } = received;
         let answered_exchange =
-            self.exchanges.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
+            self.pending_exchanges.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
         self.socket_backlog.check_datagram(now.moment, answered_exchange, &self.config)?;
         let cost = rate_limit_cost(&body);
         if cost > 0 && !self.address_validator.try_spend_budget(from, cost, now.moment) {
@@ -89,12 +90,12 @@ impl Gossiper {
             }
             Body::Check(_) | Body::Seen(_) => return Err(RejectedMessageError::Unsolicited),
         }
-        self.compare_with_owner(now, sender_digest_entry(sender));
+        self.compare_replica_with_owner(now, sender_digest_entry(sender));
         Ok(())
     }
 
-    /// Sends a refusal with this node's wall clock if `body` is a SYN whose generation is implausibly high.
-    /// Returns whether it sent one.
+    /// Refuses a SYN whose generation is implausibly high, by sending a refusal that contains this node's
+    /// wall clock time. Returns whether `body` was refused.
     fn refuse_implausible_generation(&mut self, received: &Envelope, body: &Body) -> bool {
         let &Envelope { now, from, sender, exchange_id, .. } = received;
         let should_refuse = matches!(body, Body::Syn(_))
@@ -115,7 +116,7 @@ impl Gossiper {
     /// name.
     fn on_message_with_own_name(&mut self, received: &Envelope, body: &Body) -> RejectedMessageError {
         let &Envelope { now, from, .. } = received;
-        let Some(exchange) = self.exchanges.remove(received.exchange_id) else {
+        let Some(exchange) = self.pending_exchanges.remove(received.exchange_id) else {
             if !self.address_validator.try_spend_budget(from, 4, now.moment) {
                 return RejectedMessageError::Flood;
             }
@@ -144,7 +145,7 @@ impl Gossiper {
         }
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, &syn.heads);
-        self.merge_evidence(now, sender.id, &syn.evidence);
+        self.merge_failure_evidence(now, sender.id, &syn.evidence);
         self.check_digest_for_self(now, &syn.lines);
         let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.lines);
         self.staleness_tracker().compare_with_peer(now, sender.id, window_entries.chain(&syn.lines));
@@ -182,12 +183,12 @@ impl Gossiper {
             reply_allowance
         });
         let max_preceding_datagrams = if is_validated { self.round_budget.extra_datagrams } else { 0 };
-        let (outdated, max_ack_bytes) = self.missing_updates().outdated_to_report(now.moment, max_bytes);
+        let (outdated, max_ack_bytes) = self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
         let limits = AckLimits { max_ack_bytes, datagram_size, max_preceding_datagrams };
         let SynResponse {
             preceding_batches,
             mut ack,
-            is_responder_behind,
+            is_local_node_behind: is_responder_behind,
             is_truncated,
             is_initiator_lagging,
         } = digest::build_ack(
@@ -221,15 +222,15 @@ impl Gossiper {
         }
     }
 
-    /// Returns whether this node holds a death certificate for the owner of `digest_entry` that is newer than
-    /// the entry.
+    /// Returns whether this node holds a death certificate for the owner of `digest_entry`, and the
+    /// certificate is newer than the entry.
     pub(super) fn has_forgotten(&self, digest_entry: &DigestEntry) -> bool {
-        self.cluster.certificates().get(digest_entry.id).is_some()
+        self.cluster.death_certificates().get(digest_entry.id).is_some()
             && self.cluster.compare_digest_entry(digest_entry) == Ordering::Greater
     }
 
-    /// Compares the state summary of peer `id` with this node's, and records the result. Returns whether they
-    /// are equal.
+    /// Compares the summary (state hash) of peer `id` with this node's summary, and records the result.
+    /// Returns whether the summaries are equal.
     fn compare_summaries(&mut self, id: NodeId, peer_summary: Summary) -> bool {
         let is_in_sync = peer_summary == self.cluster.summary();
         self.cluster.record_summary_comparison(id, is_in_sync);
@@ -237,8 +238,8 @@ impl Gossiper {
         is_in_sync
     }
 
-    /// Sends an extra SYN, outside the regular rounds, to pull state that a message showed to be missing.
-    /// Does nothing if the round's repair budget is used up or `max_bytes` is too small.
+    /// Sends an extra SYN, outside the regular rounds, after a message has revealed that this node lacks some
+    /// state. Does nothing if the round's budget for such SYNs is used up or `max_bytes` is too small.
     fn send_repair_syn(&mut self, now: Time, from: SocketAddr, id: NodeId, max_bytes: usize) {
         if self.round_budget.repair_pulls == 0 || max_bytes < size::MESSAGE_OVERHEAD {
             return;
@@ -255,7 +256,7 @@ impl Gossiper {
         let &Envelope { now, from, sender, .. } = received;
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, &push.heads);
-        self.merge_evidence(now, sender.id, &push.evidence);
+        self.merge_failure_evidence(now, sender.id, &push.evidence);
         self.check_digest_for_self(now, &push.lines);
         self.anticipate_unknown_nodes(now, &push.deltas, &[], !self.has_caught_up);
         let MergeSummary { has_gap, .. } =
@@ -281,7 +282,7 @@ impl Gossiper {
         };
         let is_missing = |digest_entry: &&DigestEntry| {
             let is_skipped = digest_entry.id == self.cluster.local_id()
-                || self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::Owner), now.moment);
+                || self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::SingleOwner), now.moment);
             !is_skipped
                 && self.cluster.compare_digest_entry(digest_entry) == Ordering::Less
                 && !(is_validated && is_large(digest_entry))
@@ -309,7 +310,7 @@ impl Gossiper {
 
     fn receive_ack(&mut self, received: &Envelope, ack: &mut Ack) -> Result<(), RejectedMessageError> {
         let &Envelope { now, sender, .. } = received;
-        let pending_exchange = self.exchanges.remove(received.exchange_id);
+        let pending_exchange = self.pending_exchanges.remove(received.exchange_id);
         assert!(
             !planted!(PanicsOnUnsolicitedAck) || pending_exchange.is_some(),
             "an answer to nothing that was asked"
@@ -327,14 +328,14 @@ impl Gossiper {
         if let Some(short_heartbeats) = ack.beats.as_ref().filter(|_| ack.summary == self.cluster.summary()) {
             self.merge_short_heartbeats(now, short_heartbeats);
         }
-        self.merge_evidence(now, sender.id, &ack.evidence);
+        self.merge_failure_evidence(now, sender.id, &ack.evidence);
         self.check_digest_for_self(now, &ack.lines);
         self.staleness_tracker().compare_with_peer(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.has_caught_up |= !self.needs_deep_digest;
         let needs_everything = self.join_tracker().on_ack(now, sender, &exchange, ack);
-        self.rejections.on_owner_answer(&sender_digest_entry(sender));
+        self.rejected_owners.on_owner_response(&sender_digest_entry(sender));
         if !self.needs_deep_digest {
             self.deep_digest_attempts = 0;
         }
@@ -347,7 +348,7 @@ impl Gossiper {
         }
         self.anticipate_unknown_nodes(now, &ack.deltas, &ack.lines, ack.has_much);
         let MergeSummary { has_gap, .. } = self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
-        self.staleness_tracker().on_reported_outdated(now, &ack.outdated);
+        self.staleness_tracker().on_reported_missing_versions(now, &ack.outdated);
         for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
             self.schedule_pull_if_behind(digest_entry);
         }
@@ -388,7 +389,7 @@ impl Gossiper {
         let &Envelope { now, from, sender, exchange_id, .. } = received;
         self.on_direct_contact(now, sender);
         let owner = batch.deltas.first().map(|delta| delta.owner);
-        let is_offered = owner.is_some_and(|id| self.rumors.has_offer(id, exchange_id));
+        let is_offered = owner.is_some_and(|id| self.rumors.is_awaited_with_token(id, exchange_id));
         self.anticipate_unknown_nodes(now, &batch.deltas, &[], !self.has_caught_up);
         let arrival_path = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
@@ -414,13 +415,15 @@ impl Gossiper {
     /// Records for path MTU discovery that `deltas` are being sent to node `id`. If the node lacks the same
     /// updates at the next exchange, the datagram was lost.
     pub(super) fn record_deltas_sent(&mut self, now: Time, id: NodeId, deltas: &[Delta]) {
-        let min_spacing = self.round_trips.smoothed_rtt().unwrap_or_default() * 2;
+        let min_spacing = self.rtt_estimator.smoothed_rtt().unwrap_or_default() * 2;
         self.path_mtus.on_deltas_sent(id, deltas, now.moment, min_spacing.max(MIN_PROBE_SPACING / 5));
     }
 
-    /// Determines whether the differences that `ack` lists account for the whole difference between the two
-    /// summaries. If not, the next SYN carries a deeper digest. Returns the responder's inferred digest
-    /// entries for owners on which it is behind but which the ACK does not list.
+    /// Checks whether the digest entries and deltas in `ack` fully explain why the two nodes' summaries
+    /// (state hashes) differ. If they do not, the next SYN carries a deeper digest.
+    ///
+    /// The responder may be behind on owners that its ACK does not list. Returns the responder's digest
+    /// entries for these owners, as far as they can be inferred.
     fn reconcile_summaries(
         &mut self,
         exchange: &PendingExchange,
@@ -479,7 +482,7 @@ impl Gossiper {
     ) -> Result<(), RejectedMessageError> {
         let now = received.now;
         let exchange =
-            self.exchanges.remove(received.exchange_id).ok_or(RejectedMessageError::Unsolicited)?;
+            self.pending_exchanges.remove(received.exchange_id).ok_or(RejectedMessageError::Unsolicited)?;
         self.contacts.remember_addresses(self.routes().dedup_without_self(refusal.others));
         // Two peers must refuse the generation, unless only one can be asked.
         let required_refusals = self
@@ -517,8 +520,9 @@ impl Gossiper {
     }
 }
 
-/// Returns the cost of a message against its source address's rate limit, in quarters of a request. Responses
-/// are free, because otherwise an attacker could use up a node's budget by spoofing its address.
+/// Returns the cost that a message is charged against the rate limit of its source address. A full request,
+/// such as a SYN, costs 4. Responses are free, because otherwise an attacker could use up a node's budget by
+/// spoofing its address.
 fn rate_limit_cost(body: &Body) -> u32 {
     match body {
         Body::Syn(_) | Body::Push(_) | Body::Help(_) => 4,

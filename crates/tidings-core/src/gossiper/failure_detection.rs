@@ -1,8 +1,9 @@
 //! Connects failure detection to the rest of the state machine.
 //!
-//! The decisions are made in `protocol::failure`. This module passes it heartbeats, responses, timeouts and
-//! the evidence from peers, and sends the probes that it asks for. It also handles SWIM's indirect probes
-//! (ping-req). Unlike in SWIM, a probe is an ordinary gossip message rather than a separate ping.
+//! The decisions are made in `protocol::failure`. This module feeds the detector with heartbeats, responses,
+//! timeouts and evidence (the failed probes that peers report), and sends the probes that the detector asks
+//! for. It also handles SWIM's indirect probes (ping-req). Unlike in SWIM, a probe is an ordinary gossip
+//! message rather than a separate ping.
 
 use super::Gossiper;
 use crate::protocol::failure::detection::FailureDetection;
@@ -29,7 +30,7 @@ impl Gossiper {
             now,
             config: &self.config,
             contacts: &self.contacts,
-            smoothed_rtt: self.round_trips.smoothed_rtt(),
+            smoothed_rtt: self.rtt_estimator.smoothed_rtt(),
             rng: &mut self.rng,
             cluster: &mut self.cluster,
             detector: &mut self.detector,
@@ -46,7 +47,7 @@ impl Gossiper {
             return;
         }
         let pause = now.moment.since(self.schedule.next_exchange_at);
-        if planted!(IgnoresLocalPause) || pause <= self.config.pause_threshold() {
+        if planted!(IgnoresLocalPause) || pause <= self.config.min_delay_counted_as_pause() {
             return;
         }
         self.schedule.next_exchange_at = self.schedule.next_exchange_at.max(now.moment);
@@ -90,13 +91,13 @@ impl Gossiper {
         }
         self.on_lagging_owner_answer(now, id);
         self.address_tracker().on_address_answered(id, exchange.peer_address);
-        self.round_trips.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
+        self.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
         self.detection(now).on_probe_answered(id, exchange);
     }
 
     /// Counts each timed-out exchange as a failed probe of the node that should have responded.
     pub(super) fn fail_overdue_exchanges(&mut self, now: Time) {
-        let timed_out = self.exchanges.mark_timed_out(now.moment);
+        let timed_out = self.pending_exchanges.mark_timed_out(now.moment);
         self.detector.local_health.record_missed_answers(timed_out.len());
         for exchange in timed_out {
             self.record_failed_probe(now, &exchange);
@@ -114,7 +115,7 @@ impl Gossiper {
     /// Sends an extra probe, outside the regular rounds, to each suspected node whose retry is due.
     pub(super) fn reprobe_suspects(&mut self, now: Time) {
         for id in self.detector.suspected().clone() {
-            if self.detection(now).claim_due_retry(id) {
+            if self.detection(now).try_start_due_retry(id) {
                 self.send_probe(now, id, self.config.datagram);
             }
         }
@@ -127,9 +128,9 @@ impl Gossiper {
         }
     }
 
-    /// Drops expired evidence and refutations, and probes the suspected nodes on which peers have stopped
-    /// reporting.
-    pub(super) fn expire_evidence(&mut self, now: Time) {
+    /// Drops expired reports of failed probes, and expired refutations of such reports. Probes each suspected
+    /// node that peers have stopped reporting on.
+    pub(super) fn expire_failure_evidence(&mut self, now: Time) {
         self.detection(now).expire_refutations();
         for id in self.detector.suspected().clone() {
             if self.detection(now).expire_evidence(id) {
@@ -139,8 +140,10 @@ impl Gossiper {
     }
 
     /// Handles a request to probe a suspected node on the sender's behalf (SWIM's ping-req). If this node has
-    /// had more recent contact with the suspect, it reports that instead. The probe may use only half of the
-    /// request's byte allowance, because the request could be spoofed.
+    /// had more recent contact with the suspect, it reports that contact instead of probing.
+    ///
+    /// The request could be spoofed, so the probe may use only half of the bytes that a response to the
+    /// request may use.
     pub(super) fn receive_indirect_probe_request(&mut self, received: &Envelope, evidence: Evidence) {
         let &Envelope { now, sender, .. } = received;
         let reply_allowance = self.max_reply_bytes(received);
@@ -155,32 +158,32 @@ impl Gossiper {
         if self.detection(now).try_report_without_probing(sender.id, &evidence) {
             return;
         }
-        self.merge_evidence(now, sender.id, &[evidence]);
+        self.merge_failure_evidence(now, sender.id, &[evidence]);
         if self.detection(now).accept_indirect_probe(sender.id, suspect_id, first_failure_age) {
             self.send_probe(now, suspect_id, self.config.datagram.min(reply_allowance / 2));
         }
     }
 
-    /// Handles the result of an indirect probe. Either a helper reports on its own probes, or the requester
-    /// passes on that another helper got a response.
+    /// Handles the result of an indirect probe (SWIM's ping-req). The sender is either a helper that probed
+    /// the suspect, or the node that asked for the probe and now reports that another helper got a response.
     pub(super) fn receive_probe_report(&mut self, received: &Envelope, evidence: Evidence) {
         let &Envelope { now, sender, .. } = received;
         let suspect_id = evidence.head.id;
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
-        if !self.detection(now).accept_report_from(sender.id, suspect_id) {
+        if !self.detection(now).accept_probe_report_from(sender.id, suspect_id) {
             return;
         }
         if evidence.accusers.is_empty() {
-            self.detection(now).refute_by_report(suspect_id, now.moment - evidence.since);
+            self.detection(now).on_alive_report(suspect_id, now.moment - evidence.since);
         } else {
-            self.merge_evidence(now, sender.id, &[evidence]);
+            self.merge_failure_evidence(now, sender.id, &[evidence]);
         }
     }
 
-    /// Merges the failure reports and refutations that node `from` sent. They are dropped unless `from` is
-    /// live.
-    pub(super) fn merge_evidence(&mut self, now: Time, from: NodeId, evidence: &[Evidence]) {
+    /// Merges the reports of failed probes, and the refutations of such reports, that node `from` sent. Drops
+    /// all of them unless `from` is live.
+    pub(super) fn merge_failure_evidence(&mut self, now: Time, from: NodeId, evidence: &[Evidence]) {
         if evidence.is_empty() || self.socket_backlog.is_pending(now.moment, &self.config) {
             return;
         }
@@ -195,7 +198,7 @@ impl Gossiper {
             evidence.iter().partition(|evidence| !evidence.accusers.is_empty());
         for Evidence { head: heartbeat_entry, since: contact_age, .. } in refutations {
             self.merge_heartbeats(now, std::slice::from_ref(heartbeat_entry));
-            self.detection(now).refute_by_report(heartbeat_entry.id, now.moment - *contact_age);
+            self.detection(now).on_alive_report(heartbeat_entry.id, now.moment - *contact_age);
         }
         for report in reports {
             // A heartbeat that comes with evidence against its node must not bring that node back.
@@ -206,8 +209,9 @@ impl Gossiper {
         }
     }
 
-    /// Sends new evidence as a rumor if a broadcast is due, so that it reaches all nodes.
-    pub(super) fn broadcast_evidence(&mut self, now: Time) {
+    /// Sends new reports of failed probes as a rumor, so that they reach all nodes. Does nothing unless a
+    /// broadcast is due.
+    pub(super) fn broadcast_failure_evidence(&mut self, now: Time) {
         let evidence = self.detection(now).poll_evidence_broadcast();
         if evidence.is_empty() {
             return;

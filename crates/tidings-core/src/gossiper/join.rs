@@ -1,8 +1,8 @@
 //! Decides when this node has joined its cluster (PROTOCOL.md, "Joining").
 //!
-//! A node has joined once it holds the state of a peer that had already joined, or once it founds the
-//! cluster. Until then its view may be incomplete, and its ACKs say so. This module applies the rules of
-//! [`JoinProgress`] to rounds and ACKs.
+//! A node has joined once it holds the state of a peer that had already joined, or once it starts a new
+//! cluster as the first node. Until then the node may lack part of the cluster's state, and its ACKs say so.
+//! This module applies the rules of [`JoinProgress`] to rounds and ACKs.
 
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
@@ -26,17 +26,17 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             contacts: &self.contacts,
-            rejections: &self.rejections,
+            rejected_owners: &self.rejected_owners,
             streams: &self.streams,
             needs_deep_digest: self.needs_deep_digest,
-            joining: &mut self.joining,
+            join_progress: &mut self.join_progress,
         }
     }
 
-    /// Contacts several seeds per round for as long as only nodes that have not joined respond. Regular
-    /// rounds would take too long to find the few joined nodes among many new ones.
+    /// Contacts several seeds per round until a node that has already joined responds. Regular rounds would
+    /// take too long to find the few joined nodes among many new ones.
     pub(super) fn search_for_joined_node(&mut self, now: Time) {
-        let Some(round) = self.joining.begin_round(now.moment, &self.config) else { return };
+        let Some(round) = self.join_progress.begin_round(now.moment, &self.config) else { return };
         let seeds = [self.contacts.usable_seeds(), self.contacts.remembered_addresses()].concat();
         // Each new node starts at a different seed, so that together they cover a long list quickly.
         let offset =
@@ -56,25 +56,25 @@ pub(super) struct JoinTracker<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
     contacts: &'a AddressBook,
-    rejections: &'a RejectedOwners,
+    rejected_owners: &'a RejectedOwners,
     streams: &'a Streams,
     needs_deep_digest: bool,
-    joining: &'a mut JoinProgress,
+    join_progress: &'a mut JoinProgress,
 }
 
 impl JoinTracker<'_> {
-    /// Returns the join status to put in an ACK, or `None` once this node has joined. A founder joins when it
-    /// sends its first ACK.
+    /// Returns the join status to put in an ACK, or `None` once this node has joined. A node that starts a
+    /// new cluster (a founder) counts as joined from its first ACK.
     pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
         let has_no_contacts =
             || self.contacts.usable_seeds().is_empty() && self.contacts.remembered_addresses().is_empty();
-        if !self.joining.has_joined()
-            && !self.joining.is_fetching()
-            && self.joining.is_founder.unwrap_or_else(has_no_contacts)
+        if !self.join_progress.has_joined()
+            && !self.join_progress.is_fetching_initial_state()
+            && self.join_progress.starts_new_cluster.unwrap_or_else(has_no_contacts)
         {
-            self.joining.mark_joined();
+            self.join_progress.mark_joined();
         }
-        self.joining.join_status(now.moment, self.config)
+        self.join_progress.join_status(now.moment, self.config)
     }
 
     /// Updates the join progress from an ACK. Call it after `reconcile_summaries` and before the ACK's deltas
@@ -86,13 +86,13 @@ impl JoinTracker<'_> {
         exchange: &PendingExchange,
         ack: &Ack,
     ) -> bool {
-        if self.joining.has_joined() {
+        if self.join_progress.has_joined() {
             return false;
         }
         let source = (sender.id, sender.head.generation);
         if let Some(join_status) = ack.newcomer {
             let seed_count = self.contacts.usable_seeds().len() + self.contacts.remembered_addresses().len();
-            if !self.joining.on_unjoined_peer_answer(
+            if !self.join_progress.on_unjoined_peer_answer(
                 source,
                 join_status,
                 exchange.sent_at,
@@ -103,7 +103,7 @@ impl JoinTracker<'_> {
                 return false;
             }
         } else {
-            self.joining.on_joined_peer_answer(source, now.moment);
+            self.join_progress.on_joined_peer_answer(source, now.moment);
         }
         // An ACK that accounts for the difference between the summaries lists every owner for which the
         // sender is ahead.
@@ -122,17 +122,17 @@ impl JoinTracker<'_> {
                     && digest_entry.certificate_heartbeat().is_none()
                     && plausibility::is_plausible_digest_entry(now.wall, digest_entry)
             };
-            self.joining.add_sync_target(listed_entries.filter(is_needed).collect());
+            self.join_progress.add_sync_target(listed_entries.filter(is_needed).collect());
         }
-        self.joining.is_sync_overdue(now.moment, self.config) && self.streams.is_idle()
+        self.join_progress.is_sync_overdue(now.moment, self.config) && self.streams.is_idle()
     }
 
-    /// Marks this node as joined once it holds everything that one of its sources held. Owners that this node
-    /// rejects do not block the join.
+    /// Marks this node as joined once it has caught up with one of the peers that it is syncing from. Owners
+    /// whose state exceeds this node's limits do not block the join.
     pub(super) fn join_if_caught_up(&mut self) {
-        self.joining.prune_reached_targets(|digest_entry| {
+        self.join_progress.prune_reached_targets(|digest_entry| {
             self.cluster.compare_digest_entry(digest_entry).is_ge()
-                || self.rejections.is_rejected_locally(digest_entry.id)
+                || self.rejected_owners.is_rejected_locally(digest_entry.id)
         });
     }
 }

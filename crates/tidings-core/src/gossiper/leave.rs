@@ -1,8 +1,8 @@
-//! Announces this node's graceful departure until a node that stays has confirmed it.
+//! Announces this node's graceful departure until a node that stays in the cluster has confirmed it.
 //!
 //! Messages can be lost, and the responding node may be leaving too. The departure is therefore complete only
-//! once a staying node holds it, together with every departure that this node may have confirmed earlier. A
-//! leaving node thus hands on what it confirmed, and each chain of confirmations ends at a node that stays.
+//! once a staying node knows of it. That node must also know of every other departure that this node may have
+//! confirmed earlier. As a result, every confirmed departure eventually reaches a node that stays.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -32,12 +32,13 @@ use crate::wire::size;
 const LEAVE_FANOUT: usize = 4;
 /// How long a leaving node waits for its last writes to be saved.
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// The minimum and maximum time for which a departure is announced. Within this range, the time is two
-/// intervals.
+/// The minimum and maximum time for which a departure is announced. The time is two gossip intervals, clamped
+/// to this range.
 const ANNOUNCE_DURATION_RANGE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(5));
 
 impl Gossiper {
-    /// Returns the handler that chooses the targets of the departure and checks their confirmations.
+    /// Returns the handler that chooses the nodes to announce this node's departure to, and checks their
+    /// confirmations.
     pub(super) fn leave_handler(&mut self) -> LeaveHandler<'_> {
         LeaveHandler {
             config: &self.config,
@@ -56,7 +57,8 @@ impl Gossiper {
         }
     }
 
-    /// Stops the programs and starts the departure, which is announced once the last writes are saved.
+    /// Shuts down requests, queries and topics, and starts this node's departure. The departure is announced
+    /// once the last writes are saved.
     pub(super) fn begin_leave(&mut self, now: Time) {
         self.shut_down_programs(now);
         self.leave_state = Some(LeaveState {
@@ -92,8 +94,8 @@ impl Gossiper {
         self.leave_state.as_ref().map(|leave| leave.next_announce_at.min(leave.deadline))
     }
 
-    /// Writes the departure key once no other write waits for the disk. The departure must be the last write
-    /// of the incarnation.
+    /// Writes the reserved key that marks this node as departed, once no other write waits for the disk. That
+    /// key must be the last write of the incarnation.
     pub(super) fn commit_leave_if_ready(&mut self, now: Time) {
         if !self.is_active()
             || self.leave_state.is_none()
@@ -117,14 +119,14 @@ impl Gossiper {
         self.announce_leave(now);
     }
 
-    /// Starts exchanges with a few nodes to announce the departure, if an announcement is due. Their ACKs
-    /// show whether they hold it.
+    /// Starts exchanges with a few nodes to announce this node's departure, if an announcement is due. Each
+    /// ACK shows whether its sender has recorded the departure.
     pub(super) fn announce_leave(&mut self, now: Time) {
         let Some(leave) = &mut self.leave_state else { return };
         if leave.next_announce_at > now.moment {
             return;
         }
-        let delay = self.round_trips.smoothed_rtt().unwrap_or_default().max(leave.retry_delay);
+        let delay = self.rtt_estimator.smoothed_rtt().unwrap_or_default().max(leave.retry_delay);
         leave.next_announce_at = now.moment + delay;
         leave.retry_delay = leave.retry_delay * 3 / 2;
         let targets = self.leave_handler().choose_leave_targets();
@@ -165,7 +167,7 @@ impl LeaveHandler<'_> {
         let mut candidates = self.routes.gossip_partners().into_owned();
         let is_alone = candidates.is_empty();
         if is_alone {
-            candidates = self.contacts.partners_in(self.cluster, MemberState::Unreachable).into_owned();
+            candidates = self.contacts.gossip_partners_in_state(self.cluster, MemberState::Unreachable).into_owned();
         }
         self.rng.shuffle(&mut candidates);
         let most_current_peer = self.leave_state.as_ref().and_then(|leave| leave.most_current_peer);
@@ -193,8 +195,8 @@ impl LeaveHandler<'_> {
         targets
     }
 
-    /// Checks whether an ACK confirms the departure. It does if `sender` is staying, and holds both this
-    /// departure and the other departures that this node knows of.
+    /// Checks whether an ACK confirms this node's departure. It does if `sender` is not leaving too, and has
+    /// recorded both this departure and all other departures that this node knows of.
     pub(super) fn check_leave_confirmation(
         &mut self,
         sender: &DigestEntry,
@@ -230,8 +232,8 @@ impl LeaveHandler<'_> {
         }
     }
 
-    /// Returns whether this node is leaving and `syn` lists every recently departed node. If the SYN omits
-    /// one, the ACK cannot show whether the peer holds that departure.
+    /// Returns whether this node is leaving and `syn` lists every recently departed node. If the SYN omits a
+    /// departed node, the ACK cannot show whether the peer knows of that node's departure.
     pub(super) fn lists_recent_departures(&self, syn: &Syn) -> bool {
         let propagation_rounds = recent_changes::propagation_rounds(self.cluster.endpoints().len());
         let changes = self.cluster.recent_changes().newest_first();

@@ -19,8 +19,9 @@ pub(super) struct LeaveState {
     pub(super) retry_delay: Duration,
     /// Whether the departure is confirmed, or there is no node to announce it to.
     pub(super) is_confirmed: bool,
-    /// The highest version of this node's state that any responding peer held, and that peer. Every
-    /// announcement includes this peer, so that one node ends up with the whole state.
+    /// The most up-to-date of the peers that have responded, with the version of this node's state that it
+    /// held. Every announcement of the departure also goes to this peer, so that one node ends up with this
+    /// node's whole state.
     pub(super) most_current_peer: Option<(Version, NodeId)>,
 }
 

@@ -1,11 +1,11 @@
 //! The public methods that list the nodes of the cluster, and report on or change this node's membership.
 //!
-//! The protocol behind them is in `name_check.rs`, `join.rs`, `leave.rs` and `removal.rs`.
+//! The protocol behind them is in `name_check.rs`, `join.rs`, `leave.rs` and `node_removal.rs`.
 
 use std::net::SocketAddr;
 
 use super::Gossiper;
-use super::removal::{RemoveError, RemovedNode};
+use super::node_removal::{RemoveError, RemovedNode};
 use crate::protocol::peers::name_check::NameConflict;
 use crate::types::name::{NodeId, NodeName};
 use crate::types::snapshot::{ForgottenNode, Member, MemberState};
@@ -51,18 +51,18 @@ impl Gossiper {
         self.owner.is_generation_durable && self.name_check.has_acquired_name()
     }
 
-    /// Returns whether this node has joined the cluster: it has fetched the state of a node that had joined,
-    /// or has founded a cluster that other nodes take part in.
+    /// Returns whether this node has joined the cluster. It has once it has fetched the state of a peer that
+    /// had already joined, or once other nodes take part in a cluster that this node started.
     #[must_use]
     pub fn has_joined(&self) -> bool {
-        self.joining.has_joined()
+        self.join_progress.has_joined()
     }
 
     /// Returns whether this node is fetching the state of a joined peer, which is the last step before it
     /// [has joined](Self::has_joined).
     #[must_use]
     pub fn is_joining(&self) -> bool {
-        self.joining.is_fetching()
+        self.join_progress.is_fetching_initial_state()
     }
 
     /// Sets whether this node founds a cluster, so that new nodes may treat its state as complete.
@@ -71,11 +71,11 @@ impl Gossiper {
     /// know better, for example while the seeds' hostnames are still being resolved. This has no effect once
     /// the node has joined.
     pub fn set_founder(&mut self, is_founder: bool) {
-        self.joining.is_founder = Some(is_founder);
+        self.join_progress.starts_new_cluster = Some(is_founder);
     }
 
-    /// Returns the other process with this node's name, if this node has yielded to it. This node then no
-    /// longer takes part in the cluster.
+    /// Returns the other process that uses this node's name, if this node has given up the name to that
+    /// process. This node then no longer takes part in the cluster.
     #[must_use]
     pub fn name_conflict(&self) -> Option<NameConflict> {
         self.name_check.conflict()
@@ -127,7 +127,7 @@ impl Gossiper {
     pub fn forgotten_nodes(&self, now: Moment) -> Vec<ForgottenNode> {
         let mut forgotten: Vec<_> = self
             .cluster
-            .certificates()
+            .death_certificates()
             .iter()
             .map(|certificate| certificate.to_forgotten_node(now))
             .collect();

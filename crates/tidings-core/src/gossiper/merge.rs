@@ -1,8 +1,8 @@
 //! Merges received deltas and heartbeats into the cluster state, whichever message carried them.
 //!
 //! This is the receiving half of Scuttlebutt. It checks that versions are plausible, applies deltas to the
-//! replicas, and notifies events, rumors and failure detection. Claims about this node's own state are never
-//! applied, but refuted.
+//! replicas, emits events, queues rumors and informs the failure detector. What a peer says about this node's
+//! own state is never applied. If it is wrong, this node refutes it.
 
 use super::Gossiper;
 use crate::programs::query::ArrivalPath;
@@ -60,7 +60,8 @@ impl Gossiper {
         }
     }
 
-    /// Merges short heartbeats, which must come from a peer that is in sync with this node.
+    /// Merges short (compactly encoded) heartbeats. They identify nodes by position, so they must come from a
+    /// peer that is in sync with this node.
     pub(super) fn merge_short_heartbeats(&mut self, now: Time, short_heartbeats: &ShortHeartbeats) {
         for (node_index, short_heartbeat) in (short_heartbeats.first as usize..).zip(&short_heartbeats.beats)
         {
@@ -72,8 +73,8 @@ impl Gossiper {
         }
     }
 
-    /// Checks a peer's digest for claims about this node: a death certificate, or writes that this
-    /// incarnation never made. Either is refuted.
+    /// Checks whether a peer's digest lists a death certificate for this node, or writes that this
+    /// incarnation never made. This node refutes both.
     pub(super) fn check_digest_for_self(&mut self, now: Time, digest_entries: &[DigestEntry]) {
         let local_id = self.cluster.local_id();
         for digest_entry in digest_entries.iter().filter(|digest_entry| digest_entry.id == local_id) {
@@ -87,12 +88,13 @@ impl Gossiper {
         }
     }
 
-    /// Handles a peer's claim about this node's heartbeat. A higher heartbeat makes this node continue above
-    /// it, and a higher generation is recorded for refutation.
+    /// Handles the generation and heartbeat that a peer reports for this node. If the heartbeat is higher
+    /// than this node's own, this node continues above it. If the generation is higher, it is recorded so
+    /// that a new incarnation can refute it.
     fn on_own_heartbeat_claim(&mut self, now: Time, claim: HeartbeatState) {
         let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
         if claim.generation > own_heartbeat.generation {
-            self.owner.record_generation_claim(claim.generation);
+            self.owner.record_conflicting_generation(claim.generation);
         } else if claim.generation == own_heartbeat.generation && claim.heartbeat > own_heartbeat.heartbeat {
             let max_heartbeat = plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
             self.cluster.own_endpoint_mut().heartbeat = Heartbeat(claim.heartbeat.0 + 1).min(max_heartbeat);
@@ -116,7 +118,7 @@ impl Gossiper {
             let digest_entry = delta.digest_entry();
             let certificate_heartbeat = digest_entry.certificate_heartbeat();
             let (heartbeat_state, max_version) = if certificate_heartbeat.is_some() {
-                digest_entry.claimed_progress()
+                digest_entry.implied_heartbeat_and_version()
             } else {
                 (heartbeat_state, delta.max)
             };
@@ -128,7 +130,7 @@ impl Gossiper {
                 self.refute_removal(now, certificate_heartbeat);
             } else if delta.owner == self.cluster.local_id() {
                 if let Some(introduction) = &delta.introduction {
-                    self.name_checker().on_own_name_introduced(now, delta.generation, introduction.address);
+                    self.name_checker().on_own_name_reported_at(now, delta.generation, introduction.address);
                 }
                 if planted!(AppliesDeltaToOwnState) {
                     let limits = StateSize { keys: self.config.max_keys, bytes: self.config.max_bytes };
@@ -149,9 +151,9 @@ impl Gossiper {
         summary
     }
 
-    /// Tells the failure detector how many unknown nodes a message mentions, so that it expects a larger
-    /// cluster. `expects_many_more` means that further nodes are still to come, so the cluster's size is not
-    /// known yet.
+    /// Tells the failure detector how many unknown nodes a message mentions, so that the detector expects a
+    /// larger cluster. `expects_many_more` means that further nodes are still to come, so the cluster's size
+    /// is not known yet.
     pub(super) fn anticipate_unknown_nodes(
         &mut self,
         now: Time,
@@ -169,18 +171,18 @@ impl Gossiper {
         );
     }
 
-    /// Handles a peer's claim to hold this node's state up to `max_version` of `generation`. If this
-    /// incarnation never wrote that much, the state is from another incarnation, and this node must start a
-    /// new one above it.
+    /// Handles a peer's report that it holds this node's state up to `max_version` of `generation`. If this
+    /// incarnation never wrote that much, the peer's copy is from another incarnation. This node must then
+    /// start a new incarnation with a higher generation.
     fn on_own_state_claim(&mut self, generation: Generation, max_version: Version) {
         let own_replica = self.cluster.own_endpoint().replica();
         if (generation, max_version) > (own_replica.generation(), own_replica.max_version()) {
-            self.owner.record_generation_claim(generation);
+            self.owner.record_conflicting_generation(generation);
         }
     }
 
-    /// Returns whether `delta` introduces an unknown node that the cluster has forgotten by now. A peer that
-    /// was paused for days can still hold such a node.
+    /// Returns whether `delta` would add an unknown node whose last heartbeat is so old that the cluster has
+    /// forgotten the node. A peer that was paused for days can still gossip about such a node.
     fn is_expired_introduction(&self, delta: &Delta) -> bool {
         let is_expired =
             |introduction: &Introduction| introduction.age >= self.config.effective_forget_after();
@@ -197,7 +199,7 @@ impl Gossiper {
             MergeResult::Rejected("forgotten")
         } else {
             self.cluster.apply_delta(
-                &self.retention_rules().cap_certificate_lifetime(delta),
+                &self.retention_rules().cap_death_certificate_lifetime(delta),
                 now.moment,
                 expected_interval,
             )
@@ -207,7 +209,7 @@ impl Gossiper {
         let changes = match result {
             MergeResult::Unchanged if delta.digest_entry().certificate_heartbeat().is_some() => {
                 self.rumors.stop_awaiting(id);
-                self.on_certificate_for_known_node(now, from, delta);
+                self.on_death_certificate_for_known_node(now, from, delta);
                 return;
             }
             MergeResult::Unchanged => return,
@@ -248,7 +250,7 @@ impl Gossiper {
             }
         };
         self.streams.on_owner_updated(id);
-        self.rejections.on_update(&self.cluster, id);
+        self.rejected_owners.on_update(&self.cluster, id);
         summary.has_updates = true;
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);
         self.dispatch_changes(now, id, changes);

@@ -1,8 +1,8 @@
-//! Ensures that only one process uses a node name (PROTOCOL.md, rule G4).
+//! Ensures that only one process uses a node name (rule G4 of PROTOCOL.md).
 //!
-//! A starting node asks its seeds who holds its name before it takes part. If two running processes turn out
-//! to share a name, one of them stops. [`NameCheck`] makes the decisions, and this module sends and receives
-//! the messages.
+//! Before a starting node takes part in gossip, it asks its seeds who holds its name. If two running
+//! processes turn out to share a name, one of them stops. [`NameCheck`] makes the decisions, and this module
+//! sends and receives the messages.
 
 use std::net::SocketAddr;
 
@@ -24,7 +24,8 @@ use crate::wire::message::{Body, NameHolder, ProcessId};
 use crate::wire::transport::{Envelope, RejectedMessageError};
 
 impl Gossiper {
-    /// Returns the handler that sends and answers name queries.
+    /// Returns the handler that sends and answers the queries that detect two processes with the same node
+    /// name.
     pub(super) fn name_checker(&mut self) -> NameChecker<'_> {
         NameChecker {
             config: &self.config,
@@ -56,7 +57,7 @@ pub(super) struct NameChecker<'a> {
 impl NameChecker<'_> {
     /// Advances the startup check for another process with this node's name, and sends the queries that are
     /// due.
-    pub(super) fn check_name(&mut self, now: Time) {
+    pub(super) fn advance_name_check(&mut self, now: Time) {
         let had_acquired_name = self.name_check.has_acquired_name();
         let queries = self.name_check.advance_search(self.contacts, self.rng, now.moment);
         self.start_round_if_check_finished(now, had_acquired_name);
@@ -65,7 +66,7 @@ impl NameChecker<'_> {
         }
     }
 
-    /// Starts a gossip round immediately if the name check has just finished.
+    /// Starts a gossip round immediately if the startup check for a duplicate node name has just finished.
     fn start_round_if_check_finished(&mut self, now: Time, had_acquired_name: bool) {
         if !had_acquired_name && self.name_check.has_acquired_name() {
             *self.next_round_at = now.moment;
@@ -77,28 +78,28 @@ impl NameChecker<'_> {
         self.outbox.send_datagram(self.cluster, address, exchange_id, Body::Who(process_id));
     }
 
-    /// Asks `address` who holds this node's name, subject to a rate limit. Callers use this when another
-    /// process has used the name from that address, or a peer has located the name there.
+    /// Asks `address` who holds this node's name, subject to a rate limit. Call it when another process has
+    /// used the name from `address`, or when a peer reports that the name's holder is at `address`.
     pub(super) fn query_name_at(&mut self, now: Time, address: SocketAddr) {
         if address != self.cluster.own_endpoint().address()
-            && let Some(query) = self.name_check.query_rate_limited(self.rng, address, now.moment)
+            && let Some(query) = self.name_check.start_rate_limited_query(self.rng, address, now.moment)
         {
             self.send_name_query(query);
         }
     }
 
-    /// Asks the peer at `address` who holds this node's name, if a claim of a higher generation is about to
-    /// be refuted. Refuting starts a new incarnation, which would make this node look younger than another
-    /// process with the same name.
+    /// Asks the peer at `address` who holds this node's name, if this node is about to refute a higher
+    /// generation that peers report for the name. The query must come first: refuting starts a new
+    /// incarnation, which would make this node look younger than another process with the same name.
     pub(super) fn query_name_before_refuting(&mut self, now: Time, address: SocketAddr) {
-        if self.owner.should_refute_claim(self.cluster.own_endpoint().generation(), now.moment) {
+        if self.owner.should_refute_conflicting_generation(self.cluster.own_endpoint().generation(), now.moment) {
             self.query_name_at(now, address);
         }
     }
 
-    /// Handles a peer's introduction of this node's name at `address`. Unless `generation` is older than this
-    /// node's, asks that address who holds the name.
-    pub(super) fn on_own_name_introduced(&mut self, now: Time, generation: Generation, address: SocketAddr) {
+    /// Handles a peer's report that a node with this node's name runs at `address`. Unless `generation` is
+    /// older than this node's generation, asks `address` who holds the name.
+    pub(super) fn on_own_name_reported_at(&mut self, now: Time, generation: Generation, address: SocketAddr) {
         if generation >= self.cluster.own_endpoint().generation() {
             self.query_name_at(now, address);
         }
@@ -143,7 +144,7 @@ impl NameChecker<'_> {
     /// Returns where this node believes node `id` to be, in reply to a process that wants to use that name.
     fn locate_name_holder(&self, id: NodeId) -> NameHolder {
         let Some(endpoint) = self.cluster.endpoint(id) else {
-            let is_forgotten = self.cluster.certificates().get(id).is_some();
+            let is_forgotten = self.cluster.death_certificates().get(id).is_some();
             return if is_forgotten { NameHolder::Gone(None) } else { NameHolder::Nobody };
         };
         match self.cluster.member_state(id) {

@@ -9,7 +9,7 @@ use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::{Cluster, recent_changes};
 use crate::state::event::EventKind;
 use crate::state::owner::tombstones::TombstoneCollector;
-use crate::state::owner::{Headroom, OwnUsage, Owner, StateChange, WriteBatch};
+use crate::state::owner::{WriteLimitHeadroom, OwnStateUsage, Owner, StateChange, WriteBatch};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::entry::{Key, WriteError};
@@ -30,14 +30,14 @@ impl Gossiper {
         }
     }
 
-    /// Checks limits and flow control, then stages `write`, which may include reserved keys. A purely
-    /// ephemeral write is never saved, so it does not wait for the disk.
+    /// Checks limits and flow control, then stages `write` (assigns its version). The write may include
+    /// reserved keys. A purely ephemeral write is never saved, so it does not wait for the disk.
     pub(super) fn write_keys(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
         if self.leave_state.is_some() {
             return Err(WriteError::Leaving);
         }
         let is_ephemeral = self.own_state().is_ephemeral(&write) && !planted!(AnnouncementWaitsForDisk);
-        let headroom = if is_ephemeral { Headroom::Ephemeral } else { Headroom::None };
+        let headroom = if is_ephemeral { WriteLimitHeadroom::Ephemeral } else { WriteLimitHeadroom::None };
         self.ensure_capacity(now, &write, headroom)?;
         let bytes =
             write.iter().map(|(key, entry)| state_size::key_value_bytes(key, entry.value.as_ref())).sum();
@@ -53,7 +53,7 @@ impl Gossiper {
         if self.leave_state.is_some() {
             return Err(WriteError::Leaving);
         }
-        self.ensure_capacity(now, &write, Headroom::Volatile)?;
+        self.ensure_capacity(now, &write, WriteLimitHeadroom::Volatile)?;
         let bytes =
             write.iter().map(|(key, entry)| state_size::key_value_bytes(key, entry.value.as_ref())).sum();
         self.flow_control.charge_write(bytes, now.moment);
@@ -72,7 +72,7 @@ impl Gossiper {
         &mut self,
         now: Time,
         write: &WriteBatch,
-        headroom: Headroom,
+        headroom: WriteLimitHeadroom,
     ) -> Result<(), WriteError> {
         let own_state = self.own_state();
         let Err(error) = own_state.check_write_limits(now, write, headroom, false) else { return Ok(()) };
@@ -86,8 +86,8 @@ impl Gossiper {
         self.own_state().check_write_limits(now, write, headroom, false)
     }
 
-    /// Assigns the next version to `change` and returns it. The change is committed now, unless it must wait
-    /// for the disk.
+    /// Assigns the next version to `change`, and returns that version. The change becomes visible now, unless
+    /// it must wait for the disk.
     pub(super) fn stage_write(&mut self, now: Time, change: StateChange) -> Version {
         let (version, ready_change) =
             self.owner.persistence.stage_change(self.cluster.own_endpoint().replica(), change);
@@ -134,17 +134,19 @@ impl Gossiper {
         self.emit_event(now, local_id, EventKind::Restarted);
     }
 
-    /// Starts a new incarnation above the generation that peers claim for this node, if such a claim is due
-    /// to be refuted. Refutation is deferred while the name check looks for another process with this name,
-    /// which may be the source of the claim.
+    /// Starts a new incarnation if peers report a newer state for this node's name than this node has, and
+    /// the refutation is due. The new generation is above the reported one.
+    ///
+    /// The refutation is deferred while this node looks for another process with its name, because that
+    /// process may be the source of the reports.
     pub(super) fn refute_generation_claims(&mut self, now: Time) {
-        if self.name_check.should_defer_claims(now.moment) {
+        if self.name_check.should_defer_refutation(now.moment) {
             return;
         }
         let own_generation = self.cluster.own_endpoint().generation();
         let bumps_without_claim =
             planted!(BumpsGenerationWithoutClaim) && self.cluster.own_endpoint().heartbeat.0 == 20;
-        let refuting_generation = self.owner.refute_claim(own_generation, now);
+        let refuting_generation = self.owner.refute_conflicting_generation(own_generation, now);
         let next_generation =
             if bumps_without_claim { Some(Generation(own_generation.0 + 1)) } else { refuting_generation };
         self.stage_generation(now, next_generation);
@@ -161,7 +163,7 @@ impl Gossiper {
     /// Drops expired death certificates, and the expired values of all owners. Expiry depends only on this
     /// node's monotonic clock.
     pub(super) fn drop_expired(&mut self, now: Time) {
-        self.cluster.expire_certificates(now.moment);
+        self.cluster.expire_death_certificates(now.moment);
         if self.own_state().next_expiry() > now.moment {
             return;
         }
@@ -194,7 +196,7 @@ impl Gossiper {
         let next_version = self.owner.persistence.next_version(self.cluster.own_endpoint().replica());
         // While the disk is failing, at most one collection waits for it, rather than one more for every
         // quarter of the grace period.
-        let is_due = is_due && !self.owner.persistence.has_pending_collection();
+        let is_due = is_due && !self.owner.persistence.has_pending_tombstone_collection();
         if is_due
             && self.leave_state.is_none()
             && next_version <= plausibility::max_plausible_version(now.wall)
@@ -244,10 +246,10 @@ impl<'a> OwnState<'a> {
         &self,
         now: Time,
         write: &WriteBatch,
-        headroom: Headroom,
+        headroom: WriteLimitHeadroom,
         after_collection: bool,
     ) -> Result<(), WriteError> {
-        let usage = OwnUsage {
+        let usage = OwnStateUsage {
             replica: self.cluster.own_endpoint().replica(),
             topic_usage: self.topics.state_usage(self.config, now.moment),
         };
@@ -257,8 +259,8 @@ impl<'a> OwnState<'a> {
     /// Fails with [`WriteError::Conflict`] unless this node's `key` is at the `expected` revision.
     ///
     /// [`ABSENT_REVISION`] requires the key to be absent, and `None` matches anything. A revision from an
-    /// earlier incarnation matches if this incarnation started with that write, so that the holder of a lease
-    /// keeps it while the owner restarts.
+    /// earlier incarnation still matches if that write survived the restart. This lets the holder of a lease
+    /// keep the lease while the owner restarts.
     pub(super) fn check_revision(&self, key: &Key, expected: Option<Revision>) -> Result<(), WriteError> {
         let own_replica = self.staged_replica();
         let current_entry = own_replica.entry(key.as_str()).filter(|entry| entry.value.is_some());
@@ -285,7 +287,8 @@ impl<'a> OwnState<'a> {
         self.owner.persistence.staged_state(self.cluster.own_endpoint().replica())
     }
 
-    /// Returns whether `error` reports a full node, and tombstones may be collected early to free space.
+    /// Returns whether `error` says that this node's state is at its size limit, and tombstones may be
+    /// collected early to free space.
     pub(super) fn should_collect_early(&self, now: Time, error: &WriteError) -> bool {
         let is_full = matches!(error, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
         is_full && self.tombstone_collector.can_collect_early(now.moment, 10 * self.config.interval)

@@ -63,9 +63,9 @@ impl Gossiper {
     /// Reports that the [`PersistRequest`] identified by `mark` is still not saved after a quarter of a
     /// second. Call it again after each further quarter of a second.
     ///
-    /// [Announcements](Self::announce) then stop queueing behind writes that wait for the disk, so those
-    /// writes may get later versions than their callers were given. Returns a map from each old version to
-    /// its new version.
+    /// Status writes made with [`announce`](Self::announce) then overtake the durable writes that wait for
+    /// the disk. The overtaken writes may get later versions than their callers were given. Returns a map
+    /// from each old version to its new version.
     pub fn handle_persist_late(&mut self, now: Time, mark: PersistMark) -> BTreeMap<Version, Version> {
         self.begin_call(now);
         let SlowDiskOutcome { released_changes, renumbered_versions } =
@@ -97,11 +97,12 @@ impl Gossiper {
         self.end_call(now);
     }
 
-    /// Returns the mark of the [`PersistRequest`](crate::PersistRequest) whose completion makes all currently
-    /// visible state durable. Returns `None` if that state is already saved, or if there is no disk.
+    /// Returns the mark (the id) of the [`PersistRequest`](crate::PersistRequest) that must complete before
+    /// all currently visible state is durable. Returns `None` if that state is already saved, or if there is
+    /// no disk.
     #[must_use]
     pub fn pending_persist_mark(&self) -> Option<PersistMark> {
-        self.owner.persistence.unsaved_mark()
+        self.owner.persistence.mark_of_outstanding_save()
     }
 
     /// Returns the addresses of up to `max_count` other nodes: live nodes first, then unreachable ones. A

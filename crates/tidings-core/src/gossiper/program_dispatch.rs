@@ -19,18 +19,19 @@ use crate::types::version::{Generation, Version};
 use crate::wire::message::Body;
 use crate::wire::transport::{Envelope, RejectedMessageError};
 
-/// The program that a reserved key belongs to.
+/// A parsed reserved key, which identifies the program (a feature built on gossip, such as topics) that uses
+/// the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ProgramKey<'a> {
     /// The node's description of itself.
     Description,
     /// A key that holds the node's publications on this topic.
     Topic(Topic),
-    /// The node's query in the slot with this number.
+    /// The key that holds the node's query in this numbered slot.
     Query(u8),
-    /// A request from the node to the owner of a key.
+    /// A key that holds a change request from the node to another key's owner.
     Request,
-    /// The outcomes that the node reports to the requester with this name.
+    /// The key in which the node reports the outcomes of change requests to the named requester.
     RequestOutcomes(&'a str),
 }
 
@@ -44,14 +45,14 @@ impl<'a> ProgramKey<'a> {
             key_text if key_text.starts_with(Key::QUERY_PREFIX) => {
                 QueryEntry::parse_slot(key).map(Self::Query)
             }
-            key_text if key_text.starts_with(Key::REQUEST_PREFIX) => Some(Self::Request),
-            key_text => key_text.strip_prefix(Key::ACK_PREFIX).map(Self::RequestOutcomes),
+            key_text if key_text.starts_with(Key::CHANGE_REQUEST_PREFIX) => Some(Self::Request),
+            key_text => key_text.strip_prefix(Key::CHANGE_RESPONSE_PREFIX).map(Self::RequestOutcomes),
         }
     }
 }
 
-/// Updates the request outcomes in a `write` that waits for the disk, after the writes of this `generation`
-/// that they refer to have been renumbered.
+/// Updates the versions that request outcomes refer to, after a slow save has renumbered the writes of this
+/// `generation`. The outcomes are in `write`, which still waits for the disk.
 pub(super) fn remap_outcome_versions(
     write: &mut WriteBatch,
     generation: Generation,
@@ -94,7 +95,8 @@ impl Gossiper {
         }
     }
 
-    /// Notifies the programs that node `id` is new or has restarted, with state up to `max_version`.
+    /// Notifies the request and topic programs that node `id` is new or has restarted, with state up to
+    /// `max_version`.
     pub(super) fn notify_programs_of_incarnation(&mut self, id: NodeId, max_version: Version) {
         self.programs.topics.on_remote_incarnation(&self.cluster, id, max_version);
         let context = self.program_context::<RequestsState>();
@@ -116,7 +118,8 @@ impl Gossiper {
         Err(RejectedMessageError::Unsolicited)
     }
 
-    /// Notifies the request program that a failed save has dropped the writes that waited for the disk.
+    /// Notifies the program that handles change requests that a save has failed, so the writes that waited
+    /// for the disk were dropped.
     pub(super) fn notify_programs_of_lost_writes(&mut self, now: Time) {
         let context = self.program_context::<RequestsState>();
         context.state.on_writes_lost(context.cluster, context.own_replica, now.moment);

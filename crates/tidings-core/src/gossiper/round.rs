@@ -49,7 +49,7 @@ impl Gossiper {
                 displaced_addresses: &self.displaced_addresses,
                 path_mtus: &self.path_mtus,
             },
-            rules: DetectionRules {
+            detection_rules: DetectionRules {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
@@ -86,13 +86,13 @@ impl Gossiper {
         let slot = self.schedule.fanout_slot;
         self.schedule.fanout_slot = (slot + 1) % self.config.fanout;
         if slot == 0 {
-            let smoothed_rtt = self.round_trips.smoothed_rtt().unwrap_or_default();
+            let smoothed_rtt = self.rtt_estimator.smoothed_rtt().unwrap_or_default();
             self.detector.local_health.begin_round(lateness, smoothed_rtt, self.config.interval);
             self.rumors.set_backoff_level(self.detector.local_health.backoff_level());
             self.begin_round(now);
         } else if slot < self.routes().gossip_partners().len() {
-            let drawn = self.rng.pick(&self.contacts.partners_in(&self.cluster, MemberState::Live)).copied();
-            if let Some(id) = drawn {
+            let random_partner = self.rng.pick(&self.contacts.gossip_partners_in_state(&self.cluster, MemberState::Live)).copied();
+            if let Some(id) = random_partner {
                 let partner = self.partner_chooser().avoid_suspected(id);
                 self.gossip_with(now, partner);
             }
@@ -113,14 +113,14 @@ impl Gossiper {
         self.programs.topics.begin_round(self.cluster.round());
         self.forget_expired_nodes(now);
         self.detector.update_heartbeat_rate(&self.config);
-        self.schedule.new_nodes =
-            NewNodeCounts { this_round: 0, last_round: self.schedule.new_nodes.this_round };
+        self.schedule.new_node_counts =
+            NewNodeCounts { this_round: 0, last_round: self.schedule.new_node_counts.this_round };
         self.flow_control.begin_round(self.cluster.live_members().len() + 1, now.moment);
         self.round_budget = RoundBudget::FULL;
         self.detector.begin_round(self.detection_rules(now.moment).retry_budget());
-        self.expire_evidence(now);
+        self.expire_failure_evidence(now);
         self.collect_tombstones_if_due(now);
-        self.exchanges.expire(now.moment, self.config.exchange_lifetime());
+        self.pending_exchanges.expire(now.moment, self.config.exchange_lifetime());
         self.program_kernel(now).answer_deferred_requests();
         self.detection(now).mark_all_unreachable_if_isolated();
         self.probe_quiet_nodes(now);
@@ -134,7 +134,7 @@ impl Gossiper {
         }
         self.search_for_joined_node(now);
         self.retry_advertised_address(now);
-        self.rejections.expire(&self.cluster, now.moment);
+        self.rejected_owners.expire(&self.cluster, now.moment);
         self.probe_lagging_owners(now);
     }
 
@@ -166,7 +166,7 @@ impl Gossiper {
         // A push gets no response, but only a response shows whether the peer has joined or holds updates
         // that others reject.
         let needs_response =
-            !self.is_generation_accepted() || !self.has_joined() || !self.rejections.is_empty();
+            !self.is_generation_accepted() || !self.has_joined() || !self.rejected_owners.is_empty();
         match self.config.mode {
             Mode::Push if !needs_response => {
                 self.send_push(now, address, None, self.routes().max_datagram_bytes(peer_id));
@@ -175,8 +175,8 @@ impl Gossiper {
         }
     }
 
-    /// Returns whether any peer has responded to this incarnation. Until then, peers may be refusing this
-    /// node's generation, which a push would never reveal.
+    /// Returns whether any peer has responded to this incarnation. Until one has, peers may be refusing this
+    /// node's generation, and push-only gossip would never reveal that.
     pub(super) fn is_generation_accepted(&self) -> bool {
         self.owner.accepted_generation >= self.cluster.own_endpoint().generation()
     }
@@ -205,20 +205,21 @@ impl Gossiper {
         let push = digest::build_push(
             &self.cluster,
             piggyback,
-            self.window_start,
+            self.digest_window_start,
             superseded,
             now.moment,
             max_bytes,
             self.config.datagram,
         );
-        self.advance_window(push.window.as_ref());
+        self.advance_digest_window(push.window.as_ref());
         self.send_datagram(to, 0, Body::Push(push));
     }
 
-    /// Makes the next digest window start just after `window`.
-    fn advance_window(&mut self, window: Option<&DigestWindow>) {
+    /// Makes the next digest window (the id range of the full digest that one message carries) start just
+    /// after `window`.
+    fn advance_digest_window(&mut self, window: Option<&DigestWindow>) {
         if let Some(window) = window {
-            self.window_start = NodeId(window.last.0.wrapping_add(1));
+            self.digest_window_start = NodeId(window.last.0.wrapping_add(1));
         }
     }
 
@@ -256,9 +257,9 @@ impl Gossiper {
             remaining_bytes,
         );
         syn.rejected = rejected_entries;
-        self.advance_window(syn.window.as_ref());
+        self.advance_digest_window(syn.window.as_ref());
         let times_out_at =
-            Some(now.moment + self.round_trips.response_timeout(peer_id, self.config.interval));
+            Some(now.moment + self.rtt_estimator.response_timeout(peer_id, self.config.interval));
         let own_generation = self.cluster.own_endpoint().generation();
         let expected_peer = peer_id.filter(|_| is_live);
         let summary = syn.summary;
@@ -276,19 +277,20 @@ impl Gossiper {
             last_listed_owner,
             includes_departures,
         };
-        let exchange_id = self.exchanges.insert(&mut self.rng, exchange);
+        let exchange_id = self.pending_exchanges.insert(&mut self.rng, exchange);
         self.send_datagram(to, exchange_id, Body::Syn(syn));
     }
 
-    /// Chooses the kind of digest for the next SYN. A partner that is not live always gets a window of the
-    /// full digest.
+    /// Chooses the kind of digest for the next SYN. A partner that is not live always gets a window (an id
+    /// range) of the full digest.
     ///
     /// Recently changed owners are tried first. If they do not explain the difference, a small sketch (an
-    /// invertible Bloom lookup table) follows, which suffices in the common case of few differences, and then
-    /// one that fills a datagram. Larger differences are covered window by window, with sketches in between.
+    /// invertible Bloom lookup table) follows. That suffices in the common case of few differences. Next
+    /// comes a sketch that fills a datagram. Larger differences are covered window by window, with sketches
+    /// in between.
     fn choose_digest_depth(&mut self, is_live: bool) -> DigestScope {
         if !is_live {
-            return DigestScope::Window(self.window_start);
+            return DigestScope::Window(self.digest_window_start);
         }
         if !self.needs_deep_digest {
             return DigestScope::RecentChanges;
@@ -309,13 +311,14 @@ impl Gossiper {
             0 => SMALL_SKETCH_CELLS,
             1 => Sketch::MAX_CELLS,
             _ if planted!(ReliesOnStaleSketch) => Sketch::MAX_CELLS,
-            _ => return DigestScope::Window(self.window_start),
+            _ => return DigestScope::Window(self.digest_window_start),
         };
         self.maintain_sketch();
         DigestScope::Sketch(max_cells)
     }
 
-    /// Makes the cluster state maintain a sketch that is large enough to fill a datagram.
+    /// Makes the cluster state maintain a sketch (an invertible Bloom lookup table of its digest entries)
+    /// that is large enough to fill a datagram.
     pub(super) fn maintain_sketch(&mut self) {
         self.cluster.enable_sketch(self.config.datagram / size::MIN_SKETCH_CELL_LEN);
     }
@@ -324,8 +327,8 @@ impl Gossiper {
         self.outbox.send_datagram(&self.cluster, to, exchange_id, body);
     }
 
-    /// Returns the heartbeats and failure evidence to piggyback on a message. `requester` is the node being
-    /// responded to, if any.
+    /// Returns the heartbeats and the reports of failed probes to piggyback on a message. `requester` is the
+    /// node being responded to, if any.
     pub(super) fn liveness_piggyback(&mut self, now: Time, requester: Option<Sender>) -> LivenessPiggyback {
         let count = self.config.heads;
         LivenessPiggyback {
@@ -343,8 +346,8 @@ impl Gossiper {
         }
     }
 
-    /// Returns the piggyback for a `requester` that is in sync with this node, using short heartbeats where
-    /// possible.
+    /// Returns the liveness data to piggyback on a response to a `requester` that is in sync with this node.
+    /// Uses short (compactly encoded) heartbeats where possible.
     pub(super) fn in_sync_piggyback(&mut self, now: Time, requester: Sender) -> LivenessPiggyback {
         if !self.heartbeat_relay().can_use_short_heartbeats() {
             return self.liveness_piggyback(now, Some(requester));
@@ -358,11 +361,11 @@ impl Gossiper {
     }
 }
 
-/// While many owners are changing, only one in this many SYNs carries a deep digest. The others rely on
-/// fingerprints.
+/// While many owners are changing, only one in this many SYNs carries a deep digest (a sketch, or a window of
+/// the full digest). The other SYNs carry only fingerprints (short hashes) of the recent changes.
 const SYNS_PER_DEEP_DIGEST_WHEN_BUSY: u8 = 4;
-/// The size of the small sketch, which usually suffices for ten differing owners. Each such owner contributes
-/// two digest entries, one from each node.
+/// The number of cells in the small sketch (an invertible Bloom lookup table), which usually suffices for ten
+/// differing owners. Each such owner contributes two digest entries, one from each node.
 const SMALL_SKETCH_CELLS: usize = 40;
 
 /// Chooses which heartbeats a message relays, rotating through all nodes.
@@ -377,15 +380,16 @@ pub(super) struct HeartbeatRelay<'a> {
 }
 
 impl HeartbeatRelay<'_> {
-    /// Returns whether short heartbeats are enough, because no node depends on full ones. That is the case if
-    /// no node is unreachable or suspected, and gossip is not restricted to neighbours.
+    /// Returns whether heartbeats may be relayed in their short (compact) encoding. Full heartbeats are
+    /// needed while any node is unreachable or suspected, or if gossip is restricted to neighbours.
     fn can_use_short_heartbeats(&self) -> bool {
         let is_unquestioned = self.cluster.members_in(MemberState::Unreachable).is_empty()
             && self.detector.suspected().is_empty();
         is_unquestioned && !self.contacts.has_neighbours()
     }
 
-    /// Returns the next batch of short heartbeats, rotating through all nodes in order of id.
+    /// Returns the next batch of short (compactly encoded) heartbeats, rotating through all nodes in order of
+    /// id.
     fn next_short_heartbeats(&mut self, now: Moment) -> Option<ShortHeartbeats> {
         let endpoints = self.cluster.endpoints();
         let start_index = *self.short_heartbeat_cursor % endpoints.len();
@@ -481,18 +485,19 @@ pub(super) struct PartnerChooser<'a> {
     cluster: &'a Cluster,
     contacts: &'a AddressBook,
     routes: RouteTable<'a>,
-    rules: DetectionRules<'a>,
+    detection_rules: DetectionRules<'a>,
     round_targets: &'a mut RoundTargets,
     rng: &'a mut Rng,
 }
 
 impl PartnerChooser<'_> {
-    /// Chooses the partners for a round. Returns the ids of a live and an unreachable node, and a remembered
-    /// address and a seed address. Any of the four may be absent.
+    /// Chooses the partners for a round. The first array holds the id of a live node and the id of an
+    /// unreachable node. The second holds a peer address remembered from an earlier incarnation, and a seed
+    /// address. Any of the four may be absent.
     fn choose_partners(&mut self) -> ([Option<NodeId>; 2], [Option<SocketAddr>; 2]) {
         let contacts = &self.contacts;
-        let live_ids = contacts.partners_in(self.cluster, MemberState::Live);
-        let unreachable_ids = contacts.partners_in(self.cluster, MemberState::Unreachable);
+        let live_ids = contacts.gossip_partners_in_state(self.cluster, MemberState::Live);
+        let unreachable_ids = contacts.gossip_partners_in_state(self.cluster, MemberState::Unreachable);
         // Addresses remembered from an earlier incarnation are used only until a live node is known.
         let is_alone = live_ids.is_empty() && !contacts.has_neighbours();
         let remembered = if is_alone { contacts.remembered_addresses() } else { &[] };
@@ -535,13 +540,13 @@ impl PartnerChooser<'_> {
         ([live_partner, unreachable_partner], addresses)
     }
 
-    /// Returns `drawn`, or a random unsuspected partner instead if `drawn` has failed a probe and there is
-    /// one.
+    /// Returns the randomly chosen partner `drawn`, unless it has failed a probe. In that case, returns a
+    /// random unsuspected partner if there is one.
     ///
     /// Suspected nodes are probed outside the regular rounds. If they took up rounds as well, the survivors
     /// of a mass crash would hardly ever gossip with each other.
     fn avoid_suspected(&mut self, drawn: NodeId) -> NodeId {
-        let rules = self.rules;
+        let rules = self.detection_rules;
         if rules.is_unsuspected(drawn) {
             return drawn;
         }

@@ -1,9 +1,10 @@
 //! Spreads updates immediately by rumor mongering, instead of waiting for the next gossip round.
 //!
-//! An owner with updates that this node still has to spread is *hot*. In the ring mode, hot owners are
-//! offered to fixed targets on the ring of node ids: a few get the deltas (eager push), and the rest get
-//! digest entries and pull what they lack (lazy push). The random mode follows Demers et al., with their
-//! counter and coin rules for losing interest. Gossip rounds repair whatever rumors miss.
+//! An owner is *hot* while this node still has to spread its updates. In the ring mode, the updates go to
+//! fixed targets on the ring of node ids. A few targets get the deltas (eager push). The rest get only digest
+//! entries, called an *offer*, and pull what they lack (lazy push). The random mode follows Demers et al.,
+//! and stops spreading a rumor after a fixed count or by a coin toss. Gossip rounds repair whatever rumors
+//! miss.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::protocol::failure::rules::DetectionRules;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::rumor::{MAX_RELAY_DELAY, MIN_RELAY_DELAY, Offerer, RumorClass, Rumors, ring};
+use crate::protocol::rumor::{MAX_RELAY_DELAY, MIN_RELAY_DELAY, OfferingPeer, RumorClass, Rumors, ring};
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::types::config::Config;
@@ -36,17 +37,19 @@ use crate::wire::transport::Envelope;
 const MIN_PULL_TIMEOUT: Duration = Duration::from_millis(10);
 /// The pull timeout to use until a round-trip time has been measured.
 const INITIAL_PULL_TIMEOUT: Duration = Duration::from_millis(100);
-/// When rumors are sent late, the relay delay is raised to this multiple of the lateness.
+/// When rumors are sent later than scheduled, the delay before relaying further rumors is raised to this
+/// multiple of the lateness.
 const LATENESS_BACKOFF_FACTOR: u32 = 20;
-/// The maximum number of times that this node asks for an offered update.
+/// The maximum number of times that this node pulls an update that a rumor has advertised.
 const MAX_PULL_ATTEMPTS: u32 = 12;
 /// The upper and the lower bound on how many newly discovered nodes are announced by rumor per interval.
 /// Gossip rounds spread any further ones.
 const JOIN_RUMOR_RATE_LIMITS: (u32, u32) = (16, 8);
-/// The total number of recipients of rumors about new nodes per interval. The fixed total keeps such rumors
-/// from costing a large cluster more than a small one.
+/// The budget for rumors about new nodes, as the total number of recipients per interval. The budget is
+/// fixed, so that such rumors cost a large cluster no more than a small one.
 const JOIN_RUMOR_RECIPIENT_BUDGET: u32 = 4096;
-/// The maximum number of intervals that an owner stays hot while there is no budget to send its updates.
+/// The maximum number of gossip intervals for which an owner's rumor stays queued while there is no budget to
+/// send it.
 const MAX_HOT_INTERVALS: u32 = 4;
 
 impl Gossiper {
@@ -57,7 +60,7 @@ impl Gossiper {
             cluster: &self.cluster,
             contacts: &self.contacts,
             detector: &self.detector,
-            round_trips: &self.round_trips,
+            rtt_estimator: &self.rtt_estimator,
             routes: RouteTable {
                 now: self.schedule.now,
                 config: &self.config,
@@ -66,7 +69,7 @@ impl Gossiper {
                 displaced_addresses: &self.displaced_addresses,
                 path_mtus: &self.path_mtus,
             },
-            rules: DetectionRules {
+            detection_rules: DetectionRules {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
@@ -74,7 +77,7 @@ impl Gossiper {
                 detector: &self.detector,
             },
             has_caught_up: self.has_caught_up,
-            new_nodes: &mut self.schedule.new_nodes,
+            new_node_counts: &mut self.schedule.new_node_counts,
             rumors: &mut self.rumors,
             address_validator: &mut self.address_validator,
             rng: &mut self.rng,
@@ -82,12 +85,12 @@ impl Gossiper {
         }
     }
 
-    /// Handles a rumor: applies its deltas, pulls the offered updates that this node lacks, and sends
-    /// feedback if the sender asked for it.
+    /// Handles a rumor: applies its deltas, pulls the updates that it only advertises and that this node
+    /// lacks, and sends feedback if the sender asked for it.
     pub(super) fn receive_rumor(&mut self, received: &Envelope, rumor: &Rumor) {
         let &Envelope { now, from, sender, exchange_id: offer_token, .. } = received;
         self.on_direct_contact(now, sender);
-        self.merge_evidence(now, sender.id, &rumor.evidence);
+        self.merge_failure_evidence(now, sender.id, &rumor.evidence);
         self.check_digest_for_self(now, &rumor.lines);
         let digest_entry_of =
             |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
@@ -113,7 +116,7 @@ impl Gossiper {
         self.rumor_handler().pull_offered_updates(
             now,
             class,
-            Offerer { address: from, offer_token, is_validated },
+            OfferingPeer { address: from, offer_token, is_validated },
             &offered,
         );
         already_known.truncate(max_digest_entries(self.config.datagram));
@@ -131,11 +134,11 @@ impl Gossiper {
         }
     }
 
-    /// Responds to a peer's pull with the deltas that are newer than its `digest_entries`. The pull echoes
-    /// the token of this node's offer, which validates the peer's address.
+    /// Responds to a peer's pull with the deltas that are newer than the peer's `digest_entries`. The pull
+    /// echoes a token from the rumor that this node sent, which validates the peer's address.
     pub(super) fn receive_rumor_pull(&mut self, received: &Envelope, digest_entries: &[DigestEntry]) {
         let &Envelope { now, from, sender, exchange_id: offer_token, .. } = received;
-        self.address_validator.validate_with_offer_token(from, offer_token, now.moment);
+        self.address_validator.validate_with_rumor_token(from, offer_token, now.moment);
         self.on_direct_contact(now, sender);
         self.check_digest_for_self(now, digest_entries);
         let reply_allowance = self.max_reply_bytes(received);
@@ -191,17 +194,18 @@ fn payload_capacity(message_len: usize) -> usize {
     message_len.saturating_sub(size::MESSAGE_OVERHEAD + 3 * size::LIST_OVERHEAD + 2 * size::SECTION_OVERHEAD)
 }
 
-/// Decides which updates become rumors, sends them, and requests the ones that others offer.
+/// Decides which updates become rumors, sends these rumors, and pulls the updates that other nodes' rumors
+/// advertise.
 pub(super) struct RumorHandler<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
     contacts: &'a AddressBook,
     detector: &'a DetectorState,
-    round_trips: &'a RttEstimator,
+    rtt_estimator: &'a RttEstimator,
     routes: RouteTable<'a>,
-    rules: DetectionRules<'a>,
+    detection_rules: DetectionRules<'a>,
     has_caught_up: bool,
-    new_nodes: &'a mut NewNodeCounts,
+    new_node_counts: &'a mut NewNodeCounts,
     rumors: &'a mut Rumors,
     address_validator: &'a mut AddressValidator,
     rng: &'a mut Rng,
@@ -209,17 +213,17 @@ pub(super) struct RumorHandler<'a> {
 }
 
 impl RumorHandler<'_> {
-    /// Queues a rumor for an owner that has just advanced from the digest entry `previous`. The node `from`
-    /// already has the update.
+    /// Queues a rumor about an owner whose replica has just been updated. `previous` is the owner's digest
+    /// entry before the update. The node `from` already has the update.
     ///
-    /// Until this node has caught up with the cluster, it relays only its own updates and those that it
+    /// Until this node has caught up with the cluster, it relays only its own updates and the updates that it
     /// received as rumors, because other nodes already know the rest.
     pub(super) fn queue_rumor(&mut self, now: Time, previous: &DigestEntry, from: NodeId) {
         let digest_entry = self.cluster.digest_entry(previous.id);
-        let was_offered = self.rumors.is_awaited(digest_entry.id);
+        let was_offered = self.rumors.is_update_awaited(digest_entry.id);
         self.rumors.on_update_applied(&digest_entry, now.moment);
         let is_own = digest_entry.id == self.cluster.local_id();
-        self.new_nodes.this_round += u32::from(previous.known_revision().is_none());
+        self.new_node_counts.this_round += u32::from(previous.known_revision().is_none());
         // While local health is degraded, updates that came by a round or a stream are left to the rounds.
         let relays_everything = self.has_caught_up && self.detector.local_health.backoff_level() == 0;
         if self.config.mongering == RumorSpread::Off || !(relays_everything || was_offered || is_own) {
@@ -229,7 +233,7 @@ impl RumorHandler<'_> {
         // batches.
         if !is_own
             && previous.known_revision().is_none()
-            && self.new_nodes.this_round.max(self.new_nodes.last_round)
+            && self.new_node_counts.this_round.max(self.new_node_counts.last_round)
                 > self.detector.local_health.scale_budget(self.max_join_rumors())
         {
             return;
@@ -257,8 +261,9 @@ impl RumorHandler<'_> {
             .clamp(JOIN_RUMOR_RATE_LIMITS.1, JOIN_RUMOR_RATE_LIMITS.0)
     }
 
-    /// Returns whether the updates above `base_version` are pure topic and query traffic, which has its own
-    /// budget. `previous` is the owner's digest entry before them.
+    /// Returns the rumor budget that an owner's updates above `base_version` are charged to. Updates of only
+    /// topic and query keys have a budget of their own. `previous` is the owner's digest entry before the
+    /// updates.
     fn classify_update(&self, previous: &DigestEntry, base_version: Version) -> RumorClass {
         let endpoint = self.cluster.endpoint(previous.id);
         let same_incarnation = endpoint.filter(|endpoint| endpoint.generation() == previous.generation);
@@ -277,8 +282,9 @@ impl RumorHandler<'_> {
         }
     }
 
-    /// Returns how long a relaying node waits to batch further updates. In the random mode all nodes wait
-    /// equally long, as in the cycles of Demers et al.
+    /// Returns how long this node waits before it relays a rumor, in order to batch further updates. In the
+    /// random mode all nodes wait equally long, like the synchronous cycles in Demers et al.'s rumor
+    /// mongering.
     fn relay_delay(&self) -> Duration {
         match self.config.mongering {
             RumorSpread::Random { .. } => self.config.hold.max(MIN_RELAY_DELAY),
@@ -286,14 +292,15 @@ impl RumorHandler<'_> {
         }
     }
 
-    /// Sends the rumors that are due, and retries the pulls of offered updates that have not arrived.
+    /// Sends the rumors that are due, and pulls again the updates that peers' rumors advertised but that have
+    /// not arrived.
     pub(super) fn spread_rumors(&mut self, now: Time) {
         self.retry_pulls(now);
-        self.spread_class(now, RumorClass::State);
-        self.spread_class(now, RumorClass::Topics);
+        self.spread_rumors_of_class(now, RumorClass::State);
+        self.spread_rumors_of_class(now, RumorClass::Topics);
     }
 
-    fn spread_class(&mut self, now: Time, class: RumorClass) {
+    fn spread_rumors_of_class(&mut self, now: Time, class: RumorClass) {
         let lateness = now.moment.since(self.rumors.queue_mut(class).next_send_at());
         if self.rumors.queue_mut(class).next_send_at() > now.moment {
             return;
@@ -302,13 +309,13 @@ impl RumorHandler<'_> {
         let next_send_at = now.moment + self.config.hold.max(MIN_RELAY_DELAY);
         let interval = self.config.interval;
         let queue = self.rumors.queue_mut(class);
-        let budget_available_at = queue.offer_budget().earliest_send_at();
+        let budget_available_at = queue.rumor_budget().earliest_send_at();
         if budget_available_at > now.moment {
             queue.schedule_send(budget_available_at);
             return;
         }
         // Slow links delay updates anyway, so a rumor may be held back for up to one link latency.
-        let one_way_latency = self.round_trips.smoothed_rtt().unwrap_or_default() / 2;
+        let one_way_latency = self.rtt_estimator.smoothed_rtt().unwrap_or_default() / 2;
         queue.record_send(now.moment, one_way_latency.max(MAX_RELAY_DELAY));
         // An overloaded machine runs late, and sending larger batches reduces its load.
         queue.raise_relay_delay(LATENESS_BACKOFF_FACTOR * lateness, interval);
@@ -327,8 +334,9 @@ impl RumorHandler<'_> {
         }
     }
 
-    /// Returns the digest entries of the hot owners as they were before the updates, oldest rumor first.
-    /// Returns at most as many as fit into a datagram.
+    /// Returns a digest entry for each owner with a queued rumor (a hot owner), oldest rumor first. Each
+    /// entry shows the owner's version before the updates to spread. Returns at most as many entries as fit
+    /// into a datagram.
     fn hot_digest_entries(&mut self, class: RumorClass) -> Vec<DigestEntry> {
         let mut hot_owners: Vec<_> = self
             .rumors
@@ -386,8 +394,8 @@ impl RumorHandler<'_> {
         self.rumors.queue_mut(class).schedule_send(next_send_at);
     }
 
-    /// Returns the nodes to which this node offers rumors: its targets on the ring, nearest first, or its
-    /// neighbours in random order.
+    /// Returns the nodes to which this node sends rumors. These are its targets on the ring of node ids,
+    /// nearest first, or its configured neighbours in random order.
     pub(super) fn rumor_targets(&mut self) -> Vec<NodeId> {
         if self.contacts.has_neighbours() {
             let mut neighbours = self.routes.gossip_partners().into_owned();
@@ -397,14 +405,15 @@ impl RumorHandler<'_> {
         }
         // A suspected node would probably not pass the rumor on. If it is running, the probes bring it up to
         // date.
-        let rules = self.rules;
+        let rules = self.detection_rules;
         ring::linked_nodes(self.cluster.endpoints().ids(), self.cluster.local_id(), |id| {
             rules.is_unsuspected(id)
         })
     }
 
-    /// Builds a rumor that offers this node's current versions of the owners in `digest_entries`, without
-    /// deltas. This node itself is omitted, because the message header already has its version.
+    /// Builds a rumor without deltas (lazy push), which advertises the versions that this node holds of the
+    /// owners in `digest_entries`. This node itself is omitted, because the message header already has its
+    /// version.
     fn build_lazy_rumor(&self, digest_entries: Vec<DigestEntry>) -> Rumor {
         let other_owners =
             digest_entries.into_iter().filter(|digest_entry| digest_entry.id != self.cluster.local_id());
@@ -414,8 +423,8 @@ impl RumorHandler<'_> {
         }
     }
 
-    /// Builds a rumor with the deltas that a peer at `digest_entries` lacks. Updates that do not fit are
-    /// offered as digest entries.
+    /// Builds a rumor with the deltas (eager push) that a peer lacks, given the peer's `digest_entries`.
+    /// Updates that do not fit are advertised as digest entries, for the peer to pull.
     fn build_eager_rumor(&self, now: Time, digest_entries: &[DigestEntry]) -> Rumor {
         let digest_bytes: usize = digest_entries
             .iter()
@@ -476,15 +485,15 @@ impl RumorHandler<'_> {
         let evidence_bytes: usize = rumor.evidence.iter().map(size::evidence_len).sum();
         self.rumors
             .queue_mut(class)
-            .offer_budget()
+            .rumor_budget()
             .spend(now.moment, size::MESSAGE_OVERHEAD + evidence_bytes + digest_bytes + delta_bytes);
-        let offer_token = self.address_validator.offer_token(address, now.moment);
+        let offer_token = self.address_validator.rumor_token(address, now.moment);
         self.outbox.send_datagram(self.cluster, address, offer_token, Body::Rumor(rumor));
     }
 
-    /// Records that `peer_id` holds `digest_entries`, so that it is not sent rumors that it already has.
-    /// `already_known` is the peer's feedback: the updates that it had before this node sent them, which
-    /// count towards the stop rule.
+    /// Records that `peer_id` holds `digest_entries`, so that the peer is not sent rumors that it already
+    /// has. `already_known` lists the updates that the peer had before this node sent them. These redundant
+    /// sends count towards the rule that stops a rumor.
     fn record_peer_knowledge(
         &mut self,
         peer_id: NodeId,
@@ -503,8 +512,8 @@ impl RumorHandler<'_> {
             if self.cluster.compare_digest_entry(digest_entry).is_gt() {
                 continue;
             }
-            hot_rumor.redundant_sends += 1;
-            let redundant_sends = hot_rumor.redundant_sends;
+            hot_rumor.redundant_send_count += 1;
+            let redundant_sends = hot_rumor.redundant_send_count;
             if let RumorSpread::Random { feedback: true, stop, .. } = self.config.mongering
                 && stop.is_reached(redundant_sends, self.rng)
             {
@@ -513,12 +522,13 @@ impl RumorHandler<'_> {
         }
     }
 
-    /// Pulls the offered updates that this node lacks, unless a pull from another node is already pending.
+    /// Pulls the updates that a rumor advertised and that this node lacks, unless a pull from another node is
+    /// already pending.
     fn pull_offered_updates(
         &mut self,
         now: Time,
         class: RumorClass,
-        offerer: Offerer,
+        offerer: OfferingPeer,
         offered: &[DigestEntry],
     ) {
         let retry_at = now.moment + self.pull_timeout();
@@ -536,7 +546,7 @@ impl RumorHandler<'_> {
         }
     }
 
-    fn send_rumor_pull(&mut self, now: Time, class: RumorClass, offerer: Offerer, owners: &[NodeId]) {
+    fn send_rumor_pull(&mut self, now: Time, class: RumorClass, offerer: OfferingPeer, owners: &[NodeId]) {
         for owners in owners.chunks(max_digest_entries(self.config.datagram)) {
             // Updates that exceed the budget now are pulled by a later retry.
             if self.rumors.queue_mut(class).request_budget().earliest_send_at() > now.moment {
@@ -558,13 +568,13 @@ impl RumorHandler<'_> {
     }
 
     fn pull_timeout(&self) -> Duration {
-        self.round_trips
+        self.rtt_estimator
             .smoothed_rtt()
             .map_or(INITIAL_PULL_TIMEOUT, |round_trip| (2 * round_trip).max(MIN_PULL_TIMEOUT))
     }
 
-    /// Asks other nodes for offered updates that have not arrived. After too many attempts, an update is left
-    /// to the gossip rounds.
+    /// Asks other nodes for the updates that a rumor advertised but that have not arrived. After too many
+    /// attempts, an update is left to the gossip rounds.
     fn retry_pulls(&mut self, now: Time) {
         if self.rumors.hot_and_awaited_counts().1 == 0 {
             return;

@@ -34,15 +34,17 @@ impl SocketBacklog {
         }
     }
 
-    /// Returns whether incoming datagrams may have waited through a pause. If so, their heartbeats and
-    /// evidence are ignored.
+    /// Returns whether incoming datagrams may have waited in the socket during a pause of this process. If
+    /// so, their heartbeats and failure reports are ignored.
     pub(super) fn is_pending(&self, now: Moment, config: &Config) -> bool {
         self.recent_pause(now, config).is_some()
     }
 
-    /// Clears the backlog if the datagram proves that the socket has been drained. Otherwise rejects the
-    /// datagram if it may be older than the lifetime of an exchange, because its sender has given up on it
-    /// and the nodes that it introduces may be long gone.
+    /// Checks a datagram that arrives after a pause of this process, and clears the backlog if the datagram
+    /// proves that the socket has been drained.
+    ///
+    /// Otherwise, rejects the datagram if it may be older than the lifetime of an exchange. Its sender has
+    /// given up on it by then, and any new nodes that it mentions may be long gone.
     ///
     /// `answered_exchange` is the exchange that the datagram completes, if the datagram is an ACK.
     pub(super) fn check_datagram(
@@ -61,9 +63,10 @@ impl SocketBacklog {
         Ok(())
     }
 
-    /// Returns the last pause, unless there has been enough time to read its backlog. This timeout is needed
-    /// because the ACK that would clear the backlog may never arrive.
+    /// Returns the last pause of this process, unless enough time has passed to read the datagrams that
+    /// queued up during it. This timeout is needed because the ACK that would prove the socket drained may
+    /// never arrive.
     fn recent_pause(&self, now: Moment, config: &Config) -> Option<ProcessPause> {
-        self.0.filter(|pause| now.since(pause.resumed_at) < config.pause_threshold())
+        self.0.filter(|pause| now.since(pause.resumed_at) < config.min_delay_counted_as_pause())
     }
 }

@@ -33,8 +33,8 @@ impl Gossiper {
         self.cluster.in_sync_peers().iter().filter(is_live).take(required_peers).count() == required_peers
     }
 
-    /// Returns how long ago an exchange last left this node with every update that the peer had, or zero if
-    /// there is no peer.
+    /// Returns the time since this node last finished an exchange holding every update that the peer had, or
+    /// zero if there is no peer.
     ///
     /// In a healthy cluster this is a few intervals. It keeps growing if the cluster writes more than its
     /// exchanges can carry.
@@ -61,7 +61,7 @@ impl Gossiper {
     }
 
     /// Returns the nodes that are still live but show a problem at `now`, for example because they answer no
-    /// probes. A healthy node is listed by mistake as rarely as it is wrongly marked as unreachable.
+    /// probes. False positives in this list are as rare as healthy nodes being marked as unreachable.
     #[must_use]
     pub fn unresponsive_nodes(&self, now: Moment) -> UnresponsiveNodes {
         let rejected = self.rejected_owners().into_iter().map(|owner| owner.name).collect();
@@ -91,8 +91,8 @@ impl Gossiper {
         other_ids.filter_map(contact_age).collect()
     }
 
-    /// Returns the node whose message showed that the unreachable node `name` was running again, which may be
-    /// `name` itself. Returns `None` if `name` has not recovered recently.
+    /// Returns which node reported that the formerly unreachable node `name` was running again. The reporting
+    /// node may be `name` itself. Returns `None` if `name` has not recovered recently.
     #[must_use]
     pub fn recovery_reporter(&self, name: &NodeName) -> Option<NodeName> {
         let reporter_id = self.detector.recent_contacts.recovery_reporter(name.id())?;
@@ -103,7 +103,7 @@ impl Gossiper {
     /// their keys are out of date.
     #[must_use]
     pub fn rejected_owners(&self) -> Vec<RejectedOwner> {
-        let rejections = self.rejections.active_rejections(&self.cluster, self.schedule.now);
+        let rejections = self.rejected_owners.active_rejections(&self.cluster, self.schedule.now);
         let mut owners: Vec<_> = rejections.map(|(owner, _)| owner.clone()).collect();
         owners.sort_by(|left, right| left.name.cmp(&right.name));
         owners
@@ -113,7 +113,7 @@ impl Gossiper {
     /// certificate.
     #[must_use]
     pub fn certificate_ttl(&self, id: NodeId, now: Moment) -> Option<Duration> {
-        self.cluster.certificates().get(id).map(|stored| stored.certificate.until.since(now))
+        self.cluster.death_certificates().get(id).map(|stored| stored.certificate.until.since(now))
     }
 
     /// Returns this node's heartbeat, which counts the gossip rounds of its current incarnation.
@@ -130,8 +130,9 @@ impl Gossiper {
         self.detector.local_health.consecutive_late_rounds()
     }
 
-    /// Returns how many repairs this node has made. A repair is a pull outside the regular rounds, either of
-    /// state that a message showed to be missing, or of a node that no peer could introduce.
+    /// Returns how many repairs this node has made. A repair is a pull outside the regular rounds. It is sent
+    /// when a message reveals that this node lacks some state, or when no peer could supply the name and
+    /// address of an unknown node.
     #[must_use]
     pub fn repair_count(&self) -> u64 {
         self.schedule.repair_count

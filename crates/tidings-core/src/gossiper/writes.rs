@@ -101,7 +101,8 @@ impl Gossiper {
         result
     }
 
-    /// Validates and writes an announcement, leaving out deletions of keys that do not exist.
+    /// Validates and writes the `pairs` of an [`announce`](Self::announce) call, leaving out deletions of
+    /// keys that do not exist.
     fn announce_pairs(&mut self, now: Time, pairs: Vec<(Key, Option<Value>)>) -> Result<Version, WriteError> {
         if let Some((key, _)) = pairs.iter().find(|(key, _)| key.is_reserved()) {
             return Err(WriteError::Reserved { key: key.clone() });

@@ -10,8 +10,8 @@ mod incoming_replies;
 mod outgoing_replies;
 mod own_queries;
 mod received_queries;
-mod trace;
-mod views;
+mod write_tracing;
+mod cluster_views;
 
 use std::fmt;
 use std::time::Duration;
@@ -25,10 +25,10 @@ use crate::wire::message::QueryId;
 use crate::wire::{Reader, WireError, Writer, read_digest_entries, write_digest_entries};
 use own_queries::OwnQueries;
 use received_queries::ReceivedQueries;
-use views::ViewBaseline;
+use cluster_views::ClusterViewBaseline;
 
-pub use trace::{ArrivalPath, TraceArrival};
-pub use views::NodeView;
+pub use write_tracing::{ArrivalPath, TraceArrival};
+pub use cluster_views::NodeView;
 
 /// The state of the query program: this node's own queries and the queries that it has received.
 #[derive(Debug, Default)]
@@ -58,7 +58,8 @@ impl QueriesState {
         self.own.next_expiry().min(self.received.next_deadline())
     }
 
-    /// Counts `delta` as one received copy of each traced write that it contains.
+    /// Counts `delta` as one received copy of each traced write that it contains. A traced write is one whose
+    /// arrival every node reports to the writer.
     pub(crate) fn count_traced_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
         self.received.count_traced_copies(delta, arrival_path);
     }
@@ -104,7 +105,8 @@ pub enum QueryReply {
         /// The answer's payload.
         value: Value,
     },
-    /// A node's view of the cluster, in response to [`Gossiper::query_views`](crate::Gossiper::query_views).
+    /// The updates that a node lacks and the nodes that it considers not live, in response to
+    /// [`Gossiper::query_views`](crate::Gossiper::query_views).
     View(NodeView),
     /// How a traced write reached a node, in response to
     /// [`Gossiper::trace_write`](crate::Gossiper::trace_write).
@@ -138,7 +140,7 @@ impl fmt::Display for QueryId {
     }
 }
 
-/// A query as it is stored in a slot of the requester's state.
+/// A query as it is stored under one of the requester's numbered query keys (slots).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct QueryEntry {
     /// The random number from which the [`QueryId`] is derived.
@@ -152,18 +154,20 @@ pub(crate) struct QueryEntry {
 pub(crate) enum QueryPayload {
     /// An application's question to the subscribers of a topic.
     Topic(Topic, Value),
-    /// A request for each node's view of the cluster, compared with the requester's baseline.
-    Views(ViewBaseline),
-    /// A request for each node to report how the write in the same version as this query reached it.
-    Trace,
+    /// A request for each node to report which nodes it considers not live, and which of the requester's
+    /// updates it lacks. The baseline lists these updates.
+    ClusterViews(ClusterViewBaseline),
+    /// A request for each node to report how one write reached it. That write has the same version as this
+    /// query.
+    WriteTrace,
 }
 
 /// The wire tag of [`QueryPayload::Topic`].
 const KIND_TOPIC: u8 = 1;
-/// The wire tag of [`QueryPayload::Views`].
-const KIND_VIEWS: u8 = 2;
-/// The wire tag of [`QueryPayload::Trace`].
-const KIND_TRACE: u8 = 3;
+/// The wire tag of [`QueryPayload::ClusterViews`].
+const KIND_CLUSTER_VIEWS: u8 = 2;
+/// The wire tag of [`QueryPayload::WriteTrace`].
+const KIND_WRITE_TRACE: u8 = 3;
 
 impl QueryEntry {
     /// The maximum size of an encoded query without the application's value, in bytes.
@@ -195,13 +199,13 @@ impl QueryEntry {
                 writer.write_length_prefixed(topic.as_str().as_bytes());
                 writer.write_length_prefixed(value.as_bytes());
             }
-            QueryPayload::Views(baseline) => {
-                writer.write_u8(KIND_VIEWS);
+            QueryPayload::ClusterViews(baseline) => {
+                writer.write_u8(KIND_CLUSTER_VIEWS);
                 writer.write_u64(nonce);
                 write_digest_entries(&mut writer, &baseline.digest_entries);
             }
-            QueryPayload::Trace => {
-                writer.write_u8(KIND_TRACE);
+            QueryPayload::WriteTrace => {
+                writer.write_u8(KIND_WRITE_TRACE);
                 writer.write_u64(nonce);
             }
         }
@@ -216,8 +220,8 @@ impl QueryEntry {
         let nonce = reader.read_u64()?;
         let payload = match kind {
             KIND_TOPIC => decode_topic_payload(reader).ok(),
-            KIND_VIEWS => decode_views_payload(reader).ok(),
-            KIND_TRACE if reader.is_empty() => Some(QueryPayload::Trace),
+            KIND_CLUSTER_VIEWS => decode_views_payload(reader).ok(),
+            KIND_WRITE_TRACE if reader.is_empty() => Some(QueryPayload::WriteTrace),
             _ => None,
         };
         Ok(Self { nonce, payload })
@@ -227,7 +231,7 @@ impl QueryEntry {
 fn decode_views_payload(reader: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
     let digest_entries = read_digest_entries(reader)?;
     if reader.is_empty() {
-        Ok(QueryPayload::Views(ViewBaseline { digest_entries }))
+        Ok(QueryPayload::ClusterViews(ClusterViewBaseline { digest_entries }))
     } else {
         Err(WireError::Malformed("a question with a rest"))
     }

@@ -24,7 +24,8 @@ pub(crate) use state::{RequestsState, remap_acknowledged_versions};
 
 /// The maximum number of requests that a node may have in progress, to all owners together.
 pub(crate) const MAX_PENDING_REQUESTS: usize = 64;
-/// The maximum number of requesters for which an owner keeps an acknowledgement.
+/// The maximum number of requesters for which an owner keeps a record of answered requests (an
+/// acknowledgement).
 pub(crate) const MAX_REQUESTERS: usize = 1_024;
 
 /// The id of a request. A node's ids increase with each request, even across restarts, as long as the node
@@ -33,7 +34,7 @@ pub(crate) const MAX_REQUESTERS: usize = 1_024;
 pub struct RequestId {
     /// The highest generation that the requester had reached when it made the request.
     pub epoch: Generation,
-    /// The position of the request within its epoch, starting at 1.
+    /// The request's number among the requester's requests with the same `epoch`, starting at 1.
     pub sequence: u64,
 }
 
@@ -185,8 +186,9 @@ impl fmt::Display for RequestId {
 }
 
 impl RequestId {
-    /// Returns the id that follows this one for a node in `generation`. The result is always greater, because
-    /// this id may come from an owner's watermark and be arbitrarily high.
+    /// Returns the id that follows this one for a node in `generation`. The result is always greater than
+    /// this id, even if `generation` is lower. That matters because this id may be an owner's watermark (the
+    /// highest id that it has answered), which can be arbitrarily high.
     pub(crate) fn next(self, generation: Generation) -> Self {
         if generation <= self.epoch && self.sequence < Self::MAX_SEQUENCE {
             return Self { epoch: self.epoch, sequence: self.sequence + 1 };
@@ -198,8 +200,8 @@ impl RequestId {
     /// The highest valid sequence number, which no node reaches in practice.
     const MAX_SEQUENCE: u64 = 1 << 62;
 
-    /// Returns whether a requester can safely continue from this id, which an owner reports as its watermark.
-    /// `max_generation` is the highest plausible generation.
+    /// Returns whether a requester can safely continue its numbering from this id, which an owner reports as
+    /// the highest that it has answered. `max_generation` is the highest plausible generation.
     pub(crate) fn is_plausible(self, max_generation: Generation) -> bool {
         self.epoch <= max_generation && self.sequence <= Self::MAX_SEQUENCE / 2
     }
@@ -219,7 +221,7 @@ impl RequestId {
     }
 }
 
-/// A request as it is stored in a slot of the requester's state.
+/// A request as it is stored under one of the requester's numbered request keys (slots).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequestEntry {
     pub owner: NodeId,
@@ -235,7 +237,7 @@ const FLAG_TTL: u8 = 0b1000;
 impl RequestEntry {
     /// Returns the reserved key for the request in `slot`.
     pub(crate) fn slot_key(slot: u8) -> Key {
-        Key::new_reserved(&format!("{}{slot:02}", Key::REQUEST_PREFIX))
+        Key::new_reserved(&format!("{}{slot:02}", Key::CHANGE_REQUEST_PREFIX))
     }
 
     /// Encodes the request as the value of an entry.
@@ -289,9 +291,9 @@ impl RequestEntry {
     /// Returns the requests in a requester's `replica`, with only their headers decoded. Malformed entries
     /// are skipped.
     pub(crate) fn occupied_slots(replica: &Replica) -> impl Iterator<Item = RequestSlot<'_>> {
-        replica.entries_with_prefix(Key::REQUEST_PREFIX).take(MAX_PENDING_REQUESTS).filter_map(
+        replica.entries_with_prefix(Key::CHANGE_REQUEST_PREFIX).take(MAX_PENDING_REQUESTS).filter_map(
             |(key, entry)| {
-                let slot = key.as_str().strip_prefix(Key::REQUEST_PREFIX)?.parse().ok()?;
+                let slot = key.as_str().strip_prefix(Key::CHANGE_REQUEST_PREFIX)?.parse().ok()?;
                 let value = entry.value.as_ref()?;
                 let reader = &mut Reader::new(value.as_bytes());
                 let owner = NodeId(reader.read_u64().ok()?);
@@ -302,7 +304,8 @@ impl RequestEntry {
     }
 }
 
-/// An occupied request slot in a requester's state, with the request's owner and id decoded.
+/// One of a requester's numbered request keys (slots) that holds a request. Only the request's owner and id
+/// are decoded.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestSlot<'a> {
     pub slot: u8,

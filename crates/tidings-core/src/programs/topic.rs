@@ -183,7 +183,7 @@ pub enum PublishError {
     Write(#[from] WriteError),
 }
 
-/// A publication as it is stored in a slot of its publisher's state.
+/// A published message as it is stored under one of its publisher's numbered message keys (slots).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PublicationEntry {
     pub topic: Topic,
@@ -243,7 +243,8 @@ impl PublicationEntry {
 }
 
 /// The consecutive sequence numbers that a publisher has used on a topic, from `first` to `last` inclusive.
-/// After a crash the publisher starts a new range above all earlier ones. PROTOCOL.md calls this a row.
+/// After a crash the publisher starts a new range above all earlier ones. PROTOCOL.md calls such a range a
+/// "row".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SequenceRange {
     pub first: u64,
@@ -271,13 +272,15 @@ impl SequenceRange {
     }
 }
 
-/// The generations of a publisher's recent incarnations that shut down cleanly, latest first. All their
-/// publications are either in its state or expired, so its sequence numbers continue in the next incarnation.
+/// The generations of a publisher's recent incarnations that shut down cleanly, latest first. A clean
+/// shutdown loses no publication: each one is still in the publisher's state or has expired. The next
+/// incarnation can therefore continue the sequence numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct CleanShutdowns(pub Vec<Generation>);
 
 impl CleanShutdowns {
-    /// The maximum number of generations listed. A reader that missed more restarts than this gets a gap.
+    /// The maximum number of generations listed. A reader that has missed more restarts than this is told
+    /// that it may have missed messages.
     pub(crate) const MAX_GENERATIONS: usize = 8;
 
     pub(crate) fn key() -> Key {
@@ -300,7 +303,8 @@ impl CleanShutdowns {
         Ok(Self(generations.collect::<Result<_, _>>()?))
     }
 
-    /// Returns the earliest listed generation from which no crash separates the current `generation`.
+    /// Returns the generation at which the unbroken series of clean restarts up to the current `generation`
+    /// began.
     pub(crate) fn earliest_generation(&self, generation: Generation) -> Generation {
         self.0.last().copied().unwrap_or(generation)
     }
@@ -308,7 +312,7 @@ impl CleanShutdowns {
     /// Reads the clean shutdowns from a publisher's `replica`. The list is empty if the previous incarnation
     /// crashed.
     pub(crate) fn from_replica(replica: &Replica) -> Self {
-        let encoded = replica.entry(Key::TOPIC_PREFIX).and_then(|encoded| encoded.value.as_ref());
+        let encoded = replica.entry(Key::TOPIC_PREFIX).and_then(|entry| entry.value.as_ref());
         encoded.and_then(|value| Self::decode(value).ok()).unwrap_or_default()
     }
 }

@@ -24,9 +24,9 @@ use crate::wire::message::{
 };
 use crate::wire::size;
 use compare::{DigestComparison, PeerDigest, compare_syn, unlisted_recent_changes};
-pub(crate) use compare::{find_peer_lacks, infer_unlisted_differences};
+pub(crate) use compare::{find_outdated_peer_entries, infer_unlisted_differences};
 pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints};
-use pack::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_fitting_entries};
+use pack::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_entries_that_fit};
 
 /// The failure detection and flow control data that is piggybacked on gossip messages, in addition to digests
 /// and deltas.
@@ -90,7 +90,7 @@ pub(crate) fn build_syn(
         }
         // The sketch gets space first, because a receiver that can decode it needs no digest entries.
         DigestScope::Sketch(max_cells) => {
-            sketch = fitting_sketch_cells(cluster, max_cells, remaining_bytes);
+            sketch = sketch_cells_within_limits(cluster, max_cells, remaining_bytes);
             entry_capacity = entry_capacity.saturating_sub(
                 size::LIST_OVERHEAD + sketch.iter().map(size::sketch_cell_len).sum::<usize>(),
             );
@@ -131,7 +131,7 @@ pub(crate) fn build_syn(
 }
 
 /// Returns the leading cells of this node's sketch: at most `max_cells`, and no more than fit in `max_bytes`.
-fn fitting_sketch_cells(cluster: &Cluster, max_cells: usize, max_bytes: usize) -> Vec<SketchCell> {
+fn sketch_cells_within_limits(cluster: &Cluster, max_cells: usize, max_bytes: usize) -> Vec<SketchCell> {
     let mut remaining_bytes = max_bytes.saturating_sub(size::LIST_OVERHEAD);
     let cells = cluster.sketch().map_or(&[][..], Sketch::cells);
     let mut fitting_cells = Vec::new();
@@ -143,16 +143,16 @@ fn fitting_sketch_cells(cluster: &Cluster, max_cells: usize, max_bytes: usize) -
     fitting_cells
 }
 
-/// The number of maximum-size digest entries that the window of a PUSH has space for. Successive pushes cycle
-/// through all nodes, so covering a thousand nodes takes at most 125 rounds.
+/// The size of the digest window in a PUSH, counted in digest entries of the maximum size. Each PUSH
+/// describes the next range of node ids, so describing a thousand nodes takes at most 125 rounds.
 const PUSH_WINDOW_ENTRIES: usize = 8;
 
 /// Builds a PUSH of at most `max_bytes`, with the deltas of recent changes and a digest window that starts at
 /// `window_start`.
 ///
-/// `superseded_receiver` is the receiver's own digest entry if this node knows a later incarnation of the
-/// receiver. The PUSH then carries only that incarnation, because perhaps no other node can inform the
-/// receiver about that incarnation or about the address of the other process that uses its name.
+/// If the receiver has been replaced by a later incarnation with the same name, `superseded_receiver` is the
+/// receiver's digest entry for itself. The PUSH then carries only the later incarnation, including its
+/// address. The receiver may have no other way to learn that another process uses its name.
 pub(crate) fn build_push(
     cluster: &Cluster,
     piggyback: LivenessPiggyback,
@@ -184,8 +184,8 @@ pub(crate) fn build_push(
     remaining_bytes -= used_bytes;
     let mut digest_entries = Vec::new();
     let mut oversized_owners = Vec::new();
-    append_fitting_entries(&remainder.oversized_owners, &mut oversized_owners, &mut remaining_bytes);
-    append_fitting_entries(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
+    append_entries_that_fit(&remainder.oversized_owners, &mut oversized_owners, &mut remaining_bytes);
+    append_entries_that_fit(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
     Push {
         summary: cluster.summary(),
         heads: heartbeats,
@@ -238,11 +238,12 @@ pub(crate) struct SynResponse {
     pub preceding_batches: Vec<DeltaBatch>,
     pub ack: Ack,
     /// Whether the SYN shows that this node lacks updates that the initiator has.
-    pub is_responder_behind: bool,
+    pub is_local_node_behind: bool,
     /// Whether deltas or digest entries were omitted for lack of space.
     pub is_truncated: bool,
-    /// Whether a large backlog remains for owners that the initiator listed and whose current incarnations it
-    /// knows. This indicates that the initiator cannot keep up with writes, rather than that it is new.
+    /// Whether the initiator cannot keep up with writes. This is the case if it still lacks a large amount of
+    /// data from nodes that it listed in its SYN and already knows in their current incarnation. Data from
+    /// other nodes does not count, because a newly joined initiator lacks that too.
     pub is_initiator_lagging: bool,
 }
 
@@ -274,9 +275,9 @@ pub(crate) fn build_ack(
             + quota_len,
     );
     let DigestComparison {
-        mut local_lacks,
-        peer_lacks,
-        is_peer_lack_certain,
+        outdated_local_entries: mut local_lacks,
+        outdated_peer_entries: peer_lacks,
+        is_peer_certainly_behind: is_peer_lack_certain,
         peer_digest,
         mut missing_fingerprints,
     } = compare_syn(cluster, sender_entry, syn, rng);
@@ -311,17 +312,17 @@ pub(crate) fn build_ack(
     let mut oversized_owners = Vec::new();
     // The requests go first, so that they get the space that was reserved for them. A leaving node relies on
     // that.
-    append_fitting_entries(&local_lacks, &mut digest_entries, &mut remaining_bytes);
+    append_entries_that_fit(&local_lacks, &mut digest_entries, &mut remaining_bytes);
     missing_fingerprints
         .truncate(remaining_bytes.saturating_sub(size::LIST_OVERHEAD) / size::FINGERPRINT_LEN);
     remaining_bytes -= size::missing_fingerprints_len(&missing_fingerprints);
-    append_fitting_entries(&remainder.oversized_owners, &mut oversized_owners, &mut remaining_bytes);
+    append_entries_that_fit(&remainder.oversized_owners, &mut oversized_owners, &mut remaining_bytes);
     let write_quota = piggyback.write_quota.take();
     let LivenessPiggyback { heartbeats, evidence, .. } = trim_piggyback(piggyback, &mut remaining_bytes);
     let is_truncated = remainder.remaining_bytes > 0
         || digest_entries.len() < local_lacks.len()
         || oversized_owners.len() < remainder.oversized_owners.len();
-    append_fitting_entries(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
+    append_entries_that_fit(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
     let is_stream_advised = remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size;
     let is_initiator_lagging =
         remainder.is_receiver_lagging(|id| peer_digest.contains_key(&id), datagram_size);
@@ -336,7 +337,7 @@ pub(crate) fn build_ack(
         share: write_quota,
         ..empty_ack(summary)
     };
-    SynResponse { preceding_batches, ack, is_responder_behind, is_truncated, is_initiator_lagging }
+    SynResponse { preceding_batches, ack, is_local_node_behind: is_responder_behind, is_truncated, is_initiator_lagging }
 }
 
 /// Builds the response to a SYN whose summary equals the local one. Both nodes hold the same state, so the
@@ -360,7 +361,7 @@ fn build_ack_for_equal_summaries(
     SynResponse {
         preceding_batches: Vec::new(),
         ack,
-        is_responder_behind: false,
+        is_local_node_behind: false,
         is_truncated: false,
         is_initiator_lagging: false,
     }
@@ -409,8 +410,8 @@ fn ack2_capacity(datagram_size: usize) -> usize {
 }
 
 /// Builds up to `max_datagrams` ACK2s with the deltas that are newer than the entries in `peer_digest`. Also
-/// returns whether the peer is lagging, meaning that a large backlog remains for owners whose current
-/// incarnations the peer knows.
+/// returns whether the peer cannot keep up with writes: it still lacks a large amount of data from nodes that
+/// it already knows in their current incarnation.
 pub(crate) fn build_ack2s(
     cluster: &Cluster,
     peer_digest: &[DigestEntry],
@@ -448,7 +449,7 @@ pub(crate) fn build_ack2s(
     }
     if let Some(last_batch) = batches.last_mut() {
         last_batch.has_much = remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size;
-        append_fitting_entries(oversized_owners, &mut last_batch.large, &mut last_batch_spare_bytes);
+        append_entries_that_fit(oversized_owners, &mut last_batch.large, &mut last_batch_spare_bytes);
     }
     let is_peer_lagging = remainder.is_receiver_lagging(|_| true, datagram_size);
     (batches, is_peer_lagging)
@@ -464,7 +465,7 @@ fn outdated_digest_entries(cluster: &Cluster, peer_digest: &[DigestEntry]) -> Ve
 }
 
 /// Builds one batch of at most `max_bytes` with the deltas that are newer than the entries in `peer_digest`.
-/// Also returns the peer's outdated entries for which the batch has no delta.
+/// Also returns the entries of `peer_digest` that are out of date but got no delta in the batch.
 pub(crate) fn build_delta_batch(
     cluster: &Cluster,
     peer_digest: &[DigestEntry],
@@ -478,7 +479,7 @@ pub(crate) fn build_delta_batch(
         packer.pack_message(max_bytes, OwnerSpaceLimit::HalfOfRemaining);
     let mut oversized_owners = Vec::new();
     let mut remaining_bytes = max_bytes - used_bytes;
-    append_fitting_entries(
+    append_entries_that_fit(
         &packer.remainder(&deltas).oversized_owners,
         &mut oversized_owners,
         &mut remaining_bytes,
@@ -488,8 +489,8 @@ pub(crate) fn build_delta_batch(
     (DeltaBatch { deltas, large: oversized_owners, has_much: false }, unsent_entries)
 }
 
-/// Trims `piggyback` to fit in `remaining_bytes`, and subtracts the bytes that the result needs. The write
-/// quota has the highest priority, then evidence, then heartbeats.
+/// Trims `piggyback` to fit in `remaining_bytes`, and subtracts its final size from `remaining_bytes`. The
+/// write quota has the highest priority, then the reports of failed probes (`evidence`), then heartbeats.
 fn trim_piggyback(mut piggyback: LivenessPiggyback, remaining_bytes: &mut usize) -> LivenessPiggyback {
     match remaining_bytes.checked_sub(size::quota_len(piggyback.write_quota.as_ref())) {
         Some(bytes_left) => *remaining_bytes = bytes_left,
@@ -500,8 +501,8 @@ fn trim_piggyback(mut piggyback: LivenessPiggyback, remaining_bytes: &mut usize)
     piggyback
 }
 
-/// Drops items from the end of `items` until their section fits in `remaining_bytes`, and subtracts the size
-/// of that section.
+/// Drops items from the end of `items` until the list fits in `remaining_bytes` when encoded in a message.
+/// Subtracts the encoded size from `remaining_bytes`.
 fn truncate_to_fit<T>(items: &mut Vec<T>, item_len: impl Fn(&T) -> usize, remaining_bytes: &mut usize) {
     let mut section_len =
         size::LIST_OVERHEAD + size::MAX_VARINT_LEN + items.iter().map(&item_len).sum::<usize>();

@@ -1,8 +1,9 @@
 //! Failure detection, by which each node decides for itself which other nodes are unreachable.
 //!
 //! It combines a phi accrual detector on heartbeats with SWIM's direct and indirect probes. Unlike in SWIM, a
-//! suspicion does not time out: failed probes of several nodes add up to a phi value, which is compared with
-//! the same threshold as silence.
+//! suspicion does not time out. Instead, the failed probes that several nodes report (the *evidence*) are
+//! converted to a second phi value. The same threshold applies to both phi values. A *verdict* is the
+//! decision to mark a node as unreachable.
 //!
 //! [`DetectorState`](detector::DetectorState) holds the state, [`DetectionRules`](rules::DetectionRules) is
 //! the read-only view, and [`FailureDetection`](detection::FailureDetection) handles events. The state

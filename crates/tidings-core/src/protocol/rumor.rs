@@ -1,9 +1,10 @@
 //! The state for rumor mongering (Demers et al. 1987), which spreads updates between gossip rounds.
 //!
-//! An owner is *hot* while this node has an update of that owner still to spread. Unlike in the paper, a
-//! rumor by default only offers the update, along the [`ring`], and receivers request what they lack. This
-//! module tracks hot owners, awaited updates and the send budgets. Rumors only add speed: if one is lost or
-//! dropped, anti-entropy delivers the update.
+//! An owner (the node that wrote an update) is *hot* while this node still has to spread that update. Unlike
+//! in Demers et al., a rumor by default does not carry the update. It only *offers* it, by sending a digest
+//! entry along the [`ring`], and receivers request what they lack. This module tracks the updates to spread,
+//! the updates that were requested, and the send budgets. Rumors only add speed: if one is lost or dropped,
+//! anti-entropy delivers the update.
 
 pub(crate) mod ring;
 
@@ -17,12 +18,14 @@ use crate::types::name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 
-/// The maximum number of hot owners per queue, and also the maximum number of owners with awaited updates.
+/// The maximum number of nodes whose updates one queue holds for spreading. The same limit applies to the
+/// nodes whose updates this node has requested and is waiting for.
 const MAX_TRACKED_OWNERS: usize = 1_024;
-/// The maximum number of peers that are remembered as already having a hot owner's update.
+/// The maximum number of peers that a rumor remembers as already having its update.
 const MAX_INFORMED_PEERS: usize = 16;
-/// The maximum number of peers that are remembered as having offered an awaited update.
-const MAX_OFFERERS: usize = 4;
+/// The maximum number of peers that are remembered as sources for one missing update, because their rumors
+/// announced it.
+const MAX_OFFERING_PEERS: usize = 4;
 /// The amount of send budget that may be spent in advance, as time at the configured rate.
 const BURST_WINDOW: Duration = Duration::from_millis(250);
 
@@ -32,7 +35,7 @@ pub(crate) const MIN_RELAY_DELAY: Duration = Duration::from_millis(5);
 pub(crate) const MAX_RELAY_DELAY: Duration = Duration::from_millis(40);
 
 /// The owners whose updates should be requested, grouped by the peer to ask and by the budget to charge.
-type RequestsByOfferer = BTreeMap<(Offerer, RumorClass), Vec<NodeId>>;
+type RequestsByOfferingPeer = BTreeMap<(OfferingPeer, RumorClass), Vec<NodeId>>;
 
 /// The kind of updates that a rumor carries. Topic publications have a separate budget, so that they never
 /// delay other updates.
@@ -44,10 +47,11 @@ pub(crate) enum RumorClass {
     Topics,
 }
 
-/// One node's rumor state: the updates that it has to spread, and the offered updates that it is waiting for.
+/// One node's rumor state: the updates that it has to spread, and the updates that peers have announced to it
+/// but that have not arrived yet.
 ///
 /// Invariants: `request_schedule` contains exactly the owners in `awaited_updates`, each at its
-/// `next_request_at`. No owner is hot in both queues.
+/// `next_request_at`. No owner has a rumor in both queues.
 #[derive(Debug)]
 pub(crate) struct Rumors {
     state_queue: RumorQueue,
@@ -56,20 +60,20 @@ pub(crate) struct Rumors {
     request_schedule: BTreeSet<(Moment, NodeId)>,
 }
 
-/// The hot owners, send schedule and budgets for one [`RumorClass`].
+/// The rumors still to be spread, the send schedule and the rate limits for one [`RumorClass`].
 #[derive(Debug)]
 pub(crate) struct RumorQueue {
     hot_rumors: BTreeMap<NodeId, HotRumor>,
     /// The time at which rumors were last sent.
     last_sent_at: Moment,
-    /// The time at which to send rumors next. It is ignored while no owner is hot.
+    /// The time at which to send rumors next. It is ignored while the queue is empty.
     next_send_at: Moment,
     /// The minimum time between two sends, during which updates are batched. It grows while updates keep
     /// arriving.
     relay_delay: Duration,
     /// The rate limit for outgoing rumors.
-    offer_budget: SendBudget,
-    /// The rate limit for requests for offered updates, and for the responses to such requests.
+    rumor_budget: SendBudget,
+    /// The rate limit for requesting the updates that rumors announce, and for responding to such requests.
     request_budget: SendBudget,
 }
 
@@ -79,24 +83,24 @@ pub(crate) struct HotRumor {
     /// The version that peers without the update most likely have: the owner's `max_version` before the
     /// update, or zero if the owner was unknown.
     pub base_version: Version,
-    /// The time at which the owner became hot.
+    /// The time at which the rumor was queued.
     pub queued_at: Moment,
     /// Some of the peers that are known to have the update already.
     pub informed_peers: Vec<NodeId>,
     /// The number of times that this node has sent the update.
     pub send_count: u32,
     /// The number of sends to random peers that turned out to have the update already.
-    pub redundant_sends: u32,
+    pub redundant_send_count: u32,
 }
 
-/// An update that a peer offered to this node, and that has not arrived yet.
+/// An update that a peer announced to this node in a rumor, and that has not arrived yet.
 #[derive(Debug, Clone)]
 struct AwaitedUpdate {
     class: RumorClass,
     /// The newest digest entry that any peer has offered for the owner.
-    best_offer: DigestEntry,
+    newest_offered_entry: DigestEntry,
     /// The peers that offered the update. Requests rotate among them.
-    offerers: Vec<Offerer>,
+    offering_peers: Vec<OfferingPeer>,
     /// The number of requests sent so far.
     request_count: u32,
     /// The time at which to request the update again.
@@ -105,10 +109,10 @@ struct AwaitedUpdate {
 
 /// A peer that offered an update in a rumor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Offerer {
+pub(crate) struct OfferingPeer {
     pub address: SocketAddr,
-    /// The exchange id of the offer. Repeating this id in the request validates this node's address to the
-    /// peer.
+    /// The exchange id of the peer's rumor. Repeating this id in the request validates this node's address to
+    /// the peer.
     pub offer_token: u32,
     /// Whether the peer's address has been validated. An unvalidated address gets only one request.
     pub is_validated: bool,
@@ -121,7 +125,7 @@ impl RumorQueue {
             last_sent_at: Moment::default(),
             next_send_at: Moment::NEVER,
             relay_delay: MIN_RELAY_DELAY,
-            offer_budget: SendBudget::new(datagrams_per_second, bytes_per_second),
+            rumor_budget: SendBudget::new(datagrams_per_second, bytes_per_second),
             request_budget: SendBudget::new(datagrams_per_second, bytes_per_second),
         }
     }
@@ -131,7 +135,7 @@ impl RumorQueue {
         &self.hot_rumors
     }
 
-    /// Returns when rumors should be sent next, or `Moment::NEVER` if no owner is hot.
+    /// Returns when rumors should be sent next, or `Moment::NEVER` if the queue is empty.
     pub(crate) fn next_send_at(&self) -> Moment {
         if self.hot_rumors.is_empty() { Moment::NEVER } else { self.next_send_at }
     }
@@ -166,11 +170,12 @@ impl RumorQueue {
     }
 
     /// Returns the rate limiter for outgoing rumors.
-    pub(crate) fn offer_budget(&mut self) -> &mut SendBudget {
-        &mut self.offer_budget
+    pub(crate) fn rumor_budget(&mut self) -> &mut SendBudget {
+        &mut self.rumor_budget
     }
 
-    /// Returns the rate limiter for requests for offered updates, and for the responses to such requests.
+    /// Returns the rate limiter for requesting the updates that rumors announce, and for responding to such
+    /// requests.
     pub(crate) fn request_budget(&mut self) -> &mut SendBudget {
         &mut self.request_budget
     }
@@ -189,8 +194,8 @@ impl Rumors {
     /// Divides the budgets for outgoing rumors by `2^level`, until the next call. The budgets for requests
     /// and responses stay the same, because fewer rumors already cause fewer requests.
     pub(crate) fn set_backoff_level(&mut self, level: u32) {
-        self.state_queue.offer_budget.backoff_level = level;
-        self.topic_queue.offer_budget.backoff_level = level;
+        self.state_queue.rumor_budget.backoff_level = level;
+        self.topic_queue.rumor_budget.backoff_level = level;
     }
 
     /// Returns the queue for rumors of the given class.
@@ -201,9 +206,9 @@ impl Rumors {
         }
     }
 
-    /// Marks an owner as hot, so that its updates after `base_version` are spread by `send_at`.
-    /// `informed_peer` is a peer that already has them, such as the peer that sent them. Does nothing if the
-    /// queue is full.
+    /// Queues a rumor, so that the updates of the node `owner_id` after `base_version` are spread by
+    /// `send_at`. `informed_peer` is a peer that already has the updates, such as the peer that sent them.
+    /// Does nothing if the queue is full.
     pub(crate) fn queue_rumor(
         &mut self,
         class: RumorClass,
@@ -234,18 +239,18 @@ impl Rumors {
             queued_at: now,
             informed_peers: Vec::new(),
             send_count: 0,
-            redundant_sends: 0,
+            redundant_send_count: 0,
         };
         let rumor = queue.hot_rumors.entry(owner_id).or_insert_with(new_rumor);
         rumor.base_version = rumor.base_version.min(base_version);
         rumor.send_count = 0;
-        rumor.redundant_sends = 0;
+        rumor.redundant_send_count = 0;
         rumor.informed_peers.clear();
         rumor.informed_peers.extend(informed_peer);
     }
 
-    /// Records that `peer_id` already has this node's version of an owner. Returns the owner's rumor, or
-    /// `None` if the owner is not hot.
+    /// Records that `peer_id` already has all updates of the node `owner_id` that this node has. Returns the
+    /// queued rumor about `owner_id`, or `None` if there is none.
     pub(crate) fn record_informed_peer(
         &mut self,
         owner_id: NodeId,
@@ -258,12 +263,13 @@ impl Rumors {
         Some(rumor)
     }
 
-    /// Returns an owner's rumor from either queue, or `None` if the owner is not hot.
+    /// Returns the rumor about the node `owner_id` from either queue, or `None` if none is queued.
     pub(crate) fn hot_rumor(&self, owner_id: NodeId) -> Option<&HotRumor> {
         self.state_queue.hot_rumors.get(&owner_id).or_else(|| self.topic_queue.hot_rumors.get(&owner_id))
     }
 
-    /// Returns an owner's rumor from either queue for modification, or `None` if the owner is not hot.
+    /// Returns the rumor about the node `owner_id` from either queue for modification, or `None` if none is
+    /// queued.
     pub(crate) fn hot_rumor_mut(&mut self, owner_id: NodeId) -> Option<&mut HotRumor> {
         self.state_queue
             .hot_rumors
@@ -290,21 +296,21 @@ impl Rumors {
         &mut self,
         class: RumorClass,
         offered_entry: &DigestEntry,
-        offerer: Offerer,
+        offerer: OfferingPeer,
         retry_at: Moment,
     ) -> bool {
         if let Some(awaited) = self.awaited_updates.get_mut(&offered_entry.id) {
             if class == RumorClass::State {
                 awaited.class = class;
             }
-            if awaited.best_offer.known_revision() < offered_entry.known_revision() {
-                awaited.best_offer = *offered_entry;
-                awaited.offerers.clear();
+            if awaited.newest_offered_entry.known_revision() < offered_entry.known_revision() {
+                awaited.newest_offered_entry = *offered_entry;
+                awaited.offering_peers.clear();
             }
-            if awaited.offerers.len() < MAX_OFFERERS
-                && !awaited.offerers.iter().any(|existing| existing.address == offerer.address)
+            if awaited.offering_peers.len() < MAX_OFFERING_PEERS
+                && !awaited.offering_peers.iter().any(|existing| existing.address == offerer.address)
             {
-                awaited.offerers.push(offerer);
+                awaited.offering_peers.push(offerer);
             }
             return false;
         }
@@ -315,8 +321,8 @@ impl Rumors {
             offered_entry.id,
             AwaitedUpdate {
                 class,
-                best_offer: *offered_entry,
-                offerers: vec![offerer],
+                newest_offered_entry: *offered_entry,
+                offering_peers: vec![offerer],
                 request_count: 1,
                 next_request_at: retry_at,
             },
@@ -325,22 +331,23 @@ impl Rumors {
         true
     }
 
-    /// Returns whether this node is waiting for an update of the owner that was offered with `offer_token`.
-    pub(crate) fn has_offer(&self, owner_id: NodeId, offer_token: u32) -> bool {
-        let offerers = self.awaited_updates.get(&owner_id).map_or(&[][..], |awaited| &awaited.offerers);
+    /// Returns whether this node is waiting for an update of the node `owner_id`, and a rumor with the
+    /// exchange id `offer_token` announced that update.
+    pub(crate) fn is_awaited_with_token(&self, owner_id: NodeId, offer_token: u32) -> bool {
+        let offerers = self.awaited_updates.get(&owner_id).map_or(&[][..], |awaited| &awaited.offering_peers);
         offerers.iter().any(|offerer| offerer.offer_token == offer_token)
     }
 
-    /// Returns whether this node is waiting for an offered update of the owner.
-    pub(crate) fn is_awaited(&self, owner_id: NodeId) -> bool {
+    /// Returns whether this node is waiting for an update of the node `owner_id` that a rumor announced.
+    pub(crate) fn is_update_awaited(&self, owner_id: NodeId) -> bool {
         self.awaited_updates.contains_key(&owner_id)
     }
 
-    /// Records that the local replica has reached `local_entry`. Stops waiting if that covers the newest
-    /// offer, and otherwise schedules a request for the rest at `request_at`.
+    /// Records that the local replica has reached `local_entry`. Stops waiting if that includes the newest
+    /// version that any rumor announced. Otherwise schedules a request for the rest at `request_at`.
     pub(crate) fn on_update_applied(&mut self, local_entry: &DigestEntry, request_at: Moment) {
         let Some(awaited) = self.awaited_updates.get_mut(&local_entry.id) else { return };
-        if awaited.best_offer.known_revision() <= local_entry.known_revision() {
+        if awaited.newest_offered_entry.known_revision() <= local_entry.known_revision() {
             self.stop_awaiting(local_entry.id);
         } else {
             self.request_schedule.remove(&(awaited.next_request_at, local_entry.id));
@@ -349,31 +356,32 @@ impl Rumors {
         }
     }
 
-    /// Returns the requests that are due at `now`, each addressed to the owner's next validated offerer.
+    /// Returns the requests for missing updates that are due at `now`. Successive requests for one update
+    /// rotate among the peers that announced it and whose addresses are validated.
     ///
     /// Each request is rescheduled after `retry_delay`, plus a quarter of that for every earlier request. An
-    /// update is abandoned after `max_requests` requests, or if it has no validated offerer.
+    /// update is abandoned after `max_requests` requests, or if there is no such peer to ask.
     pub(crate) fn poll_due_requests(
         &mut self,
         now: Moment,
         retry_delay: Duration,
         max_requests: u32,
-    ) -> RequestsByOfferer {
+    ) -> RequestsByOfferingPeer {
         let mut due_owners = Vec::new();
         while self.request_schedule.first().is_some_and(|(request_at, _)| *request_at <= now) {
             due_owners.extend(self.request_schedule.pop_first().map(|(_, owner_id)| owner_id));
         }
         due_owners.sort_unstable();
-        let mut requests = RequestsByOfferer::new();
+        let mut requests = RequestsByOfferingPeer::new();
         for owner_id in due_owners {
             let Some(awaited) = self.awaited_updates.get_mut(&owner_id) else { continue };
-            awaited.offerers.retain(|offerer| offerer.is_validated);
-            if awaited.request_count >= max_requests || awaited.offerers.is_empty() {
+            awaited.offering_peers.retain(|offerer| offerer.is_validated);
+            if awaited.request_count >= max_requests || awaited.offering_peers.is_empty() {
                 self.awaited_updates.remove(&owner_id);
                 continue;
             }
-            awaited.offerers.rotate_left(1);
-            requests.entry((awaited.offerers[0], awaited.class)).or_default().push(owner_id);
+            awaited.offering_peers.rotate_left(1);
+            requests.entry((awaited.offering_peers[0], awaited.class)).or_default().push(owner_id);
             awaited.next_request_at = now + retry_delay + retry_delay * awaited.request_count / 4;
             self.request_schedule.insert((awaited.next_request_at, owner_id));
             awaited.request_count += 1;
@@ -387,7 +395,8 @@ impl Rumors {
         self.request_schedule.first().map_or(next_send_at, |(request_at, _)| next_send_at.min(*request_at))
     }
 
-    /// Returns the number of hot owners and the number of owners with awaited updates.
+    /// Returns the number of queued rumors, and the number of nodes whose announced updates this node is
+    /// waiting for.
     pub(crate) fn hot_and_awaited_counts(&self) -> (usize, usize) {
         (self.state_queue.hot_rumors.len() + self.topic_queue.hot_rumors.len(), self.awaited_updates.len())
     }
@@ -463,8 +472,8 @@ mod tests {
         Rumors::new(&Config { rumor_datagrams: 100, rumor_bytes: 50_000, ..Config::new("test") })
     }
 
-    fn offerer(port: u16) -> Offerer {
-        Offerer { address: ([10, 0, 0, 1], port).into(), offer_token: port.into(), is_validated: true }
+    fn offerer(port: u16) -> OfferingPeer {
+        OfferingPeer { address: ([10, 0, 0, 1], port).into(), offer_token: port.into(), is_validated: true }
     }
 
     fn digest_entry(version: u64) -> DigestEntry {
@@ -489,7 +498,7 @@ mod tests {
             );
         }
         assert!(rumors.poll_due_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
-        assert!(!rumors.is_awaited(NodeId(1)), "it is given up");
+        assert!(!rumors.is_update_awaited(NodeId(1)), "it is given up");
         assert_eq!(rumors.next_deadline(), Moment::NEVER);
     }
 
@@ -500,14 +509,14 @@ mod tests {
         rumors.on_update_applied(&digest_entry(4), at_millis(7));
         assert_eq!(rumors.next_deadline(), at_millis(7));
         rumors.on_update_applied(&digest_entry(5), at_millis(8));
-        assert!(!rumors.is_awaited(NodeId(1)));
+        assert!(!rumors.is_update_awaited(NodeId(1)));
         assert_eq!(rumors.next_deadline(), Moment::NEVER);
     }
 
     #[test]
     fn budget_limits_datagrams_and_bytes_per_second() {
         for (len, datagrams_per_second) in [(1, 100), (1_000, 50)] {
-            let mut budget = new_rumors().state_queue.offer_budget;
+            let mut budget = new_rumors().state_queue.rumor_budget;
             let mut sent_count = 0;
             for now in 0..4_000 {
                 while budget.earliest_send_at() <= at_millis(now) {

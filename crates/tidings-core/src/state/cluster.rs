@@ -1,8 +1,9 @@
 //! The cluster table: everything that this node knows about every node, including itself.
 //!
 //! This corresponds to the endpoint state map of Cassandra's Gossiper. [`Cluster`] applies Scuttlebutt deltas
-//! to the replicas, and keeps the derived data up to date: the summary, the sketch, the member lists, the
-//! recent changes and the expiry schedule.
+//! to the replicas, and keeps the derived data up to date: the summary (a hash of the digest), the sketch (an
+//! invertible Bloom lookup table of the digest), the member lists, the recent changes and the expiry
+//! schedule.
 
 mod deltas;
 pub(crate) mod endpoint;
@@ -28,7 +29,7 @@ use crate::state::cluster::recent_changes::RecentChanges;
 use crate::state::cluster::sketch::Sketch;
 use crate::state::cluster::warm_start::{Interner, PreloadedMembers};
 use crate::state::phi::HeartbeatHistory;
-use crate::state::replica::{ApplyOutcome, DeltaFit, KeyChange, Replica};
+use crate::state::replica::{ApplyOutcome, DeltaRelation, KeyChange, Replica};
 use crate::types::death_certificate::{DeathCertificate, DeathCertificates};
 use crate::types::delta::{Delta, DeltaSpan, Introduction};
 use crate::types::digest_entry::DigestEntry;
@@ -53,16 +54,16 @@ use crate::types::version::{HeartbeatState, Version};
 pub(crate) struct Cluster {
     local_id: NodeId,
     endpoints: Endpoints,
-    liveness: MemberLists,
+    member_lists: MemberLists,
     interner: Option<Interner>,
     summary: Summary,
     sketch: Option<Sketch>,
-    certificates: DeathCertificates,
+    death_certificates: DeathCertificates,
     recent_changes: RecentChanges,
     in_sync_peers: Vec<NodeId>,
     expiries: BTreeSet<(Moment, NodeId)>,
     round: u64,
-    owner_limits: StateSize,
+    max_state_per_node: StateSize,
     max_nodes: usize,
     /// The cached result of [`content_hash`](Self::content_hash). Every change clears it.
     content_hash: OnceLock<u64>,
@@ -70,8 +71,8 @@ pub(crate) struct Cluster {
     pub(crate) unreported_address_changes: BTreeSet<NodeId>,
 }
 
-/// The maximum number of in-sync peers to remember. This is twice the number needed to conclude that the
-/// cluster has converged, because some of the peers may crash.
+/// The maximum number of peers that are remembered as having the same digest as this node. This is twice the
+/// number needed to conclude that the cluster has converged, because some of the peers may crash.
 const MAX_IN_SYNC_PEERS: usize = 16;
 
 /// The result of merging a received delta into the [`Cluster`].
@@ -103,21 +104,21 @@ impl Cluster {
         owner_limits: StateSize,
         max_nodes: usize,
     ) -> Self {
-        let summary = own_endpoint.summary_term(local_id);
+        let summary = own_endpoint.digest_entry_hash(local_id);
         let endpoints = Endpoints::new(local_id, own_endpoint);
         let mut cluster = Self {
             local_id,
             endpoints,
-            liveness: MemberLists::default(),
+            member_lists: MemberLists::default(),
             interner: None,
             summary,
             sketch: None,
-            certificates: DeathCertificates::default(),
+            death_certificates: DeathCertificates::default(),
             recent_changes: RecentChanges::default(),
             in_sync_peers: Vec::new(),
             expiries: BTreeSet::new(),
             round: 0,
-            owner_limits,
+            max_state_per_node: owner_limits,
             max_nodes,
             content_hash: OnceLock::new(),
             unreported_address_changes: BTreeSet::new(),
@@ -161,7 +162,7 @@ impl Cluster {
 
     /// Returns the state of the local node.
     pub(crate) fn own_endpoint(&self) -> &EndpointState {
-        self.endpoints.own()
+        self.endpoints.own_endpoint()
     }
 
     /// Returns the states of all known nodes, including the local node.
@@ -177,7 +178,7 @@ impl Cluster {
     /// Returns the state of the local node for modification. The caller must not change the generation or
     /// version, because the summary would not be updated.
     pub(crate) fn own_endpoint_mut(&mut self) -> &mut EndpointState {
-        self.endpoints.own_mut()
+        self.endpoints.own_endpoint_mut()
     }
 
     /// Returns the state of the node `id` for modification. The caller must not change the generation or
@@ -194,7 +195,7 @@ impl Cluster {
 
     /// Returns the ids of the nodes in `member_state`. The local node is never included.
     pub(crate) fn members_in(&self, member_state: MemberState) -> &[NodeId] {
-        self.liveness.members_in(member_state)
+        self.member_lists.members_in(member_state)
     }
 
     /// Returns the ids of the other nodes that are considered live.
@@ -205,7 +206,7 @@ impl Cluster {
     /// Sets the member state of the known node `id`. Returns whether the state changed.
     pub(crate) fn set_member_state(&mut self, id: NodeId, member_state: MemberState) -> bool {
         self.content_hash.take();
-        self.liveness.set_member_state(&mut self.endpoints, id, member_state)
+        self.member_lists.set_member_state(&mut self.endpoints, id, member_state)
     }
 
     /// Returns the hash of all live nodes' state. The result of `compute_hash` is cached until the cluster
@@ -221,18 +222,18 @@ impl Cluster {
     /// Schedules the next liveness check of the known node `id`, replacing any check that is already
     /// scheduled. `check_time` computes the time from the node's heartbeat history, and can return
     /// [`Moment::NEVER`] to cancel the check.
-    pub(crate) fn schedule_check(
+    pub(crate) fn schedule_liveness_check(
         &mut self,
         id: NodeId,
         check_time: impl FnOnce(&HeartbeatHistory) -> Moment,
     ) {
-        self.liveness.schedule_check(&mut self.endpoints, id, check_time);
+        self.member_lists.schedule_liveness_check(&mut self.endpoints, id, check_time);
     }
 
     /// Returns the node whose liveness check is most overdue at `now`, if any, and removes that check from
     /// the schedule.
-    pub(crate) fn pop_due_check(&mut self, now: Moment) -> Option<NodeId> {
-        self.liveness.pop_due_check(&mut self.endpoints, now)
+    pub(crate) fn pop_due_liveness_check(&mut self, now: Moment) -> Option<NodeId> {
+        self.member_lists.pop_due_liveness_check(&mut self.endpoints, now)
     }
 
     /// Returns the summary: a hash of all of this node's digest entries.
@@ -240,7 +241,8 @@ impl Cluster {
         self.summary
     }
 
-    /// Returns the sketch of this node's digest entries, or `None` if no sketch has been needed yet.
+    /// Returns the sketch (an invertible Bloom lookup table) of this node's digest entries, or `None` if no
+    /// sketch has been needed yet.
     pub(crate) fn sketch(&self) -> Option<&Sketch> {
         self.sketch.as_ref()
     }
@@ -279,7 +281,7 @@ impl Cluster {
     /// certificate, or else says that the node is unknown.
     pub(crate) fn digest_entry(&self, id: NodeId) -> DigestEntry {
         let known_entry = self.endpoint(id).map(|endpoint| endpoint.digest_entry(id));
-        let digest_entry = known_entry.or_else(|| self.certificates.get(id)?.digest_entry(id));
+        let digest_entry = known_entry.or_else(|| self.death_certificates.get(id)?.digest_entry(id));
         digest_entry.unwrap_or_else(|| DigestEntry::unknown(id))
     }
 
@@ -294,7 +296,7 @@ impl Cluster {
     /// expiry schedule.
     pub(crate) fn update_own_replica<T>(&mut self, update: impl FnOnce(&mut Replica) -> T) -> T {
         self.content_hash.take();
-        let own_endpoint = self.endpoints.own_mut();
+        let own_endpoint = self.endpoints.own_endpoint_mut();
         let old_entry = own_endpoint.digest_entry(self.local_id);
         let old_expiry = own_endpoint.replica().next_expiry();
         let result = update(&mut Arc::make_mut(&mut own_endpoint.record).replica);
@@ -318,7 +320,7 @@ impl Cluster {
             if certificate.name.id() != delta.owner {
                 return MergeResult::Rejected("forged");
             }
-            return self.merge_certificate(delta.owner, certificate, now);
+            return self.merge_death_certificate(delta.owner, certificate, now);
         }
         let known_endpoint = self.endpoints.get(delta.owner);
         let is_forged = |introduction: &Introduction| {
@@ -344,7 +346,7 @@ impl Cluster {
         heartbeat_history: &HeartbeatHistory,
     ) {
         let free_slots = self.max_nodes.saturating_sub(self.endpoints.len());
-        let Self { endpoints, liveness, summary, expiries, certificates, .. } = self;
+        let Self { endpoints, member_lists: liveness, summary, expiries, death_certificates: certificates, .. } = self;
         let new_members = preloaded
             .members()
             .iter()
@@ -352,12 +354,12 @@ impl Cluster {
         let new_members: Vec<_> = new_members.take(free_slots).collect();
         liveness.reserve(new_members.len());
         let new_endpoints = new_members.into_iter().map(|member| {
-            *summary = summary.plus(member.summary_term);
+            *summary = summary.plus(member.digest_entry_hash);
             let expiry = member.record.replica.next_expiry();
             if expiry != Moment::NEVER {
                 expiries.insert((expiry, member.id));
             }
-            let list_position = liveness.push_live_member(member.id, heartbeat_history.next_check_at);
+            let list_position = liveness.push_live_member(member.id, heartbeat_history.next_liveness_check_at);
             let record = Arc::clone(&member.record);
             let heartbeat = member.heartbeat;
             (
@@ -399,7 +401,7 @@ impl Cluster {
         let mut replica = Replica::new(delta.generation);
         // A node that has never written is at version zero, so the replica ignores its delta as stale. The
         // node must be added anyway.
-        let changes = match replica.apply(delta, now, self.owner_limits) {
+        let changes = match replica.apply(delta, now, self.max_state_per_node) {
             ApplyOutcome::Taken(changes) => changes,
             ApplyOutcome::Ignored => Vec::new(),
             ApplyOutcome::Gap => return MergeResult::VersionGap,
@@ -414,7 +416,7 @@ impl Cluster {
             HeartbeatHistory::new(authored_at, expected_interval),
         );
         let old_entry = self.digest_entry(delta.owner);
-        self.certificates.remove(delta.owner);
+        self.death_certificates.remove(delta.owner);
         self.endpoints.insert(delta.owner, endpoint);
         self.intern_record(delta.owner);
         self.reschedule_expiry(delta.owner, Moment::NEVER, expiry);
@@ -428,9 +430,9 @@ impl Cluster {
         let endpoint = self.endpoints.get_mut(id).expect("the caller checked that the node is known");
         // Classify the delta first, because the record may be shared and changing it requires a copy.
         let fit = match endpoint.replica().classify_delta(delta) {
-            DeltaFit::Stale => return MergeResult::Unchanged,
-            DeltaFit::VersionGap => return MergeResult::VersionGap,
-            fit @ (DeltaFit::Replaces | DeltaFit::Extends) => fit,
+            DeltaRelation::Stale => return MergeResult::Unchanged,
+            DeltaRelation::VersionGap => return MergeResult::VersionGap,
+            fit @ (DeltaRelation::Replaces | DeltaRelation::Extends) => fit,
         };
         self.content_hash.take();
         let old_entry = endpoint.digest_entry(id);
@@ -439,7 +441,7 @@ impl Cluster {
         let record = Arc::make_mut(&mut endpoint.record);
         // The delta is known to fit the replica, so only the size limits can still reject it.
         let ApplyOutcome::Taken(changes) =
-            record.replica.apply_classified(delta, fit, now, self.owner_limits)
+            record.replica.apply_classified(delta, fit, now, self.max_state_per_node)
         else {
             return MergeResult::Rejected("too_large");
         };
@@ -455,9 +457,9 @@ impl Cluster {
         if is_restart { MergeResult::Restarted(changes) } else { MergeResult::Updated(changes) }
     }
 
-    /// Updates the summary, the sketch and the recent changes after a possible change to an owner whose
-    /// digest entry was `old_entry`. `base_version` is the version up to which the owner's updates were
-    /// already passed on.
+    /// Updates the digest summary, the sketch and the list of recent changes after a node's state may have
+    /// changed. `old_entry` is that node's previous digest entry. `base_version` is the version up to which
+    /// its updates were already passed on.
     fn on_owner_changed(&mut self, old_entry: &DigestEntry, base_version: Version) {
         if self.update_summary_and_sketch(old_entry) {
             self.mark_changed(old_entry.id, base_version);
@@ -489,8 +491,8 @@ impl Cluster {
         true
     }
 
-    /// Records whether an exchange with the peer `id` found the two summaries equal. A difference clears the
-    /// list of in-sync peers.
+    /// Records whether an exchange found that the peer `id` has the same digest summary as this node. A
+    /// difference clears the list of in-sync peers.
     pub(crate) fn record_summary_comparison(&mut self, id: NodeId, is_equal: bool) {
         if !is_equal {
             self.in_sync_peers.clear();

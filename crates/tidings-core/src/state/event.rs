@@ -45,7 +45,7 @@ pub enum EventKind {
     Unreachable {
         /// The node's suspicion level when it was marked as unreachable. See [`Member::phi`](crate::Member).
         phi: f64,
-        /// The kind of evidence that led to the verdict.
+        /// Whether missing heartbeats or failed probes caused the node to be marked as unreachable.
         cause: UnreachableCause,
     },
     /// The node announced that it is leaving the cluster.
@@ -85,7 +85,7 @@ pub enum EventKind {
     },
 }
 
-/// The kind of evidence for which a node was marked as unreachable.
+/// The reason why a node was marked as unreachable: missing heartbeats or failed probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename = "Cause"))]

@@ -79,7 +79,7 @@ pub(crate) type WriteBatch = Vec<(Key, Entry)>;
 
 /// How far a write may exceed the limits that apply to the application's durable keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Headroom {
+pub(crate) enum WriteLimitHeadroom {
     /// The write gets no extra capacity.
     None,
     /// One sixteenth extra, for ephemeral values, which end with the incarnation.
@@ -89,7 +89,7 @@ pub(crate) enum Headroom {
     Volatile,
 }
 
-impl Headroom {
+impl WriteLimitHeadroom {
     /// Returns how many keys or bytes a write may use beyond `limit`.
     fn extra_capacity(self, limit: usize) -> usize {
         match self {
@@ -115,20 +115,22 @@ pub(crate) struct Owner {
     past_generations: PastGenerations,
     refutation: GenerationRefutation,
     /// The peers that have refused the current generation, each with the wall-clock time that it reported.
-    refusal_clocks: BTreeMap<SocketAddr, WallClock>,
+    clocks_of_refusing_peers: BTreeMap<SocketAddr, WallClock>,
     /// The total number of refusals of the current generation, including repeats from one peer.
-    refusal_count: u32,
+    generation_refusal_count: u32,
 }
 
-/// The number of refusals after which the node gives up its generation even if they all came from one peer,
-/// because the other peers that it could ask may be down.
+/// The number of times that peers must refuse this node's generation as too far in the future before the node
+/// falls back to a lower one, if all refusals come from the same peer. One peer is enough then, because the
+/// other peers may be down.
 const MAX_REFUSALS_FROM_ONE_PEER: u32 = 8;
 
-/// The highest generation that peers claim this node has had, and the backoff that limits how often this node
-/// refutes such claims with a new generation.
+/// The state for refuting gossip about another incarnation of this node, which is done by switching to a
+/// higher generation. Holds the highest such generation that peers have reported, and a backoff that limits
+/// how often this node switches.
 #[derive(Debug, Default)]
 struct GenerationRefutation {
-    claimed_generation: Option<Generation>,
+    conflicting_generation: Option<Generation>,
     next_allowed_at: Option<Moment>,
     backoff: Duration,
 }
@@ -139,7 +141,7 @@ impl GenerationRefutation {
 }
 
 /// The local node's state before a write, against which the write's limits are checked.
-pub(crate) struct OwnUsage<'a> {
+pub(crate) struct OwnStateUsage<'a> {
     pub replica: &'a Replica,
     /// The keys and bytes of `replica` that topics use. Topics have a separate budget.
     pub topic_usage: StateSize,
@@ -163,8 +165,8 @@ impl Owner {
             accepted_generation: saved.accepted,
             past_generations: PastGenerations::from_saved(saved),
             refutation: GenerationRefutation::default(),
-            refusal_clocks: BTreeMap::new(),
-            refusal_count: 0,
+            clocks_of_refusing_peers: BTreeMap::new(),
+            generation_refusal_count: 0,
         }
     }
 
@@ -176,9 +178,9 @@ impl Owner {
     pub(crate) fn validate_write(
         &self,
         config: &Config,
-        OwnUsage { replica, topic_usage }: OwnUsage<'_>,
+        OwnStateUsage { replica, topic_usage }: OwnStateUsage<'_>,
         write: &WriteBatch,
-        headroom: Headroom,
+        headroom: WriteLimitHeadroom,
         collects_tombstones: bool,
         wall_clock: WallClock,
     ) -> Result<(), WriteError> {
@@ -205,7 +207,7 @@ impl Owner {
             if is_protocol_write {
                 return limit + limit / 2;
             }
-            let max_query_usage = limit / 2 - Headroom::Volatile.extra_capacity(limit);
+            let max_query_usage = limit / 2 - WriteLimitHeadroom::Volatile.extra_capacity(limit);
             limit + headroom.extra_capacity(limit) + query_usage.min(max_query_usage)
         };
         // The node's description does not count against the application's limits.
@@ -268,21 +270,23 @@ impl Owner {
     }
 
     /// Records that a peer knows this node under `generation`, in an incarnation other than the current one.
-    /// Such claims are refuted at most once in ten seconds, with exponential backoff while they continue.
-    pub(crate) fn record_generation_claim(&mut self, generation: Generation) {
-        self.refutation.claimed_generation = self.refutation.claimed_generation.max(Some(generation));
+    /// This node refutes that by switching to a higher generation, at most once in ten seconds and with
+    /// exponential backoff while such reports continue.
+    pub(crate) fn record_conflicting_generation(&mut self, generation: Generation) {
+        self.refutation.conflicting_generation = self.refutation.conflicting_generation.max(Some(generation));
     }
 
-    /// Returns whether there is an unrefuted claim and the backoff has elapsed.
-    pub(crate) fn should_refute_claim(&self, own_generation: Generation, now: Moment) -> bool {
-        self.has_unrefuted_claim(own_generation)
+    /// Returns whether this node should switch to a higher generation now: peers know a conflicting
+    /// incarnation of it, and the backoff has elapsed.
+    pub(crate) fn should_refute_conflicting_generation(&self, own_generation: Generation, now: Moment) -> bool {
+        self.has_conflicting_generation(own_generation)
             && self.refutation.next_allowed_at.is_none_or(|allowed_at| now >= allowed_at)
     }
 
-    /// Returns a new generation above the claimed one, and restarts the backoff. Returns `None` if there is
-    /// no claim to refute or the backoff has not elapsed.
-    pub(crate) fn refute_claim(&mut self, own_generation: Generation, now: Time) -> Option<Generation> {
-        let GenerationRefutation { claimed_generation, next_allowed_at, backoff } = &mut self.refutation;
+    /// Returns a new generation above that of the conflicting incarnation that peers have reported, and
+    /// restarts the backoff. Returns `None` if there is no such incarnation or the backoff has not elapsed.
+    pub(crate) fn refute_conflicting_generation(&mut self, own_generation: Generation, now: Time) -> Option<Generation> {
+        let GenerationRefutation { conflicting_generation: claimed_generation, next_allowed_at, backoff } = &mut self.refutation;
         if next_allowed_at.is_some_and(|allowed_at| now.moment < allowed_at) {
             return None;
         }
@@ -303,8 +307,8 @@ impl Owner {
 
     /// Returns whether peers know another incarnation of this node whose generation is at least
     /// `own_generation`.
-    pub(crate) fn has_unrefuted_claim(&self, own_generation: Generation) -> bool {
-        self.refutation.claimed_generation.is_some_and(|claim| claim >= own_generation)
+    pub(crate) fn has_conflicting_generation(&self, own_generation: Generation) -> bool {
+        self.refutation.conflicting_generation.is_some_and(|claim| claim >= own_generation)
     }
 
     /// Records that a peer has accepted the current generation, which any normal response proves.
@@ -317,16 +321,16 @@ impl Owner {
     }
 
     fn clear_refusals(&mut self) {
-        self.refusal_clocks.clear();
-        self.refusal_count = 0;
+        self.clocks_of_refusing_peers.clear();
+        self.generation_refusal_count = 0;
     }
 
-    /// Handles a refusal from `peer`, which considers this node's generation implausibly far ahead of
-    /// `peer_clock`.
+    /// Handles a refusal from `peer`, which considers this node's generation (a timestamp) implausibly far
+    /// ahead of `peer_clock`.
     ///
-    /// The local clock must have been wrong at startup if no peer has ever accepted the generation, and
-    /// either `required_peers` peers have refused it or there were eight refusals in total. In that case,
-    /// returns a lower generation to fall back to.
+    /// Returns a lower generation to fall back to if the local clock must have been wrong at startup. That is
+    /// assumed if no peer has ever accepted the generation, and either `required_peers` peers have refused it
+    /// or there were eight refusals in total.
     pub(crate) fn on_generation_refused(
         &mut self,
         peer: SocketAddr,
@@ -339,12 +343,12 @@ impl Owner {
         if self.accepted_generation >= own_generation || self.persistence.pending_generation().is_some() {
             return None;
         }
-        self.refusal_clocks.insert(peer, peer_clock);
-        self.refusal_count += 1;
-        if self.refusal_clocks.len() < required_peers && self.refusal_count < MAX_REFUSALS_FROM_ONE_PEER {
+        self.clocks_of_refusing_peers.insert(peer, peer_clock);
+        self.generation_refusal_count += 1;
+        if self.clocks_of_refusing_peers.len() < required_peers && self.generation_refusal_count < MAX_REFUSALS_FROM_ONE_PEER {
             return None;
         }
-        let reference_clock = self.refusal_clocks.values().copied().max().unwrap_or(now.wall).min(now.wall);
+        let reference_clock = self.clocks_of_refusing_peers.values().copied().max().unwrap_or(now.wall).min(now.wall);
         self.clear_refusals();
         let fallback_generation =
             Generation(reference_clock.0.max(self.accepted_generation.0.saturating_add(1)));
@@ -353,12 +357,13 @@ impl Owner {
 
     /// Returns whether a peer has refused the current generation, and no peer has accepted it since.
     pub(crate) fn is_generation_refused(&self) -> bool {
-        !self.refusal_clocks.is_empty()
+        !self.clocks_of_refusing_peers.is_empty()
     }
 }
 
-/// Returns the number of keys and bytes that queries would occupy after `write`. Query keys are temporary, so
-/// they do not count against the application's limits.
+/// Returns the number of keys and bytes that cluster-wide queries, which are stored under reserved keys,
+/// would occupy after `write`. These keys are temporary, so they do not count against the application's
+/// limits.
 fn query_keys_and_bytes(
     replica: &Replica,
     write: &WriteBatch,
@@ -410,8 +415,9 @@ fn validate_entries(config: &Config, replica: &Replica, write: &WriteBatch) -> R
 mod tests {
     use super::*;
 
-    /// G3 (a clock that is ahead): a node gives up its generation when two peers refuse it, or when one peer
-    /// refuses it eight times in one incarnation, unless some peer has accepted it.
+    /// A node whose clock was ahead falls back to a lower generation when two peers refuse the current one,
+    /// or when one peer refuses it eight times. It does not fall back if some peer has accepted the
+    /// generation (rule G3 in PROTOCOL.md).
     #[test]
     fn falls_back_after_refusals_from_two_peers_or_eight_from_one() {
         let own_generation = Generation(900);

@@ -1,23 +1,25 @@
 //! The statistics of the phi accrual failure detector (Hayashibara et al. 2004), where phi is -log10 of a
 //! probability.
 //!
-//! Unlike in the paper, `phi = max(S, A)` also counts failed probes:
+//! Unlike in Hayashibara et al., failed probes count too. Phi is the larger of two values, `S` and `A`.
 //!
-//! * Silence, `S = 0.434 x (silence - lag) / mean`, models heartbeats as a Poisson process. They are `mean`
-//!   apart, and `lag` old on arrival.
-//! * Failed probes, `A = failures x -log10(q)`, counts unanswered exchanges of this node and of reporting
-//!   nodes. `q` is the failure rate of probes to nodes that turn out to be healthy. See
-//!   [`crate::state::evidence`].
+//! `S = 0.434 x (silence - lag) / mean` is the phi from missing heartbeats, which are modelled as a Poisson
+//! process. `silence` is the time since the last heartbeat, `mean` is the mean time between heartbeats, and
+//! `lag` is their usual age on arrival.
+//!
+//! `A = failures x -log10(q)` is the phi from failed probes. `failures` counts this node's unanswered
+//! exchanges and those that other nodes report. `q` is the failure rate of probes to nodes that turn out to
+//! be healthy. See [`crate::state::suspicion`].
 //!
 //! Only basic arithmetic is used, so that every machine computes the same results.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::state::evidence::Suspicion;
+use crate::state::suspicion::Suspicion;
 use crate::types::time::Moment;
 
-/// log10(e): the phi that each mean heartbeat interval of silence adds.
+/// log10(e): the amount by which phi rises for each mean heartbeat interval that passes without a heartbeat.
 const LOG10_E: f64 = std::f64::consts::LOG10_E;
 
 /// The inverse weight of a new sample in a moving average: each sample contributes one eighth.
@@ -44,20 +46,21 @@ pub(crate) const MIN_PROBE_SPACING: Duration = Duration::from_millis(50);
 /// The failure detector's state for one node: statistics on its heartbeats, and any current suspicion.
 #[derive(Debug, Clone)]
 pub(crate) struct HeartbeatHistory {
-    /// The start of the node's current silence. This is when its newest heartbeat was produced, moved later
-    /// by any time for which the local process was paused.
+    /// The time since which nothing has been heard from the node. This is when its newest heartbeat was
+    /// produced, moved later by any time for which the local process was paused.
     pub last_contact_at: Moment,
-    /// When to check the node's liveness next. Silence alone cannot make the node unreachable before then.
-    /// [`Moment::NEVER`] if no check is scheduled.
-    pub next_check_at: Moment,
+    /// When to check the node's liveness next. Missing heartbeats alone cannot make the node unreachable
+    /// before then. [`Moment::NEVER`] if no check is scheduled.
+    pub next_liveness_check_at: Moment,
     /// The moving average of the time between the node's received heartbeats, measured by when they were
     /// produced.
     mean_interval: Nanos,
     /// The moving average of the age of the node's heartbeats on arrival. Until the first sample, this is the
-    /// age of the heartbeat that introduced the node, or [`UNKNOWN_NANOS`].
-    mean_lag: Nanos,
-    /// The mean deviation of heartbeat ages from `mean_lag`, or [`UNKNOWN_NANOS`] until the first sample.
-    lag_deviation: Nanos,
+    /// age of the first heartbeat that was received for the node, or [`UNKNOWN_NANOS`].
+    mean_arrival_age: Nanos,
+    /// The mean deviation of heartbeat ages from `mean_arrival_age`, or [`UNKNOWN_NANOS`] until the first
+    /// sample.
+    arrival_age_deviation: Nanos,
     /// The failed probes since the last contact with the node. `None` if the node is not suspected.
     pub suspicion: Option<Box<Suspicion>>,
 }
@@ -70,22 +73,23 @@ impl HeartbeatHistory {
         let next_check_at = Moment::NEVER;
         Self {
             last_contact_at: authored_at,
-            next_check_at,
+            next_liveness_check_at: next_check_at,
             mean_interval,
-            mean_lag: UNKNOWN_NANOS,
-            lag_deviation: UNKNOWN_NANOS,
+            mean_arrival_age: UNKNOWN_NANOS,
+            arrival_age_deviation: UNKNOWN_NANOS,
             suspicion: None,
         }
     }
 
-    /// Sets the initial lag to the `age` of the heartbeat that introduced the node. Later heartbeats may be
-    /// just as old, because the introducing peer may not get them any sooner.
-    pub(crate) fn set_initial_lag(&mut self, age: Duration) {
-        self.mean_lag = saturating_nanos(age);
+    /// Sets the expected age of heartbeats on arrival to `age`, the age of the first heartbeat that was
+    /// received for the node. Later heartbeats may be just as old, because the peer that relayed it may not
+    /// get them any sooner.
+    pub(crate) fn set_initial_arrival_age(&mut self, age: Duration) {
+        self.mean_arrival_age = saturating_nanos(age);
     }
 
-    /// Resets the silence and the suspicion for a new incarnation, whose first heartbeat was produced at
-    /// `authored_at`.
+    /// Starts over for a new incarnation, whose first heartbeat was produced at `authored_at`. Resets the
+    /// time of the last contact and drops any suspicion.
     pub(crate) fn begin_incarnation(&mut self, authored_at: Moment) {
         self.last_contact_at = authored_at;
         self.suspicion = None;
@@ -98,15 +102,15 @@ impl HeartbeatHistory {
             saturating_nanos(interval).min(self.mean_interval.saturating_mul(MAX_INTERVAL_TO_MEAN_RATIO));
         let age = saturating_nanos(age).min(self.mean_interval.saturating_mul(MAX_AGE_TO_MEAN_RATIO));
         self.mean_interval = moving_average(self.mean_interval, interval);
-        if self.lag_deviation == UNKNOWN_NANOS {
+        if self.arrival_age_deviation == UNKNOWN_NANOS {
             // This is the first sample, and a measured interval is better evidence than the initial estimate.
             self.mean_interval = self.mean_interval.max(interval);
-            self.mean_lag = age;
-            self.lag_deviation = age / 2;
+            self.mean_arrival_age = age;
+            self.arrival_age_deviation = age / 2;
         } else {
             // The deviation is measured against the previous mean, so it is updated first.
-            self.lag_deviation = moving_average(self.lag_deviation, self.mean_lag.abs_diff(age));
-            self.mean_lag = moving_average(self.mean_lag, age);
+            self.arrival_age_deviation = moving_average(self.arrival_age_deviation, self.mean_arrival_age.abs_diff(age));
+            self.mean_arrival_age = moving_average(self.mean_arrival_age, age);
         }
     }
 
@@ -124,26 +128,27 @@ impl HeartbeatHistory {
 
     /// Returns the mean age of heartbeats on arrival plus four mean deviations, the margin that Jacobson
     /// (1988) uses for TCP's retransmission timeout.
-    fn lag_with_margin(&self) -> Duration {
+    fn arrival_age_with_margin(&self) -> Duration {
         let or_zero = |nanos: Nanos| if nanos == UNKNOWN_NANOS { 0 } else { nanos };
         Duration::from_nanos(
-            or_zero(self.mean_lag).saturating_add(or_zero(self.lag_deviation).saturating_mul(4)),
+            or_zero(self.mean_arrival_age).saturating_add(or_zero(self.arrival_age_deviation).saturating_mul(4)),
         )
     }
 
-    /// Returns the phi that results from the node's silence at `now` (`S` in the module comment).
+    /// Returns the phi that results from the time without a heartbeat of the node, as of `now`.
     pub(crate) fn silence_phi(&self, now: Moment, min_interval: Duration) -> f64 {
-        let silence = now.since(self.last_contact_at).saturating_sub(self.lag_with_margin());
+        let silence = now.since(self.last_contact_at).saturating_sub(self.arrival_age_with_margin());
         LOG10_E * silence.as_secs_f64() / self.mean_interval(min_interval).as_secs_f64()
     }
 
-    /// Returns when the node's silence alone will reach `phi`, if there is no contact before then.
-    pub(crate) fn silence_deadline(&self, phi: f64, min_interval: Duration) -> Moment {
+    /// Returns when missing heartbeats alone will raise the node's phi to `phi`, if there is no contact
+    /// before then.
+    pub(crate) fn time_when_silence_reaches_phi(&self, phi: f64, min_interval: Duration) -> Moment {
         let millis = self.mean_interval(min_interval).as_secs_f64() * phi / LOG10_E * 1_000.0;
         // The cast saturates, so even a huge mean or threshold cannot overflow.
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let millis = millis as u64;
-        self.last_contact_at + self.lag_with_margin() + Duration::from_millis(millis.saturating_add(1))
+        self.last_contact_at + self.arrival_age_with_margin() + Duration::from_millis(millis.saturating_add(1))
     }
 }
 
@@ -163,14 +168,14 @@ fn moving_average(average: Nanos, sample: Nanos) -> Nanos {
 /// An estimate of how often probes of healthy nodes fail, which measures the network's packet loss. Old
 /// observations decay exponentially.
 #[derive(Debug, Clone)]
-pub(crate) struct ProbeLoss {
+pub(crate) struct ProbeLossEstimate {
     answered_count: f64,
     failed_count: f64,
     /// The cached result of `phi_per_failure`, which is needed several times for each suspected node.
     cached_phi_per_failure: OnceLock<f64>,
 }
 
-impl ProbeLoss {
+impl ProbeLossEstimate {
     /// Creates an estimate that starts pessimistically at two failures in five probes, so that a lossy
     /// network is not mistaken for a crash before there are measurements.
     pub(crate) fn new() -> Self {
@@ -198,7 +203,7 @@ impl ProbeLoss {
         self.cached_phi_per_failure.take();
     }
 
-    /// Returns the fraction of probes of healthy nodes that fail (`q` in the module comment).
+    /// Returns the fraction of probes that fail although the probed node is healthy.
     fn loss_rate(&self) -> f64 {
         self.failed_count / (self.answered_count + self.failed_count)
     }
@@ -248,12 +253,12 @@ mod tests {
     #[test]
     fn silence_of_eighteen_mean_intervals_reaches_phi_eight() {
         let history = HeartbeatHistory::new(Moment::default(), SECOND);
-        let deadline = history.silence_deadline(8.0, SECOND);
+        let deadline = history.time_when_silence_reaches_phi(8.0, SECOND);
         assert_eq!(deadline.as_micros() / 1_000, 18_421);
         assert!((history.silence_phi(deadline, SECOND) - 8.0).abs() < 0.01);
     }
 
-    /// R49: the mean interval neither drifts over ten million heartbeats nor stays high after an outlier.
+    /// The mean interval neither drifts over ten million heartbeats nor stays high after an outlier.
     #[test]
     fn mean_interval_does_not_drift_and_recovers_from_an_outlier() {
         let mut history = HeartbeatHistory::new(Moment::default(), SECOND);
@@ -280,12 +285,12 @@ mod tests {
         for _ in 0..20 {
             history.record_heartbeat(SECOND, SECOND / 100);
         }
-        assert!(history.silence_deadline(8.0, SECOND) < Moment::default() + 60 * SECOND);
+        assert!(history.time_when_silence_reaches_phi(8.0, SECOND) < Moment::default() + 60 * SECOND);
     }
 
     #[test]
     fn a_failure_weighs_less_where_failures_are_common() {
-        let mut probe_loss = ProbeLoss::new();
+        let mut probe_loss = ProbeLossEstimate::new();
         assert!((probe_loss.phi_per_failure() - 0.398).abs() < 0.01);
         for _ in 0..10_000 {
             probe_loss.record_answer();

@@ -20,15 +20,15 @@ use crate::wire::size;
 
 /// One node's copy of one owner's key-value state.
 ///
-/// Invariants: no entry is above `max_version`; no tombstone is at or below `gc_version`; `bytes` is the
-/// total length of all keys and values.
+/// Invariants: no entry is above `max_version`; no tombstone is at or below `gc_version`; `total_bytes` is
+/// the total length of all keys and values.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replica {
     generation: Generation,
     max_version: Version,
     gc_version: Version,
     entries: EntryStore,
-    bytes: usize,
+    total_bytes: usize,
 }
 
 /// A change to one key: the key, its new value (`None` if it was deleted or has expired), and the version.
@@ -45,13 +45,14 @@ pub enum ApplyOutcome {
     /// The delta would make the replica exceed its size limits, and the replica is unchanged.
     TooLarge,
     /// The delta was applied. Holds each changed key with its new value (`None` if deleted) and version. The
-    /// keys are in version order, except that a reset lists its deletions first.
+    /// keys are in version order, except that deletions come first if the delta replaced the replica's whole
+    /// contents.
     Taken(Vec<(Key, Option<Value>, Version)>),
 }
 
 /// How a delta relates to a replica, which determines whether and how it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DeltaFit {
+pub(crate) enum DeltaRelation {
     /// All of the delta's versions are already applied, or belong to an older incarnation.
     Stale,
     /// The delta builds on versions that the replica lacks.
@@ -145,19 +146,19 @@ impl Replica {
     /// Returns the total length of all keys and values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.total_bytes
     }
 
     /// Returns whether this replica and `other` have the same generation, versions and size. For two replicas
     /// that were given the same sequence of changes, this is a cheap test for equality.
-    pub(crate) fn has_same_counters(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_versions_and_size(&self, other: &Self) -> bool {
         let counters = |replica: &Self| {
             (
                 replica.generation,
                 replica.max_version,
                 replica.gc_version,
                 replica.entries.len(),
-                replica.bytes,
+                replica.total_bytes,
             )
         };
         let is_same = counters(self) == counters(other);
@@ -180,8 +181,8 @@ impl Replica {
     }
 
     /// Stores all `writes` under `version`, ignoring the versions in their entries. Only the owner calls
-    /// this. On the staged replica, which includes writes that wait for the disk, `version` may be below
-    /// `max_version`.
+    /// this. `version` may be below `max_version` if this is the owner's staged copy, which already includes
+    /// the writes that are waiting for the disk.
     pub(crate) fn write(&mut self, version: Version, writes: impl IntoIterator<Item = (Key, Entry)>) {
         let is_reused =
             planted!(ReusesVersion) && self.max_version.0 % 4 == 3 && version == self.next_version();
@@ -195,8 +196,9 @@ impl Replica {
     /// Builds the delta that a peer needs, using at most `max_bytes` on the wire. `peer_revision` is the
     /// peer's generation and `max_version` of `owner`, or `None` if the peer does not know the owner.
     ///
-    /// Returns `None` if the peer lacks nothing, or if not even one version fits. A reset is never truncated:
-    /// it is returned whole or not at all. Times to live in the delta are relative to `now`.
+    /// Returns `None` if the peer lacks nothing, or if not even one version fits. A delta that replaces the
+    /// peer's whole copy (a reset) is never truncated: it is returned whole or not at all. Times to live in
+    /// the delta are relative to `now`.
     #[must_use]
     pub fn build_delta(
         &self,
@@ -206,7 +208,7 @@ impl Replica {
         now: Moment,
         max_bytes: usize,
     ) -> Option<Delta> {
-        let (span, peer_knows_incarnation) = self.delta_span_for(peer_revision)?;
+        let (span, peer_knows_incarnation) = self.version_range_for_peer(peer_revision)?;
         let base_version = span.base_version();
         let is_reset = span == DeltaSpan::Reset;
         let introduction = (base_version == Version(0)).then(|| introduction.clone());
@@ -230,7 +232,7 @@ impl Replica {
 
     /// Returns the range of versions to send to a peer at `peer_revision`, and whether that peer already
     /// knows this incarnation. Returns `None` if the peer is not behind this replica.
-    fn delta_span_for(&self, peer_revision: Option<(Generation, Version)>) -> Option<(DeltaSpan, bool)> {
+    fn version_range_for_peer(&self, peer_revision: Option<(Generation, Version)>) -> Option<(DeltaSpan, bool)> {
         if let Some((generation, peer_version)) = peer_revision
             && (planted!(MixesGenerations) && generation < self.generation && peer_version < self.max_version)
         {
@@ -254,10 +256,10 @@ impl Replica {
         }
     }
 
-    /// Returns the encoded size in bytes of the next version that a peer at `peer_revision` lacks, or of all
-    /// entries if the peer needs a reset.
+    /// Returns the encoded size in bytes of the next version that a peer at `peer_revision` lacks. If the
+    /// peer's whole copy must be replaced, returns the size of all entries instead.
     pub(crate) fn next_version_len(&self, peer_revision: Option<(Generation, Version)>) -> usize {
-        let Some((span, _)) = self.delta_span_for(peer_revision) else { return 0 };
+        let Some((span, _)) = self.version_range_for_peer(peer_revision) else { return 0 };
         if span == DeltaSpan::Reset {
             return encoded_entries_len(self.entries.iter());
         }
@@ -275,7 +277,7 @@ impl Replica {
     ) -> usize {
         const TYPICAL_DELTA_HEADER_LEN: usize = 24;
         const TYPICAL_INTRODUCTION_LEN: usize = 40;
-        let Some((span, _)) = self.delta_span_for(peer_revision) else { return 0 };
+        let Some((span, _)) = self.version_range_for_peer(peer_revision) else { return 0 };
         let base_version = span.base_version();
         let mut total_bytes = if base_version == Version(0) {
             TYPICAL_DELTA_HEADER_LEN + TYPICAL_INTRODUCTION_LEN
@@ -339,57 +341,57 @@ impl Replica {
     pub(crate) fn apply_classified(
         &mut self,
         delta: &Delta,
-        fit: DeltaFit,
+        fit: DeltaRelation,
         now: Moment,
         limits: StateSize,
     ) -> ApplyOutcome {
         match fit {
-            DeltaFit::Stale => ApplyOutcome::Ignored,
-            DeltaFit::VersionGap => ApplyOutcome::Gap,
-            DeltaFit::Replaces => self.replace_from_delta(delta, now, limits),
-            DeltaFit::Extends => self.extend_from_delta(delta, now, limits),
+            DeltaRelation::Stale => ApplyOutcome::Ignored,
+            DeltaRelation::VersionGap => ApplyOutcome::Gap,
+            DeltaRelation::Replaces => self.replace_from_delta(delta, now, limits),
+            DeltaRelation::Extends => self.extend_from_delta(delta, now, limits),
         }
     }
 
     /// Determines whether `delta` is stale, leaves a gap, replaces this replica or extends it.
-    pub(crate) fn classify_delta(&self, delta: &Delta) -> DeltaFit {
+    pub(crate) fn classify_delta(&self, delta: &Delta) -> DeltaRelation {
         let is_new_incarnation = delta.generation > self.generation;
         let is_already_applied = delta.through <= self.max_version && !planted!(AppliesStaleDelta);
         if delta.generation < self.generation || (!is_new_incarnation && is_already_applied) {
-            return DeltaFit::Stale;
+            return DeltaRelation::Stale;
         }
         match delta.span {
-            DeltaSpan::Forgotten(_) => DeltaFit::Stale,
+            DeltaSpan::Forgotten(_) => DeltaRelation::Stale,
             DeltaSpan::Reset
                 if is_new_incarnation || self.max_version < delta.gc || planted!(AppliesStaleReset) =>
             {
-                DeltaFit::Replaces
+                DeltaRelation::Replaces
             }
             // The reset was built for a peer that was further behind, so only its versions above
             // `max_version` are needed. Replacing the replica could drop keys that it has and that were
             // overwritten since.
-            DeltaSpan::Reset => DeltaFit::Extends,
+            DeltaSpan::Reset => DeltaRelation::Extends,
             // A delta of a later incarnation is usable only if it starts from version zero.
             DeltaSpan::After(Version(0))
                 if is_new_incarnation && (delta.gc == Version(0) || planted!(MixesGenerations)) =>
             {
-                DeltaFit::Replaces
+                DeltaRelation::Replaces
             }
             DeltaSpan::After(_) if is_new_incarnation => {
                 if planted!(MixesGenerations) {
-                    DeltaFit::Replaces
+                    DeltaRelation::Replaces
                 } else {
-                    DeltaFit::VersionGap
+                    DeltaRelation::VersionGap
                 }
             }
             DeltaSpan::After(base_version)
                 if base_version <= self.max_version
                     && (self.max_version >= delta.gc || planted!(SkipsResetBelowGcVersion)) =>
             {
-                DeltaFit::Extends
+                DeltaRelation::Extends
             }
-            DeltaSpan::After(_) if planted!(AppliesDeltaAcrossGap) => DeltaFit::Extends,
-            DeltaSpan::After(_) => DeltaFit::VersionGap,
+            DeltaSpan::After(_) if planted!(AppliesDeltaAcrossGap) => DeltaRelation::Extends,
+            DeltaSpan::After(_) => DeltaRelation::VersionGap,
         }
     }
 
@@ -464,7 +466,7 @@ impl Replica {
         &self,
         writes: impl Iterator<Item = (&'a Key, Option<&'a Value>)>,
     ) -> StateSize {
-        let size = StateSize { keys: self.entries.len(), bytes: self.bytes };
+        let size = StateSize { keys: self.entries.len(), bytes: self.total_bytes };
         size.after_writes(writes, |key| self.entries.get(key.as_str()))
     }
 
@@ -477,7 +479,7 @@ impl Replica {
         let tombstone_bytes: usize =
             self.entries.tombstones().map(|(key, _)| key_value_bytes(key, None)).sum();
         let keys = self.entries.len() - self.entries.tombstone_count();
-        let size = StateSize { keys, bytes: self.bytes - tombstone_bytes };
+        let size = StateSize { keys, bytes: self.total_bytes - tombstone_bytes };
         size.after_writes(writes, |key| self.entries.get(key.as_str()).filter(|entry| entry.value.is_some()))
     }
 

@@ -44,16 +44,17 @@ pub struct Config {
     /// are forwarded after at most five milliseconds, except with [`RumorSpread::Random`], where this delay
     /// applies to them too.
     pub hold: Duration,
-    /// The maximum number of rumor datagrams that this node sends per second. Requests for offered updates,
-    /// and the responses to them, have a separate budget of the same size. Updates over the budget are
-    /// delayed, and those delayed for long are left to the gossip rounds.
+    /// The maximum number of rumor datagrams that this node sends per second. A rumor may only announce an
+    /// update, which the receiver then requests. Those requests and their responses have a separate budget of
+    /// the same size. Updates over the budget are delayed, and those delayed for long are left to the gossip
+    /// rounds.
     pub rumor_datagrams: u32,
     /// The maximum number of bytes of rumors that this node sends per second. This budget works like
     /// [`rumor_datagrams`](Self::rumor_datagrams).
     pub rumor_bytes: u32,
     /// The maximum number of datagrams per second for rumors about topic publications, in addition to
-    /// [`rumor_datagrams`](Self::rumor_datagrams). Requests for offered publications, and the responses to
-    /// them, have a separate budget of the same size.
+    /// [`rumor_datagrams`](Self::rumor_datagrams). Requests for the publications that rumors announce, and
+    /// the responses to them, have a separate budget of the same size.
     pub topic_datagrams: u32,
     /// The maximum number of bytes per second for rumors about topic publications. This budget works like
     /// [`topic_datagrams`](Self::topic_datagrams).
@@ -117,8 +118,8 @@ pub struct Config {
     /// spread. Without flow control, all replicas fall further and further behind for as long as the overload
     /// lasts.
     pub flow_control: bool,
-    /// Which of this node's keys other nodes may change by sending a request. By default, all requests are
-    /// refused.
+    /// Which of this node's keys other nodes may change by sending it a change request. By default, all
+    /// change requests are refused.
     pub requests: RequestPolicy,
     /// The rule that decides when a gossip round includes an extra exchange with a seed.
     pub seed_rule: SeedRule,
@@ -306,7 +307,7 @@ impl Config {
     }
 
     /// Returns how overdue a gossip round must be for the node to conclude that its process was paused.
-    pub(crate) fn pause_threshold(&self) -> Duration {
+    pub(crate) fn min_delay_counted_as_pause(&self) -> Duration {
         (self.interval / 2).max(Duration::from_millis(100))
     }
 
@@ -339,13 +340,13 @@ impl Config {
             &Self::FORGET_AFTER_RANGE,
         )?;
         if !self.mongering.is_valid() {
-            let least = "one partner, one to stop".to_owned();
-            let most = "32 of them, a hundred to stop".to_owned();
+            let minimum_text = "one partner, one to stop".to_owned();
+            let maximum_text = "32 of them, a hundred to stop".to_owned();
             return Err(ConfigError::Range {
                 what: "the mongering",
                 given: self.mongering.to_string(),
-                least,
-                most,
+                least: minimum_text,
+                most: maximum_text,
             });
         }
         check_in_range("the fan-out", &self.fanout, &Self::FANOUT_RANGE)?;

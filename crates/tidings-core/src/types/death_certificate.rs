@@ -26,7 +26,7 @@ use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 pub struct DeathCertificate {
     /// The name of the forgotten node.
     pub name: NodeName,
-    /// The forgotten node's newest heartbeat, as known to the node that issued the certificate.
+    /// The forgotten node's newest heartbeat, as known to the node that issued the death certificate.
     pub head: HeartbeatState,
     /// When the certificate was issued. On the wire, this is an age in milliseconds.
     pub entered: Moment,
@@ -38,8 +38,8 @@ impl DeathCertificate {
     /// The maximum lifetime of a certificate: twenty years.
     pub const MAX_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 
-    /// Returns whether the certificate covers `heartbeat`, which the node produced at `authored_at`. A
-    /// covered heartbeat is no evidence that the node is back.
+    /// Returns whether this death certificate covers `heartbeat`, which the node produced at `authored_at`. A
+    /// covered heartbeat is too old to show that the node has come back.
     pub(crate) fn covers_heartbeat(&self, heartbeat: HeartbeatState, authored_at: Moment) -> bool {
         let is_same_or_older_incarnation = heartbeat.generation <= self.head.generation;
         heartbeat <= self.head || is_same_or_older_incarnation && authored_at <= self.entered
@@ -51,7 +51,8 @@ impl DeathCertificate {
         self.head == HeartbeatState { generation, heartbeat: DigestEntry::DEPARTED_HEARTBEAT }
     }
 
-    /// Merges two certificates of the same node into one that covers everything that either of them covers.
+    /// Merges two death certificates of the same node. The result covers (treats as outdated) every heartbeat
+    /// that either of them covers.
     ///
     /// The result expires when the certificate with the higher heartbeat does, or at the earlier expiry time
     /// if the heartbeats are equal. Merging is commutative, associative and idempotent.
@@ -95,32 +96,33 @@ impl DeathCertificate {
 impl DigestEntry {
     /// The bit of `max` that marks a digest entry as standing for a death certificate. The other bits then
     /// hold the certificate's heartbeat. No plausible version is high enough to have this bit set.
-    const CERTIFICATE_BIT: u64 = 1 << 63;
+    const DEATH_CERTIFICATE_BIT: u64 = 1 << 63;
 
-    /// The highest heartbeat that a certificate's digest entry can hold. The certificate of a departed node
-    /// uses this value, so that it covers the whole incarnation.
-    pub const DEPARTED_HEARTBEAT: Heartbeat = Heartbeat(Self::CERTIFICATE_BIT - 1);
+    /// The highest heartbeat that the digest entry of a death certificate can hold. The death certificate of
+    /// a departed node uses this value, so that no heartbeat of the same incarnation can bring the node back.
+    pub const DEPARTED_HEARTBEAT: Heartbeat = Heartbeat(Self::DEATH_CERTIFICATE_BIT - 1);
 
-    /// Creates the digest entry for a node forgotten at `last_heartbeat`. The entry compares higher than
-    /// every ordinary entry of that incarnation, and lower than entries of later incarnations.
+    /// Creates the digest entry for the death certificate of a node whose last known heartbeat was
+    /// `last_heartbeat`. The entry compares higher than every ordinary entry of that incarnation, and lower
+    /// than entries of later incarnations.
     #[must_use]
     pub fn for_certificate(id: NodeId, last_heartbeat: HeartbeatState) -> Self {
-        let max = Version(Self::CERTIFICATE_BIT | last_heartbeat.heartbeat.min(Self::DEPARTED_HEARTBEAT).0);
+        let max = Version(Self::DEATH_CERTIFICATE_BIT | last_heartbeat.heartbeat.min(Self::DEPARTED_HEARTBEAT).0);
         Self { id, generation: last_heartbeat.generation, max }
     }
 
-    /// Returns the heartbeat up to which the node was forgotten, or `None` if this entry does not stand for a
-    /// death certificate.
+    /// If this entry stands for a death certificate, returns the forgotten node's last known heartbeat.
+    /// Otherwise returns `None`.
     #[must_use]
     pub fn certificate_heartbeat(&self) -> Option<HeartbeatState> {
-        let is_certificate = self.max.0 & Self::CERTIFICATE_BIT != 0 && self.generation > Generation(0);
-        let heartbeat = Heartbeat(self.max.0 & !Self::CERTIFICATE_BIT);
+        let is_certificate = self.max.0 & Self::DEATH_CERTIFICATE_BIT != 0 && self.generation > Generation(0);
+        let heartbeat = Heartbeat(self.max.0 & !Self::DEATH_CERTIFICATE_BIT);
         is_certificate.then_some(HeartbeatState { generation: self.generation, heartbeat })
     }
 
     /// Returns the minimum heartbeat and version that the owner must have reached for this entry to be true.
     /// Plausibility checks use these numbers.
-    pub(crate) fn claimed_progress(&self) -> (HeartbeatState, Version) {
+    pub(crate) fn implied_heartbeat_and_version(&self) -> (HeartbeatState, Version) {
         let incarnation_start = HeartbeatState { generation: self.generation, heartbeat: Heartbeat(0) };
         match self.certificate_heartbeat() {
             None => (incarnation_start, self.max),
@@ -138,12 +140,12 @@ impl DigestEntry {
 
 /// A death certificate that this node stores, with its local status.
 #[derive(Debug, Clone)]
-pub(crate) struct StoredCertificate {
+pub(crate) struct StoredDeathCertificate {
     pub certificate: DeathCertificate,
-    /// Whether a heartbeat has arrived that the certificate does not cover. A refuted certificate is never
-    /// sent.
+    /// Whether a newer heartbeat has shown that the node is running after all. A refuted death certificate is
+    /// never sent.
     pub is_refuted: bool,
-    /// Whether the certificate is being gossiped, and is therefore included in this node's summary.
+    /// Whether the death certificate is being gossiped, and is therefore part of this node's digest.
     pub is_gossiped: bool,
 }
 
@@ -152,7 +154,7 @@ pub(crate) struct StoredCertificate {
 /// Invariant: no certificate expires or stops being gossiped before `next_deadline`.
 #[derive(Debug)]
 pub(crate) struct DeathCertificates {
-    by_node: BTreeMap<NodeId, StoredCertificate>,
+    by_node: BTreeMap<NodeId, StoredDeathCertificate>,
     next_deadline: Moment,
 }
 
@@ -169,7 +171,7 @@ impl DeathCertificates {
     }
 
     /// Returns the certificate of the node `id`, if there is one.
-    pub(crate) fn get(&self, id: NodeId) -> Option<&StoredCertificate> {
+    pub(crate) fn get(&self, id: NodeId) -> Option<&StoredDeathCertificate> {
         if self.by_node.is_empty() {
             return None; // Fast path for the common case.
         }
@@ -190,7 +192,7 @@ impl DeathCertificates {
         now: Moment,
     ) {
         let is_gossiped = !is_refuted && certificate.should_gossip(now);
-        let stored = StoredCertificate { certificate, is_refuted, is_gossiped };
+        let stored = StoredDeathCertificate { certificate, is_refuted, is_gossiped };
         self.next_deadline = self.next_deadline.min(stored.next_deadline(now));
         self.by_node.insert(id, stored);
     }
@@ -244,13 +246,13 @@ impl DeathCertificates {
 
     fn gossiped_digest_entries<'a>(
         &self,
-        certificates: impl Iterator<Item = (&'a NodeId, &'a StoredCertificate)>,
+        certificates: impl Iterator<Item = (&'a NodeId, &'a StoredDeathCertificate)>,
     ) -> impl Iterator<Item = DigestEntry> {
         certificates.filter_map(|(&id, stored)| stored.digest_entry(id))
     }
 }
 
-impl StoredCertificate {
+impl StoredDeathCertificate {
     /// Returns the certificate's digest entry, or `None` if the certificate is no longer gossiped.
     pub(crate) fn digest_entry(&self, id: NodeId) -> Option<DigestEntry> {
         self.is_gossiped.then(|| DigestEntry::for_certificate(id, self.certificate.head))
@@ -282,10 +284,11 @@ mod tests {
         DeathCertificate { name, head: heartbeat, entered: at_second(entered), until: at_second(until) }
     }
 
-    /// R25: a forgotten node is brought back only by a heartbeat that is higher than the certificate's, and
-    /// that is either more recent than the certificate or from a later incarnation.
+    /// A forgotten node is brought back only by a heartbeat that is higher than the one in its death
+    /// certificate. The heartbeat must also be more recent than the certificate, or come from a later
+    /// incarnation.
     #[test]
-    fn only_a_higher_and_more_recent_heartbeat_escapes_a_certificate() {
+    fn only_a_higher_and_more_recent_heartbeat_refutes_a_death_certificate() {
         let death_certificate = certificate(heartbeat_state(5, 100), 50, 90);
         for (heartbeat, authored_at, is_covered) in [
             (heartbeat_state(5, 100), 60, true),
@@ -303,7 +306,7 @@ mod tests {
         }
     }
 
-    /// R31: merging a node's certificates gives the same result in any order.
+    /// Merging a node's death certificates gives the same result in any order.
     #[test]
     fn merging_is_commutative_associative_and_idempotent() {
         let mut rng = crate::types::rng::Rng::new(31);

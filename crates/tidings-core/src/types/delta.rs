@@ -45,8 +45,8 @@ pub enum DeltaSpan {
     After(Version),
     /// The entries start from the first version, and replace the receiver's whole replica of the owner.
     Reset,
-    /// The delta has no entries, and announces that the owner was forgotten up to the heartbeat in this
-    /// certificate. The delta's versions are taken from the certificate's digest entry.
+    /// The delta has no entries, and announces with this death certificate that the owner was forgotten. The
+    /// delta's versions are taken from the certificate's digest entry.
     Forgotten(DeathCertificate),
 }
 

@@ -57,6 +57,7 @@ pub struct SketchCell {
     pub generation: u64,
     /// The XOR of the versions of the cell's digest entries.
     pub max: u64,
-    /// A checksum: the sum of the low 32 bits of each digest entry's hash. The summary uses the same hashes.
+    /// A checksum: the sum of the low 32 bits of each digest entry's hash. These are the same hashes that add
+    /// up to the digest summary.
     pub check: u32,
 }

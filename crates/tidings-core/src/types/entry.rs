@@ -73,18 +73,18 @@ impl Key {
     pub(crate) const DESCRIPTION_KEY: &'static str = "tidings/about";
 
     /// The prefix of the keys that hold a node's requests to change other nodes' keys.
-    pub(crate) const REQUEST_PREFIX: &'static str = "tidings/req/";
+    pub(crate) const CHANGE_REQUEST_PREFIX: &'static str = "tidings/req/";
     /// The prefix of the keys that hold a node's responses to other nodes' requests.
-    pub(crate) const ACK_PREFIX: &'static str = "tidings/ack/";
+    pub(crate) const CHANGE_RESPONSE_PREFIX: &'static str = "tidings/ack/";
 
     /// The prefix of the keys that hold the messages that a node has published.
     pub(crate) const PUBLICATION_PREFIX: &'static str = "tidings/msg/";
     /// The prefix of the keys that hold the sequence numbers that a node has assigned in each topic.
     pub(crate) const TOPIC_PREFIX: &'static str = "tidings/topic/";
 
-    /// The key with which a leaving node announces that its topics continue in its next incarnation. This is
-    /// a separate key, because other nodes should keep the topic keys that the incarnation started with until
-    /// the incarnation ends.
+    /// The reserved key under which a leaving node records its clean shutdown, which tells other nodes that
+    /// its topics continue in its next incarnation. This is separate from the topic keys, because other nodes
+    /// should keep the topic keys that an incarnation started with until that incarnation ends.
     pub(crate) const TOPICS_ENDED_KEY: &'static str = "tidings/ended";
 
     /// The prefix of the keys that hold the queries that a node sends to all nodes.

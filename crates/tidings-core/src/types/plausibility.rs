@@ -46,7 +46,7 @@ pub(crate) fn max_plausible_version(wall_clock: WallClock) -> Version {
 
 /// Returns whether an owner can have reached the numbers in `digest_entry` by the time `wall_clock`.
 pub(crate) fn is_plausible_digest_entry(wall_clock: WallClock, digest_entry: &DigestEntry) -> bool {
-    let (heartbeat_state, max_version) = digest_entry.claimed_progress();
+    let (heartbeat_state, max_version) = digest_entry.implied_heartbeat_and_version();
     is_plausible(wall_clock, heartbeat_state, max_version)
 }
 

@@ -71,8 +71,8 @@ impl Rng {
 mod tests {
     use super::*;
 
-    /// R45: a biased choice of peers would neglect some of them. This is a chi-squared test over 80,000
-    /// draws, with p = 0.001.
+    /// A biased choice of peers would neglect some of them. This is a chi-squared test over 80,000 draws,
+    /// with p = 0.001.
     #[test]
     fn every_item_is_picked_equally_often() {
         const CRITICAL_VALUES: [f64; 9] = [0.0, 0.0, 10.83, 13.82, 16.27, 18.47, 20.52, 22.46, 24.32];

@@ -19,8 +19,8 @@ pub struct Heartbeat(pub u64);
 
 /// The sequence number of a write to one owner's keys.
 ///
-/// Only writes increase the version. If heartbeats did too, two peers would differ in most owners at every
-/// exchange, and could never omit a digest entry.
+/// Only writes increase the version. If heartbeats did too, almost every digest entry would differ between
+/// two peers at every exchange, so the whole digest would always have to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Version(pub u64);
@@ -39,8 +39,8 @@ pub struct HeartbeatState {
 /// versions can restart from zero in a new incarnation.
 pub type Revision = (Generation, Version);
 
-/// The revision to use as a request's [expected](crate::Request::expected) revision when the key must not
-/// exist.
+/// The value for a change request's [expected](crate::Request::expected) revision that means that the key
+/// must not exist.
 pub const ABSENT_REVISION: Revision = (Generation(0), Version(0));
 
 macro_rules! impl_display_as_number {

@@ -1,5 +1,5 @@
-//! Encoders and decoders for the contents of message sections, such as heartbeats, digest entries, evidence
-//! and deltas.
+//! Encoders and decoders for the contents of message sections, such as heartbeats, digest entries, reports of
+//! failed probes (`Evidence`) and deltas.
 //!
 //! Decoding is strict: bytes that a correct sender cannot have written are an error. The number passed to
 //! `read_item_count` is the minimum encoded size of one item, which bounds allocations by the size of the
@@ -23,7 +23,7 @@ use crate::wire::message::{
 };
 
 const DELTA_FLAG_RESET: u8 = 0b01;
-const DELTA_FLAG_INTRODUCTION: u8 = 0b10;
+const DELTA_FLAG_HAS_INTRODUCTION: u8 = 0b10;
 pub(super) const DELTA_FLAG_FORGOTTEN: u8 = 0b100;
 const ENTRY_FLAG_TOMBSTONE: u8 = 0b001;
 const ENTRY_FLAG_EXPIRES: u8 = 0b010;
@@ -97,7 +97,8 @@ pub(super) fn read_heartbeats(reader: &mut Reader<'_>) -> Result<Vec<HeartbeatEn
     Ok(heartbeats)
 }
 
-/// Writes an optional run of short heartbeats, given as a slice of at most one item.
+/// Writes the compact heartbeats of consecutive nodes, if there are any. `runs` stands in for an `Option`,
+/// and has at most one item.
 pub(super) fn write_short_heartbeats(out: &mut Writer, runs: &[ShortHeartbeats]) {
     for ShortHeartbeats { first, beats } in runs {
         out.write_varint(u64::from(*first));
@@ -126,7 +127,7 @@ pub(super) fn nonzero_generation(number: u64) -> Result<Generation, WireError> {
     if number == 0 { Err(WireError::Malformed("a generation of zero")) } else { Ok(Generation(number)) }
 }
 
-pub(super) fn write_evidence(out: &mut Writer, evidence: &[Evidence]) {
+pub(super) fn write_evidence_list(out: &mut Writer, evidence: &[Evidence]) {
     out.write_varint(evidence.len() as u64);
     for Evidence { head, since, until, accusers } in evidence {
         out.write_u64(head.id.0);
@@ -148,7 +149,7 @@ pub(super) fn write_evidence(out: &mut Writer, evidence: &[Evidence]) {
     }
 }
 
-pub(super) fn read_evidence(reader: &mut Reader<'_>) -> Result<Vec<Evidence>, WireError> {
+pub(super) fn read_evidence_list(reader: &mut Reader<'_>) -> Result<Vec<Evidence>, WireError> {
     let count = reader.read_item_count(14)?;
     (0..count).map(|_| read_evidence_item(reader)).collect()
 }
@@ -169,7 +170,7 @@ fn read_evidence_item(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
 }
 
 pub(super) fn read_single_evidence(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
-    match <[Evidence; 1]>::try_from(read_evidence(reader)?) {
+    match <[Evidence; 1]>::try_from(read_evidence_list(reader)?) {
         Ok([evidence]) => Ok(evidence),
         Err(_) => Err(WireError::Malformed("evidence against none, or several")),
     }
@@ -188,7 +189,7 @@ pub(crate) fn read_digest_entries(reader: &mut Reader<'_>) -> Result<Vec<DigestE
 }
 
 /// Writes an optional digest window, given as a slice of at most one item.
-pub(super) fn write_windows(out: &mut Writer, windows: &[DigestWindow]) {
+pub(super) fn write_optional_digest_window(out: &mut Writer, windows: &[DigestWindow]) {
     for window in windows {
         out.write_u64(window.first.0);
         out.write_u64(window.last.0);
@@ -197,14 +198,14 @@ pub(super) fn write_windows(out: &mut Writer, windows: &[DigestWindow]) {
 }
 
 /// Writes an optional address validation cookie, given as a slice of at most one item.
-pub(super) fn write_cookies(out: &mut Writer, cookies: &[Cookie]) {
+pub(super) fn write_optional_cookie(out: &mut Writer, cookies: &[Cookie]) {
     for cookie in cookies {
         out.write_u64(cookie.0);
     }
 }
 
 /// Writes an optional write quota, given as a slice of at most one item.
-pub(super) fn write_quotas(out: &mut Writer, quotas: &[WriteQuota]) {
+pub(super) fn write_optional_quota(out: &mut Writer, quotas: &[WriteQuota]) {
     for quota in quotas {
         out.write_varint(quota.limit.into());
         out.write_varint(quota.wants.into());
@@ -322,13 +323,13 @@ fn read_varint_u32(reader: &mut Reader<'_>) -> Result<u32, WireError> {
     u32::try_from(reader.read_varint()?).map_err(|_| WireError::Malformed("a number above 32 bits"))
 }
 
-pub(super) fn write_fetch_pieces(out: &mut Writer, request: &FetchPieces) {
+pub(super) fn write_piece_request(out: &mut Writer, request: &FetchPieces) {
     write_digest_entry(out, &request.line);
     out.write_varint(request.offset.into());
     out.write_varint(request.count.into());
 }
 
-pub(super) fn read_fetch_pieces(reader: &mut Reader<'_>) -> Result<FetchPieces, WireError> {
+pub(super) fn read_piece_request(reader: &mut Reader<'_>) -> Result<FetchPieces, WireError> {
     Ok(FetchPieces {
         line: read_digest_entry(reader)?,
         offset: read_varint_u32(reader)?,
@@ -377,13 +378,13 @@ pub(super) fn read_reply_part(reader: &mut Reader<'_>) -> Result<ReplyPart, Wire
     Ok(ReplyPart { query, start, offset, bytes: content })
 }
 
-pub(super) fn write_receipt(out: &mut Writer, receipt: ReplyReceipt) {
+pub(super) fn write_reply_receipt(out: &mut Writer, receipt: ReplyReceipt) {
     out.write_u64(receipt.query.0);
     out.write_u32(receipt.start);
     out.write_varint(receipt.through.into());
 }
 
-pub(super) fn read_receipt(reader: &mut Reader<'_>) -> Result<ReplyReceipt, WireError> {
+pub(super) fn read_reply_receipt(reader: &mut Reader<'_>) -> Result<ReplyReceipt, WireError> {
     Ok(ReplyReceipt {
         query: QueryId(reader.read_u64()?),
         start: reader.read_u32()?,
@@ -414,7 +415,7 @@ pub(super) fn read_name_holder(reader: &mut Reader<'_>) -> Result<NameHolder, Wi
     }
 }
 
-pub(super) fn read_window(reader: &mut Reader<'_>) -> Result<DigestWindow, WireError> {
+pub(super) fn read_digest_window(reader: &mut Reader<'_>) -> Result<DigestWindow, WireError> {
     let first_id = NodeId(reader.read_u64()?);
     let last_id = NodeId(reader.read_u64()?);
     let window = DigestWindow { first: first_id, last: last_id, lines: read_digest_entries(reader)? };
@@ -460,8 +461,8 @@ pub(crate) fn decode_delta(bytes: &[u8]) -> Result<Delta, WireError> {
     if reader.is_empty() { Ok(delta) } else { Err(WireError::Malformed("a delta with a rest")) }
 }
 
-/// Parses only the header of an encoded delta. Returns the sender's digest entry for the owner and, if the
-/// delta introduces the owner, the owner's name.
+/// Parses only the header of an encoded delta. Returns the sender's digest entry for the owner, and the
+/// owner's name if the delta includes it.
 pub(crate) fn peek_delta_owner(bytes: &[u8]) -> Result<(DigestEntry, Option<NodeName>), WireError> {
     let mut reader = Reader::new(bytes);
     let id = NodeId(reader.read_u64()?);
@@ -471,7 +472,7 @@ pub(crate) fn peek_delta_owner(bytes: &[u8]) -> Result<(DigestEntry, Option<Node
     let _gc_version = reader.read_varint()?;
     let _end_version = reader.read_varint()?;
     let max = Version(reader.read_varint()?);
-    let name = if flags & DELTA_FLAG_INTRODUCTION == 0 { None } else { Some(read_node_name(&mut reader)?) };
+    let name = if flags & DELTA_FLAG_HAS_INTRODUCTION == 0 { None } else { Some(read_node_name(&mut reader)?) };
     Ok((DigestEntry { id, generation, max }, name))
 }
 
@@ -492,11 +493,11 @@ pub(super) fn read_join_status(reader: &mut Reader<'_>) -> Result<JoinStatus, Wi
 fn write_delta(out: &mut Writer, delta: &Delta) {
     out.write_u64(delta.owner.0);
     if let DeltaSpan::Forgotten(certificate) = &delta.span {
-        write_certificate(out, certificate);
+        write_death_certificate(out, certificate);
         return;
     }
     let reset_flag = if delta.span == DeltaSpan::Reset { DELTA_FLAG_RESET } else { 0 };
-    let introduction_flag = if delta.introduction.is_some() { DELTA_FLAG_INTRODUCTION } else { 0 };
+    let introduction_flag = if delta.introduction.is_some() { DELTA_FLAG_HAS_INTRODUCTION } else { 0 };
     out.write_u8(reset_flag | introduction_flag);
     let numbers = [delta.generation.0, delta.base_version().0, delta.gc.0, delta.through.0, delta.max.0];
     for number in numbers {
@@ -522,9 +523,9 @@ fn read_delta(reader: &mut Reader<'_>, previous_delta: Option<&Delta>) -> Result
     let owner = NodeId(reader.read_u64()?);
     let flags = reader.read_u8()?;
     if flags == DELTA_FLAG_FORGOTTEN {
-        return Ok(Delta::forgotten(owner, read_certificate(reader)?));
+        return Ok(Delta::forgotten(owner, read_death_certificate(reader)?));
     }
-    if flags & !(DELTA_FLAG_RESET | DELTA_FLAG_INTRODUCTION) != 0 {
+    if flags & !(DELTA_FLAG_RESET | DELTA_FLAG_HAS_INTRODUCTION) != 0 {
         return Err(WireError::Malformed("an unknown kind of delta"));
     }
     let generation = nonzero_generation(reader.read_varint()?)?;
@@ -534,7 +535,7 @@ fn read_delta(reader: &mut Reader<'_>, previous_delta: Option<&Delta>) -> Result
     let through = Version(reader.read_varint()?);
     let max = Version(reader.read_varint()?);
     let introduction =
-        if flags & DELTA_FLAG_INTRODUCTION == 0 { None } else { Some(read_introduction(reader)?) };
+        if flags & DELTA_FLAG_HAS_INTRODUCTION == 0 { None } else { Some(read_introduction(reader)?) };
     // An incremental delta must not start below the owner's `gc_version`, because tombstones may be missing
     // there. A reset must extend to the owner's newest version.
     let are_versions_ordered = match &span {
@@ -715,7 +716,7 @@ pub(super) fn read_address(reader: &mut Reader<'_>) -> Result<SocketAddr, WireEr
     Ok(SocketAddr::new(ip, port))
 }
 
-pub(super) fn write_certificate(out: &mut Writer, certificate: &DeathCertificate) {
+pub(super) fn write_death_certificate(out: &mut Writer, certificate: &DeathCertificate) {
     let DeathCertificate { name, head, entered, until } = certificate;
     let origin = Moment::default();
     out.write_u8(DELTA_FLAG_FORGOTTEN);
@@ -726,7 +727,7 @@ pub(super) fn write_certificate(out: &mut Writer, certificate: &DeathCertificate
     out.write_length_prefixed(name.as_str().as_bytes());
 }
 
-pub(super) fn read_certificate(reader: &mut Reader<'_>) -> Result<DeathCertificate, WireError> {
+pub(super) fn read_death_certificate(reader: &mut Reader<'_>) -> Result<DeathCertificate, WireError> {
     let generation = nonzero_generation(reader.read_varint()?)?;
     let heartbeat = Heartbeat(reader.read_varint()?);
     let age = Duration::from_millis(reader.read_varint()?);

@@ -51,18 +51,18 @@ pub enum Body {
     Ack2(DeltaBatch),
     /// Unrequested updates from a node that gossips in push mode. The sender expects no response.
     Push(Push),
-    /// A rumor, which offers or delivers recent updates without waiting for the next gossip round.
+    /// A rumor, which announces or delivers recent updates without waiting for the next gossip round.
     Rumor(Rumor),
-    /// A request for updates that a rumor offered. The digest entries state what the requester already has,
+    /// A request for updates that a rumor announced. The digest entries state what the requester already has,
     /// and the receiver responds with an ACK2 that contains everything newer.
     Ask(Vec<DigestEntry>),
     /// The response to a SYN whose generation is implausibly far ahead of the responder's wall clock.
     Refusal(GenerationRefusal),
-    /// An indirect probe request (SWIM's ping-req). The receiver should probe the suspected node that the
-    /// evidence is about, and respond with a [`Report`](Self::Report).
+    /// An indirect probe request (SWIM's ping-req), which names the suspected node and its failed probes so
+    /// far. The receiver should probe that node, and respond with a [`Report`](Self::Report).
     Help(Evidence),
-    /// The result of an indirect probe: the helper's evidence against the suspected node, or evidence without
-    /// `accusers` if the suspected node responded.
+    /// The result of an indirect probe: the sender's failed probes of the suspected node. `accusers` is empty
+    /// if the suspected node responded.
     Report(Evidence),
     /// A request, sent on a stream, for state that is too large for datagrams.
     Fetch(Fetch),
@@ -77,8 +77,8 @@ pub enum Body {
     /// The response to a name query ([`Who`](Self::Who)), which says which process uses the requester's node
     /// name.
     Namesake(NameHolder),
-    /// A part of the sender's answers to a query that the receiver started. The receiver acknowledges each
-    /// part with a [`Receipt`](Self::Receipt).
+    /// A part of the sender's answers to a cluster-wide query that the receiver started. The receiver
+    /// acknowledges each part with a [`Receipt`](Self::Receipt).
     Reply(ReplyPart),
     /// The acknowledgement of the bytes received so far in [`Reply`](Self::Reply) messages.
     Receipt(ReplyReceipt),
@@ -100,7 +100,7 @@ pub struct Syn {
     pub summary: Summary,
     /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
     pub heads: Vec<HeartbeatEntry>,
-    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
+    /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
     /// The digest entries of the owners that changed recently at the sender, newest first.
     pub lines: Vec<DigestEntry>,
@@ -150,13 +150,13 @@ pub struct Ack {
     /// Relayed heartbeats in a compact form that omits ids and generations. They are sent only if both
     /// summaries are equal, and the responder considers no node unreachable or suspected.
     pub beats: Option<ShortHeartbeats>,
-    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
+    /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
-    /// The responder's digest entries for owners in which the two nodes differ: either the responder is
-    /// behind and requests a delta, or its own delta did not fit in this message.
+    /// The responder's digest entries that differ from the initiator's. An older entry requests a delta. A
+    /// newer entry means that the responder's delta did not fit in this message.
     pub lines: Vec<DigestEntry>,
-    /// The fingerprints from the SYN that match none of the responder's recent changes. The responder thereby
-    /// requests their deltas.
+    /// The fingerprints (two-byte hashes of digest entries) from the SYN that match none of the responder's
+    /// recent changes. Listing a fingerprint here requests the delta for its digest entry.
     pub missing: Vec<u16>,
     /// Deltas that the initiator lacks.
     pub deltas: Vec<Delta>,
@@ -174,8 +174,8 @@ pub struct Ack {
     /// The responder's progress in joining the cluster. Present only until the responder has joined, as a
     /// warning that its state may be incomplete.
     pub newcomer: Option<JoinStatus>,
-    /// The digest entries of live owners, at versions that the sender knows to exist but cannot fetch,
-    /// because those owners do not respond.
+    /// Digest entries for updates that the sender knows to exist but cannot fetch, because the nodes that
+    /// wrote them are live but do not respond.
     pub outdated: Vec<DigestEntry>,
 }
 
@@ -222,7 +222,7 @@ pub struct Push {
     pub summary: Summary,
     /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
     pub heads: Vec<HeartbeatEntry>,
-    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
+    /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
     /// The digest entries of recently changed owners whose deltas did not fit. A receiver that is behind
     /// pulls those deltas.
@@ -237,16 +237,16 @@ pub struct Push {
     pub large: Vec<DigestEntry>,
 }
 
-/// A message that spreads new updates immediately, between gossip rounds. Every rumor also offers the
+/// A message that spreads new updates immediately, between gossip rounds. Every rumor also announces the
 /// sender's own writes, because [`Sender`] carries the sender's newest version.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rumor {
-    /// Strong evidence (failed probes) against suspected nodes, and refutations of such evidence.
+    /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
-    /// The offered updates, as the sender's digest entries for their owners. A receiver that is behind
+    /// The sender's digest entries for the updates that this rumor announces. A receiver that is behind
     /// requests the deltas with a [`Body::Ask`] that repeats this message's exchange id.
     pub lines: Vec<DigestEntry>,
-    /// Deltas that are pushed directly, without an offer and a request.
+    /// Deltas that are pushed directly, instead of being announced and then requested.
     pub deltas: Vec<Delta>,
     /// Whether the receiver should report which of the deltas it already had. That report is another rumor.
     pub wants_feedback: bool,
@@ -295,7 +295,7 @@ pub struct Piece {
     pub bytes: Vec<u8>,
 }
 
-/// The cluster-wide identifier of a query.
+/// The identifier of a query that one node sends to all nodes. It is unique across the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
@@ -335,10 +335,10 @@ pub struct Padding(pub u16);
 pub struct CheckResponse {
     /// The responder's wall clock time.
     pub clock: WallClock,
-    /// The source address of the check, as the responder observed it.
+    /// The source address of the connectivity check, as the responder observed it.
     pub from: SocketAddr,
-    /// The padding that makes the response as long as the check, up to the responder's own datagram size
-    /// limit.
+    /// The padding that makes the response as long as the connectivity check that it answers, up to the
+    /// responder's own datagram size limit.
     pub padding: Padding,
 }
 
@@ -353,8 +353,8 @@ pub struct ProcessId(pub u64);
 pub enum NameHolder {
     /// The responder itself uses the name, and has this process id.
     Me(ProcessId),
-    /// The responder itself uses the name, has this process id, and replaced an earlier holder of the name
-    /// that was already [gone](Self::Gone) when the responder started.
+    /// The responder itself uses the name, and has this process id. It took the name over from an earlier
+    /// process, which was already [unreachable or forgotten](Self::Gone) when the responder started.
     Replacement(ProcessId),
     /// The responder knows a node with that name at this address.
     At(SocketAddr),

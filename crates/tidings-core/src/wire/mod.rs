@@ -23,7 +23,7 @@ pub(crate) mod message;
 mod padding;
 pub(crate) mod size;
 pub(crate) mod transport;
-mod verdicts;
+mod unreachable_flags;
 
 pub use bytes::{Reader, Writer};
 pub(crate) use fields::{
@@ -50,7 +50,7 @@ const MAGIC: u8 = b'T';
 const KIND_SYN: u8 = 1;
 const KIND_ACK: u8 = 2;
 const KIND_ACK2: u8 = 3;
-const KIND_REFUSAL: u8 = 4;
+const KIND_GENERATION_REFUSAL: u8 = 4;
 const KIND_INDIRECT_PROBE: u8 = 5;
 const KIND_PROBE_REPORT: u8 = 6;
 const KIND_PULL: u8 = 7;
@@ -59,24 +59,24 @@ const KIND_FETCH: u8 = 9;
 const KIND_FETCH_PIECES: u8 = 10;
 const KIND_PIECE: u8 = 11;
 const KIND_NAME_QUERY: u8 = 12;
-const KIND_NAME_HOLDER: u8 = 13;
+const KIND_NAME_QUERY_RESPONSE: u8 = 13;
 const KIND_RUMOR: u8 = 14;
 const KIND_RUMOR_REQUEST: u8 = 15;
 const KIND_QUERY_REPLY: u8 = 16;
 const KIND_REPLY_RECEIPT: u8 = 17;
-const KIND_CHECK: u8 = 18;
-const KIND_CHECK_RESPONSE: u8 = 19;
+const KIND_CONNECTIVITY_CHECK: u8 = 18;
+const KIND_CONNECTIVITY_RESPONSE: u8 = 19;
 
 const TAG_SENDER: u8 = 1;
-const TAG_EXCHANGE: u8 = 2;
-const TAG_SUMMARY: u8 = 3;
+const TAG_EXCHANGE_ID: u8 = 2;
+const TAG_DIGEST_SUMMARY: u8 = 3;
 const TAG_HEARTBEATS: u8 = 4;
 const TAG_DIGEST_ENTRIES: u8 = 5;
-const TAG_WINDOW: u8 = 6;
+const TAG_DIGEST_WINDOW: u8 = 6;
 const TAG_DELTAS: u8 = 7;
-const TAG_CLOCK: u8 = 8;
+const TAG_WALL_CLOCK: u8 = 8;
 const TAG_PEER_ADDRESSES: u8 = 9;
-const TAG_EVIDENCE: u8 = 10;
+const TAG_FAILURE_EVIDENCE: u8 = 10;
 const TAG_OVERSIZED_OWNERS: u8 = 11;
 const TAG_STREAM_ADVISED: u8 = 12;
 const TAG_COOKIE: u8 = 13;
@@ -95,7 +95,7 @@ const TAG_FINGERPRINTS: u8 = 25;
 const TAG_UNREACHABLE_SUMS: u8 = 26;
 const TAG_JOIN_STATUS: u8 = 27;
 const TAG_REJECTED_OWNERS: u8 = 28;
-const TAG_VERDICTS: u8 = 29;
+const TAG_UNREACHABLE_FLAGS: u8 = 29;
 const TAG_OUTDATED_OWNERS: u8 = 30;
 /// The highest section tag that this release knows. Later releases add their tags above this value.
 const MAX_KNOWN_TAG: u8 = TAG_OUTDATED_OWNERS;
@@ -275,7 +275,7 @@ fn message_kind(message: &Message) -> u8 {
         Body::Syn(_) => KIND_SYN,
         Body::Ack(_) => KIND_ACK,
         Body::Ack2(_) => KIND_ACK2,
-        Body::Refusal(_) => KIND_REFUSAL,
+        Body::Refusal(_) => KIND_GENERATION_REFUSAL,
         Body::Help(_) => KIND_INDIRECT_PROBE,
         Body::Report(_) => KIND_PROBE_REPORT,
         Body::Push(_) => KIND_PUSH,
@@ -283,20 +283,20 @@ fn message_kind(message: &Message) -> u8 {
         Body::FetchPieces(_) => KIND_FETCH_PIECES,
         Body::Piece(_) => KIND_PIECE,
         Body::Who(_) => KIND_NAME_QUERY,
-        Body::Namesake(_) => KIND_NAME_HOLDER,
+        Body::Namesake(_) => KIND_NAME_QUERY_RESPONSE,
         Body::Rumor(_) => KIND_RUMOR,
         Body::Ask(_) => KIND_RUMOR_REQUEST,
         Body::Reply(_) => KIND_QUERY_REPLY,
         Body::Receipt(_) => KIND_REPLY_RECEIPT,
-        Body::Check(_) => KIND_CHECK,
-        Body::Seen(_) => KIND_CHECK_RESPONSE,
+        Body::Check(_) => KIND_CONNECTIVITY_CHECK,
+        Body::Seen(_) => KIND_CONNECTIVITY_RESPONSE,
     }
 }
 
 /// Writes all sections of `message`. Every branch must write its sections in ascending tag order.
 fn write_sections(out: &mut Writer, message: &Message) {
     out.write_section(TAG_SENDER, |out| fields::write_sender(out, &message.sender));
-    out.write_section(TAG_EXCHANGE, |out| out.write_u32(message.exchange));
+    out.write_section(TAG_EXCHANGE_ID, |out| out.write_u32(message.exchange));
     match &message.body {
         Body::Syn(syn) => write_syn(out, syn),
         Body::Ack(ack) => write_ack(out, ack),
@@ -307,20 +307,20 @@ fn write_sections(out: &mut Writer, message: &Message) {
             write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, digest_entries, write_digest_entries);
         }
         Body::Refusal(refusal) => {
-            out.write_section(TAG_CLOCK, |out| out.write_varint(refusal.clock.0));
+            out.write_section(TAG_WALL_CLOCK, |out| out.write_varint(refusal.clock.0));
             write_section_if_nonempty(out, TAG_PEER_ADDRESSES, &refusal.others, write_addresses);
         }
         Body::Help(evidence) | Body::Report(evidence) => {
-            out.write_section(TAG_EVIDENCE, |out| {
-                fields::write_evidence(out, std::slice::from_ref(evidence));
+            out.write_section(TAG_FAILURE_EVIDENCE, |out| {
+                fields::write_evidence_list(out, std::slice::from_ref(evidence));
             });
         }
         Body::Fetch(fetch) => {
             write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &fetch.lines, write_digest_entries);
-            write_section_if_nonempty(out, TAG_WINDOW, fetch.window.as_slice(), fields::write_windows);
+            write_section_if_nonempty(out, TAG_DIGEST_WINDOW, fetch.window.as_slice(), fields::write_optional_digest_window);
         }
         Body::FetchPieces(request) => {
-            out.write_section(TAG_PIECES, |out| fields::write_fetch_pieces(out, request));
+            out.write_section(TAG_PIECES, |out| fields::write_piece_request(out, request));
         }
         Body::Piece(piece) => out.write_section(TAG_PIECES, |out| fields::write_piece(out, piece)),
         Body::Who(process_id) => out.write_section(TAG_NAME_HOLDER, |out| out.write_u64(process_id.0)),
@@ -329,46 +329,46 @@ fn write_sections(out: &mut Writer, message: &Message) {
             out.write_section(TAG_QUERY_REPLY, |out| fields::write_reply_part(out, reply_part));
         }
         Body::Receipt(receipt) => {
-            out.write_section(TAG_QUERY_REPLY, |out| fields::write_receipt(out, *receipt));
+            out.write_section(TAG_QUERY_REPLY, |out| fields::write_reply_receipt(out, *receipt));
         }
         Body::Check(padding) => padding::write_padding(out, *padding),
-        Body::Seen(response) => write_check_response(out, response),
+        Body::Seen(response) => write_connectivity_response(out, response),
     }
 }
 
 fn write_syn(out: &mut Writer, syn: &Syn) {
-    out.write_section(TAG_SUMMARY, |out| out.write_u64(syn.summary.0));
+    out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(syn.summary.0));
     write_section_if_nonempty(out, TAG_HEARTBEATS, &syn.heads, fields::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &syn.lines, write_digest_entries);
-    write_section_if_nonempty(out, TAG_WINDOW, syn.window.as_slice(), fields::write_windows);
-    write_section_if_nonempty(out, TAG_EVIDENCE, &syn.evidence, fields::write_evidence);
-    write_section_if_nonempty(out, TAG_COOKIE, syn.cookie.as_slice(), fields::write_cookies);
+    write_section_if_nonempty(out, TAG_DIGEST_WINDOW, syn.window.as_slice(), fields::write_optional_digest_window);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &syn.evidence, fields::write_evidence_list);
+    write_section_if_nonempty(out, TAG_COOKIE, syn.cookie.as_slice(), fields::write_optional_cookie);
     write_section_if_nonempty(out, TAG_SKETCH, &syn.sketch, fields::write_sketch_cells);
-    write_section_if_nonempty(out, TAG_WRITE_QUOTA, syn.share.as_slice(), fields::write_quotas);
+    write_section_if_nonempty(out, TAG_WRITE_QUOTA, syn.share.as_slice(), fields::write_optional_quota);
     write_section_if_nonempty(out, TAG_FINGERPRINTS, syn.marks.as_slice(), fields::write_digest_fingerprints);
     write_section_if_nonempty(out, TAG_UNREACHABLE_SUMS, &syn.unreachable, fields::write_unreachable_sums);
     write_section_if_nonempty(out, TAG_REJECTED_OWNERS, &syn.rejected, write_digest_entries);
 }
 
 fn write_ack(out: &mut Writer, ack: &Ack) {
-    out.write_section(TAG_SUMMARY, |out| out.write_u64(ack.summary.0));
+    out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(ack.summary.0));
     write_section_if_nonempty(out, TAG_HEARTBEATS, &ack.heads, fields::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &ack.lines, write_digest_entries);
     write_section_if_nonempty(out, TAG_DELTAS, &ack.deltas, fields::write_deltas);
-    write_section_if_nonempty(out, TAG_EVIDENCE, &ack.evidence, fields::write_evidence);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &ack.evidence, fields::write_evidence_list);
     write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &ack.large, write_digest_entries);
     write_flag_section(out, TAG_STREAM_ADVISED, ack.has_much);
-    write_section_if_nonempty(out, TAG_COOKIE, ack.cookie.as_slice(), fields::write_cookies);
+    write_section_if_nonempty(out, TAG_COOKIE, ack.cookie.as_slice(), fields::write_optional_cookie);
     write_section_if_nonempty(
         out,
         TAG_SHORT_HEARTBEATS,
         ack.beats.as_slice(),
         fields::write_short_heartbeats,
     );
-    write_section_if_nonempty(out, TAG_WRITE_QUOTA, ack.share.as_slice(), fields::write_quotas);
+    write_section_if_nonempty(out, TAG_WRITE_QUOTA, ack.share.as_slice(), fields::write_optional_quota);
     write_section_if_nonempty(out, TAG_FINGERPRINTS, &ack.missing, fields::write_fingerprint_list);
     write_section_if_nonempty(out, TAG_JOIN_STATUS, ack.newcomer.as_slice(), fields::write_join_status);
-    verdicts::write_verdicts(out, &ack.deltas);
+    unreachable_flags::write_unreachable_flags(out, &ack.deltas);
     write_section_if_nonempty(out, TAG_OUTDATED_OWNERS, &ack.outdated, write_digest_entries);
 }
 
@@ -376,27 +376,27 @@ fn write_ack2(out: &mut Writer, batch: &DeltaBatch) {
     write_section_if_nonempty(out, TAG_DELTAS, &batch.deltas, fields::write_deltas);
     write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &batch.large, write_digest_entries);
     write_flag_section(out, TAG_STREAM_ADVISED, batch.has_much);
-    verdicts::write_verdicts(out, &batch.deltas);
+    unreachable_flags::write_unreachable_flags(out, &batch.deltas);
 }
 
 fn write_push(out: &mut Writer, push: &Push) {
-    out.write_section(TAG_SUMMARY, |out| out.write_u64(push.summary.0));
+    out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(push.summary.0));
     write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heads, fields::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &push.lines, write_digest_entries);
-    write_section_if_nonempty(out, TAG_WINDOW, push.window.as_slice(), fields::write_windows);
+    write_section_if_nonempty(out, TAG_DIGEST_WINDOW, push.window.as_slice(), fields::write_optional_digest_window);
     write_section_if_nonempty(out, TAG_DELTAS, &push.deltas, fields::write_deltas);
-    write_section_if_nonempty(out, TAG_EVIDENCE, &push.evidence, fields::write_evidence);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &push.evidence, fields::write_evidence_list);
     write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &push.large, write_digest_entries);
-    verdicts::write_verdicts(out, &push.deltas);
+    unreachable_flags::write_unreachable_flags(out, &push.deltas);
 }
 
 fn write_rumor(out: &mut Writer, rumor: &Rumor) {
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &rumor.lines, write_digest_entries);
     write_section_if_nonempty(out, TAG_DELTAS, &rumor.deltas, fields::write_deltas);
-    write_section_if_nonempty(out, TAG_EVIDENCE, &rumor.evidence, fields::write_evidence);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &rumor.evidence, fields::write_evidence_list);
     write_flag_section(out, TAG_WANTS_FEEDBACK, rumor.wants_feedback);
     write_flag_section(out, TAG_TOPICS_ONLY, rumor.is_of_topics);
-    verdicts::write_verdicts(out, &rumor.deltas);
+    unreachable_flags::write_unreachable_flags(out, &rumor.deltas);
 }
 
 fn write_name_holder_sections(out: &mut Writer, holder: &NameHolder) {
@@ -416,15 +416,15 @@ fn read_name_holder_sections(sections: &mut SectionReader<'_>) -> Result<NameHol
     })
 }
 
-fn write_check_response(out: &mut Writer, response: &CheckResponse) {
-    out.write_section(TAG_CLOCK, |out| out.write_varint(response.clock.0));
+fn write_connectivity_response(out: &mut Writer, response: &CheckResponse) {
+    out.write_section(TAG_WALL_CLOCK, |out| out.write_varint(response.clock.0));
     out.write_section(TAG_OBSERVED_ADDRESS, |out| fields::write_address(out, response.from));
     padding::write_padding(out, response.padding);
 }
 
-fn read_check_response(sections: &mut SectionReader<'_>) -> Result<CheckResponse, WireError> {
+fn read_connectivity_response(sections: &mut SectionReader<'_>) -> Result<CheckResponse, WireError> {
     Ok(CheckResponse {
-        clock: WallClock(sections.read_required(TAG_CLOCK, Reader::read_varint)?),
+        clock: WallClock(sections.read_required(TAG_WALL_CLOCK, Reader::read_varint)?),
         from: sections.read_required(TAG_OBSERVED_ADDRESS, fields::read_address)?,
         padding: sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default(),
     })
@@ -461,15 +461,15 @@ fn read_verified_message(
 
 fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, WireError> {
     let sender = sections.read_required(TAG_SENDER, fields::read_sender)?;
-    let exchange = sections.read_required(TAG_EXCHANGE, Reader::read_u32)?;
+    let exchange = sections.read_required(TAG_EXCHANGE_ID, Reader::read_u32)?;
     let mut body = match kind {
         KIND_SYN | KIND_PULL => Body::Syn(read_syn(&mut sections, kind == KIND_PULL)?),
         KIND_ACK => Body::Ack(Ack {
-            summary: Summary(sections.read_required(TAG_SUMMARY, Reader::read_u64)?),
+            summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
             heads: sections.read_optional_list(TAG_HEARTBEATS, fields::read_heartbeats)?,
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
             deltas: sections.read_optional_list(TAG_DELTAS, fields::read_deltas)?,
-            evidence: sections.read_optional_list(TAG_EVIDENCE, fields::read_evidence)?,
+            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
             large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
             has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
             cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
@@ -486,53 +486,53 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
             has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
         }),
         KIND_PUSH => Body::Push(Push {
-            summary: Summary(sections.read_required(TAG_SUMMARY, Reader::read_u64)?),
+            summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
             heads: sections.read_optional_list(TAG_HEARTBEATS, fields::read_heartbeats)?,
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            window: sections.read_optional(TAG_WINDOW, fields::read_window)?,
+            window: sections.read_optional(TAG_DIGEST_WINDOW, fields::read_digest_window)?,
             deltas: sections.read_optional_list(TAG_DELTAS, fields::read_deltas)?,
-            evidence: sections.read_optional_list(TAG_EVIDENCE, fields::read_evidence)?,
+            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
             large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
         }),
         KIND_RUMOR => Body::Rumor(Rumor {
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
             deltas: sections.read_optional_list(TAG_DELTAS, fields::read_deltas)?,
-            evidence: sections.read_optional_list(TAG_EVIDENCE, fields::read_evidence)?,
+            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
             wants_feedback: sections.read_optional(TAG_WANTS_FEEDBACK, |_| Ok(()))?.is_some(),
             is_of_topics: sections.read_optional(TAG_TOPICS_ONLY, |_| Ok(()))?.is_some(),
         }),
         KIND_RUMOR_REQUEST => {
             Body::Ask(sections.read_required_list(TAG_DIGEST_ENTRIES, read_digest_entries)?)
         }
-        KIND_REFUSAL => Body::Refusal(GenerationRefusal {
-            clock: WallClock(sections.read_required(TAG_CLOCK, Reader::read_varint)?),
+        KIND_GENERATION_REFUSAL => Body::Refusal(GenerationRefusal {
+            clock: WallClock(sections.read_required(TAG_WALL_CLOCK, Reader::read_varint)?),
             others: sections.read_optional_list(TAG_PEER_ADDRESSES, read_addresses)?,
         }),
         KIND_INDIRECT_PROBE => {
-            Body::Help(sections.read_required(TAG_EVIDENCE, fields::read_single_evidence)?)
+            Body::Help(sections.read_required(TAG_FAILURE_EVIDENCE, fields::read_single_evidence)?)
         }
         KIND_PROBE_REPORT => {
-            Body::Report(sections.read_required(TAG_EVIDENCE, fields::read_single_evidence)?)
+            Body::Report(sections.read_required(TAG_FAILURE_EVIDENCE, fields::read_single_evidence)?)
         }
         KIND_FETCH => Body::Fetch(Fetch {
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            window: sections.read_optional(TAG_WINDOW, fields::read_window)?,
+            window: sections.read_optional(TAG_DIGEST_WINDOW, fields::read_digest_window)?,
         }),
         KIND_FETCH_PIECES => {
-            Body::FetchPieces(sections.read_required(TAG_PIECES, fields::read_fetch_pieces)?)
+            Body::FetchPieces(sections.read_required(TAG_PIECES, fields::read_piece_request)?)
         }
         KIND_PIECE => Body::Piece(sections.read_required(TAG_PIECES, fields::read_piece)?),
         KIND_NAME_QUERY => Body::Who(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?)),
-        KIND_NAME_HOLDER => Body::Namesake(read_name_holder_sections(&mut sections)?),
+        KIND_NAME_QUERY_RESPONSE => Body::Namesake(read_name_holder_sections(&mut sections)?),
         KIND_QUERY_REPLY => Body::Reply(sections.read_required(TAG_QUERY_REPLY, fields::read_reply_part)?),
-        KIND_REPLY_RECEIPT => Body::Receipt(sections.read_required(TAG_QUERY_REPLY, fields::read_receipt)?),
-        KIND_CHECK => {
+        KIND_REPLY_RECEIPT => Body::Receipt(sections.read_required(TAG_QUERY_REPLY, fields::read_reply_receipt)?),
+        KIND_CONNECTIVITY_CHECK => {
             Body::Check(sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default())
         }
-        KIND_CHECK_RESPONSE => Body::Seen(read_check_response(&mut sections)?),
+        KIND_CONNECTIVITY_RESPONSE => Body::Seen(read_connectivity_response(&mut sections)?),
         _ => return Err(WireError::Malformed("an unknown kind")),
     };
-    verdicts::read_verdicts(&mut sections, &mut body)?;
+    unreachable_flags::read_unreachable_flags(&mut sections, &mut body)?;
     if let Body::Ack(ack) = &mut body {
         ack.outdated = sections.read_optional_list(TAG_OUTDATED_OWNERS, read_digest_entries)?;
     }
@@ -543,11 +543,11 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
 fn read_syn(sections: &mut SectionReader<'_>, is_pull: bool) -> Result<Syn, WireError> {
     Ok(Syn {
         is_pull,
-        summary: Summary(sections.read_required(TAG_SUMMARY, Reader::read_u64)?),
+        summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
         heads: sections.read_optional_list(TAG_HEARTBEATS, fields::read_heartbeats)?,
         lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-        window: sections.read_optional(TAG_WINDOW, fields::read_window)?,
-        evidence: sections.read_optional_list(TAG_EVIDENCE, fields::read_evidence)?,
+        window: sections.read_optional(TAG_DIGEST_WINDOW, fields::read_digest_window)?,
+        evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
         cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
         sketch: sections.read_optional_list(TAG_SKETCH, fields::read_sketch_cells)?,
         share: sections.read_optional(TAG_WRITE_QUOTA, fields::read_quota)?,

@@ -93,7 +93,7 @@ pub(crate) fn heartbeat_len(entry: &HeartbeatEntry) -> usize {
         + varint_len(saturating_millis(entry.age))
 }
 
-/// Returns the maximum size of the section that carries `run`, in bytes.
+/// Returns the maximum size in bytes of the section that carries the compact heartbeats in `run`.
 pub(crate) fn short_heartbeats_len(run: &ShortHeartbeats) -> usize {
     const SHORT_HEARTBEAT_LEN: usize = 3;
     LIST_OVERHEAD + MAX_VARINT_LEN + run.beats.len() * SHORT_HEARTBEAT_LEN
@@ -122,8 +122,8 @@ pub(crate) const MAX_TTL_LEN: usize = 6;
 /// Returns an upper bound for the encoded size of a key and its entry, when they follow an entry with
 /// `previous_version`. The bound holds for any remaining TTL.
 pub(crate) fn entry_len(previous_version: Version, key: &Key, entry: &Entry) -> usize {
-    let value_len = entry.value.as_ref().map_or(0, |value_len| {
-        let len = value_len.as_bytes().len();
+    let value_len = entry.value.as_ref().map_or(0, |value| {
+        let len = value.as_bytes().len();
         varint_len(len as u64) + len
     });
     let key_len = key.as_str().len();
@@ -146,7 +146,7 @@ pub(crate) fn delta_header_len(delta: &Delta) -> usize {
             IpAddr::V4(_) => 7,
             IpAddr::V6(_) => 19,
         };
-        let verdict_len = if introduction.is_unreachable { MAX_VERDICT_LEN } else { 0 };
+        let verdict_len = if introduction.is_unreachable { MAX_UNREACHABLE_FLAG_LEN } else { 0 };
         1 + introduction.name.as_str().len()
             + address_len
             + varint_len(introduction.heartbeat.0)
@@ -171,16 +171,17 @@ pub(crate) fn delta_len(delta: &Delta) -> usize {
 /// The maximum encoded size of any delta without its entries, in bytes.
 pub(crate) const MAX_DELTA_HEADER_LEN: usize =
     8 + 1 + 5 * MAX_VARINT_LEN + MAX_COUNT_LEN + MAX_INTRODUCTION_LEN;
-const MAX_INTRODUCTION_LEN: usize = 1 + 64 + 19 + 2 * MAX_VARINT_LEN + MAX_VERDICT_LEN;
-/// The maximum number of bytes needed to mark one introduced node as unreachable: the position of its delta,
-/// plus the header of the verdicts section.
-const MAX_VERDICT_LEN: usize = SECTION_OVERHEAD + MAX_COUNT_LEN;
+const MAX_INTRODUCTION_LEN: usize = 1 + 64 + 19 + 2 * MAX_VARINT_LEN + MAX_UNREACHABLE_FLAG_LEN;
+/// The maximum number of bytes needed to flag the owner of one delta as unreachable: the delta's position in
+/// the message, plus the header of the section that lists such positions.
+const MAX_UNREACHABLE_FLAG_LEN: usize = SECTION_OVERHEAD + MAX_COUNT_LEN;
 
-/// Returns whether the responder cannot have omitted any digest entry from `ack` for lack of space, given a
-/// limit of `max_datagram_len` bytes.
+/// Returns whether it is certain that the responder omitted no digest entry from `ack` for lack of space,
+/// given a limit of `max_datagram_len` bytes.
 ///
-/// That is certain if one more entry would have fitted. It is also certain if the entries took less than the
-/// third of the space that is reserved for them, and no delta was larger than the other two thirds.
+/// That is certain if one more entry would have fitted. The responder also reserves a third of the space for
+/// digest entries. So it is certain too if the entries took less than that third, and no delta was larger
+/// than the other two thirds.
 pub(crate) fn has_all_digest_entries(ack: &Ack, max_datagram_len: usize) -> bool {
     let capacity = max_datagram_len.saturating_sub(
         MESSAGE_OVERHEAD
@@ -200,8 +201,8 @@ pub(crate) fn has_all_digest_entries(ack: &Ack, max_datagram_len: usize) -> bool
         || (digest_len <= reserved_len && delta_lens.iter().all(|len| *len <= capacity - reserved_len))
 }
 
-/// Returns the maximum encoded size of the entries of one version that is guaranteed to fit in a datagram,
-/// after the largest possible headers.
+/// Returns how many bytes the entries of a single write may take when encoded, so that they are guaranteed to
+/// fit in one datagram even with the largest possible headers.
 pub(crate) const fn max_bytes_per_version(max_datagram_len: usize) -> usize {
     max_datagram_len
         - (MESSAGE_OVERHEAD

@@ -11,14 +11,14 @@ use tidings_core::{
     NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
 };
 
-use crate::requests::{at, start_ann, start_node};
+use crate::requests::{time_at_second, start_ann, start_node};
 
 fn client_address() -> SocketAddr {
     "192.0.2.7:40000".parse().unwrap()
 }
 
-/// Builds a check that is padded to `len` bytes. The sender's generation is implausibly high, which must not
-/// matter for a check.
+/// Builds a connectivity check that is padded to `len` bytes. The sender's generation is implausibly high,
+/// which must not keep a node from responding.
 fn check_message(len: usize) -> Message {
     let heartbeat_state = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(0) };
     let sender = Sender { id: NodeId(7), head: heartbeat_state, max: Version(0) };
@@ -27,8 +27,8 @@ fn check_message(len: usize) -> Message {
     message
 }
 
-/// Sends `node` a check of `len` bytes and returns the response, or the reason why the node rejected the
-/// check.
+/// Sends `node` a connectivity check of `len` bytes. Returns the response, or the reason why the node
+/// rejected the check.
 fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, RejectedMessageError> {
     let message = check_message(len);
     let len = MessageCodec::new("test").encode(&message).len();
@@ -41,7 +41,7 @@ fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, Rej
 #[test]
 fn response_reports_the_observed_address_and_the_wall_clock() {
     let mut node = start_ann();
-    let response = send_check(&mut node, at(5), 200).unwrap();
+    let response = send_check(&mut node, time_at_second(5), 200).unwrap();
     let Body::Seen(report) = response.body else { panic!("{response:?}") };
     assert_eq!(
         (report.from, report.clock, response.sender.id),
@@ -57,7 +57,7 @@ fn response_matches_the_request_length_up_to_the_datagram_limit() {
     let codec = MessageCodec::new("test");
     let mut response_count = 0;
     for (second, len) in (1..).zip((50..=300).chain([1_199, 1_200, 1_201, 20_000, 65_507])) {
-        match send_check(&mut node, at(second), len) {
+        match send_check(&mut node, time_at_second(second), len) {
             Ok(response) => {
                 let request_len = codec.encode(&check_message(len)).len();
                 let response_len = codec.encode(&response).len();
@@ -92,33 +92,34 @@ fn padding_reaches_the_target_length_or_one_byte_less() {
 #[test]
 fn checks_change_no_state_and_are_rate_limited() {
     let mut node = start_ann();
-    let state_before = (node.state_hash(), node.members(at(1).moment).len());
-    let response_count = (0..100).filter(|_| send_check(&mut node, at(1), 1_200).is_ok()).count();
+    let state_before = (node.state_hash(), node.members(time_at_second(1).moment).len());
+    let response_count = (0..100).filter(|_| send_check(&mut node, time_at_second(1), 1_200).is_ok()).count();
     assert_eq!(response_count, 64);
     assert_eq!(node.drop_counts().get("flood"), Some(&36));
-    assert_eq!((node.state_hash(), node.members(at(1).moment).len()), state_before);
-    assert!(send_check(&mut node, at(2), 1_200).is_ok());
+    assert_eq!((node.state_hash(), node.members(time_at_second(1).moment).len()), state_before);
+    assert!(send_check(&mut node, time_at_second(2), 1_200).is_ok());
 }
 
 /// A response contains the node's generation, and no other node may learn a generation that is not yet on
 /// disk.
 #[test]
 fn node_does_not_respond_before_its_generation_is_saved() {
-    let mut node = start_node("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, at(0));
-    assert_eq!(send_check(&mut node, at(1), 200), Err(RejectedMessageError::Absent));
+    let mut node = start_node("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, time_at_second(0));
+    assert_eq!(send_check(&mut node, time_at_second(1), 200), Err(RejectedMessageError::Absent));
     while let Some(persist) = node.poll_persist() {
-        node.handle_persisted(at(1), persist.mark);
+        node.handle_persisted(time_at_second(1), persist.mark);
     }
-    assert!(send_check(&mut node, at(1), 200).is_ok());
+    assert!(send_check(&mut node, time_at_second(1), 200).is_ok());
 }
 
-/// Nodes never send checks, so a node rejects every check response and sends nothing back.
+/// Only diagnostic clients send connectivity checks, so a node rejects every response to one and sends
+/// nothing back.
 #[test]
 fn node_rejects_a_check_response_as_unsolicited() {
     let mut node = start_ann();
-    let mut bob = start_node("bob", Vec::new(), Config::new("test"), at(0));
-    let response = send_check(&mut bob, at(1), 200).unwrap();
+    let mut bob = start_node("bob", Vec::new(), Config::new("test"), time_at_second(0));
+    let response = send_check(&mut bob, time_at_second(1), 200).unwrap();
     let result =
-        node.handle_message(at(1), MessageSource::Datagram { from: client_address(), len: 200 }, response);
+        node.handle_message(time_at_second(1), MessageSource::Datagram { from: client_address(), len: 200 }, response);
     assert_eq!((result, node.poll_transmit()), (Err(RejectedMessageError::Unsolicited), None));
 }

@@ -1,8 +1,8 @@
 //! Property tests of the rules for building and applying Scuttlebutt deltas.
 //!
 //! An owner writes, deletes, collects tombstones and restarts at random. Three replicas then receive its
-//! state through deltas that are truncated, delayed or delivered to the wrong replica. Each replica must keep
-//! promise P1 of PROTOCOL.md throughout.
+//! state through deltas that are truncated, delayed or delivered to the wrong replica. Each replica must
+//! always be complete up to its highest version (promise P1 of PROTOCOL.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn key(number: usize) -> Key {
     Key::new(&format!("k{number}")).unwrap()
 }
 
-fn introduction() -> Introduction {
+fn owner_introduction() -> Introduction {
     let name = NodeName::new("ann").unwrap();
     Introduction {
         name,
@@ -116,7 +116,7 @@ fn record_history(actions: &[OwnerAction]) -> OwnerHistory {
 fn delta_between(source: &Replica, target: &Replica, max_bytes: usize) -> Option<Delta> {
     source.build_delta(
         OWNER,
-        &introduction(),
+        &owner_introduction(),
         Some((target.generation(), target.max_version())),
         NOW,
         max_bytes,
@@ -132,8 +132,8 @@ fn merged(target: &Replica, source: &Replica) -> Replica {
     target
 }
 
-/// Returns the newest write of each key in the incarnation that `replica` holds, leaving out writes above the
-/// replica's highest version.
+/// Returns the owner's newest write of each key, in the incarnation that `replica` holds. Leaves out a key if
+/// its newest write is above the replica's highest version.
 fn covered_writes<'a>(
     replica: &Replica,
     history: &'a OwnerHistory,
@@ -144,7 +144,7 @@ fn covered_writes<'a>(
 }
 
 /// Returns the generation of `replica`, and the value that it shows for each key of [`covered_writes`].
-fn promised_values(replica: &Replica, history: &OwnerHistory) -> (Generation, BTreeMap<Key, Option<Value>>) {
+fn values_of_covered_keys(replica: &Replica, history: &OwnerHistory) -> (Generation, BTreeMap<Key, Option<Value>>) {
     let visible_value = |key: &Key| replica.entry(key.as_str()).and_then(|entry| entry.value.clone());
     (
         replica.generation(),
@@ -154,7 +154,7 @@ fn promised_values(replica: &Replica, history: &OwnerHistory) -> (Generation, BT
 
 /// Asserts promise P1 of PROTOCOL.md: if the newest write of a key is at or below the replica's highest
 /// version, the replica shows exactly that write.
-fn assert_replica_promise(replica: &Replica, history: &OwnerHistory) {
+fn assert_replica_is_complete_up_to_its_version(replica: &Replica, history: &OwnerHistory) {
     for (key, newest_write) in covered_writes(replica, history) {
         let visible_value = replica.entry(key.as_str()).and_then(|entry| entry.value.as_ref());
         assert_eq!(visible_value, newest_write.value.as_ref(), "{key} at {}", replica.max_version());
@@ -188,7 +188,7 @@ fn run_deliveries(history: &OwnerHistory, steps: &[DeliveryStep]) -> Vec<Replica
         let Some(delta) = delta_between(source, &replicas[built_for], 30 + extra_bytes) else { continue };
         let revision = |replica: &Replica| (replica.generation(), replica.max_version());
         let revision_before = revision(&replicas[receiver]);
-        let (generation, promised) = promised_values(&replicas[receiver], history);
+        let (generation, promised) = values_of_covered_keys(&replicas[receiver], history);
         let has_value = |replica: &Replica, key: &Key| {
             replica.entry(key.as_str()).is_some_and(|entry| entry.value.is_some())
         };
@@ -218,7 +218,7 @@ fn run_deliveries(history: &OwnerHistory, steps: &[DeliveryStep]) -> Vec<Replica
             }
         }
         for replica in &replicas {
-            assert_replica_promise(replica, history);
+            assert_replica_is_complete_up_to_its_version(replica, history);
         }
     }
     replicas
@@ -249,7 +249,7 @@ proptest! {
         let [a, b, c] = [&replicas[0], &replicas[1], &replicas[2]];
         // Only promised values are compared, because replicas may show different old values for a key whose
         // newest write they have not reached.
-        let promised_view = |replica: &Replica| (replica.max_version(), replica.gc_version(), promised_values(replica, &history));
+        let promised_view = |replica: &Replica| (replica.max_version(), replica.gc_version(), values_of_covered_keys(replica, &history));
         prop_assert_eq!(&merged(a, a), a);
         prop_assert_eq!(merged(&merged(a, b), b), merged(a, b));
         prop_assert_eq!(promised_view(&merged(a, b)), promised_view(&merged(b, a)));
@@ -284,13 +284,13 @@ fn later_incarnation_replaces_an_earlier_one_only_with_a_delta_from_version_zero
     let stale_delta = delta_between(&old_incarnation, &Replica::new(Generation(1)), AMPLE_BYTES).unwrap();
     assert_eq!(replica.apply(&stale_delta, NOW, LIMITS), ApplyOutcome::Ignored);
     let partial_delta = new_incarnation
-        .build_delta(OWNER, &introduction(), Some((Generation(2), Version(1))), NOW, AMPLE_BYTES)
+        .build_delta(OWNER, &owner_introduction(), Some((Generation(2), Version(1))), NOW, AMPLE_BYTES)
         .unwrap();
     assert_eq!(old_incarnation.clone().apply(&partial_delta, NOW, LIMITS), ApplyOutcome::Gap);
 }
 
 #[test]
-fn late_reset_does_not_hide_a_visible_key() {
+fn delayed_reset_delta_does_not_hide_a_visible_key() {
     let entry = |version| (key(1), Entry::new(Some(Value::from("v")), Version(version)));
     // A replica at version 3 may lack the key, which was written at version 2 and overwritten at version 4.
     let ahead_replica = Replica::restored(GENERATION, Version(3), Version(1), []);
@@ -304,7 +304,7 @@ fn late_reset_does_not_hide_a_visible_key() {
 /// A client that uses compare-and-set must learn the version of every write to a key, even if the value stays
 /// the same.
 #[test]
-fn reset_reports_a_rewrite_of_the_same_value_but_not_unchanged_entries() {
+fn reset_delta_reports_a_key_rewritten_with_the_same_value_but_no_unchanged_key() {
     let entry = |number, version| (key(number), Entry::new(Some(Value::from("v")), Version(version)));
     let owner = Replica::restored(GENERATION, Version(4), Version(3), [entry(1, 1), entry(2, 4)]);
     let mut replica = Replica::restored(GENERATION, Version(2), Version(0), [entry(1, 1), entry(2, 2)]);

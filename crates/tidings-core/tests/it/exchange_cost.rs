@@ -14,7 +14,7 @@ use tidings_core::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn at(seconds: u32) -> Time {
+fn time_at_second(seconds: u32) -> Time {
     let moment = Moment::default() + seconds * SECOND;
     Time { moment, wall: WallClock(1_800_000_000_000 + 1_000 * u64::from(seconds)) }
 }
@@ -24,7 +24,7 @@ fn start_node(name: &str, address: SocketAddr, config: Config) -> Gossiper {
     // Each node gets a different generation, as if it had started at some time in the last two years.
     let name_hash =
         name.bytes().fold(7, |hash: u64, byte| hash.wrapping_mul(0x0100_0000_01b3) ^ u64::from(byte));
-    let started_at = Time { wall: WallClock(at(0).wall.0 - name_hash % (63 << 30)), ..at(0) };
+    let started_at = Time { wall: WallClock(time_at_second(0).wall.0 - name_hash % (63 << 30)), ..time_at_second(0) };
     Gossiper::new(config, identity, name_hash, started_at).unwrap()
 }
 
@@ -49,7 +49,7 @@ fn owners_with_config(count: usize, config: &Config) -> Vec<Gossiper> {
 }
 
 fn write_key(node: &mut Gossiper, value: &str) {
-    node.set(at(0), [(Key::new("key").unwrap(), Value::from(value))]).unwrap();
+    node.set(time_at_second(0), [(Key::new("key").unwrap(), Value::from(value))]).unwrap();
 }
 
 /// Two nodes that know many members, but gossip only with each other.
@@ -74,9 +74,9 @@ impl NodePair {
             start_node("other", second_address, config.clone()),
         ];
         for (node, neighbour) in nodes.iter_mut().zip([second_address, first_address]) {
-            node.handle_timeout(at(0));
+            node.handle_timeout(time_at_second(0));
             while node.poll_transmit().is_some() {}
-            node.handle_neighbours(at(0), vec![neighbour]);
+            node.handle_neighbours(time_at_second(0), vec![neighbour]);
             node.set_founder(true);
         }
         let mut pair = Self {
@@ -89,9 +89,9 @@ impl NodePair {
         // The other members are loaded only after the two nodes have met and their updates about each other
         // have settled.
         pair.run_rounds(40);
-        let now = at(pair.elapsed_seconds);
-        for (node, member_count) in pair.nodes.iter_mut().zip([first_members, second_members]) {
-            node.warm_start(now, member_count);
+        let now = time_at_second(pair.elapsed_seconds);
+        for (node, members) in pair.nodes.iter_mut().zip([first_members, second_members]) {
+            node.warm_start(now, members);
         }
         pair.message_sizes.clear();
         pair
@@ -109,7 +109,7 @@ impl NodePair {
     /// until both nodes are quiet. The other node only responds.
     fn run_round(&mut self, initiator: usize) {
         self.elapsed_seconds += 1;
-        let now = at(self.elapsed_seconds);
+        let now = time_at_second(self.elapsed_seconds);
         self.nodes[initiator].handle_timeout(now);
         loop {
             let next = [initiator, 1 - initiator].into_iter().find_map(|sender_index| {
@@ -130,7 +130,7 @@ impl NodePair {
         }
     }
 
-    /// Sends the node `receiver_index` a delta with the writes of `owner` above `after_version`.
+    /// Sends the node `receiver_index` one delta, which holds the writes of `owner` above `after_version`.
     fn deliver_writes(&mut self, receiver_index: usize, owner: &Gossiper, after_version: u64) {
         let name = owner.name().clone();
         let address = owner.address();
@@ -142,14 +142,14 @@ impl NodePair {
         let known_revision = Some((replica.generation(), Version(after_version)));
         let deltas = vec![
             replica
-                .build_delta(id, &introduction, known_revision, at(self.elapsed_seconds).moment, 60_000)
+                .build_delta(id, &introduction, known_revision, time_at_second(self.elapsed_seconds).moment, 60_000)
                 .unwrap(),
         ];
         let heartbeat_state = HeartbeatState { generation: owner.generation(), heartbeat };
         let sender = Sender { id, head: heartbeat_state, max: replica.max_version() };
         let message =
             Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
-        let now = at(self.elapsed_seconds);
+        let now = time_at_second(self.elapsed_seconds);
         let source = MessageSource::Datagram { from: address, len: 100 };
         self.nodes[receiver_index].handle_message(now, source, message).unwrap();
     }
@@ -176,8 +176,8 @@ impl NodePair {
     }
 }
 
-/// Builds a pair that knows `member_count` other members, of which `changed_count` have rewritten their key.
-/// Each node of the pair has half of these updates.
+/// Builds a pair of nodes that know `member_count` other members, of which `changed_count` have rewritten
+/// their key. Each of the two nodes has half of these updates.
 fn pair_with_split_updates(member_count: usize, changed_count: usize, config: &Config) -> NodePair {
     let mut first_owners = owners_with_one_key(member_count);
     let mut second_owners = owners_with_one_key(member_count);
@@ -194,7 +194,7 @@ fn pair_with_split_updates(member_count: usize, changed_count: usize, config: &C
     NodePair::new(&first_members, &second_members, config)
 }
 
-/// The changes are old, so neither node lists them as recent, and each node has half of them.
+/// The changes are too old for either node to list them as recent. Each node has half of the changes.
 #[test]
 fn reconciling_ten_changed_owners_among_ten_thousand_takes_two_kilobytes() {
     let mut pair = pair_with_split_updates(10_000, 10, &Config::new("test"));
@@ -222,7 +222,7 @@ fn pair_after_writes(
     for (number, owner) in owners[..writer_count].iter_mut().enumerate() {
         for key in 0..key_count {
             let key = Key::new(&format!("key-{key}")).unwrap();
-            owner.set(at(0), [(key, Value::from("x".repeat(32).as_str()))]).unwrap();
+            owner.set(time_at_second(0), [(key, Value::from("x".repeat(32).as_str()))]).unwrap();
         }
         for node_index in 0..2 {
             if receives_writes(node_index, number) {
@@ -256,8 +256,8 @@ fn reconciling_many_changed_owners_takes_few_bytes_whichever_node_is_ahead() {
     }
 }
 
-/// Both nodes have more recent changes than a digest can list, and the initiator lacks only one of them. The
-/// responder must send only that one.
+/// Both nodes have more recent changes than a digest can list. The initiator lacks just one of these changes,
+/// and the responder must send only that change.
 #[test]
 fn truncated_digest_does_not_cause_redundant_deltas() {
     let mut pair = pair_after_writes(150, 1, |node, owner| node == 1 || owner != 20);
@@ -288,7 +288,7 @@ fn idle_exchange_sizes(member_count: usize) -> Vec<usize> {
     // The run is short, because the messages of the other nodes are dropped and they would soon suspect each
     // other.
     for seconds in 1..4 {
-        let now = at(seconds);
+        let now = time_at_second(seconds);
         for node in &mut owners {
             node.handle_timeout(now);
         }
@@ -336,7 +336,7 @@ fn owner_with_a_large_backlog_does_not_starve_small_owners() {
     let old_members = Gossiper::warm_start_nodes(&owners);
     let key = |number: usize| Key::new(&format!("key-{number}")).unwrap();
     for number in 0..1_000 {
-        owners[0].set(at(0), [(key(number), Value::from("x".repeat(100).as_str()))]).unwrap();
+        owners[0].set(time_at_second(0), [(key(number), Value::from("x".repeat(100).as_str()))]).unwrap();
     }
     for node in &mut owners[1..41] {
         write_key(node, "new");
@@ -347,19 +347,19 @@ fn owner_with_a_large_backlog_does_not_starve_small_owners() {
         let id = NodeName::new(node.name().as_str()).unwrap().id();
         pair.nodes[0].replica(id).unwrap().max_version().0
     };
-    let mut exchanges = 0;
+    let mut exchange_count = 0;
     while owners[1..41].iter().any(|node| replicated_version(&pair, node) < 2) {
         let version_before = replicated_version(&pair, &owners[0]);
         pair.run_round(0);
-        exchanges += 1;
-        assert!(exchanges < 20, "the small owners are starved");
+        exchange_count += 1;
+        assert!(exchange_count < 20, "the small owners are starved");
         let has_requested_deltas = pair.message_sizes.len() > 2;
         assert!(
             !has_requested_deltas || replicated_version(&pair, &owners[0]) > version_before,
             "the large owner makes progress"
         );
     }
-    println!("{exchanges}: {:?}", pair.message_sizes);
+    println!("{exchange_count}: {:?}", pair.message_sizes);
 }
 
 /// The datagram limit holds whether the two nodes differ in a few members or in all of them.

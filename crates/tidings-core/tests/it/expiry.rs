@@ -16,7 +16,7 @@ const START_WALL_MILLIS: u64 = 1_800_000_000_000;
 
 /// Returns the time `millis` milliseconds after the start, with a wall clock that is `clock_skew`
 /// milliseconds ahead.
-fn at(millis: i64, clock_skew: i64) -> Time {
+fn time_at_millis(millis: i64, clock_skew: i64) -> Time {
     let wall = WallClock(START_WALL_MILLIS.saturating_add_signed(millis + clock_skew));
     Time { moment: Moment::from_micros(millis * 1_000), wall }
 }
@@ -41,11 +41,11 @@ fn has_value(node: &Gossiper, key: &str) -> bool {
 /// Fires every timer of `node` that is due up to `end_millis`, with the wall clock `clock_skew` milliseconds
 /// ahead.
 fn run_until(node: &mut Gossiper, end_millis: i64, clock_skew: i64) {
-    while node.poll_timeout() <= at(end_millis, 0).moment {
+    while node.poll_timeout() <= time_at_millis(end_millis, 0).moment {
         let millis = (node.poll_timeout().as_micros() + 999) / 1_000;
-        node.handle_timeout(at(millis, clock_skew));
+        node.handle_timeout(time_at_millis(millis, clock_skew));
     }
-    node.handle_timeout(at(end_millis, clock_skew));
+    node.handle_timeout(time_at_millis(end_millis, clock_skew));
 }
 
 fn durable_config() -> Config {
@@ -64,10 +64,10 @@ fn complete_saves(node: &mut Gossiper, now: Time) -> Option<SavedState> {
 
 #[test]
 fn value_expires_after_its_ttl() {
-    let mut node = start_node(Config::new("test"), None, at(0, 0));
+    let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
     let write_result =
-        node.set_with_lifetime(at(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5)));
-    node.handle_timeout(at(4_000, 0));
+        node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5)));
+    node.handle_timeout(time_at_millis(4_000, 0));
     let (_, visible) = node.value(&node_name(), "key").unwrap();
     assert_eq!(visible.lifetime, Lifetime::ttl(Duration::from_secs(1)));
     run_until(&mut node, 5_000, 0);
@@ -83,21 +83,21 @@ fn value_expires_after_its_ttl() {
 
 #[test]
 fn rewriting_a_key_replaces_its_ttl() {
-    let mut node = start_node(Config::new("test"), None, at(0, 0));
-    node.set_with_lifetime(at(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5))).unwrap();
-    node.set_with_lifetime(at(4_000, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5)))
+    let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
+    node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5))).unwrap();
+    node.set_with_lifetime(time_at_millis(4_000, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5)))
         .unwrap();
     run_until(&mut node, 8_000, 0);
     assert!(has_value(&node, "key"));
-    node.set(at(8_000, 0), key_value("key", "v")).unwrap();
+    node.set(time_at_millis(8_000, 0), key_value("key", "v")).unwrap();
     run_until(&mut node, 100_000, 0);
     assert!(has_value(&node, "key"));
 }
 
 #[test]
 fn ttl_must_be_between_one_millisecond_and_ten_years() {
-    let mut node = start_node(Config::new("test"), None, at(0, 0));
-    let mut set_with_ttl = |ttl| node.set_with_lifetime(at(0, 0), key_value("key", "v"), Lifetime::ttl(ttl));
+    let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
+    let mut set_with_ttl = |ttl| node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(ttl));
     for ttl in [Duration::ZERO, Lifetime::MAX_TTL + Duration::from_millis(1), Duration::MAX] {
         assert_eq!(set_with_ttl(ttl), Err(WriteError::Lifetime { ttl }));
     }
@@ -111,10 +111,10 @@ fn ttl_must_be_between_one_millisecond_and_ten_years() {
 fn restart_never_extends_a_ttl() {
     let day = Duration::from_millis(DAY_MILLIS);
     let year_millis = 365 * DAY_MILLIS.cast_signed();
-    let mut node = start_node(durable_config(), None, at(0, 0));
-    complete_saves(&mut node, at(0, 0));
-    node.set_with_lifetime(at(0, 0), key_value("key", "v"), Lifetime::ttl(day)).unwrap();
-    let saved = complete_saves(&mut node, at(2, 0)).unwrap();
+    let mut node = start_node(durable_config(), None, time_at_millis(0, 0));
+    complete_saves(&mut node, time_at_millis(0, 0));
+    node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(day)).unwrap();
+    let saved = complete_saves(&mut node, time_at_millis(2, 0)).unwrap();
     assert!(has_value(&node, "key"));
     let hour = Duration::from_secs(3_600);
     let cases = [
@@ -124,7 +124,7 @@ fn restart_never_extends_a_ttl() {
         (10 * year_millis, None),
     ];
     for (clock_skew, expected_ttl) in cases {
-        let restarted = start_node(durable_config(), Some(saved.clone()), at(0, clock_skew));
+        let restarted = start_node(durable_config(), Some(saved.clone()), time_at_millis(0, clock_skew));
         let remaining_ttl =
             restarted.value(&node_name(), "key").map(|(_, visible)| visible.lifetime.ttl.unwrap());
         assert_eq!(remaining_ttl, expected_ttl, "{clock_skew}");
@@ -136,8 +136,8 @@ fn restart_never_extends_a_ttl() {
 fn wall_clock_jump_neither_shortens_nor_extends_a_ttl() {
     let year_millis = 365 * DAY_MILLIS.cast_signed();
     for clock_skew in [-10 * year_millis, 10 * year_millis] {
-        let mut node = start_node(Config::new("test"), None, at(0, 0));
-        node.set_with_lifetime(at(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(60)))
+        let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
+        node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(60)))
             .unwrap();
         run_until(&mut node, 59_999, clock_skew);
         assert!(has_value(&node, "key"), "{clock_skew}");
@@ -148,14 +148,14 @@ fn wall_clock_jump_neither_shortens_nor_extends_a_ttl() {
 
 #[test]
 fn ephemeral_value_does_not_survive_a_restart() {
-    let mut node = start_node(durable_config(), None, at(0, 0));
-    complete_saves(&mut node, at(0, 0));
-    node.set(at(0, 0), key_value("key", "old")).unwrap();
-    node.set_with_lifetime(at(0, 0), key_value("key", "new"), Lifetime::ephemeral()).unwrap();
-    node.set(at(0, 0), key_value("other", "v")).unwrap();
-    let saved = complete_saves(&mut node, at(2, 0)).unwrap();
+    let mut node = start_node(durable_config(), None, time_at_millis(0, 0));
+    complete_saves(&mut node, time_at_millis(0, 0));
+    node.set(time_at_millis(0, 0), key_value("key", "old")).unwrap();
+    node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "new"), Lifetime::ephemeral()).unwrap();
+    node.set(time_at_millis(0, 0), key_value("other", "v")).unwrap();
+    let saved = complete_saves(&mut node, time_at_millis(2, 0)).unwrap();
     assert!(has_value(&node, "key") && has_value(&node, "other"));
-    let restarted = start_node(durable_config(), Some(saved), at(0, 10_000));
+    let restarted = start_node(durable_config(), Some(saved), time_at_millis(0, 10_000));
     assert!(!has_value(&restarted, "key") && has_value(&restarted, "other"));
 }
 
@@ -163,19 +163,19 @@ fn ephemeral_value_does_not_survive_a_restart() {
 /// event.
 #[test]
 fn value_that_expires_during_a_save_is_reported_as_deleted_once() {
-    let mut node = start_node(durable_config(), None, at(0, 0));
-    complete_saves(&mut node, at(0, 0));
-    node.set(at(0, 0), key_value("key", "long")).unwrap();
-    complete_saves(&mut node, at(1, 0));
-    node.set_with_lifetime(at(1, 0), key_value("key", "short"), Lifetime::ttl(Duration::from_millis(5)))
+    let mut node = start_node(durable_config(), None, time_at_millis(0, 0));
+    complete_saves(&mut node, time_at_millis(0, 0));
+    node.set(time_at_millis(0, 0), key_value("key", "long")).unwrap();
+    complete_saves(&mut node, time_at_millis(1, 0));
+    node.set_with_lifetime(time_at_millis(1, 0), key_value("key", "short"), Lifetime::ttl(Duration::from_millis(5)))
         .unwrap();
     let persist = node.poll_persist().unwrap();
-    node.handle_persisted(at(4, 0), persist.mark);
-    node.delete(at(5, 0), Key::new("key").unwrap()).unwrap();
+    node.handle_persisted(time_at_millis(4, 0), persist.mark);
+    node.delete(time_at_millis(5, 0), Key::new("key").unwrap()).unwrap();
     let persist = node.poll_persist().unwrap();
-    node.handle_timeout(at(6, 0));
+    node.handle_timeout(time_at_millis(6, 0));
     assert!(!has_value(&node, "key"));
-    node.handle_persisted(at(7, 0), persist.mark);
+    node.handle_persisted(time_at_millis(7, 0), persist.mark);
     let events = std::iter::from_fn(|| node.poll_event());
     let delete_count = events.filter(|event| matches!(event.kind, EventKind::Deleted { .. })).count();
     assert_eq!((delete_count, node.own_version()), (1, Version(3)));
@@ -184,11 +184,11 @@ fn value_that_expires_during_a_save_is_reported_as_deleted_once() {
 #[test]
 fn tombstones_are_collected_after_the_grace_period() {
     let config = || Config { grace: Duration::from_secs(100), ..Config::new("test") };
-    let mut node = start_node(config(), None, at(0, 0));
-    node.set(at(0, 0), key_value("key", "v")).unwrap();
+    let mut node = start_node(config(), None, time_at_millis(0, 0));
+    node.set(time_at_millis(0, 0), key_value("key", "v")).unwrap();
     run_until(&mut node, 500_000, 0);
     assert_eq!(node.own_version(), Version(1), "there is nothing to collect");
-    node.delete(at(500_000, 0), Key::new("key").unwrap()).unwrap();
+    node.delete(time_at_millis(500_000, 0), Key::new("key").unwrap()).unwrap();
     run_until(&mut node, 599_000, 0);
     let id = node_name().id();
     let replica = |node: &Gossiper| node.replica(node_name().id()).unwrap().clone();
@@ -203,24 +203,24 @@ fn tombstones_are_collected_after_the_grace_period() {
 /// Returns a durable node at 110 seconds, whose only key was deleted more than the grace period ago.
 fn node_with_old_tombstone() -> Gossiper {
     let config = Config { grace: Duration::from_secs(100), ..durable_config() };
-    let mut node = start_node(config, None, at(0, 0));
-    complete_saves(&mut node, at(0, 0));
-    node.set(at(0, 0), key_value("key", "v")).unwrap();
-    complete_saves(&mut node, at(0, 0));
-    node.delete(at(0, 0), Key::new("key").unwrap()).unwrap();
-    complete_saves(&mut node, at(0, 0));
+    let mut node = start_node(config, None, time_at_millis(0, 0));
+    complete_saves(&mut node, time_at_millis(0, 0));
+    node.set(time_at_millis(0, 0), key_value("key", "v")).unwrap();
+    complete_saves(&mut node, time_at_millis(0, 0));
+    node.delete(time_at_millis(0, 0), Key::new("key").unwrap()).unwrap();
+    complete_saves(&mut node, time_at_millis(0, 0));
     run_until(&mut node, 110_000, 0);
     node
 }
 
-/// Like any other write, a collection becomes visible only once it is on disk.
+/// Like any other write, a tombstone collection becomes visible only once it is on disk.
 #[test]
 fn tombstone_collection_takes_effect_only_after_it_is_saved() {
     let mut node = node_with_old_tombstone();
     assert_eq!(node.own_version(), Version(2));
     let persist = node.poll_persist().unwrap();
     assert_eq!((persist.saved.max, persist.saved.gc), (Version(3), Version(2)));
-    node.handle_persisted(at(110_000, 0), persist.mark);
+    node.handle_persisted(time_at_millis(110_000, 0), persist.mark);
     assert_eq!(node.own_version(), Version(3));
 }
 
@@ -230,14 +230,14 @@ fn tombstone_collection_takes_effect_only_after_it_is_saved() {
 fn at_most_one_tombstone_collection_waits_for_a_hung_disk() {
     let mut node = node_with_old_tombstone();
     let persist = node.poll_persist().unwrap();
-    let collection_version = node.handle_persist_late(at(110_000, 0), persist.mark)[&persist.saved.max];
+    let collection_version = node.handle_persist_late(time_at_millis(110_000, 0), persist.mark)[&persist.saved.max];
     let short_lifetime = Lifetime { ttl: Some(Duration::from_secs(1)), is_ephemeral: true };
     for round in 1..10 {
-        node.set_with_lifetime(at(110_000 * round, 0), key_value("load", "7"), short_lifetime).unwrap();
+        node.set_with_lifetime(time_at_millis(110_000 * round, 0), key_value("load", "7"), short_lifetime).unwrap();
         run_until(&mut node, 110_000 * (round + 1), 0);
     }
-    node.handle_persisted(at(1_100_000, 0), persist.mark);
-    complete_saves(&mut node, at(1_100_000, 0));
+    node.handle_persisted(time_at_millis(1_100_000, 0), persist.mark);
+    complete_saves(&mut node, time_at_millis(1_100_000, 0));
     assert_eq!(node.own_version(), collection_version);
 }
 
@@ -246,24 +246,24 @@ fn at_most_one_tombstone_collection_waits_for_a_hung_disk() {
 #[test]
 fn tombstones_are_collected_early_when_the_key_limit_is_reached() {
     let config = Config { max_keys: 4, ..Config::new("test") };
-    let mut node = start_node(config, None, at(0, 0));
+    let mut node = start_node(config, None, time_at_millis(0, 0));
     for key in ["a", "b", "c", "d"] {
-        node.set(at(0, 0), key_value(key, "v")).unwrap();
+        node.set(time_at_millis(0, 0), key_value(key, "v")).unwrap();
     }
     let too_many_keys = Err(WriteError::TooManyKeys { most: 4 });
-    assert_eq!(node.set(at(0, 0), key_value("e", "v")), too_many_keys, "live values are never collected");
-    let delete = |node: &mut Gossiper, key| node.delete(at(0, 0), Key::new(key).unwrap()).unwrap();
+    assert_eq!(node.set(time_at_millis(0, 0), key_value("e", "v")), too_many_keys, "live values are never collected");
+    let delete = |node: &mut Gossiper, key| node.delete(time_at_millis(0, 0), Key::new(key).unwrap()).unwrap();
     delete(&mut node, "a");
     // The four writes, the delete and the collection have used versions 1 to 6.
-    assert_eq!(node.set(at(0, 0), key_value("e", "v")), Ok(Version(7)));
+    assert_eq!(node.set(time_at_millis(0, 0), key_value("e", "v")), Ok(Version(7)));
     delete(&mut node, "b");
     assert_eq!(
-        node.set(at(9_000, 0), key_value("f", "v")),
+        node.set(time_at_millis(9_000, 0), key_value("f", "v")),
         too_many_keys,
         "the last early collection is too recent"
     );
     assert_eq!(node.own_version(), Version(8), "the rejected write used no version");
-    assert_eq!(node.set(at(10_000, 0), key_value("f", "v")), Ok(Version(10)));
+    assert_eq!(node.set(time_at_millis(10_000, 0), key_value("f", "v")), Ok(Version(10)));
 }
 
 /// A tombstone cannot have a TTL or be ephemeral, and a TTL must be above zero and at most ten years.

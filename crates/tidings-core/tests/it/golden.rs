@@ -51,7 +51,7 @@ fn heartbeat_entries() -> Vec<HeartbeatEntry> {
     vec![heartbeat_entry("ann", 0, 127, 0), heartbeat_entry("bob", 5_000, 128, 70_000)]
 }
 
-fn evidence() -> Evidence {
+fn failure_evidence() -> Evidence {
     Evidence {
         head: heartbeat_entry("ann", 0, 100, 9_000),
         since: Duration::from_millis(4_000),
@@ -65,20 +65,20 @@ fn refutation() -> Evidence {
     Evidence { head: heartbeat_entry("bob", 0, 12, 1), since, until: since, accusers: vec![] }
 }
 
-fn sketch() -> Vec<SketchCell> {
+fn sketch_cells() -> Vec<SketchCell> {
     vec![
         SketchCell { id: node_id("ann").0, generation: GENERATION, max: 300, check: 0x89ab_cdef },
         SketchCell { id: node_id("ann").0 ^ node_id("bob").0, generation: 0, max: 7, check: 1 },
     ]
 }
 
-fn window() -> DigestWindow {
+fn digest_window() -> DigestWindow {
     let mut digest_entries = vec![digest_entry("ann", 300), digest_entry("bob", 0)];
     digest_entries.sort_by_key(|entry| entry.id);
     DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), lines: digest_entries }
 }
 
-fn introduction(name: &str, address: SocketAddr) -> Introduction {
+fn node_introduction(name: &str, address: SocketAddr) -> Introduction {
     let heartbeat = Heartbeat(200);
     let age = Duration::from_millis(1_500);
     Introduction { name: NodeName::new(name).unwrap(), address, heartbeat, age, is_unreachable: false }
@@ -88,8 +88,9 @@ fn entry(key: &str, value: Option<&str>, version: u64) -> (Key, Entry) {
     (Key::new(key).unwrap(), Entry::new(value.map(Value::from), Version(version)))
 }
 
-/// Returns three deltas: a reset with an IPv4 address and a tombstone, an incremental delta, and the first
-/// delta of a new node, with an IPv6 address and two entries of the same version.
+/// Returns three deltas. The first is a reset (it replaces the whole replica), with an IPv4 address and a
+/// tombstone. The second is incremental. The third is the first delta of a new node, with an IPv6 address and
+/// two entries of the same version.
 fn deltas() -> Vec<Delta> {
     let delta = |name, introduction, span, [through, gc, max]: [u64; 3], entries| Delta {
         owner: node_id(name),
@@ -107,7 +108,7 @@ fn deltas() -> Vec<Delta> {
     vec![
         delta(
             "ann",
-            Some(introduction("ann", ipv4_address())),
+            Some(node_introduction("ann", ipv4_address())),
             DeltaSpan::Reset,
             [150, 6, 150],
             reset_entries,
@@ -115,7 +116,7 @@ fn deltas() -> Vec<Delta> {
         delta("bob", None, DeltaSpan::After(Version(300)), [301, 20, 400], incremental_entries),
         delta(
             "dora",
-            Some(introduction("dora", ipv6_address())),
+            Some(node_introduction("dora", ipv6_address())),
             DeltaSpan::After(Version(0)),
             [1, 0, 1],
             initial_entries,
@@ -153,8 +154,9 @@ fn death_certificate_delta() -> Delta {
     )
 }
 
-/// Returns [`deltas`] as sent by a node that has marked every introduced node as unreachable.
-fn deltas_with_verdicts() -> Vec<Delta> {
+/// Returns [`deltas`] as sent by a node that considers the owners unreachable. Only deltas that carry their
+/// owner's name and address are marked.
+fn deltas_marking_nodes_unreachable() -> Vec<Delta> {
     let mut deltas = deltas();
     for introduction in deltas.iter_mut().filter_map(|delta| delta.introduction.as_mut()) {
         introduction.is_unreachable = true;
@@ -170,8 +172,8 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
     let digest_entries = digest_entries();
     let deltas = deltas();
     let large_entries = vec![digest_entry("carl", 9)];
-    let evidence_list = vec![evidence(), refutation()];
-    let window = Some(window());
+    let evidence_list = vec![failure_evidence(), refutation()];
+    let window = Some(digest_window());
     let quota = Some(WriteQuota { limit: 900, wants: WriteQuota::MAX_RATE });
     let syn = |is_pull| Syn {
         is_pull,
@@ -180,7 +182,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
         evidence: evidence_list.clone(),
         lines: digest_entries.clone(),
         marks: None,
-        sketch: sketch(),
+        sketch: sketch_cells(),
         window: window.clone(),
         cookie,
         share: quota,
@@ -249,7 +251,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
             "ack2_lives",
             Body::Ack2(DeltaBatch { deltas: vec![delta_with_lifetimes()], ..DeltaBatch::default() }),
         ),
-        ("ack2_verdicts", Body::Ack2(DeltaBatch { deltas: deltas_with_verdicts(), ..DeltaBatch::default() })),
+        ("ack2_verdicts", Body::Ack2(DeltaBatch { deltas: deltas_marking_nodes_unreachable(), ..DeltaBatch::default() })),
         (
             "ack2_forgotten",
             Body::Ack2(DeltaBatch { deltas: vec![death_certificate_delta()], ..DeltaBatch::default() }),
@@ -261,7 +263,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
                 others: vec![ipv4_address(), ipv6_address()],
             }),
         ),
-        ("help", Body::Help(evidence())),
+        ("help", Body::Help(failure_evidence())),
         ("report", Body::Report(refutation())),
         ("push", Body::Push(push)),
         ("rumor", Body::Rumor(rumor)),
@@ -372,8 +374,8 @@ fn messages_encode_to_and_decode_from_the_golden_bytes() {
     }
 }
 
-/// A later release uses the protocol version that both sides know, advertises a higher one, and adds
-/// sections.
+/// A message from a later release is encoded in the protocol version that both sides know. It also advertises
+/// a higher version and has extra sections, and must still decode.
 #[test]
 fn messages_with_unknown_sections_from_a_later_release_are_decoded() {
     let codec = MessageCodec::new("golden");

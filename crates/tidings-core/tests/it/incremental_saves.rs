@@ -8,7 +8,7 @@ use tidings_core::{
     SavedState, Time, Value, WallClock,
 };
 
-fn at(millis: u64) -> Time {
+fn time_at_millis(millis: u64) -> Time {
     let moment = Moment::default() + Duration::from_millis(millis);
     Time { moment, wall: WallClock(1_800_000_000_000 + millis) }
 }
@@ -17,7 +17,7 @@ fn durable_node() -> Gossiper {
     let identity =
         Identity { name: NodeName::new("ann").unwrap(), address: ([10, 0, 0, 1], 1).into(), saved: None };
     let config = Config { durable: true, grace: Duration::from_secs(30), ..Config::new("test") };
-    Gossiper::new(config, identity, 7, at(0)).unwrap()
+    Gossiper::new(config, identity, 7, time_at_millis(0)).unwrap()
 }
 
 /// A linear congruential generator, which gives the same numbers in every run.
@@ -62,10 +62,10 @@ fn incremental_saves_add_up_to_the_full_state() {
         // Both nodes make the same writes. One saves only its changes, and the other its full state.
         let mut incremental_node = durable_node();
         let mut full_node = durable_node();
-        let mut disk = SavedState::default();
+        let mut state_on_disk = SavedState::default();
         let mut pending_save: Option<PendingSave> = None;
         for step in 1..1_500 {
-            let now = at(step * 25);
+            let now = time_at_millis(step * 25);
             let operation = rng.next_below(14);
             let key_number = rng.next_below(20);
             for node in [&mut incremental_node, &mut full_node] {
@@ -83,7 +83,7 @@ fn incremental_saves_add_up_to_the_full_state() {
                     }
                 }
                 if !will_fail {
-                    disk = saved;
+                    state_on_disk = saved;
                 }
             } else if let Some(PendingSave { mark, .. }) = &pending_save
                 && rng.next_below(5) == 0
@@ -106,7 +106,7 @@ fn incremental_saves_add_up_to_the_full_state() {
                     SavePayload::Whole(saved) => saved,
                     SavePayload::Changes(changes) => {
                         incremental_saves += 1;
-                        disk.clone().with_changes([changes])
+                        state_on_disk.clone().with_changes([changes])
                     }
                 };
                 total_saves += 1;

@@ -16,7 +16,7 @@ use tidings_core::{
 
 const START_WALL_MILLIS: u64 = 1_800_000_000_000;
 
-pub(crate) fn at(millis: u64) -> Time {
+pub(crate) fn time_at_millis(millis: u64) -> Time {
     let moment = Moment::default() + Duration::from_millis(millis);
     Time { moment, wall: WallClock(START_WALL_MILLIS + millis) }
 }
@@ -32,7 +32,7 @@ fn address(name: &str) -> SocketAddr {
 
 fn start_node(name: &str, config: Config, now_millis: u64) -> Gossiper {
     let identity = Identity { name: node_name(name), address: address(name), saved: None };
-    Gossiper::new(config, identity, u64::from(name.as_bytes()[0]), at(now_millis)).unwrap()
+    Gossiper::new(config, identity, u64::from(name.as_bytes()[0]), time_at_millis(now_millis)).unwrap()
 }
 
 fn topic() -> Topic {
@@ -73,7 +73,7 @@ impl TestNetwork {
         let mut nodes: Vec<_> = names.iter().map(|name| start_node(name, Config::new("test"), 0)).collect();
         let seed_address = address(names[names.len() - 1]);
         for node in &mut nodes {
-            node.handle_seeds(at(0), vec![seed_address]);
+            node.handle_seeds(time_at_millis(0), vec![seed_address]);
         }
         let subscribers = (0..).zip(names).map(|(count, &name)| (node_name(name), (count, 10))).collect();
         let in_flight = BTreeMap::new();
@@ -89,11 +89,11 @@ impl TestNetwork {
             reply_datagram_count: 0,
             traced_copies: BTreeMap::new(),
         };
-        network.run(5_000);
+        network.run_for_millis(5_000);
         network
     }
 
-    pub(crate) fn run(&mut self, millis: u64) {
+    pub(crate) fn run_for_millis(&mut self, millis: u64) {
         for _ in 0..millis {
             self.now_millis += 1;
             while self
@@ -106,14 +106,14 @@ impl TestNetwork {
             }
             for index in 0..self.nodes.len() {
                 let node = &mut self.nodes[index];
-                if node.poll_timeout() <= at(self.now_millis).moment {
-                    node.handle_timeout(at(self.now_millis));
+                if node.poll_timeout() <= time_at_millis(self.now_millis).moment {
+                    node.handle_timeout(time_at_millis(self.now_millis));
                     assert!(
-                        node.poll_timeout() > at(self.now_millis).moment,
+                        node.poll_timeout() > time_at_millis(self.now_millis).moment,
                         "the deadline must advance after a timeout"
                     );
                 }
-                self.drain(index);
+                self.answer_queries_and_send(index);
             }
         }
     }
@@ -123,15 +123,15 @@ impl TestNetwork {
         let Some(index) = self.nodes.iter().position(|node| node.address() == to) else { return };
         let source = MessageSource::Datagram { from, len: bytes.len() };
         let copies = count_traced_copies(&message);
-        if self.nodes[index].handle_message(at(self.now_millis), source, message).is_ok() {
+        if self.nodes[index].handle_message(time_at_millis(self.now_millis), source, message).is_ok() {
             *self.traced_copies.entry(to).or_default() += copies;
         }
-        self.drain(index);
+        self.answer_queries_and_send(index);
     }
 
     /// Answers the queries that the node at `index` has received, and sends its outgoing datagrams.
-    pub(crate) fn drain(&mut self, index: usize) {
-        let now = at(self.now_millis);
+    pub(crate) fn answer_queries_and_send(&mut self, index: usize) {
+        let now = time_at_millis(self.now_millis);
         let node = &mut self.nodes[index];
         while let Some(query) = node.poll_query() {
             assert_eq!((query.topic, query.value), (topic(), Value::from("who?")));
@@ -167,9 +167,9 @@ impl TestNetwork {
 
     fn start_query(&mut self, timeout_millis: u64) -> QueryId {
         let id = self.nodes[0]
-            .query(at(self.now_millis), &topic(), Value::from("who?"), Duration::from_millis(timeout_millis))
+            .query(time_at_millis(self.now_millis), &topic(), Value::from("who?"), Duration::from_millis(timeout_millis))
             .unwrap();
-        self.drain(0);
+        self.answer_queries_and_send(0);
         id
     }
 
@@ -235,14 +235,14 @@ fn each_subscriber_answers_once_and_directly_to_the_requester() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid", "dan"], 1);
     let version_before = network.nodes[1].own_version();
     let id = network.start_query(3_000);
-    network.run(200);
+    network.run_for_millis(200);
     assert_replies_complete(&network.drain_replies(id), &network.subscribers);
     // Each of the three other nodes sends its count and its answers, and gets a receipt for each datagram.
     assert!(network.reply_datagram_count <= 3 * 4, "{}", network.reply_datagram_count);
     assert_eq!(network.nodes[1].own_version(), version_before, "no answer is in the state");
-    network.run(1_000);
+    network.run_for_millis(1_000);
     assert!(
-        network.nodes.iter().all(|node| node.bookkeeping_stats(at(network.now_millis).moment).queries == 0)
+        network.nodes.iter().all(|node| node.bookkeeping_stats(time_at_millis(network.now_millis).moment).queries == 0)
     );
 }
 
@@ -251,7 +251,7 @@ fn each_subscriber_answers_once_and_directly_to_the_requester() {
 fn hundred_nodes_answer_quickly_with_at_most_four_datagrams_each() {
     let names: Vec<_> = (0..100).map(|number| format!("n{number}")).collect();
     let mut network = TestNetwork::new(&names.iter().map(String::as_str).collect::<Vec<_>>(), 1);
-    network.run(10_000);
+    network.run_for_millis(10_000);
     for (count, _) in network.subscribers.values_mut() {
         *count = 1;
     }
@@ -259,7 +259,7 @@ fn hundred_nodes_answer_quickly_with_at_most_four_datagrams_each() {
     let started_at = network.now_millis;
     let mut replies = Vec::new();
     while replies.last() != Some(&QueryReply::Over) {
-        network.run(1);
+        network.run_for_millis(1);
         replies.extend(network.drain_replies(id));
     }
     assert_replies_complete(&replies, &network.subscribers);
@@ -283,14 +283,14 @@ fn answers_arrive_exactly_once_despite_loss_duplication_and_delay() {
             *answer_len = 1 + length;
         }
         let id = network.start_query(20_000);
-        network.run(19_000);
+        network.run_for_millis(19_000);
         assert_replies_complete(&network.drain_replies(id), &network.subscribers);
-        network.run(10_000);
+        network.run_for_millis(10_000);
         assert!(
             network
                 .nodes
                 .iter()
-                .all(|node| node.bookkeeping_stats(at(network.now_millis).moment).queries == 0),
+                .all(|node| node.bookkeeping_stats(time_at_millis(network.now_millis).moment).queries == 0),
             "seed {seed}"
         );
     }
@@ -301,15 +301,15 @@ fn query_ends_at_its_deadline_without_the_silent_node() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid"], 1);
     let cid_subscribers = network.subscribers.remove(&node_name("cid")).unwrap();
     let id = network.start_query(1_000);
-    network.run(900);
+    network.run_for_millis(900);
     let replies = network.drain_replies(id);
     assert_eq!(replies.len(), 3, "two nodes, and one subscriber: {replies:?}");
     // From now on cid replies, but only to new queries, because it has already been offered the first one.
     network.subscribers.insert(node_name("cid"), cid_subscribers);
-    network.run(200);
+    network.run_for_millis(200);
     assert_eq!(network.drain_replies(id), [QueryReply::Over]);
     let id = network.start_query(20_000);
-    network.run(200);
+    network.run_for_millis(200);
     assert_replies_complete(&network.drain_replies(id), &network.subscribers);
 }
 
@@ -319,12 +319,12 @@ fn query_includes_a_new_node_and_does_not_wait_for_a_crashed_one() {
     let crashed_node = network.nodes.pop().unwrap();
     let subscribers = network.subscribers.remove(crashed_node.name()).unwrap();
     let id = network.start_query(30_000);
-    network.run(500);
+    network.run_for_millis(500);
     let mut new_node = start_node("dan", Config::new("test"), network.now_millis);
-    new_node.handle_seeds(at(network.now_millis), vec![address("ann")]);
+    new_node.handle_seeds(time_at_millis(network.now_millis), vec![address("ann")]);
     network.nodes.push(new_node);
     network.subscribers.insert(node_name("dan"), subscribers);
-    network.run(10_000);
+    network.run_for_millis(10_000);
     assert_replies_complete(&network.drain_replies(id), &network.subscribers);
 }
 
@@ -334,23 +334,23 @@ fn node_runs_at_most_sixteen_queries_and_cancelling_frees_a_slot() {
     network.subscribers.clear();
     let ids: Vec<_> = (0..16).map(|_| network.start_query(2_000)).collect();
     let try_query = |network: &mut TestNetwork| {
-        network.nodes[0].query(at(network.now_millis), &topic(), Value::from("who?"), Duration::from_secs(2))
+        network.nodes[0].query(time_at_millis(network.now_millis), &topic(), Value::from("who?"), Duration::from_secs(2))
     };
     assert_eq!(try_query(&mut network), Err(PublishError::Full { wait: Duration::from_secs(2) }));
-    network.run(100);
-    assert_eq!(network.nodes[1].bookkeeping_stats(at(network.now_millis).moment).queries, 16);
-    network.nodes[0].cancel_query(at(network.now_millis), ids[3]);
+    network.run_for_millis(100);
+    assert_eq!(network.nodes[1].bookkeeping_stats(time_at_millis(network.now_millis).moment).queries, 16);
+    network.nodes[0].cancel_query(time_at_millis(network.now_millis), ids[3]);
     assert_eq!(network.drain_replies(ids[3]), [QueryReply::Over]);
-    network.nodes[0].cancel_query(at(network.now_millis), ids[3]);
+    network.nodes[0].cancel_query(time_at_millis(network.now_millis), ids[3]);
     assert_eq!(network.drain_replies(ids[3]), []);
-    network.run(100);
-    assert_eq!(network.nodes[1].bookkeeping_stats(at(network.now_millis).moment).queries, 15);
+    network.run_for_millis(100);
+    assert_eq!(network.nodes[1].bookkeeping_stats(time_at_millis(network.now_millis).moment).queries, 15);
     assert!(try_query(&mut network).is_ok());
     let oversized_value = Value::from([0; Value::MAX_LEN]);
     let result =
-        network.nodes[0].query(at(network.now_millis), &topic(), oversized_value, Duration::from_secs(2));
+        network.nodes[0].query(time_at_millis(network.now_millis), &topic(), oversized_value, Duration::from_secs(2));
     assert!(matches!(result, Err(PublishError::TooLong { .. })), "{result:?}");
-    network.nodes[0].leave(at(network.now_millis));
+    network.nodes[0].leave(time_at_millis(network.now_millis));
     assert_eq!(std::iter::from_fn(|| network.nodes[0].poll_reply()).count(), 16);
     assert_eq!(try_query(&mut network), Err(WriteError::Leaving.into()));
 }
@@ -361,18 +361,18 @@ fn query_starts_immediately_and_is_never_saved() {
     let config = Config { durable: true, max_keys: 4, max_bytes: 100, ..Config::new("test") };
     let mut ann = start_node("ann", config, 0);
     let persist = ann.poll_persist().unwrap();
-    ann.handle_persisted(at(0), persist.mark);
-    ann.handle_timeout(at(0));
-    ann.query(at(0), &topic(), Value::from("who?"), Duration::from_secs(9)).unwrap();
+    ann.handle_persisted(time_at_millis(0), persist.mark);
+    ann.handle_timeout(time_at_millis(0));
+    ann.query(time_at_millis(0), &topic(), Value::from("who?"), Duration::from_secs(9)).unwrap();
     let id = ann.poll_query().unwrap().id;
     let key = |number: u8| Key::new(&format!("k{number}")).unwrap();
-    ann.set(at(1), (0..4).map(|number| (key(number), Value::from([0; 20])))).unwrap();
-    assert!(ann.set(at(1), [(key(5), Value::from(""))]).is_err());
+    ann.set(time_at_millis(1), (0..4).map(|number| (key(number), Value::from([0; 20])))).unwrap();
+    assert!(ann.set(time_at_millis(1), [(key(5), Value::from(""))]).is_err());
     let saved = ann.poll_persist().unwrap().saved;
     assert_eq!(saved.entries.len(), 4, "{:?}", saved.entries);
     // There is no other node to wait for.
     assert_eq!(ann.poll_reply(), None);
-    ann.handle_subscriber_count(at(2), id, 0);
+    ann.handle_subscriber_count(time_at_millis(2), id, 0);
     let replies: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
     assert_eq!(replies, [QueryReply::Subscribers { node: node_name("ann"), count: 0 }, QueryReply::Over]);
 }
@@ -385,7 +385,7 @@ fn message_from(sender_name: &str, exchange: u32, body: Body) -> Message {
     Message { sender, exchange, body }
 }
 
-/// Introduces the member `member_name` to `node`. The member owns `key`, whose `value` expires one minute
+/// Makes the member `member_name` known to `node`. The member owns `key`, whose `value` expires one minute
 /// after the start.
 fn introduce_member(node: &mut Gossiper, now_millis: u64, member_name: &str, key: &str, value: &[u8]) {
     let expires = Moment::default() + Duration::from_secs(60);
@@ -419,11 +419,11 @@ fn deliver_message(
     message: Message,
 ) -> Result<(), RejectedMessageError> {
     let len = MessageCodec::new("test").encode(&message).len();
-    node.handle_message(at(now_millis), MessageSource::Datagram { from: address(sender_name), len }, message)
+    node.handle_message(time_at_millis(now_millis), MessageSource::Datagram { from: address(sender_name), len }, message)
 }
 
-/// Drains the outgoing queue of `node`, and returns the replies and receipts in it with their encoded
-/// lengths.
+/// Drains the outgoing queue of `node`. Returns the query replies and their acknowledgements (receipts) from
+/// the queue, each with its encoded length.
 fn drain_query_messages(node: &mut Gossiper) -> Vec<(usize, Message)> {
     let transmits = std::iter::from_fn(|| node.poll_transmit());
     let datagrams = transmits.filter_map(|transmit| {
@@ -443,16 +443,16 @@ fn encoded_query(kind: u8) -> Vec<u8> {
 #[test]
 fn unvalidated_address_gets_at_most_ten_short_replies() {
     let mut bob = start_node("bob", Config::new("test"), 0);
-    bob.handle_timeout(at(0));
+    bob.handle_timeout(time_at_millis(0));
     introduce_member(&mut bob, 0, "eve", "tidings/query/0", &encoded_query(1));
     let id = bob.poll_query().unwrap().id;
-    bob.handle_subscriber_count(at(0), id, 1_000);
-    assert!((0..100).all(|nth| bob.answer_query(at(0), id, nth, Value::from([0; 9_000])) == Ok(true)));
-    let too_long = bob.answer_query(at(0), id, 100, Value::from([0; Value::MAX_LEN + 1]));
+    bob.handle_subscriber_count(time_at_millis(0), id, 1_000);
+    assert!((0..100).all(|nth| bob.answer_query(time_at_millis(0), id, nth, Value::from([0; 9_000])) == Ok(true)));
+    let too_long = bob.answer_query(time_at_millis(0), id, 100, Value::from([0; Value::MAX_LEN + 1]));
     assert!(matches!(too_long, Err(PublishError::TooLong { .. })));
     let mut sent_replies = Vec::new();
     for now in 0..50_000 {
-        bob.handle_timeout(at(now));
+        bob.handle_timeout(time_at_millis(now));
         sent_replies.extend(drain_query_messages(&mut bob));
     }
     assert_eq!(sent_replies.len(), 10);
@@ -475,25 +475,25 @@ fn unvalidated_address_gets_at_most_ten_short_replies() {
 #[test]
 fn node_answers_at_most_1024_queries_at_a_time() {
     let mut bob = start_node("bob", Config::new("test"), 0);
-    bob.handle_timeout(at(0));
+    bob.handle_timeout(time_at_millis(0));
     for number in 0..1_030 {
         introduce_member(&mut bob, number, &format!("n{number}"), "tidings/query/0", &encoded_query(1));
     }
-    let stats = bob.bookkeeping_stats(at(1_030).moment);
+    let stats = bob.bookkeeping_stats(time_at_millis(1_030).moment);
     assert_eq!((stats.queries, bob.drop_counts().get("query_full")), (1_024, Some(&6)));
     let query_ids: BTreeSet<_> = std::iter::from_fn(|| bob.poll_query()).map(|query| query.id).collect();
     assert_eq!(query_ids.len(), 1_024, "the ids differ although all queries use the same random number");
-    bob.handle_timeout(at(70_000));
-    assert_eq!(bob.bookkeeping_stats(at(70_000).moment).queries, 0);
+    bob.handle_timeout(time_at_millis(70_000));
+    assert_eq!(bob.bookkeeping_stats(time_at_millis(70_000).moment).queries, 0);
 }
 
 #[test]
 fn query_of_an_unknown_kind_gets_a_not_understood_reply() {
     let mut bob = start_node("bob", Config::new("test"), 0);
-    bob.handle_timeout(at(0));
+    bob.handle_timeout(time_at_millis(0));
     introduce_member(&mut bob, 0, "eve", "tidings/query/0", &encoded_query(2));
     assert_eq!(bob.poll_query(), None);
-    bob.handle_timeout(at(100));
+    bob.handle_timeout(time_at_millis(100));
     let messages = drain_query_messages(&mut bob);
     assert!(
         matches!(&messages[..], [(_, Message { body: Body::Reply(part), .. })] if part.bytes == [0]),
@@ -501,20 +501,20 @@ fn query_of_an_unknown_kind_gets_a_not_understood_reply() {
     );
 }
 
-/// Starts a node that knows the members `member_names`, and returns it with the id of a query that it has
-/// started.
+/// Starts a node that knows the members `member_names`, and lets it send a query. Returns the node and the
+/// query's id.
 fn start_requester(member_names: &[&str]) -> (Gossiper, QueryId) {
     let mut ann = start_node("ann", Config::new("test"), 0);
-    ann.handle_timeout(at(0));
+    ann.handle_timeout(time_at_millis(0));
     for member_name in member_names {
         introduce_member(&mut ann, 0, member_name, "k", b"v");
     }
-    let id = ann.query(at(0), &topic(), Value::from("?"), Duration::from_secs(9)).unwrap();
+    let id = ann.query(time_at_millis(0), &topic(), Value::from("?"), Duration::from_secs(9)).unwrap();
     (ann, id)
 }
 
-/// Delivers a part of the reply of `sender_name` to `ann`. Returns the offset that her receipt confirms, or
-/// `None` if she sends no receipt.
+/// Delivers a part of the reply of `sender_name` to the requester `ann`. Returns the offset that `ann`
+/// acknowledges, or `None` if it sends no acknowledgement.
 fn deliver_reply_part(
     ann: &mut Gossiper,
     sender_name: &str,
@@ -546,9 +546,9 @@ fn requester_drops_answers_over_sixteen_mebibytes_but_still_hears_other_nodes() 
     assert_eq!(first_dropped, Some(255), "256 answers and their headers exceed sixteen mebibytes");
     assert_eq!(deliver_reply_part(&mut ann, "cid", id, 0, &[2, 0, 1, b'x']), Some(4));
     let replies: Vec<_> = std::iter::from_fn(|| ann.poll_reply()).map(|(_, reply)| reply).collect();
-    let [.., dropped, count, answer] = &replies[..] else { panic!("{}", replies.len()) };
+    let [.., dropped, subscribers_reply, answer] = &replies[..] else { panic!("{}", replies.len()) };
     assert_eq!(*dropped, QueryReply::Dropped { node: node_name("bob") });
-    assert_eq!(*count, QueryReply::Subscribers { node: node_name("cid"), count: 1 });
+    assert_eq!(*subscribers_reply, QueryReply::Subscribers { node: node_name("cid"), count: 1 });
     assert_eq!(*answer, QueryReply::Answer { node: node_name("cid"), nth: 0, value: Value::from("x") });
     assert_eq!(ann.drop_counts().get("query_full"), Some(&1));
 }
@@ -586,23 +586,23 @@ fn malformed_reply_bytes_end_the_replies_of_that_node() {
     assert_eq!(deliver_reply_part(&mut ann, "bob", QueryId(id.0 ^ 1), 0, &[1]), None);
 }
 
-/// The node cid has missed a write and dan has crashed. Every view lists dan as unreachable, and cid's view
-/// shows that it is behind.
+/// The node cid has missed a write, and the node dan has crashed. Every node must report dan as unreachable,
+/// and cid must report that it lacks the write.
 #[test]
 fn view_query_reports_each_nodes_missing_updates_and_non_live_members() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid", "dan"], 3);
     let dan = network.nodes.pop().unwrap();
-    network.run(20_000);
+    network.run_for_millis(20_000);
     let cid = network.nodes.pop().unwrap();
     network.nodes[1]
-        .set(at(network.now_millis), [(Key::new("color").unwrap(), Value::from("green"))])
+        .set(time_at_millis(network.now_millis), [(Key::new("color").unwrap(), Value::from("green"))])
         .unwrap();
-    network.run(200);
+    network.run_for_millis(200);
     network.nodes.push(cid);
-    let now = at(network.now_millis);
+    let now = time_at_millis(network.now_millis);
     let id = network.nodes[0].query_views(now, Duration::from_secs(3)).unwrap();
-    network.drain(0);
-    network.run(3_000);
+    network.answer_queries_and_send(0);
+    network.run_for_millis(3_000);
     let mut views = BTreeMap::new();
     for reply in network.drain_replies(id) {
         if let QueryReply::View(view) = reply {

@@ -15,7 +15,7 @@ use tidings_core::{
 const SECOND: Duration = Duration::from_secs(1);
 const NODE_COUNT: usize = 4;
 
-fn at(seconds: u32) -> Time {
+fn time_at_second(seconds: u32) -> Time {
     let moment = Moment::default() + seconds * SECOND;
     Time { moment, wall: WallClock(1_800_000_000_000 + 1_000 * u64::from(seconds)) }
 }
@@ -29,8 +29,8 @@ fn start_node(number: usize, saved: Option<SavedState>, seconds: u32) -> Gossipe
     let name = NodeName::new(&format!("node-{number}")).unwrap();
     let identity = Identity { name, address: address(number), saved };
     let config = Config { grace: 5 * SECOND, ..Config::new("test") };
-    let mut node = Gossiper::new(config, identity, number as u64, at(seconds)).unwrap();
-    node.handle_seeds(at(seconds), vec![address(0), address(1)]);
+    let mut node = Gossiper::new(config, identity, number as u64, time_at_second(seconds)).unwrap();
+    node.handle_seeds(time_at_second(seconds), vec![address(0), address(1)]);
     node
 }
 
@@ -40,14 +40,14 @@ struct RecordingNetwork {
     codec: MessageCodec,
     elapsed_seconds: u32,
     /// The sender's index, the receiver's index and the bytes of each datagram delivered so far.
-    recorded: Vec<(usize, usize, Vec<u8>)>,
+    recorded_datagrams: Vec<(usize, usize, Vec<u8>)>,
 }
 
 impl RecordingNetwork {
     /// Advances the clock by one second, fires each node's timers and delivers the resulting datagrams.
     fn advance_one_second(&mut self) {
         self.elapsed_seconds += 1;
-        let now = at(self.elapsed_seconds);
+        let now = time_at_second(self.elapsed_seconds);
         for number in 0..NODE_COUNT {
             self.nodes[number].handle_timeout(now);
             self.deliver_all(now);
@@ -58,7 +58,7 @@ impl RecordingNetwork {
         let mut in_flight: VecDeque<_> = self.drain_datagrams();
         while let Some((from, to, bytes)) = in_flight.pop_front() {
             self.deliver(now, from, to, &bytes);
-            self.recorded.push((from, to, bytes));
+            self.recorded_datagrams.push((from, to, bytes));
             in_flight.extend(self.drain_datagrams());
         }
     }
@@ -111,13 +111,13 @@ fn replaying_all_recorded_messages_changes_nothing() {
         nodes,
         codec: MessageCodec::new("test"),
         elapsed_seconds: 0,
-        recorded: Vec::new(),
+        recorded_datagrams: Vec::new(),
     };
     let key = |number: u32| Key::new(&format!("key-{}", number % 5)).unwrap();
     for turn in 0..60 {
         let writer = &mut network.nodes[turn as usize % NODE_COUNT];
         let lifetime = if turn % 7 == 0 { Lifetime::ttl(3 * SECOND) } else { Lifetime::default() };
-        let now = at(network.elapsed_seconds);
+        let now = time_at_second(network.elapsed_seconds);
         writer.set_with_lifetime(now, [(key(turn), Value::from(turn.to_string()))], lifetime).unwrap();
         // The writer may not have this key, so the result is ignored.
         let _ = writer.delete(now, key(turn * 3));
@@ -137,7 +137,7 @@ fn replaying_all_recorded_messages_changes_nothing() {
     );
     assert!(!network.drain_events().is_empty());
     let mut rng = Rng::new(3);
-    let mut recorded = std::mem::take(&mut network.recorded);
+    let mut recorded = std::mem::take(&mut network.recorded_datagrams);
     assert!(recorded.len() > 1_000, "{}", recorded.len());
     for _ in 0..3 {
         rng.shuffle(&mut recorded);
@@ -148,7 +148,7 @@ fn replaying_all_recorded_messages_changes_nothing() {
                 network.elapsed_seconds += 1;
             }
             for to in (0..NODE_COUNT).filter(|to| to != from) {
-                network.deliver(at(network.elapsed_seconds), *from, to, bytes);
+                network.deliver(time_at_second(network.elapsed_seconds), *from, to, bytes);
             }
             network.drain_datagrams();
         }

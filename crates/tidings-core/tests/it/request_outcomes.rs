@@ -13,7 +13,7 @@ use tidings_core::{
 };
 
 use crate::requests::{
-    MINUTE, at, count_own_keys, key, node_with_policy, replicate, replicate_up_to, start_ann, start_node,
+    MINUTE, time_at_second, count_own_keys, key, node_with_policy, replicate, replicate_up_to, start_ann, start_node,
     start_owner,
 };
 
@@ -34,10 +34,10 @@ fn durable_node(name: &str) -> Gossiper {
         name,
         Vec::new(),
         Config { durable: true, requests: policy, ..Config::new("test") },
-        at(0),
+        time_at_second(0),
     );
-    complete_saves(&mut node, at(0));
-    node.handle_timeout(at(0));
+    complete_saves(&mut node, time_at_second(0));
+    node.handle_timeout(time_at_second(0));
     assert!(node.has_started());
     node
 }
@@ -73,7 +73,8 @@ fn published_outcome_count(owner: &Gossiper, requester: &str) -> u64 {
     outcome_count
 }
 
-/// Builds an entry that acknowledges all of ann's requests up to `last_acked`, but lists no outcomes.
+/// Builds an owner's entry that acknowledges all requests of the node ann up to `last_acked`, but lists no
+/// outcomes.
 fn ack_without_outcomes(last_acked: RequestId) -> (Key, Entry) {
     let mut writer = Writer::default();
     writer.write_varint(last_acked.epoch.0);
@@ -94,19 +95,19 @@ fn rejects_requests_for_unknown_owners_reserved_keys_or_over_the_limit() {
     let mut ann = start_ann();
     let owner = start_owner(Vec::new());
     for name in [ann.name().clone(), owner.name().clone()] {
-        let result = ann.request(at(1), &name, set_color_request(), MINUTE);
+        let result = ann.request(time_at_second(1), &name, set_color_request(), MINUTE);
         assert_eq!(result, Err(RequestError::UnknownOwner { owner: name }));
     }
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     let reserved_request = Request { key: key("tidings/departed"), ..set_color_request() };
-    let result = ann.request(at(1), owner.name(), reserved_request, MINUTE);
+    let result = ann.request(time_at_second(1), owner.name(), reserved_request, MINUTE);
     assert!(matches!(result, Err(RequestError::Write(WriteError::Reserved { .. }))));
     for _ in 0..64 {
-        send_request(&mut ann, &owner, at(1));
+        send_request(&mut ann, &owner, time_at_second(1));
     }
-    assert_eq!(ann.request(at(1), owner.name(), set_color_request(), MINUTE), Err(RequestError::TooMany));
+    assert_eq!(ann.request(time_at_second(1), owner.name(), set_color_request(), MINUTE), Err(RequestError::TooMany));
     assert_eq!(
-        (ann.bookkeeping_stats(at(1).moment).requests, count_own_keys(&ann, "tidings/req/")),
+        (ann.bookkeeping_stats(time_at_second(1).moment).requests, count_own_keys(&ann, "tidings/req/")),
         (64, 64)
     );
 }
@@ -115,16 +116,16 @@ fn rejects_requests_for_unknown_owners_reserved_keys_or_over_the_limit() {
 fn owner_publishes_an_outcome_until_the_requester_has_seen_it() {
     let mut ann = start_ann();
     let mut owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
-    let ids = [(); 2].map(|()| send_request(&mut ann, &owner, at(1)));
-    replicate(&ann, &mut owner, at(1));
-    owner.handle_timeout(at(3));
+    replicate(&owner, &mut ann, time_at_second(1));
+    let ids = [(); 2].map(|()| send_request(&mut ann, &owner, time_at_second(1)));
+    replicate(&ann, &mut owner, time_at_second(1));
+    owner.handle_timeout(time_at_second(3));
     assert_eq!(published_outcome_count(&owner, "ann"), 2);
-    replicate(&owner, &mut ann, at(3));
+    replicate(&owner, &mut ann, time_at_second(3));
     assert_eq!(ids.map(|_| ann.poll_request_outcome().map(|(id, _)| id)), ids.map(Some));
     assert_eq!((ann.poll_request_outcome(), count_own_keys(&ann, "tidings/req/")), (None, 0));
-    replicate(&ann, &mut owner, at(4));
-    owner.handle_timeout(at(6));
+    replicate(&ann, &mut owner, time_at_second(4));
+    owner.handle_timeout(time_at_second(6));
     assert_eq!(published_outcome_count(&owner, "ann"), 0);
 }
 
@@ -134,25 +135,25 @@ fn owner_publishes_an_outcome_until_the_requester_has_seen_it() {
 fn restarted_owner_keeps_outcomes_while_its_replica_of_the_requester_is_incomplete() {
     let mut ann = start_ann();
     let mut previous_owner = start_owner(Vec::new());
-    replicate(&previous_owner, &mut ann, at(1));
-    ann.set(at(1), [(key("other"), Value::from("x"))]).unwrap();
+    replicate(&previous_owner, &mut ann, time_at_second(1));
+    ann.set(time_at_second(1), [(key("other"), Value::from("x"))]).unwrap();
     let large_request = Request { value: Some(Value::from(vec![7; 1_000])), ..set_color_request() };
-    let id = ann.request(at(1), previous_owner.name(), large_request, HOUR).unwrap();
-    replicate(&ann, &mut previous_owner, at(1));
+    let id = ann.request(time_at_second(1), previous_owner.name(), large_request, HOUR).unwrap();
+    replicate(&ann, &mut previous_owner, time_at_second(1));
     let mut owner = start_owner(own_entries(&previous_owner));
-    replicate_up_to(&ann, &mut owner, at(2), 600);
+    replicate_up_to(&ann, &mut owner, time_at_second(2), 600);
     let known_version = owner.replica(ann.name().id()).unwrap().max_version();
     assert!(known_version < ann.own_version(), "the request has not come yet");
     for seconds in 3..9 {
-        owner.handle_timeout(at(seconds));
+        owner.handle_timeout(time_at_second(seconds));
         assert_eq!(published_outcome_count(&owner, "ann"), 1, "after {seconds} seconds");
     }
-    replicate(&ann, &mut owner, at(9));
-    owner.handle_timeout(at(10));
+    replicate(&ann, &mut owner, time_at_second(9));
+    owner.handle_timeout(time_at_second(10));
     assert_eq!(published_outcome_count(&owner, "ann"), 1, "ann still publishes the request");
-    ann.withdraw_request(at(10), id);
-    replicate(&ann, &mut owner, at(10));
-    owner.handle_timeout(at(12));
+    ann.withdraw_request(time_at_second(10), id);
+    replicate(&ann, &mut owner, time_at_second(10));
+    owner.handle_timeout(time_at_second(12));
     assert_eq!(published_outcome_count(&owner, "ann"), 0);
 }
 
@@ -160,13 +161,13 @@ fn restarted_owner_keeps_outcomes_while_its_replica_of_the_requester_is_incomple
 fn restarted_owner_drops_the_outcome_of_a_withdrawn_request() {
     let mut ann = start_ann();
     let mut previous_owner = start_owner(Vec::new());
-    replicate(&previous_owner, &mut ann, at(1));
-    let id = send_request(&mut ann, &previous_owner, at(1));
-    replicate(&ann, &mut previous_owner, at(1));
+    replicate(&previous_owner, &mut ann, time_at_second(1));
+    let id = send_request(&mut ann, &previous_owner, time_at_second(1));
+    replicate(&ann, &mut previous_owner, time_at_second(1));
     let mut owner = start_owner(own_entries(&previous_owner));
-    ann.withdraw_request(at(2), id);
-    replicate(&ann, &mut owner, at(2));
-    owner.handle_timeout(at(4));
+    ann.withdraw_request(time_at_second(2), id);
+    replicate(&ann, &mut owner, time_at_second(2));
+    owner.handle_timeout(time_at_second(4));
     assert_eq!(published_outcome_count(&owner, "ann"), 0);
 }
 
@@ -175,59 +176,60 @@ fn owner_ignores_requests_addressed_to_another_owner() {
     let mut ann = start_ann();
     let other_owner = node_with_policy("other", Vec::new(), RequestPolicy::Decided);
     let mut owner = start_owner(Vec::new());
-    replicate(&other_owner, &mut ann, at(1));
-    send_request(&mut ann, &other_owner, at(1));
-    replicate(&ann, &mut owner, at(1));
-    owner.handle_timeout(at(3));
+    replicate(&other_owner, &mut ann, time_at_second(1));
+    send_request(&mut ann, &other_owner, time_at_second(1));
+    replicate(&ann, &mut owner, time_at_second(1));
+    owner.handle_timeout(time_at_second(3));
     assert_eq!((count_own_keys(&owner, "color"), count_own_keys(&owner, "tidings/ack/")), (0, 0));
 }
 
-/// An acknowledgement from another owner covers only the requests addressed to that owner, even if its
-/// watermark includes the id of this request.
+/// An acknowledgement from another owner covers only the requests addressed to that owner. This holds even if
+/// the highest id that it acknowledges is at or above the id of the pending request.
 #[test]
 fn requester_ignores_acks_from_other_owners() {
     let mut ann = start_ann();
     let mut owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
-    let id = send_request(&mut ann, &owner, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
+    let id = send_request(&mut ann, &owner, time_at_second(1));
     let other_owner = node_with_policy("other", vec![ack_without_outcomes(id)], RequestPolicy::Decided);
-    replicate(&other_owner, &mut ann, at(1));
+    replicate(&other_owner, &mut ann, time_at_second(1));
     assert_eq!(ann.poll_request_outcome(), None);
-    replicate(&ann, &mut owner, at(1));
-    replicate(&owner, &mut ann, at(1));
+    replicate(&ann, &mut owner, time_at_second(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     assert!(
         matches!(ann.poll_request_outcome(), Some((answered_id, Ok(RequestOutcome::Applied(_)))) if answered_id == id)
     );
 }
 
-/// The owner no longer knows the outcome, so waiting for the deadline would be pointless.
+/// The owner has acknowledged the request but no longer knows its outcome, so waiting for the request's
+/// deadline would be pointless.
 #[test]
-fn request_acked_without_an_outcome_fails_as_late_immediately() {
+fn request_times_out_immediately_if_its_ack_has_no_outcome() {
     let mut ann = start_ann();
     let previous_owner = start_owner(Vec::new());
-    replicate(&previous_owner, &mut ann, at(1));
-    let ids = [(); 2].map(|()| send_request(&mut ann, &previous_owner, at(1)));
+    replicate(&previous_owner, &mut ann, time_at_second(1));
+    let ids = [(); 2].map(|()| send_request(&mut ann, &previous_owner, time_at_second(1)));
     let config = Config { requests: RequestPolicy::Decided, ..Config::new("test") };
-    let restarted_owner = start_node("owner", vec![ack_without_outcomes(ids[0])], config, at(2));
-    replicate(&restarted_owner, &mut ann, at(2));
+    let restarted_owner = start_node("owner", vec![ack_without_outcomes(ids[0])], config, time_at_second(2));
+    replicate(&restarted_owner, &mut ann, time_at_second(2));
     assert_eq!(ann.poll_request_outcome(), Some((ids[0], Err(UnansweredReason::Late))));
-    assert_eq!((ann.poll_request_outcome(), ann.bookkeeping_stats(at(2).moment).requests), (None, 1));
+    assert_eq!((ann.poll_request_outcome(), ann.bookkeeping_stats(time_at_second(2).moment).requests), (None, 1));
 }
 
 #[test]
 fn request_is_withdrawn_exactly_at_its_deadline() {
     let mut ann = start_ann();
     let owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     let timeout = Duration::from_micros(7_654_321);
-    let id = ann.request(at(1), owner.name(), set_color_request(), timeout).unwrap();
-    let deadline = at(1).moment + timeout;
+    let id = ann.request(time_at_second(1), owner.name(), set_color_request(), timeout).unwrap();
+    let deadline = time_at_second(1).moment + timeout;
     while ann.poll_timeout() < deadline {
-        ann.handle_timeout(Time { moment: ann.poll_timeout(), ..at(1) });
+        ann.handle_timeout(Time { moment: ann.poll_timeout(), ..time_at_second(1) });
         assert_eq!(ann.poll_request_outcome(), None);
     }
     assert_eq!(ann.poll_timeout(), deadline);
-    let now = Time { moment: deadline, ..at(9) };
+    let now = Time { moment: deadline, ..time_at_second(9) };
     ann.set(now, [(key("other"), Value::from("x"))]).unwrap();
     assert_eq!(count_own_keys(&ann, "tidings/req/"), 0, "the request's key has expired");
     assert_eq!(ann.poll_timeout(), deadline, "the withdrawal is still due");
@@ -239,12 +241,12 @@ fn request_is_withdrawn_exactly_at_its_deadline() {
 fn leaving_fails_pending_requests_and_rejects_new_ones() {
     let mut ann = start_ann();
     let owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
-    let id = send_request(&mut ann, &owner, at(1));
-    ann.leave(at(2));
+    replicate(&owner, &mut ann, time_at_second(1));
+    let id = send_request(&mut ann, &owner, time_at_second(1));
+    ann.leave(time_at_second(2));
     assert_eq!(ann.poll_request_outcome(), Some((id, Err(UnansweredReason::Left))));
-    assert_eq!((count_own_keys(&ann, "tidings/req/"), ann.bookkeeping_stats(at(2).moment).requests), (0, 0));
-    let result = ann.request(at(2), owner.name(), set_color_request(), MINUTE);
+    assert_eq!((count_own_keys(&ann, "tidings/req/"), ann.bookkeeping_stats(time_at_second(2).moment).requests), (0, 0));
+    let result = ann.request(time_at_second(2), owner.name(), set_color_request(), MINUTE);
     assert_eq!(result, Err(RequestError::Write(WriteError::Leaving)));
 }
 
@@ -252,15 +254,15 @@ fn leaving_fails_pending_requests_and_rejects_new_ones() {
 fn restarted_requester_still_receives_the_outcome() {
     let mut previous_ann = start_ann();
     let mut owner = start_owner(Vec::new());
-    replicate(&owner, &mut previous_ann, at(1));
-    let id = send_request(&mut previous_ann, &owner, at(1));
-    let mut ann = start_node("ann", own_entries(&previous_ann), Config::new("test"), at(2));
-    replicate(&ann, &mut owner, at(2));
-    replicate(&owner, &mut ann, at(2));
+    replicate(&owner, &mut previous_ann, time_at_second(1));
+    let id = send_request(&mut previous_ann, &owner, time_at_second(1));
+    let mut ann = start_node("ann", own_entries(&previous_ann), Config::new("test"), time_at_second(2));
+    replicate(&ann, &mut owner, time_at_second(2));
+    replicate(&owner, &mut ann, time_at_second(2));
     assert!(
         matches!(ann.poll_request_outcome(), Some((answered_id, Ok(RequestOutcome::Applied(_)))) if answered_id == id)
     );
-    assert!(send_request(&mut ann, &owner, at(3)) > id);
+    assert!(send_request(&mut ann, &owner, time_at_second(3)) > id);
 }
 
 /// An owner that cannot save an acknowledgement does not apply the change either. Once the disk works again,
@@ -272,16 +274,16 @@ fn owner_retries_requests_in_round_robin_order_after_a_failed_save() {
         ["ann", "bob", "cid"].map(|name| node_with_policy(name, Vec::new(), RequestPolicy::Decided));
     requesters.sort_by_key(|node| node.name().id());
     for requester in &mut requesters {
-        replicate(&owner, requester, at(1));
-        send_request(requester, &owner, at(1));
+        replicate(&owner, requester, time_at_second(1));
+        send_request(requester, &owner, time_at_second(1));
     }
     for index in [0, 2, 1] {
-        replicate(&requesters[index], &mut owner, at(1));
+        replicate(&requesters[index], &mut owner, time_at_second(1));
     }
-    fail_pending_save(&mut owner, at(1));
+    fail_pending_save(&mut owner, time_at_second(1));
     assert_eq!((count_own_keys(&owner, "color"), count_own_keys(&owner, "tidings/ack/")), (0, 0));
-    owner.handle_timeout(at(3));
-    complete_saves(&mut owner, at(3));
+    owner.handle_timeout(time_at_second(3));
+    complete_saves(&mut owner, time_at_second(3));
     let own_replica = owner.replica(owner.name().id()).unwrap();
     let ack_version = |requester: &Gossiper| {
         own_replica.entry(&format!("tidings/ack/{}", requester.name())).unwrap().version
@@ -297,7 +299,7 @@ fn owner_retries_requests_in_round_robin_order_after_a_failed_save() {
         "only the three requesters have acks"
     );
     for requester in &mut requesters {
-        replicate(&owner, requester, at(4));
+        replicate(&owner, requester, time_at_second(4));
         assert!(matches!(requester.poll_request_outcome(), Some((_, Ok(RequestOutcome::Applied(_))))));
     }
 }
@@ -306,69 +308,69 @@ fn owner_retries_requests_in_round_robin_order_after_a_failed_save() {
 fn request_fails_as_unsaved_if_its_save_fails() {
     let mut ann = durable_node("ann");
     let owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
-    let saved_id = send_request(&mut ann, &owner, at(1));
-    complete_saves(&mut ann, at(1));
-    let unsaved_id = send_request(&mut ann, &owner, at(2));
-    fail_pending_save(&mut ann, at(2));
+    replicate(&owner, &mut ann, time_at_second(1));
+    let saved_id = send_request(&mut ann, &owner, time_at_second(1));
+    complete_saves(&mut ann, time_at_second(1));
+    let unsaved_id = send_request(&mut ann, &owner, time_at_second(2));
+    fail_pending_save(&mut ann, time_at_second(2));
     assert_eq!(ann.poll_request_outcome(), Some((unsaved_id, Err(UnansweredReason::Unsaved))));
-    assert_eq!((ann.poll_request_outcome(), ann.bookkeeping_stats(at(2).moment).requests), (None, 1));
-    ann.withdraw_request(at(3), saved_id);
+    assert_eq!((ann.poll_request_outcome(), ann.bookkeeping_stats(time_at_second(2).moment).requests), (None, 1));
+    ann.withdraw_request(time_at_second(3), saved_id);
     assert_eq!(ann.poll_request_outcome(), Some((saved_id, Err(UnansweredReason::Late))));
 }
 
 /// The request was saved, so other nodes may have received it. Reporting it as unsaved would wrongly promise
 /// that the owner never saw it.
 #[test]
-fn saved_request_that_expires_during_a_disk_failure_fails_as_late() {
+fn saved_request_times_out_normally_during_a_disk_failure() {
     let mut ann = durable_node("ann");
     let owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
-    let id = ann.request(at(1), owner.name(), set_color_request(), MINUTE).unwrap();
-    complete_saves(&mut ann, at(1));
-    ann.set(at(61), [(key("other"), Value::from("x"))]).unwrap();
-    fail_pending_save(&mut ann, at(61));
+    replicate(&owner, &mut ann, time_at_second(1));
+    let id = ann.request(time_at_second(1), owner.name(), set_color_request(), MINUTE).unwrap();
+    complete_saves(&mut ann, time_at_second(1));
+    ann.set(time_at_second(61), [(key("other"), Value::from("x"))]).unwrap();
+    fail_pending_save(&mut ann, time_at_second(61));
     assert_eq!(ann.poll_request_outcome(), None);
-    ann.handle_timeout(at(62));
+    ann.handle_timeout(time_at_second(62));
     assert_eq!(ann.poll_request_outcome(), Some((id, Err(UnansweredReason::Late))));
 }
 
-/// The requester and the owner contact each other immediately, but only as often as an exchange may be
-/// repeated within one round.
+/// The requester and the owner contact each other immediately, but only up to the limit on extra exchanges
+/// per round.
 #[test]
 fn requests_and_outcomes_are_sent_without_waiting_for_a_round() {
     let mut ann = start_ann();
     let mut owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     drain_datagram_count(&mut ann);
     let mut request_and_count_datagrams = || {
-        send_request(&mut ann, &owner, at(1));
+        send_request(&mut ann, &owner, time_at_second(1));
         drain_datagram_count(&mut ann)
     };
     assert_eq!([(); 6].map(|()| request_and_count_datagrams()), [1, 1, 1, 1, 0, 0]);
-    ann.handle_timeout(at(3));
+    ann.handle_timeout(time_at_second(3));
     drain_datagram_count(&mut ann);
-    send_request(&mut ann, &owner, at(3));
+    send_request(&mut ann, &owner, time_at_second(3));
     assert_eq!(drain_datagram_count(&mut ann), 1);
     drain_datagram_count(&mut owner);
-    replicate(&ann, &mut owner, at(3));
+    replicate(&ann, &mut owner, time_at_second(3));
     assert!(drain_datagram_count(&mut owner) > 0, "the owner notifies ann");
-    replicate(&ann, &mut owner, at(3));
+    replicate(&ann, &mut owner, time_at_second(3));
     assert_eq!(drain_datagram_count(&mut owner), 0, "there is nothing new");
 }
 
 #[test]
-fn change_and_its_ack_share_one_version() {
+fn owner_writes_a_change_and_its_outcome_in_one_version() {
     let mut ann = start_ann();
     let mut owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
-    send_request(&mut ann, &owner, at(1));
-    replicate(&ann, &mut owner, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
+    send_request(&mut ann, &owner, time_at_second(1));
+    replicate(&ann, &mut owner, time_at_second(1));
     let own_replica = owner.replica(owner.name().id()).unwrap();
     let [change_version, ack_version] =
         ["color", "tidings/ack/ann"].map(|key| own_replica.entry(key).unwrap().version);
     assert_eq!((change_version, ack_version), (owner.own_version(), owner.own_version()));
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     let revision = (owner.generation(), change_version);
     assert!(
         matches!(ann.poll_request_outcome(), Some((_, Ok(RequestOutcome::Applied(applied)))) if applied == revision)
@@ -381,12 +383,12 @@ fn owner_refuses_a_value_over_its_size_limit() {
     let policy = RequestPolicy::Keys(vec!["*".to_owned()]);
     let config = Config { requests: policy, max_value: 9, ..Config::new("test") };
     let mut ann = start_ann();
-    let mut owner = start_node("owner", Vec::new(), config, at(0));
-    replicate(&owner, &mut ann, at(1));
+    let mut owner = start_node("owner", Vec::new(), config, time_at_second(0));
+    replicate(&owner, &mut ann, time_at_second(1));
     let request = Request { value: Some(Value::from(vec![7; 10])), ..set_color_request() };
-    ann.request(at(1), owner.name(), request, MINUTE).unwrap();
-    replicate(&ann, &mut owner, at(1));
-    replicate(&owner, &mut ann, at(1));
+    ann.request(time_at_second(1), owner.name(), request, MINUTE).unwrap();
+    replicate(&ann, &mut owner, time_at_second(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     let (_, outcome) = ann.poll_request_outcome().unwrap();
     let reason = "the value of color has 10 bytes: the limit is 9".to_owned();
     assert_eq!(outcome, Ok(RequestOutcome::Refused(reason)));
@@ -396,23 +398,23 @@ fn owner_refuses_a_value_over_its_size_limit() {
 fn application_can_refuse_a_request_with_a_reason() {
     let mut ann = start_ann();
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     for _ in 0..2 {
-        send_request(&mut ann, &owner, at(1));
+        send_request(&mut ann, &owner, time_at_second(1));
     }
-    replicate(&ann, &mut owner, at(1));
+    replicate(&ann, &mut owner, time_at_second(1));
     let first_request = owner.poll_incoming_request().unwrap();
-    owner.handle_decision(at(2), &first_request, Err("not today".to_owned()));
+    owner.handle_decision(time_at_second(2), &first_request, Err("not today".to_owned()));
     let second_request = owner.poll_incoming_request().unwrap();
-    owner.handle_decision(at(3), &first_request, Ok(()));
-    replicate(&owner, &mut ann, at(3));
+    owner.handle_decision(time_at_second(3), &first_request, Ok(()));
+    replicate(&owner, &mut ann, time_at_second(3));
     let refusal = Ok(RequestOutcome::Refused("not today".to_owned()));
     assert_eq!(
         (ann.poll_request_outcome(), ann.poll_request_outcome()),
         (Some((first_request.id, refusal)), None)
     );
-    owner.handle_decision(at(4), &second_request, Ok(()));
-    replicate(&owner, &mut ann, at(4));
+    owner.handle_decision(time_at_second(4), &second_request, Ok(()));
+    replicate(&owner, &mut ann, time_at_second(4));
     assert!(
         matches!(ann.poll_request_outcome(), Some((id, Ok(RequestOutcome::Applied(_)))) if id == second_request.id)
     );
@@ -424,13 +426,13 @@ fn application_can_refuse_a_request_with_a_reason() {
 fn decision_on_a_withdrawn_request_has_no_effect() {
     let mut ann = start_ann();
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
-    replicate(&owner, &mut ann, at(1));
-    let id = send_request(&mut ann, &owner, at(1));
-    replicate(&ann, &mut owner, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
+    let id = send_request(&mut ann, &owner, time_at_second(1));
+    replicate(&ann, &mut owner, time_at_second(1));
     let incoming = owner.poll_incoming_request().unwrap();
-    ann.withdraw_request(at(2), id);
-    replicate(&ann, &mut owner, at(2));
-    owner.handle_decision(at(3), &incoming, Ok(()));
+    ann.withdraw_request(time_at_second(2), id);
+    replicate(&ann, &mut owner, time_at_second(2));
+    owner.handle_decision(time_at_second(3), &incoming, Ok(()));
     assert_eq!((count_own_keys(&owner, "color"), count_own_keys(&owner, "tidings/ack/")), (0, 0));
 }
 
@@ -441,19 +443,19 @@ fn request_is_offered_for_decision_again_when_a_forgotten_requester_returns() {
     let policy = RequestPolicy::Decided;
     let config = Config { requests: policy, forget_after: Duration::from_secs(60), ..Config::new("test") };
     let mut previous_ann = start_ann();
-    let mut owner = start_node("owner", Vec::new(), config, at(0));
-    replicate(&owner, &mut previous_ann, at(1));
-    let id = send_request(&mut previous_ann, &owner, at(1));
-    replicate(&previous_ann, &mut owner, at(1));
+    let mut owner = start_node("owner", Vec::new(), config, time_at_second(0));
+    replicate(&owner, &mut previous_ann, time_at_second(1));
+    let id = send_request(&mut previous_ann, &owner, time_at_second(1));
+    replicate(&previous_ann, &mut owner, time_at_second(1));
     assert_eq!(owner.poll_incoming_request().map(|incoming| incoming.id), Some(id));
     let mut seconds = 1;
-    while owner.forgotten_nodes(at(seconds).moment).is_empty() {
+    while owner.forgotten_nodes(time_at_second(seconds).moment).is_empty() {
         seconds += 1;
         assert!(seconds < 600, "ann is not forgotten");
-        owner.handle_timeout(at(seconds));
+        owner.handle_timeout(time_at_second(seconds));
     }
-    let restarted_ann = start_node("ann", own_entries(&previous_ann), Config::new("test"), at(seconds));
-    replicate(&restarted_ann, &mut owner, at(seconds));
+    let restarted_ann = start_node("ann", own_entries(&previous_ann), Config::new("test"), time_at_second(seconds));
+    replicate(&restarted_ann, &mut owner, time_at_second(seconds));
     assert_eq!(owner.poll_incoming_request().map(|incoming| incoming.id), Some(id));
 }
 
@@ -462,16 +464,16 @@ fn outcomes_and_incoming_requests_count_as_queued_until_polled() {
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
     let other_owner = node_with_policy("other", Vec::new(), RequestPolicy::Decided);
     let mut ann = start_ann();
-    replicate(&owner, &mut ann, at(1));
-    send_request(&mut ann, &owner, at(1));
-    replicate(&ann, &mut owner, at(1));
-    replicate(&other_owner, &mut owner, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
+    send_request(&mut ann, &owner, time_at_second(1));
+    replicate(&ann, &mut owner, time_at_second(1));
+    replicate(&other_owner, &mut owner, time_at_second(1));
     for _ in 0..2 {
-        let id = send_request(&mut owner, &other_owner, at(1));
-        owner.withdraw_request(at(1), id);
+        let id = send_request(&mut owner, &other_owner, time_at_second(1));
+        owner.withdraw_request(time_at_second(1), id);
     }
     while owner.poll_transmit().is_some() || owner.poll_event().is_some() {}
-    assert_eq!(owner.bookkeeping_stats(at(1).moment).queued, 3);
+    assert_eq!(owner.bookkeeping_stats(time_at_second(1).moment).queued, 3);
     assert!(owner.poll_incoming_request().is_some() && owner.poll_request_outcome().is_some());
-    assert_eq!(owner.bookkeeping_stats(at(1).moment).queued, 1);
+    assert_eq!(owner.bookkeeping_stats(time_at_second(1).moment).queued, 1);
 }

@@ -18,14 +18,14 @@ pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 const MAX_REQUESTERS: usize = 1_024;
 
 /// Returns the time `seconds` seconds after the start.
-pub(crate) fn at(seconds: u64) -> Time {
+pub(crate) fn time_at_second(seconds: u64) -> Time {
     let moment = Moment::default() + Duration::from_secs(seconds);
     Time { moment, wall: WallClock(1_800_000_000_000 + 1_000 * seconds) }
 }
 
 pub(crate) fn node_with_policy(name: &str, entries: Vec<(Key, Entry)>, policy: RequestPolicy) -> Gossiper {
     let config = Config { requests: policy, ..Config::new("test") };
-    start_node(name, entries, config, at(0))
+    start_node(name, entries, config, time_at_second(0))
 }
 
 /// Starts an incarnation of the node `name` at `now`, with `entries` as its saved state.
@@ -99,10 +99,10 @@ fn ack_entries(names: impl Iterator<Item = String>) -> Vec<(Key, Entry)> {
 
 /// Lets `ann` send one request to `owner`, and delivers the owner's state back to `ann`.
 fn request_round_trip(ann: &mut Gossiper, owner: &mut Gossiper) {
-    replicate(owner, ann, at(1));
-    ann.request(at(1), owner.name(), Request::new(key("color"), Some("green".into())), MINUTE).unwrap();
-    replicate(ann, owner, at(1));
-    replicate(owner, ann, at(1));
+    replicate(owner, ann, time_at_second(1));
+    ann.request(time_at_second(1), owner.name(), Request::new(key("color"), Some("green".into())), MINUTE).unwrap();
+    replicate(ann, owner, time_at_second(1));
+    replicate(owner, ann, time_at_second(1));
 }
 
 #[test]
@@ -115,8 +115,8 @@ fn owner_at_the_requester_limit_evicts_the_ack_of_an_unknown_node() {
     assert_eq!(count_own_keys(&owner, "tidings/ack/ann"), 1);
 }
 
-/// Acknowledgements may use a sixteenth of the owner's byte limit. Above that, the owner evicts one before it
-/// adds another.
+/// An owner's records of request outcomes (acknowledgements) may use a sixteenth of its byte limit. Above
+/// that, the owner evicts one record before it adds another.
 #[test]
 fn owner_over_the_ack_byte_limit_evicts_the_ack_of_an_unknown_node() {
     let old_acks = || ack_entries((0..10).map(|number| format!("old-{number}")));
@@ -126,7 +126,7 @@ fn owner_over_the_ack_byte_limit_evicts_the_ack_of_an_unknown_node() {
         let policy = RequestPolicy::Keys(vec!["*".to_owned()]);
         let config = Config { requests: policy, max_bytes, ..Config::new("test") };
         let mut ann = start_ann();
-        let mut owner = start_node("owner", old_acks(), config, at(0));
+        let mut owner = start_node("owner", old_acks(), config, time_at_second(0));
         request_round_trip(&mut ann, &mut owner);
         assert!(matches!(ann.poll_request_outcome(), Some((_, Ok(RequestOutcome::Applied(_))))));
         assert_eq!(count_own_keys(&owner, "tidings/ack/"), expected_ack_count, "{max_bytes}");
@@ -139,17 +139,17 @@ fn new_requester_times_out_if_no_ack_can_be_evicted() {
     let mut owner = start_owner(ack_entries(names()));
     let old_requesters: Vec<_> =
         names().map(|name| node_with_policy(&name, Vec::new(), RequestPolicy::Keys(Vec::new()))).collect();
-    owner.warm_start(at(0), &Gossiper::warm_start_nodes(&old_requesters));
+    owner.warm_start(time_at_second(0), &Gossiper::warm_start_nodes(&old_requesters));
     let mut ann = start_ann();
     request_round_trip(&mut ann, &mut owner);
-    owner.handle_timeout(at(2));
-    replicate(&owner, &mut ann, at(3));
+    owner.handle_timeout(time_at_second(2));
+    replicate(&owner, &mut ann, time_at_second(3));
     assert_eq!(ann.poll_request_outcome(), None);
     assert_eq!(
         (count_own_keys(&owner, "tidings/ack/"), count_own_keys(&owner, "color")),
         (MAX_REQUESTERS, 0)
     );
-    ann.handle_timeout(at(61));
+    ann.handle_timeout(time_at_second(61));
     assert!(matches!(ann.poll_request_outcome(), Some((_, Err(UnansweredReason::Late)))));
 }
 
@@ -157,10 +157,10 @@ fn new_requester_times_out_if_no_ack_can_be_evicted() {
 fn value_limit_of_a_request_allows_for_its_encoding_overhead() {
     let mut ann = start_ann();
     let mut owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     let mut request_with_len = |len| {
         let request = Request::new(key("color"), Some(Value::from(vec![7; len])));
-        ann.request(at(1), owner.name(), request, MINUTE)
+        ann.request(time_at_second(1), owner.name(), request, MINUTE)
     };
     let error = request_with_len(Value::MAX_LEN).unwrap_err();
     let RequestError::Write(WriteError::ValueTooLong { most: max_len, .. }) = error else {
@@ -168,24 +168,24 @@ fn value_limit_of_a_request_allows_for_its_encoding_overhead() {
     };
     assert!(request_with_len(max_len + 1).is_err());
     request_with_len(max_len).unwrap();
-    replicate(&ann, &mut owner, at(1));
+    replicate(&ann, &mut owner, time_at_second(1));
     let (_, stored) = owner.value(owner.name(), "color").unwrap();
     assert_eq!(stored.value.as_bytes().len(), max_len);
 }
 
-/// The owner ignores a request with an implausible epoch, and acknowledges but does not apply one whose TTL
-/// is out of range.
+/// The owner ignores a request whose id contains an implausible generation (its epoch). It acknowledges a
+/// request whose TTL is out of range, but does not apply it.
 #[test]
 fn request_with_an_implausible_epoch_or_ttl_is_not_granted() {
     let year_millis: u64 = 365 * 24 * 3_600_000;
-    let plausible_epoch = at(0).wall.0 + 23 * 3_600_000;
+    let plausible_epoch = time_at_second(0).wall.0 + 23 * 3_600_000;
     for (epoch, ttl_millis, is_granted) in [
         (plausible_epoch, 1, true),
         (plausible_epoch, 10 * year_millis, true),
         (plausible_epoch, 0, false),
         (plausible_epoch, 10 * year_millis + 1, false),
         (plausible_epoch, u64::MAX, false),
-        (at(0).wall.0 + year_millis, 1, false),
+        (time_at_second(0).wall.0 + year_millis, 1, false),
         (u64::MAX, 1, false),
     ] {
         let mut owner = start_owner(Vec::new());
@@ -201,7 +201,7 @@ fn request_with_an_implausible_epoch_or_ttl_is_not_granted() {
         let request_entry =
             (key("tidings/req/00"), Entry::new(Some(Value::from(writer.into_bytes())), Version(1)));
         let mallory = node_with_policy("mallory", vec![request_entry], RequestPolicy::Keys(Vec::new()));
-        replicate(&mallory, &mut owner, at(1));
+        replicate(&mallory, &mut owner, time_at_second(1));
         assert_eq!(count_own_keys(&owner, "color"), usize::from(is_granted), "{epoch} {ttl_millis}");
         assert_eq!(
             count_own_keys(&owner, "tidings/ack/"),
@@ -216,7 +216,7 @@ fn request_with_an_implausible_epoch_or_ttl_is_not_granted() {
 fn implausible_ack_watermark_does_not_block_later_requests() {
     for sequence in [1 << 62, (1 << 61) + 1, u64::MAX] {
         let mut writer = Writer::default();
-        writer.write_varint(at(0).wall.0);
+        writer.write_varint(time_at_second(0).wall.0);
         writer.write_varint(sequence);
         writer.write_varint(0);
         let watermark = Entry::new(Some(Value::from(writer.into_bytes())), Version(1));
@@ -227,10 +227,10 @@ fn implausible_ack_watermark_does_not_block_later_requests() {
         );
         let mut ann = start_ann();
         let mut owner = start_owner(Vec::new());
-        replicate(&forger, &mut ann, at(1));
-        replicate(&owner, &mut ann, at(1));
+        replicate(&forger, &mut ann, time_at_second(1));
+        replicate(&owner, &mut ann, time_at_second(1));
         let request = || Request::new(key("color"), Some("green".into()));
-        ann.request(at(1), forger.name(), request(), MINUTE).unwrap();
+        ann.request(time_at_second(1), forger.name(), request(), MINUTE).unwrap();
         request_round_trip(&mut ann, &mut owner);
         assert!(
             matches!(ann.poll_request_outcome(), Some((id, Ok(RequestOutcome::Applied(_)))) if id.sequence == 2)
@@ -243,17 +243,17 @@ fn implausible_ack_watermark_does_not_block_later_requests() {
 fn request_can_require_the_key_to_be_absent() {
     let mut ann = start_ann();
     let mut owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     for (second, is_acquired) in [(1, true), (2, false), (12, true)] {
-        owner.handle_timeout(at(second));
+        owner.handle_timeout(time_at_second(second));
         let request = Request {
             expected: Some(ABSENT_REVISION),
             lifetime: Lifetime::ttl(Duration::from_secs(10)),
             ..Request::new(key("lease"), Some("ann".into()))
         };
-        ann.request(at(second), owner.name(), request, MINUTE).unwrap();
-        replicate(&ann, &mut owner, at(second));
-        replicate(&owner, &mut ann, at(second));
+        ann.request(time_at_second(second), owner.name(), request, MINUTE).unwrap();
+        replicate(&ann, &mut owner, time_at_second(second));
+        replicate(&owner, &mut ann, time_at_second(second));
         let (_, outcome) = ann.poll_request_outcome().unwrap();
         assert_eq!(matches!(outcome, Ok(RequestOutcome::Applied(_))), is_acquired, "{second} s: {outcome:?}");
         assert_eq!(
@@ -268,12 +268,12 @@ fn request_can_require_the_key_to_be_absent() {
 fn withdrawing_a_request_removes_its_key_and_reports_it_once() {
     let mut ann = start_ann();
     let owner = start_owner(Vec::new());
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     let request = Request::new(key("color"), None);
-    let id = ann.request(at(1), owner.name(), request, MINUTE).unwrap();
+    let id = ann.request(time_at_second(1), owner.name(), request, MINUTE).unwrap();
     assert_eq!(count_own_keys(&ann, "tidings/req/"), 1);
-    ann.withdraw_request(at(2), id);
-    ann.withdraw_request(at(2), id);
+    ann.withdraw_request(time_at_second(2), id);
+    ann.withdraw_request(time_at_second(2), id);
     assert_eq!(
         (count_own_keys(&ann, "tidings/req/"), ann.poll_request_outcome()),
         (0, Some((id, Err(UnansweredReason::Late))))
@@ -289,17 +289,17 @@ fn refusals_use_only_a_bounded_share_of_the_owners_state() {
     let config = Config { max_bytes, ..Config::new("test") };
     let identity =
         Identity { name: NodeName::new("owner").unwrap(), address: ([10, 0, 0, 1], 1).into(), saved: None };
-    let mut owner = Gossiper::new(config, identity, 7, at(0)).unwrap();
-    owner.handle_timeout(at(0));
+    let mut owner = Gossiper::new(config, identity, 7, time_at_second(0)).unwrap();
+    owner.handle_timeout(time_at_second(0));
     for number in 0..600 {
         let mut requester =
             node_with_policy(&format!("stranger-{number}"), Vec::new(), RequestPolicy::Keys(Vec::new()));
-        replicate(&owner, &mut requester, at(1));
+        replicate(&owner, &mut requester, time_at_second(1));
         for _ in 0..8 {
             let request = Request::new(key("color"), Some("green".into()));
-            requester.request(at(1), owner.name(), request, MINUTE).unwrap();
+            requester.request(time_at_second(1), owner.name(), request, MINUTE).unwrap();
         }
-        replicate(&requester, &mut owner, at(1));
+        replicate(&requester, &mut owner, time_at_second(1));
     }
     let own_replica = owner.replica(owner.name().id()).unwrap();
     let max_ack_bytes = max_bytes / 16 + 1_024;
@@ -312,16 +312,16 @@ fn refusals_use_only_a_bounded_share_of_the_owners_state() {
 fn conditional_request_conflicts_if_the_key_expires_before_the_decision() {
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
     let lifetime = Lifetime::ttl(Duration::from_secs(10));
-    let version = owner.set_with_lifetime(at(0), [(key("color"), Value::from("red"))], lifetime).unwrap();
+    let version = owner.set_with_lifetime(time_at_second(0), [(key("color"), Value::from("red"))], lifetime).unwrap();
     let mut ann = start_ann();
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     let expected = Some((owner.generation(), version));
     let request = Request { expected, ..Request::new(key("color"), Some("green".into())) };
-    ann.request(at(1), owner.name(), request, MINUTE).unwrap();
-    replicate(&ann, &mut owner, at(9));
+    ann.request(time_at_second(1), owner.name(), request, MINUTE).unwrap();
+    replicate(&ann, &mut owner, time_at_second(9));
     let incoming = owner.poll_incoming_request().unwrap();
-    owner.handle_decision(at(11), &incoming, Ok(()));
-    replicate(&owner, &mut ann, at(11));
+    owner.handle_decision(time_at_second(11), &incoming, Ok(()));
+    replicate(&owner, &mut ann, time_at_second(11));
     assert!(matches!(ann.poll_request_outcome(), Some((_, Ok(RequestOutcome::Conflict(None))))));
 }
 
@@ -330,20 +330,20 @@ fn conditional_request_conflicts_if_the_key_expires_before_the_decision() {
 fn application_decides_each_request_once() {
     let mut ann = start_ann();
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
-    replicate(&owner, &mut ann, at(1));
+    replicate(&owner, &mut ann, time_at_second(1));
     for value in ["red", "green"] {
-        ann.request(at(1), owner.name(), Request::new(key("color"), Some(value.into())), MINUTE).unwrap();
+        ann.request(time_at_second(1), owner.name(), Request::new(key("color"), Some(value.into())), MINUTE).unwrap();
     }
-    replicate(&ann, &mut owner, at(1));
+    replicate(&ann, &mut owner, time_at_second(1));
     for value in ["red", "green"] {
-        owner.handle_timeout(at(2));
+        owner.handle_timeout(time_at_second(2));
         let incoming = owner.poll_incoming_request().unwrap();
         assert_eq!(incoming.request.value, Some(Value::from(value)));
         assert_eq!(owner.poll_incoming_request(), None);
-        owner.handle_decision(at(2), &incoming, Ok(()));
-        owner.handle_decision(at(2), &incoming, Err("too late".to_owned()));
+        owner.handle_decision(time_at_second(2), &incoming, Ok(()));
+        owner.handle_decision(time_at_second(2), &incoming, Err("too late".to_owned()));
     }
-    replicate(&owner, &mut ann, at(2));
+    replicate(&owner, &mut ann, time_at_second(2));
     let outcomes: Vec<_> =
         std::iter::from_fn(|| ann.poll_request_outcome()).map(|(_, outcome)| outcome).collect();
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Ok(RequestOutcome::Applied(_)))), "{outcomes:?}");
@@ -366,7 +366,7 @@ fn revision_stays_valid_after_a_restart_if_the_write_was_saved() {
         address: ([10, 0, 0, 1], 1).into(),
         saved: Some(saved),
     };
-    let mut owner = Gossiper::new(config(), identity(saved.clone()), 7, at(0)).unwrap();
+    let mut owner = Gossiper::new(config(), identity(saved.clone()), 7, time_at_second(0)).unwrap();
     let renew =
         |expected| Request { expected: Some(expected), ..Request::new(key("lease"), Some("ann".into())) };
     // Revisions from an unknown incarnation conflict, and so do those that don't match the saved entry.
@@ -377,25 +377,25 @@ fn revision_stays_valid_after_a_restart_if_the_write_was_saved() {
         ABSENT_REVISION,
     ] {
         assert!(
-            matches!(owner.compare_and_write(at(1), renew(wrong_revision)), Err(WriteError::Conflict { .. })),
+            matches!(owner.compare_and_write(time_at_second(1), renew(wrong_revision)), Err(WriteError::Conflict { .. })),
             "{wrong_revision:?}"
         );
     }
-    let renewed_version = owner.compare_and_write(at(1), renew((Generation(5), Version(7)))).unwrap();
+    let renewed_version = owner.compare_and_write(time_at_second(1), renew((Generation(5), Version(7)))).unwrap();
     assert_eq!(renewed_version, Version(8));
     // The key now has a newer write. Version 8 conflicts too, although the previous incarnation may have used
     // that number.
     for version in [7, 8] {
-        let result = owner.compare_and_write(at(1), renew((Generation(5), Version(version))));
+        let result = owner.compare_and_write(time_at_second(1), renew((Generation(5), Version(version))));
         assert!(matches!(result, Err(WriteError::Conflict { .. })), "{version}");
     }
     // A node that is restored from an older copy of the disk does not have the write.
     let older_state = SavedState { max: Version(3), entries: vec![lease_entry("bob", 3)], ..saved };
-    let mut owner = Gossiper::new(config(), identity(older_state), 7, at(0)).unwrap();
+    let mut owner = Gossiper::new(config(), identity(older_state), 7, time_at_second(0)).unwrap();
     for _ in 0..4 {
-        owner.compare_and_write(at(1), Request::new(key("lease"), Some("bob".into()))).unwrap();
+        owner.compare_and_write(time_at_second(1), Request::new(key("lease"), Some("bob".into()))).unwrap();
     }
-    let result = owner.compare_and_write(at(1), renew((Generation(5), Version(7))));
+    let result = owner.compare_and_write(time_at_second(1), renew((Generation(5), Version(7))));
     assert!(matches!(result, Err(WriteError::Conflict { .. })), "{result:?}");
 }
 
@@ -408,7 +408,7 @@ fn revision_stays_valid_across_several_restarts() {
     for incarnation in 0..9 {
         let name = NodeName::new("owner").unwrap();
         let identity = Identity { name, address: ([10, 0, 0, 1], 1).into(), saved: saved.take() };
-        let now = at(60 * incarnation);
+        let now = time_at_second(60 * incarnation);
         let mut owner = Gossiper::new(config(), identity, 7, now).unwrap();
         let mut complete_saves = |owner: &mut Gossiper| {
             owner.handle_timeout(now);

@@ -11,7 +11,7 @@ use tidings_core::{
 
 const START_WALL_MILLIS: u64 = 1_800_000_000_000;
 
-fn at(millis: u64) -> Time {
+fn time_at_millis(millis: u64) -> Time {
     let moment = Moment::default() + Duration::from_millis(millis);
     Time { moment, wall: WallClock(START_WALL_MILLIS + millis) }
 }
@@ -44,7 +44,7 @@ fn exchange_until_quiet(now: Time, nodes: &mut [Gossiper]) {
 /// Runs `nodes` from `start_millis` to `end_millis`, in steps of ten milliseconds.
 fn run_nodes(nodes: &mut [Gossiper], start_millis: u64, end_millis: u64) {
     for millis in (start_millis..end_millis).step_by(10) {
-        exchange_until_quiet(at(millis), nodes);
+        exchange_until_quiet(time_at_millis(millis), nodes);
     }
 }
 
@@ -58,7 +58,7 @@ fn read_as_text(node: &Gossiper, reader: &mut TopicReader, publisher: &Gossiper,
         _ => unreachable!("there are two kinds"),
     };
     let publisher_id = publisher.name().id();
-    node.read_topic(at(now_millis), reader, publisher_id)
+    node.read_topic(time_at_millis(now_millis), reader, publisher_id)
         .iter()
         .map(format_delivery)
         .collect::<Vec<_>>()
@@ -67,7 +67,7 @@ fn read_as_text(node: &Gossiper, reader: &mut TopicReader, publisher: &Gossiper,
 
 fn publish(node: &mut Gossiper, now_millis: u64, texts: &[&str]) {
     for text in texts {
-        node.publish(at(now_millis), &topic(), Value::from(text)).unwrap();
+        node.publish(time_at_millis(now_millis), &topic(), Value::from(text)).unwrap();
     }
 }
 
@@ -76,9 +76,9 @@ fn topic() -> Topic {
 }
 
 fn joined_pair() -> [Gossiper; 2] {
-    let mut nodes = ["ann", "bob"].map(|name| start_node(name, None, config(), at(0)));
+    let mut nodes = ["ann", "bob"].map(|name| start_node(name, None, config(), time_at_millis(0)));
     let ann_address = nodes[0].address();
-    nodes[1].handle_seeds(at(0), vec![ann_address]);
+    nodes[1].handle_seeds(time_at_millis(0), vec![ann_address]);
     run_nodes(&mut nodes, 0, 5_000);
     nodes
 }
@@ -88,8 +88,8 @@ fn reader_receives_each_message_once_and_in_order() {
     let mut nodes = joined_pair();
     publish(&mut nodes[0], 5_000, &["old"]);
     run_nodes(&mut nodes, 5_000, 6_000);
-    let mut new_reader = nodes[1].topic_reader(at(6_000), topic(), Duration::ZERO);
-    let mut backdated_reader = nodes[1].topic_reader(at(6_000), topic(), Duration::from_secs(60));
+    let mut new_reader = nodes[1].topic_reader(time_at_millis(6_000), topic(), Duration::ZERO);
+    let mut backdated_reader = nodes[1].topic_reader(time_at_millis(6_000), topic(), Duration::from_secs(60));
     publish(&mut nodes[0], 6_000, &["a", "b", "c"]);
     run_nodes(&mut nodes, 6_000, 7_000);
     publish(&mut nodes[0], 7_000, &["d"]);
@@ -97,7 +97,7 @@ fn reader_receives_each_message_once_and_in_order() {
     assert_eq!(read_as_text(&nodes[1], &mut new_reader, &nodes[0], 8_000), "a b c d");
     assert_eq!(read_as_text(&nodes[1], &mut new_reader, &nodes[0], 8_000), "");
     assert_eq!(read_as_text(&nodes[1], &mut backdated_reader, &nodes[0], 8_000), "old a b c d");
-    let mut publisher_reader = nodes[0].topic_reader(at(8_000), topic(), Duration::ZERO);
+    let mut publisher_reader = nodes[0].topic_reader(time_at_millis(8_000), topic(), Duration::ZERO);
     publish(&mut nodes[0], 8_000, &["e"]);
     assert_eq!(read_as_text(&nodes[0], &mut publisher_reader, &nodes[0], 8_000), "e");
 }
@@ -105,34 +105,34 @@ fn reader_receives_each_message_once_and_in_order() {
 #[test]
 fn reader_can_resume_from_its_position_on_another_node() {
     let mut nodes = joined_pair();
-    let mut reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
+    let mut reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
     publish(&mut nodes[0], 5_000, &["a", "b"]);
     run_nodes(&mut nodes, 5_000, 6_000);
     assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 6_000), "a b");
-    let position = reader.position(at(6_000).wall);
+    let position = reader.position(time_at_millis(6_000).wall);
     publish(&mut nodes[0], 6_000, &["c"]);
     publish(&mut nodes[1], 6_000, &["first"]);
     run_nodes(&mut nodes, 6_000, 7_000);
-    let mut resumed_reader = nodes[0].resume_topic_reader(at(7_000), topic(), &position).unwrap();
+    let mut resumed_reader = nodes[0].resume_topic_reader(time_at_millis(7_000), topic(), &position).unwrap();
     assert_eq!(read_as_text(&nodes[0], &mut resumed_reader, &nodes[0], 7_000), "c");
     assert_eq!(read_as_text(&nodes[0], &mut resumed_reader, &nodes[1], 7_000), "first");
-    assert!(nodes[0].resume_topic_reader(at(7_000), topic(), &position[..9]).is_err());
+    assert!(nodes[0].resume_topic_reader(time_at_millis(7_000), topic(), &position[..9]).is_err());
 }
 
 #[test]
 fn resumed_reader_gets_a_gap_if_messages_may_have_expired() {
     let read_after_resume = |stopped_wall_millis: u64, resumed_wall_millis: u64| {
         let mut nodes = joined_pair();
-        let reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
+        let reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
         let position = reader.position(WallClock(stopped_wall_millis));
         publish(&mut nodes[0], 5_000, &["a"]);
         publish(&mut nodes[0], 30_000, &["b"]);
         run_nodes(&mut nodes, 30_000, 31_000);
-        let now = Time { wall: WallClock(resumed_wall_millis), ..at(31_000) };
+        let now = Time { wall: WallClock(resumed_wall_millis), ..time_at_millis(31_000) };
         let mut resumed_reader = nodes[1].resume_topic_reader(now, topic(), &position).unwrap();
         read_as_text(&nodes[1], &mut resumed_reader, &nodes[0], 31_000)
     };
-    let wall_millis = |millis| at(millis).wall.0;
+    let wall_millis = |millis| time_at_millis(millis).wall.0;
     assert_eq!(
         read_after_resume(wall_millis(5_000), wall_millis(31_000)),
         "-? b",
@@ -158,10 +158,10 @@ fn resumed_reader_gets_a_gap_if_messages_may_have_expired() {
 #[test]
 fn retained_messages_are_never_overwritten_and_missed_ones_are_counted() {
     let mut nodes = joined_pair();
-    let mut reader = nodes[1].topic_reader(at(5_000), topic(), Duration::ZERO);
+    let mut reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
     let seven_messages = ["a", "b", "c", "d", "e", "f", "g"];
     publish(&mut nodes[0], 5_000, &seven_messages);
-    let result = nodes[0].publish(at(9_000), &topic(), Value::from("h"));
+    let result = nodes[0].publish(time_at_millis(9_000), &topic(), Value::from("h"));
     assert_eq!(result, Err(PublishError::Full { wait: Duration::from_secs(6) }));
     publish(&mut nodes[0], 15_000, &["h"]);
     run_nodes(&mut nodes, 15_000, 16_000);
@@ -182,7 +182,7 @@ fn retained_messages_are_never_overwritten_and_missed_ones_are_counted() {
 /// Reports the pending save of `node` as successful, and returns the saved state.
 fn complete_save(node: &mut Gossiper, now_millis: u64) -> tidings_core::SavedState {
     let persist = node.poll_persist().expect("a save is pending");
-    node.handle_persisted(at(now_millis), persist.mark);
+    node.handle_persisted(time_at_millis(now_millis), persist.mark);
     persist.saved
 }
 
@@ -193,24 +193,24 @@ fn publisher_crash_causes_a_gap_but_a_clean_restart_does_not() {
         let mut nodes = joined_pair();
         let [ann, bob] = &mut nodes;
         let ann_address = ann.address();
-        *ann = start_node("ann", None, durable_config(), at(5_000));
+        *ann = start_node("ann", None, durable_config(), time_at_millis(5_000));
         complete_save(ann, 5_000);
-        bob.handle_seeds(at(5_000), vec![ann_address]);
+        bob.handle_seeds(time_at_millis(5_000), vec![ann_address]);
         run_nodes(&mut nodes, 5_000, 8_000);
-        let mut reader = nodes[1].topic_reader(at(8_000), topic(), Duration::ZERO);
+        let mut reader = nodes[1].topic_reader(time_at_millis(8_000), topic(), Duration::ZERO);
         publish(&mut nodes[0], 8_000, &["a", "b"]);
         run_nodes(&mut nodes, 8_000, 9_000);
         assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 9_000), "a b");
-        nodes[0].set(at(9_000), [(tidings_core::Key::new("k").unwrap(), Value::from("v"))]).unwrap();
+        nodes[0].set(time_at_millis(9_000), [(tidings_core::Key::new("k").unwrap(), Value::from("v"))]).unwrap();
         if leaves {
-            nodes[0].leave(at(9_000));
+            nodes[0].leave(time_at_millis(9_000));
         }
         let saved_state = complete_save(&mut nodes[0], 9_000);
         run_nodes(&mut nodes, 9_000, 10_000);
-        nodes[0] = start_node("ann", Some(saved_state), durable_config(), at(12_000));
+        nodes[0] = start_node("ann", Some(saved_state), durable_config(), time_at_millis(12_000));
         complete_save(&mut nodes[0], 12_000);
         let bob_address = nodes[1].address();
-        nodes[0].handle_seeds(at(12_000), vec![bob_address]);
+        nodes[0].handle_seeds(time_at_millis(12_000), vec![bob_address]);
         run_nodes(&mut nodes, 12_000, 15_000);
         assert_eq!(
             read_as_text(&nodes[1], &mut reader, &nodes[0], 15_000),
@@ -226,19 +226,19 @@ fn publisher_crash_causes_a_gap_but_a_clean_restart_does_not() {
 #[test]
 fn each_publisher_crash_between_two_reads_causes_its_own_gap() {
     let durable_config = || Config { durable: true, ..config() };
-    let mut ann = start_node("ann", None, durable_config(), at(0));
+    let mut ann = start_node("ann", None, durable_config(), time_at_millis(0));
     complete_save(&mut ann, 0);
-    let mut reader = ann.topic_reader(at(0), topic(), Duration::ZERO);
+    let mut reader = ann.topic_reader(time_at_millis(0), topic(), Duration::ZERO);
     publish(&mut ann, 0, &["a"]);
     assert_eq!(read_as_text(&ann, &mut reader, &ann, 0), "a");
     for (now_millis, saved_text) in [(1_000, "b"), (2_000, "c")] {
         // Writing a key also saves the messages published before it. The message published afterwards is lost
         // in the crash.
         publish(&mut ann, now_millis, &[saved_text]);
-        ann.set(at(now_millis), [(tidings_core::Key::new("k").unwrap(), Value::from(saved_text))]).unwrap();
+        ann.set(time_at_millis(now_millis), [(tidings_core::Key::new("k").unwrap(), Value::from(saved_text))]).unwrap();
         let saved_state = complete_save(&mut ann, now_millis);
         publish(&mut ann, now_millis, &["lost"]);
-        ann = start_node("ann", Some(saved_state), durable_config(), at(now_millis + 500));
+        ann = start_node("ann", Some(saved_state), durable_config(), time_at_millis(now_millis + 500));
         complete_save(&mut ann, now_millis + 500);
     }
     publish(&mut ann, 3_000, &["d"]);
@@ -246,17 +246,17 @@ fn each_publisher_crash_between_two_reads_causes_its_own_gap() {
 }
 
 #[test]
-fn topics_reuse_each_others_slots_and_do_not_count_against_the_key_limit() {
-    let mut ann = start_node("ann", None, Config { max_keys: 20, ..config() }, at(0));
+fn topics_share_message_keys_that_do_not_count_against_the_key_limit() {
+    let mut ann = start_node("ann", None, Config { max_keys: 20, ..config() }, time_at_millis(0));
     for number in 0..100 {
         let topic = Topic::new(&format!("t{number}")).unwrap();
-        ann.publish(at(20_000 * number), &topic, Value::from("x")).unwrap();
+        ann.publish(time_at_millis(20_000 * number), &topic, Value::from("x")).unwrap();
     }
     for number in 0..20 {
         let key = tidings_core::Key::new(&format!("k{number}")).unwrap();
-        ann.set(at(2_000_000), [(key, Value::from("v"))]).unwrap();
+        ann.set(time_at_millis(2_000_000), [(key, Value::from("v"))]).unwrap();
     }
-    assert!(ann.set(at(2_000_000), [(tidings_core::Key::new("more").unwrap(), Value::from("v"))]).is_err());
+    assert!(ann.set(time_at_millis(2_000_000), [(tidings_core::Key::new("more").unwrap(), Value::from("v"))]).is_err());
     let live_entries =
         ann.replica(ann.name().id()).unwrap().entries().filter(|(_, entry)| entry.value.is_some());
     assert!(live_entries.count() <= 28);

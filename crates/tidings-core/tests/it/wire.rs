@@ -47,7 +47,7 @@ fn heartbeat_entry() -> impl Strategy<Value = HeartbeatEntry> {
     })
 }
 
-fn evidence() -> impl Strategy<Value = Evidence> {
+fn failure_evidence() -> impl Strategy<Value = Evidence> {
     let accusers = vec((any::<u64>().prop_map(NodeId), any::<u32>()), 0..20);
     (heartbeat_entry(), any::<[u32; 2]>(), accusers).prop_map(|(heartbeat, [since, until], accusers)| {
         Evidence {
@@ -64,7 +64,7 @@ fn sketch_cells() -> impl Strategy<Value = Vec<SketchCell>> {
     vec(cell.prop_map(|(id, generation, max, check)| SketchCell { id, generation, max, check }), 0..9)
 }
 
-fn window() -> impl Strategy<Value = DigestWindow> {
+fn digest_window() -> impl Strategy<Value = DigestWindow> {
     btree_map(any::<u64>(), (1..u64::MAX, any::<u64>()), 0..9).prop_map(|entries| DigestWindow {
         first: NodeId(entries.keys().next().copied().unwrap_or(3)),
         last: NodeId(entries.keys().next_back().copied().unwrap_or(4)),
@@ -86,7 +86,7 @@ fn address() -> impl Strategy<Value = SocketAddr> {
         .prop_map(|(ip, port): (std::net::IpAddr, u16)| SocketAddr::new(ip, port))
 }
 
-fn introduction() -> impl Strategy<Value = Introduction> {
+fn node_introduction() -> impl Strategy<Value = Introduction> {
     let parts = ("[A-Za-z0-9._-]{1,64}", address(), any::<u64>(), any::<u32>(), any::<bool>());
     parts.prop_map(|(name, address, heartbeat, age, is_unreachable)| Introduction {
         name: NodeName::new(&name).unwrap(),
@@ -124,7 +124,7 @@ fn entry_delta() -> impl Strategy<Value = Delta> {
     let value = (option::of(vec(any::<u8>(), 0..40)), option::of(1..=TEN_YEARS_MILLIS), any::<bool>());
     let values = vec((0..3_u64, value), 5);
     let numbers = (any::<u64>(), 1..u64::MAX, 0..1_000_u64, 0..1_000_u64, any::<bool>());
-    (introduction(), keys, values, numbers).prop_map(
+    (node_introduction(), keys, values, numbers).prop_map(
         |(introduction, keys, values, (owner, generation, base_version, extra_versions, is_reset))| {
             let after = if is_reset { 0 } else { base_version };
             let mut version = after;
@@ -153,7 +153,7 @@ fn entry_delta() -> impl Strategy<Value = Delta> {
 }
 
 /// Generates a connectivity check or its response.
-fn check_body() -> impl Strategy<Value = Body> {
+fn connectivity_check_body() -> impl Strategy<Value = Body> {
     let padding = || (0..300_u16).prop_map(Padding);
     let response = (any::<u64>(), address(), padding());
     let response =
@@ -166,7 +166,7 @@ fn digest_entries() -> impl Strategy<Value = Vec<DigestEntry>> {
 }
 
 fn heartbeats_and_evidence() -> impl Strategy<Value = (Vec<HeartbeatEntry>, Vec<Evidence>)> {
-    (vec(heartbeat_entry(), 0..9), vec(evidence(), 0..3))
+    (vec(heartbeat_entry(), 0..9), vec(failure_evidence(), 0..3))
 }
 
 fn cookie() -> impl Strategy<Value = Option<Cookie>> {
@@ -180,7 +180,7 @@ fn write_quota() -> impl Strategy<Value = Option<WriteQuota>> {
     )
 }
 
-fn unreachable_sums() -> impl Strategy<Value = Vec<u32>> {
+fn unreachable_id_xor_sums() -> impl Strategy<Value = Vec<u32>> {
     proptest::sample::select(&[0_usize, 1, 2, 4, 8, 16]).prop_flat_map(|count| vec(any::<u32>(), count))
 }
 
@@ -195,8 +195,8 @@ fn syn_body() -> impl Strategy<Value = Body> {
         heartbeats_and_evidence(),
         (digest_entries(), fingerprints),
         sketch_cells(),
-        option::of(window()),
-        (cookie(), write_quota(), unreachable_sums(), digest_entries()),
+        option::of(digest_window()),
+        (cookie(), write_quota(), unreachable_id_xor_sums(), digest_entries()),
     );
     syn.prop_map(
         |(
@@ -279,9 +279,10 @@ fn ack_body() -> impl Strategy<Value = Body> {
     )
 }
 
-/// Generates a message of a bulk transfer, a reply to a query, or a receipt for a reply.
+/// Generates one of three kinds of message body: part of a bulk state transfer, a reply to a query, or the
+/// acknowledgement of such a reply.
 fn transfer_or_reply_body() -> impl Strategy<Value = Body> {
-    let fetch = (digest_entries(), option::of(window()));
+    let fetch = (digest_entries(), option::of(digest_window()));
     let fetch = fetch.prop_map(|(entries, window)| Body::Fetch(Fetch { lines: entries, window }));
     let fetch_pieces = (digest_entry(), any::<u32>(), any::<u32>());
     let fetch_pieces = fetch_pieces
@@ -330,7 +331,7 @@ fn message() -> impl Strategy<Value = Message> {
         any::<u64>(),
         heartbeats_and_evidence(),
         digest_entries(),
-        option::of(window()),
+        option::of(digest_window()),
         vec(delta(), 0..4),
         digest_entries(),
     );
@@ -346,7 +347,7 @@ fn message() -> impl Strategy<Value = Message> {
                 large: large_entries,
             })
         });
-    let rumor = (vec(evidence(), 0..3), digest_entries(), vec(delta(), 0..4), any::<(bool, bool)>());
+    let rumor = (vec(failure_evidence(), 0..3), digest_entries(), vec(delta(), 0..4), any::<(bool, bool)>());
     let rumor = rumor.prop_map(|(evidence, entries, deltas, (wants_feedback, is_of_topics))| {
         Body::Rumor(Rumor { evidence, lines: entries, deltas, wants_feedback, is_of_topics })
     });
@@ -354,9 +355,9 @@ fn message() -> impl Strategy<Value = Message> {
     let refusal = (any::<u64>(), vec(address(), 0..4)).prop_map(|(clock, other_addresses)| {
         Body::Refusal(GenerationRefusal { clock: WallClock(clock), others: other_addresses })
     });
-    let help = evidence().prop_map(Body::Help);
-    let report = evidence().prop_map(Body::Report);
-    let other_bodies = prop_oneof![ack2, push, refusal, help, report, rumors, check_body()];
+    let help = failure_evidence().prop_map(Body::Help);
+    let report = failure_evidence().prop_map(Body::Report);
+    let other_bodies = prop_oneof![ack2, push, refusal, help, report, rumors, connectivity_check_body()];
     let bodies = prop_oneof![2 => syn_body(), 2 => ack_body(), 7 => other_bodies, 5 => transfer_or_reply_body(), 2 => name_check_body()];
     (sender, any::<u32>(), bodies).prop_map(|(sender, exchange, body)| Message { sender, exchange, body })
 }

@@ -10,13 +10,13 @@ use tidings::Node;
 use tidings::net::has_address;
 use tokio::time::sleep;
 
-/// How often the addresses are checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the agent checks that this machine still has the IP addresses that it listens on.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Periodically checks that this machine still has each of `listen_addresses`, and sets a warning on `node`
-/// for each lost one.
+/// Periodically checks that this machine still has each of `listen_addresses`, and sets a status warning on
+/// `node` for each lost address. Runs until `node` stops.
 ///
-/// Each address comes with the name of its setting. Runs until `node` stops.
+/// Each address is paired with the name of the setting that configures it, such as `dns`.
 pub(super) async fn warn_about_lost_addresses(
     node: Node,
     listen_addresses: [(&'static str, Option<SocketAddr>); 2],
@@ -45,7 +45,7 @@ pub(super) async fn warn_about_lost_addresses(
             reported_warnings = warnings;
         }
         tokio::select! {
-            () = sleep(CHECK_INTERVAL) => {}
+            () = sleep(ADDRESS_CHECK_INTERVAL) => {}
             () = node.stopped() => return,
         }
     }

@@ -1,7 +1,8 @@
-//! The lock on the agent's own files in the data directory: the saved services and the history of nodes.
+//! The lock on the agent's own files in the data directory: the saved services and the membership history.
 //!
-//! The node has a lock too, but it covers less time. The agent reads its files before the node starts, and writes them for
-//! the last time after the node has stopped.
+//! The node has its own lock, but holds it only while the node runs. That is not long enough, because the
+//! agent reads its files before the node starts, and writes them for the last time after the node has
+//! stopped.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -13,8 +14,8 @@ use tokio::time::{Instant, sleep};
 use crate::disk::create_directory_durably;
 
 const LOCK_FILE_NAME: &str = "agent.lock";
-/// How long to wait for the lock. An agent whose node has left needs less than this to exit, so a script may start the next
-/// one as soon as `tidings leave` returns.
+/// How long to wait for the previous agent to release the lock. After leaving the cluster, an agent exits
+/// within this time. A script may therefore start a new agent as soon as `tidings leave` returns.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 

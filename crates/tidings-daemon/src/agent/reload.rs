@@ -26,12 +26,13 @@ pub(super) struct ConfigReloader<'a> {
     pub(super) state: &'a AppState,
     pub(super) registry: Arc<ServiceRegistry>,
     pub(super) flags: &'a AgentFlags,
-    pub(super) log: LogHandle,
+    pub(super) log_handle: LogHandle,
     /// The configuration that is currently in effect.
     pub(super) running_config: AgentConfig,
 }
 
-/// The keys of the settings that can change without a restart. Services can too, but are handled separately.
+/// The names of the settings that can change without a restart. Service definitions can also change without a
+/// restart, but are handled separately.
 const RELOADABLE_SETTINGS: [&str; 10] = [
     "encryption",
     "seed",
@@ -45,7 +46,8 @@ const RELOADABLE_SETTINGS: [&str; 10] = [
     "api_key",
 ];
 
-/// How long reading the files may take. After that the reload fails, and the next SIGHUP can try again.
+/// How long a reload may take to read the configuration files. After this time the reload fails, and the next
+/// SIGHUP can try again.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads the configuration, the tokens and the certificate, and looks up host names.
@@ -59,8 +61,8 @@ async fn read_config_files(flags: AgentFlags) -> Result<(ResolvedConfig, AccessC
         Ok((settings, access))
     };
     let (sender, receiver) = oneshot::channel();
-    let spawned = thread::Builder::new().spawn(move || drop(sender.send(read_files())));
-    spawned.map_err(|error| crate::runtime::system_error("no thread can be started", &error))?;
+    let spawn_result = thread::Builder::new().spawn(move || drop(sender.send(read_files())));
+    spawn_result.map_err(|error| crate::runtime::system_error("no thread can be started", &error))?;
     timeout(READ_TIMEOUT, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
         let message = format!("its files were not read within {} s", READ_TIMEOUT.as_secs());
         let fix = "check the mounts of the configuration, token and certificate files, and send SIGHUP again";
@@ -98,8 +100,8 @@ impl ConfigReloader<'_> {
         let to_cli_error = |error: tidings::Error| super::node_error_to_cli_error(&error);
         for key in &applied {
             match *key {
-                "log_level" => self.log.set_level(&new_config.log_level),
-                "patience" => self.node.set_patience(new_config.patience).await.map_err(to_cli_error)?,
+                "log_level" => self.log_handle.set_level(&new_config.log_level),
+                "patience" => self.node.set_patience(new_config.patience_intervals).await.map_err(to_cli_error)?,
                 "allow_requests" => {
                     self.node
                         .set_allowed_requests(&new_config.remote_write_patterns)
@@ -112,9 +114,9 @@ impl ConfigReloader<'_> {
         // Switching between seeds and a fixed list of neighbours needs a restart.
         let switches_topology = self.running_config.neighbours.is_empty() != new_config.neighbours.is_empty();
         if applied.iter().any(|key| ["seed", "neighbour"].contains(key)) && !switches_topology {
-            let contacts =
+            let seeds_or_neighbours =
                 if new_config.neighbours.is_empty() { &new_config.seeds } else { &new_config.neighbours };
-            self.node.set_seeds(contacts).await.map_err(to_cli_error)?;
+            self.node.set_seeds(seeds_or_neighbours).await.map_err(to_cli_error)?;
             self.state.set_seeds_source(seeds_source);
         }
         if applied.contains(&"encryption") && !self.apply_encryption_setting(&mut new_config).await? {
@@ -156,7 +158,7 @@ impl ConfigReloader<'_> {
             seeds,
             neighbours,
             remote_write_patterns: new_config.remote_write_patterns,
-            patience: new_config.patience,
+            patience_intervals: new_config.patience_intervals,
             log_level: new_config.log_level,
             services: new_config.services,
             encryption: new_config.encryption,
@@ -171,8 +173,8 @@ impl ConfigReloader<'_> {
 
     /// Makes the node require encryption from other nodes, or stop requiring it, according to `new_config`.
     ///
-    /// Returns `false` if the change is to or from `off`, which needs a restart. `new_config` is then reset
-    /// to the running value.
+    /// Returns `false` if the `encryption` setting changes to or from `off`, which needs a restart. In that
+    /// case, the setting in `new_config` is reset to the value that is currently in effect.
     async fn apply_encryption_setting(&self, new_config: &mut AgentConfig) -> Result<bool, CliError> {
         if [new_config.encryption, self.running_config.encryption].contains(&Encryption::Off) {
             new_config.encryption = self.running_config.encryption;

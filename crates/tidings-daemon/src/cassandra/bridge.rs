@@ -19,21 +19,22 @@ use crate::cassandra::driver::ObserverDriver;
 use crate::cassandra::{format_node_address, metrics};
 use crate::config::cassandra::CassandraConfig;
 
-/// The name of the service. It is also the subject of the warnings in `tidings status`.
+/// The service name under which the Cassandra nodes are registered. Warnings about the Cassandra cluster
+/// appear under the same name in `tidings status`.
 const SERVICE_NAME: &str = "cassandra";
 /// The native protocol (CQL) port to assume if a Cassandra node does not gossip one.
 const DEFAULT_NATIVE_PORT: u16 = 9042;
 /// How often the instances and metrics are updated.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait before trying again if the first contact with the cluster fails.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Service registrations, keyed by instance ID.
 type InstancesById = BTreeMap<Label, Registration>;
 
 /// The instances and the status warning that the agent should currently publish for the Cassandra cluster.
 #[derive(Debug, Clone, Default)]
-struct ClusterView {
+struct ClusterSnapshot {
     instances: InstancesById,
     warning: Option<String>,
 }
@@ -41,29 +42,29 @@ struct ClusterView {
 /// Observes `cluster` and registers its nodes with `node`, until `node` stops.
 pub(super) async fn run(node: Node, cluster: CassandraConfig) {
     // Polling and registering run concurrently, because flow control can delay writes for longer than polls may pause.
-    let (sender, receiver) = watch::channel(ClusterView::default());
+    let (sender, receiver) = watch::channel(ClusterSnapshot::default());
     tokio::select! {
         () = poll_cluster(&cluster, sender) => {}
-        _ = publish_views(&node, receiver) => {}
+        _ = publish_snapshots(&node, receiver) => {}
         () = node.stopped() => {}
     }
 }
 
-/// Polls the cluster forever, and sends a new view at every update interval.
-async fn poll_cluster(cluster: &CassandraConfig, view_sender: watch::Sender<ClusterView>) {
+/// Polls the Cassandra cluster forever, and sends a new [`ClusterSnapshot`] once per [`UPDATE_INTERVAL`].
+async fn poll_cluster(cluster: &CassandraConfig, snapshot_sender: watch::Sender<ClusterSnapshot>) {
     metrics::publish_gauges(vec![metrics::connected_gauge(false)]);
     let mut driver = loop {
         match ObserverDriver::connect(cluster).await {
             Ok(driver) => break driver,
             Err(CliError::Message { message, fix, .. }) => {
                 let warning = format!("the Cassandra cluster can't be observed: {message}: {fix}");
-                view_sender.send_modify(|view| view.warning = Some(warning));
+                snapshot_sender.send_modify(|view| view.warning = Some(warning));
             }
             Err(CliError::BrokenPipe) => {}
         }
-        sleep(RETRY_INTERVAL).await;
+        sleep(CONNECT_RETRY_INTERVAL).await;
     };
-    for error in driver.lookup_errors() {
+    for error in driver.seed_lookup_errors() {
         tracing::warn!("skipping a Cassandra seed: {error}");
     }
     loop {
@@ -72,8 +73,8 @@ async fn poll_cluster(cluster: &CassandraConfig, view_sender: watch::Sender<Clus
         // are up.
         driver.observer.handle_timeout(now);
         metrics::publish_gauges(metrics::collect_gauges(&driver.observer, now));
-        view_sender.send_replace(ClusterView {
-            instances: ring_instances(&driver.observer, now),
+        snapshot_sender.send_replace(ClusterSnapshot {
+            instances: build_ring_registrations(&driver.observer, now),
             warning: connection_warning(&driver, cluster),
         });
         let next_update = Instant::now() + UPDATE_INTERVAL;
@@ -102,18 +103,18 @@ fn connection_warning(driver: &ObserverDriver, cluster: &CassandraConfig) -> Opt
     }
 }
 
-/// Publishes the instances and warnings of each received view through `node`. Returns an error once `node`
-/// has stopped.
-async fn publish_views(node: &Node, mut view_receiver: watch::Receiver<ClusterView>) -> Result<(), Error> {
+/// Makes `node` publish the service instances and the warning in each received [`ClusterSnapshot`]. Returns
+/// an error once `node` has stopped.
+async fn publish_snapshots(node: &Node, mut snapshot_receiver: watch::Receiver<ClusterSnapshot>) -> Result<(), Error> {
     let mut registered = InstancesById::new();
     let mut reported_warnings = Vec::new();
-    while view_receiver.changed().await.is_ok() {
-        let view = view_receiver.borrow_and_update().clone();
-        let sync_error = sync_registrations(node, &view.instances, &mut registered).await;
+    while snapshot_receiver.changed().await.is_ok() {
+        let snapshot = snapshot_receiver.borrow_and_update().clone();
+        let sync_error = sync_registrations(node, &snapshot.instances, &mut registered).await;
         let pending_error = set_service_pending(node, registered.is_empty()).await.err();
         let pending_error =
             pending_error.map(|error| format!("the service `{SERVICE_NAME}` can't be updated: {error}"));
-        let warnings: Vec<_> = view.warning.into_iter().chain(sync_error.or(pending_error)).collect();
+        let warnings: Vec<_> = snapshot.warning.into_iter().chain(sync_error.or(pending_error)).collect();
         if warnings == reported_warnings {
             continue;
         }
@@ -129,8 +130,8 @@ async fn publish_views(node: &Node, mut view_receiver: watch::Receiver<ClusterVi
     Ok(())
 }
 
-/// Sets or deletes the key that marks the service as pending, which tells all nodes that its instances are
-/// not known yet.
+/// Sets or deletes the gossiped key that marks the `cassandra` service as pending. This marker tells all
+/// nodes that the instances of the service are not known yet.
 ///
 /// A Cassandra ring always has members, so an empty list of instances means "unknown" rather than "none".
 pub(super) async fn set_service_pending(node: &Node, is_pending: bool) -> Result<(), Error> {
@@ -144,9 +145,9 @@ pub(super) async fn set_service_pending(node: &Node, is_pending: bool) -> Result
     Ok(())
 }
 
-/// Writes and deletes keys of `node` until `registered` matches `desired`.
+/// Writes and deletes the gossiped registration keys of `node` until `registered` matches `desired`.
 ///
-/// Returns the message of the first error, if any. Failed writes are retried with the next view.
+/// Returns the message of the first error, if any. Failed writes are retried on the next call.
 async fn sync_registrations(
     node: &Node,
     desired: &InstancesById,
@@ -154,15 +155,15 @@ async fn sync_registrations(
 ) -> Option<String> {
     let service = Label::new(SERVICE_NAME).expect("a label");
     let mut first_error = None;
-    for (id, instance) in desired {
-        if registered.get(id) == Some(instance) {
+    for (id, registration) in desired {
+        if registered.get(id) == Some(registration) {
             continue;
         }
-        let entry = (Registration::key(&service, id), instance.to_value());
+        let entry = (Registration::key(&service, id), registration.to_value());
         // The keys are ephemeral because a restarted agent does not know what happened in the meantime.
         match node.set_with_lifetime([entry], Lifetime::ephemeral()).await {
             Ok(_) => {
-                registered.insert(id.clone(), instance.clone());
+                registered.insert(id.clone(), registration.clone());
             }
             Err(error) => {
                 first_error
@@ -186,9 +187,9 @@ async fn sync_registrations(
     first_error
 }
 
-/// Builds a service registration for each member of the ring, except members of unknown state that were never
-/// seen running.
-fn ring_instances(observer: &Observer, now: Duration) -> InstancesById {
+/// Builds a service registration for each member of the Cassandra ring. Skips a member if it was never seen
+/// running and the observer cannot tell whether it is up.
+fn build_ring_registrations(observer: &Observer, now: Duration) -> InstancesById {
     let mut instances = InstancesById::new();
     for (node, member) in observer.members().iter().filter(|(_, member)| member.is_in_ring()) {
         let instance = match member.is_up(now, SILENCE_TIMEOUT) {
@@ -247,7 +248,7 @@ fn build_registration(node: &SocketAddr, member: &Member, is_up: bool) -> Regist
     }
 }
 
-/// Removes control characters, which tags can't contain, from `text`, and truncates the result to
+/// Removes control characters from `text`, because tags can't contain them. Then truncates the result to
 /// `max_bytes`.
 fn sanitise_tag_value(text: &str, max_bytes: usize) -> String {
     let mut sanitised: String = text.chars().filter(|c| !c.is_control()).collect();
@@ -307,10 +308,10 @@ mod tests {
         for (instances, expected) in
             [(InstancesById::new(), Err(LookupError::Unknown)), (one_instance, Ok(1))]
         {
-            let (sender, view_receiver) = watch::channel(ClusterView::default());
-            sender.send_replace(ClusterView { instances, warning: None });
+            let (sender, view_receiver) = watch::channel(ClusterSnapshot::default());
+            sender.send_replace(ClusterSnapshot { instances, warning: None });
             drop(sender);
-            publish_views(&node, view_receiver).await.expect("it runs");
+            publish_snapshots(&node, view_receiver).await.expect("it runs");
             let directory = services.directory().await.expect("it runs");
             assert_eq!(
                 directory
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_live_instances_become_fallbacks_when_no_node_answers() {
+    async fn previously_live_instances_stay_as_fallbacks_when_no_cassandra_node_answers() {
         let address = |last_octet| SocketAddr::from(([10, 0, 0, last_octet], 7000));
         let stopped = State { heartbeat: i32::MAX, ..mock::normal_state("b") };
         let mut observer = mock::observer_with_states(vec![
@@ -337,7 +338,7 @@ mod tests {
         let node = start_local_node().await;
         let error = sync_registrations(
             &node,
-            &ring_instances(&observer, 10 * SILENCE_TIMEOUT),
+            &build_ring_registrations(&observer, 10 * SILENCE_TIMEOUT),
             &mut InstancesById::new(),
         )
         .await;

@@ -16,10 +16,10 @@ use tokio::time::timeout;
 use crate::cassandra::transport::{ConnectError, Transport, TransportEvent};
 use crate::config::cassandra::CassandraConfig;
 
-/// The partitioners to try when a node ignores the configured one.
+/// The partitioners to try when a Cassandra node ignores gossip that names the configured partitioner.
 const KNOWN_PARTITIONERS: [&str; 3] = ["Murmur3Partitioner", "RandomPartitioner", "ByteOrderedPartitioner"];
 /// How long to wait for a node's reply to a poll with one of the [`KNOWN_PARTITIONERS`].
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const DIAGNOSTIC_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const SUPPORTED_RELEASES_HINT: &str = "Tidings can only observe Cassandra 4.0 to 5.0";
 
 pub(super) fn listen_error(cluster: &CassandraConfig, error: &io::Error) -> CliError {
@@ -118,7 +118,7 @@ pub(super) async fn diagnose_ignored_poll(
     node: SocketAddr,
     transport: &mut Transport,
 ) -> CliError {
-    if transport.peer_version() > MAX_MESSAGING_VERSION {
+    if transport.peer_messaging_version() > MAX_MESSAGING_VERSION {
         return unsupported_release_error(node);
     }
     for (message_id, short_name) in (1..).zip(KNOWN_PARTITIONERS) {
@@ -144,8 +144,8 @@ pub(super) async fn diagnose_ignored_poll(
     )
 }
 
-/// Returns the error for a node newer than Cassandra 5.0. Releases with transactional cluster metadata drop a
-/// SYN that lacks the cluster's metadata identifier.
+/// Returns the error for a node that is newer than Cassandra 5.0. Those releases use transactional cluster
+/// metadata, and drop a gossip SYN that lacks the cluster's metadata identifier.
 fn unsupported_release_error(node: SocketAddr) -> CliError {
     let message = format!(
         "{node} runs a release newer than Cassandra 5.0, which ignores gossip from outside the cluster"
@@ -153,7 +153,8 @@ fn unsupported_release_error(node: SocketAddr) -> CliError {
     CliError::new(ExitKind::Failed, message, SUPPORTED_RELEASES_HINT)
 }
 
-/// Sends `node` a poll with the given cluster name and partitioner, followed by an echo request.
+/// Sends `node` a poll (a gossip SYN) with the given cluster name and partitioner, followed by an echo
+/// request.
 ///
 /// Returns whether an ACK arrives before the echo response. Nodes reply in order, so an echo response alone
 /// means that the poll was ignored.
@@ -181,5 +182,5 @@ async fn is_poll_answered(
             }
         }
     };
-    timeout(PROBE_TIMEOUT, first_reply_is_ack).await.unwrap_or(false)
+    timeout(DIAGNOSTIC_POLL_TIMEOUT, first_reply_is_ack).await.unwrap_or(false)
 }

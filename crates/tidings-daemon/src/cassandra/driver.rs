@@ -35,11 +35,12 @@ pub struct ObserverDriver {
     config: CassandraConfig,
     transport: Transport,
     started_at: Instant,
-    /// The next lookup of the seeds. It runs as a task so that a slow resolver does not delay the polls.
+    /// The task that runs the next DNS lookup of the seeds. A separate task keeps a slow resolver from
+    /// delaying the gossip polls.
     seed_lookup_task: JoinSet<ResolvedSeeds>,
-    lookup_errors: Vec<String>,
+    seed_lookup_errors: Vec<String>,
     /// The result of the latest connection attempt to each seed.
-    seed_connections: BTreeMap<SocketAddr, Result<(), ConnectError>>,
+    seed_connect_results: BTreeMap<SocketAddr, Result<(), ConnectError>>,
 }
 
 impl ObserverDriver {
@@ -65,8 +66,8 @@ impl ObserverDriver {
             transport,
             started_at: Instant::now(),
             seed_lookup_task: JoinSet::new(),
-            lookup_errors: errors,
-            seed_connections: BTreeMap::new(),
+            seed_lookup_errors: errors,
+            seed_connect_results: BTreeMap::new(),
         };
         driver.wait_for_first_reply().await?;
         let deadline = Instant::now() + FIRST_FETCH_TIMEOUT;
@@ -83,8 +84,8 @@ impl ObserverDriver {
     }
 
     /// Returns an error message for each seed whose name did not resolve in the latest lookup.
-    pub fn lookup_errors(&self) -> &[String] {
-        &self.lookup_errors
+    pub fn seed_lookup_errors(&self) -> &[String] {
+        &self.seed_lookup_errors
     }
 
     /// Returns whether every seed is down or unresolvable, in which case a restarted observer would not find
@@ -94,10 +95,11 @@ impl ObserverDriver {
             Some(member) => member.is_up(self.now(), SILENCE_TIMEOUT) == Some(false),
             None => self.is_seed_unreachable(seed),
         };
-        self.lookup_errors.len() == self.config.seeds.len() || self.observer.seeds().iter().all(is_down)
+        self.seed_lookup_errors.len() == self.config.seeds.len() || self.observer.seeds().iter().all(is_down)
     }
 
-    /// Waits for one timer, message or lookup, and handles it. This method is cancel safe.
+    /// Waits until a timer fires, a message arrives or a DNS lookup finishes, and handles that one event.
+    /// This method is cancel safe.
     pub async fn step(&mut self) {
         tokio::select! {
             () = sleep_until(self.started_at + self.observer.poll_timeout()) => {}
@@ -114,10 +116,11 @@ impl ObserverDriver {
         }
     }
 
-    /// Waits until a seed answers a poll, or finds out why none does.
+    /// Waits until a seed answers a poll (a gossip SYN), or finds out why no seed answers.
     ///
-    /// Each poll is followed by an echo request, which a node answers whatever the cluster name is. A node handles both in
-    /// order, so an echo response without an ACK proves that the network works and the node ignored the poll.
+    /// Each poll is followed by an echo request, which a node answers regardless of the cluster name. A node
+    /// handles both messages in order. An echo response without an ACK therefore proves that the network
+    /// works and that the node ignored the poll.
     async fn wait_for_first_reply(&mut self) -> Result<(), CliError> {
         let deadline = Instant::now() + FIRST_REPLY_TIMEOUT;
         let mut ignoring_nodes = BTreeSet::new();
@@ -151,7 +154,7 @@ impl ObserverDriver {
             return diagnosis::diagnose_ignored_poll(&self.config, node, &mut self.transport).await;
         }
         // A seed that accepted the connection is the most promising one, so its problem is reported first.
-        match self.seed_connections.iter().min_by_key(|(_, result)| result.is_err()) {
+        match self.seed_connect_results.iter().min_by_key(|(_, result)| result.is_err()) {
             Some((seed, Ok(()))) => {
                 diagnosis::no_reply_error(&self.config, *seed, self.transport.reply_address())
             }
@@ -161,14 +164,14 @@ impl ObserverDriver {
     }
 
     fn is_seed_unreachable(&self, seed: &SocketAddr) -> bool {
-        self.seed_connections.get(seed).is_some_and(Result::is_err)
+        self.seed_connect_results.get(seed).is_some_and(Result::is_err)
     }
 
     fn on_transport_event(&mut self, event: TransportEvent) {
         match event {
             TransportEvent::Message(from, message) => self.observer.handle_message(self.now(), from, message),
             TransportEvent::ConnectFinished(node, result) if self.observer.seeds().contains(&node) => {
-                self.seed_connections.insert(node, result);
+                self.seed_connect_results.insert(node, result);
             }
             TransportEvent::ConnectFinished(..) => {}
         }
@@ -184,14 +187,14 @@ impl ObserverDriver {
 
     fn on_seeds_resolved(&mut self, resolved: ResolvedSeeds) {
         self.schedule_seed_lookup();
-        self.lookup_errors = resolved.errors;
+        self.seed_lookup_errors = resolved.errors;
         // During a DNS outage, the previous addresses are better than none.
         if !resolved.addresses.is_empty() {
-            self.seed_connections.retain(|seed, _| resolved.addresses.contains(seed));
+            self.seed_connect_results.retain(|seed, _| resolved.addresses.contains(seed));
             self.observer.set_seeds(resolved.addresses);
         }
         if self.observer.is_connected() {
-            self.check_unlisted_seeds();
+            self.send_echo_to_non_member_seeds();
         } else {
             self.transport.close_outbound();
             if let Err(error) = self.update_source_address() {
@@ -200,8 +203,9 @@ impl ObserverDriver {
         }
     }
 
-    /// Connects to the seeds that are not members, such as a load balancer, because gossip does not show whether they are up.
-    fn check_unlisted_seeds(&mut self) {
+    /// Sends an echo request to each seed that is not a member of the cluster, such as a load balancer.
+    /// Gossip does not show whether such a seed is up.
+    fn send_echo_to_non_member_seeds(&mut self) {
         for seed in self.observer.seeds() {
             if !self.observer.members().contains_key(seed) {
                 self.transport.send(*seed, Message::new(0, Body::EchoRequest));
@@ -209,8 +213,8 @@ impl ObserverDriver {
         }
     }
 
-    /// Switches to the local IP address that currently routes to the first seed, unless the user configured a
-    /// specific one.
+    /// Makes new connections come from the local IP address that currently routes to the first seed. If the
+    /// user configured a specific listen address, that address is used instead.
     fn update_source_address(&mut self) -> io::Result<()> {
         let first_seed = self.observer.seeds()[0];
         let ip = source_ip(&self.config, first_seed)?;
@@ -329,7 +333,7 @@ mod tests {
             .await
             .expect("one seed answers");
         assert_eq!(driver.observer.members().keys().collect::<Vec<_>>(), [&working_node.address]);
-        assert_eq!(driver.lookup_errors().len(), 1);
+        assert_eq!(driver.seed_lookup_errors().len(), 1);
         assert!(!driver.are_all_seeds_down());
 
         let unresolvable_config =

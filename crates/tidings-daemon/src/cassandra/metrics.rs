@@ -1,6 +1,7 @@
 //! Prometheus gauges for the Cassandra cluster that the agent observes.
 //!
-//! The bridge stores the latest values in a global, and the agent's metrics endpoint reads them from there.
+//! The `bridge` module stores the latest values in a global variable, and the agent's metrics endpoint reads
+//! them from there.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};

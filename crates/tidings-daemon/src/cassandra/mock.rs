@@ -106,7 +106,7 @@ pub fn observer_with_states(states: Vec<(SocketAddr, State)>) -> Observer {
 
 /// Returns the gossip state of a running Cassandra node that owns the one-byte `token`.
 pub fn normal_state(token: &str) -> State {
-    let mut state = State { generation: GENERATION, heartbeat: 100, ..placeholder_state(token) };
+    let mut state = State { generation: GENERATION, heartbeat: 100, ..never_seen_peer_state(token) };
     for (value_id, text) in [
         (value::STATUS_WITH_PORT, "NORMAL,-17"),
         (value::DC, "south"),
@@ -119,8 +119,9 @@ pub fn normal_state(token: &str) -> State {
     state
 }
 
-/// Returns the gossip state that Cassandra nodes report for a peer that has been down since they started.
-pub fn placeholder_state(token: &str) -> State {
+/// Returns the placeholder gossip state that a Cassandra node reports for a peer that has been down ever
+/// since the reporting node started.
+pub fn never_seen_peer_state(token: &str) -> State {
     let tokens = JavaString::from(format!("\0\0\0\u{1}{token}\0\0\0\0").as_str());
     State { generation: 0, heartbeat: -1, values: vec![(value::TOKENS, tokens, 1)] }
 }

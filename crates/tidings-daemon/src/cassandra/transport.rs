@@ -21,13 +21,14 @@ use tokio::time::{sleep, timeout};
 
 /// How long connecting and the handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an unused connection stays open. At one poll a second, this limits the open connections in a large cluster.
+/// How long an unused connection stays open. The observer polls one node per second, so this timeout also
+/// limits the number of open connections in a large cluster.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a transfer may stall in the middle of a message.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many inbound connections may be open. Each node opens up to two.
 const MAX_INBOUND_CONNECTIONS: usize = 4_096;
-/// How many messages that span several frames are read at the same time.
+/// The maximum number of large (multi-frame) messages that are read concurrently.
 const MAX_CONCURRENT_LARGE_READS: usize = 4;
 /// The capacity, in messages, of each node's outbound queue and of the observer's event queue.
 const QUEUE_LEN: usize = 8;
@@ -66,8 +67,10 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// Listens on `listen`. Outbound connections come from `source_ip`, and their handshakes ask for replies at `advertise`,
-    /// or else at `source_ip`. The port for replies defaults to the listen port.
+    /// Creates a transport that listens on `listen` and opens outbound connections from `source_ip`.
+    ///
+    /// The handshake asks each node to send its replies to `advertise`, or to `source_ip` if `advertise` is
+    /// `None`. The port for replies defaults to the listen port.
     pub(super) fn bind(
         listen: SocketAddr,
         source_ip: IpAddr,
@@ -85,7 +88,7 @@ impl Transport {
             connector: Connector {
                 source_ip,
                 reply_address,
-                peer_version: Arc::new(AtomicU8::new(MAX_MESSAGING_VERSION)),
+                peer_messaging_version: Arc::new(AtomicU8::new(MAX_MESSAGING_VERSION)),
             },
             outbound_queues: BTreeMap::new(),
             writer_tasks: JoinSet::new(),
@@ -115,8 +118,8 @@ impl Transport {
     }
 
     /// Returns the highest messaging version supported by the node that most recently completed a handshake.
-    pub(super) fn peer_version(&self) -> u8 {
-        self.connector.peer_version.load(Ordering::Relaxed)
+    pub(super) fn peer_messaging_version(&self) -> u8 {
+        self.connector.peer_messaging_version.load(Ordering::Relaxed)
     }
 
     /// Waits for the next event. This method is cancel safe.
@@ -162,19 +165,20 @@ struct Connector {
     source_ip: IpAddr,
     reply_address: SocketAddr,
     /// The highest messaging version supported by the node that most recently completed a handshake.
-    peer_version: Arc<AtomicU8>,
+    peer_messaging_version: Arc<AtomicU8>,
 }
 
 impl Connector {
-    /// Connects to a node. Returns the connection and its messaging version.
+    /// Connects to a Cassandra node. Returns the connection and its messaging version.
     ///
-    /// A node records the highest version that each peer announces, and enables features by the lowest of those. For example,
-    /// a lone node in `CASSANDRA_4` mode would accept TTLs beyond 2038 if we announced version 13. To have no influence, we
-    /// announce the node's own version, and repeat the handshake if we guessed wrong.
+    /// A node records the highest messaging version that each peer announces. The lowest recorded version
+    /// decides which features the node enables. For example, a lone node in `CASSANDRA_4` mode would accept
+    /// TTLs beyond 2038 if we announced version 13. To avoid changing the node's behaviour, we announce the
+    /// node's own version, and repeat the handshake if we guessed that version wrong.
     async fn connect(&self, to: SocketAddr) -> Result<(TcpStream, u8), ConnectError> {
-        let guessed_version = self.peer_version.load(Ordering::Relaxed).min(MAX_MESSAGING_VERSION);
+        let guessed_version = self.peer_messaging_version.load(Ordering::Relaxed).min(MAX_MESSAGING_VERSION);
         let (stream, accept) = self.handshake(to, guessed_version).await?;
-        self.peer_version.store(accept.highest, Ordering::Relaxed);
+        self.peer_messaging_version.store(accept.highest, Ordering::Relaxed);
         let actual_version = accept.highest.clamp(accept.version, MAX_MESSAGING_VERSION);
         if actual_version == guessed_version {
             return Ok((stream, accept.version));
@@ -220,9 +224,9 @@ async fn write_messages(
     mut messages: mpsc::Receiver<Message>,
     events: mpsc::Sender<TransportEvent>,
 ) {
-    let connected = timeout(HANDSHAKE_TIMEOUT, connector.connect(to)).await;
+    let connect_result = timeout(HANDSHAKE_TIMEOUT, connector.connect(to)).await;
     let (mut stream, version) =
-        match connected.unwrap_or_else(|elapsed| Err(ConnectError::Io(elapsed.into()))) {
+        match connect_result.unwrap_or_else(|elapsed| Err(ConnectError::Io(elapsed.into()))) {
             Ok(connection) => connection,
             Err(error) => {
                 let _ = events.send(TransportEvent::ConnectFinished(to, Err(error))).await;
@@ -275,9 +279,9 @@ async fn accept_connections(listener: TcpListener, events: mpsc::Sender<Transpor
 async fn accept_handshake(stream: &mut TcpStream) -> io::Result<Initiate> {
     let mut prefix = [0; Initiate::PREFIX_LEN];
     stream.read_exact(&mut prefix).await?;
-    let mut rest = vec![0; Initiate::remaining_len(&prefix).map_err(io::Error::other)?];
-    stream.read_exact(&mut rest).await?;
-    let initiate = Initiate::decode(&[&prefix[..], &rest].concat()).map_err(io::Error::other)?;
+    let mut remaining_bytes = vec![0; Initiate::remaining_len(&prefix).map_err(io::Error::other)?];
+    stream.read_exact(&mut remaining_bytes).await?;
+    let initiate = Initiate::decode(&[&prefix[..], &remaining_bytes].concat()).map_err(io::Error::other)?;
     stream.write_all(&Accept::negotiate(&initiate).map_err(io::Error::other)?.encode()).await?;
     Ok(initiate)
 }

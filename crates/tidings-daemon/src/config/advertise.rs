@@ -56,9 +56,9 @@ impl AdvertiseAddress {
         }
         resolve_host(name, port).ok_or_else(|| {
             let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-            let names: Vec<_> = interfaces.into_iter().map(|interface| interface.name).collect();
+            let interface_names: Vec<_> = interfaces.into_iter().map(|interface| interface.name).collect();
             let message = format!("advertise is {name}, which is neither a network interface of this machine nor a host that can be found");
-            CliError::new(ExitKind::Failed, message, format!("give an address, a host, or one of {}", sort_and_dedup(names).join(", ")))
+            CliError::new(ExitKind::Failed, message, format!("give an address, a host, or one of {}", sort_and_dedup(interface_names).join(", ")))
         })
     }
 
@@ -81,10 +81,10 @@ impl AdvertiseAddress {
         }
     }
 
-    /// Polls the named interface or host, and makes `node` advertise a new address when the current one is no
-    /// longer assigned to it.
+    /// Periodically looks up the addresses of the configured interface or host. If the advertised address is
+    /// no longer among them, makes `node` advertise a new address.
     ///
-    /// Returns at once for a literal address.
+    /// Returns at once if the setting is a literal address.
     pub(crate) async fn track_address_changes(self, node: Node) {
         let Self::InterfaceOrHost { name, port } = self else { return };
         let is_interface = interface_exists(&name) || !interface_addresses(&name, port).is_empty();
@@ -106,10 +106,10 @@ impl AdvertiseAddress {
             let has_preferred_family = addresses.iter().any(|address| address.is_ipv4() == prefers_ipv4);
             missed_polls = if has_preferred_family { 0 } else { missed_polls.saturating_add(1) };
             let use_ipv4 = if missed_polls <= max_missed_polls { prefers_ipv4 } else { !prefers_ipv4 };
-            let mut candidates = addresses.iter().filter(|address| address.is_ipv4() == use_ipv4);
-            let is_still_assigned = candidates.clone().any(|address| address.ip() == current_address.ip());
-            let replacement = if is_still_assigned { None } else { candidates.next() };
-            let warnings = match replacement {
+            let mut candidate_addresses = addresses.iter().filter(|address| address.is_ipv4() == use_ipv4);
+            let is_still_assigned = candidate_addresses.clone().any(|address| address.ip() == current_address.ip());
+            let replacement_address = if is_still_assigned { None } else { candidate_addresses.next() };
+            let warnings = match replacement_address {
                 None => Vec::new(),
                 Some(new_address) => match node.advertise(*new_address).await {
                     Ok(()) => {

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tidings_api::address::{ApiAddress, add_missing_ipv6_brackets};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::input::decode_text_file;
-use tidings_api::instance::DefinitionError;
+use tidings_api::instance::InstanceDefinitionError;
 use tidings_api::text::TYPO_SIMILARITY_THRESHOLD;
 use toml::Spanned;
 
@@ -33,8 +33,8 @@ pub struct ResolvedConfig {
     pub config: AgentConfig,
     /// The API address from the configuration file, if `TIDINGS_API` overrode it.
     ///
-    /// The agent falls back to this address if it can't bind the other one, because client commands also read
-    /// that variable, so it may point to another agent.
+    /// The agent falls back to this address if it can't bind the address in `TIDINGS_API`. Client commands
+    /// also read that variable, so the variable may point to another agent.
     pub(crate) fallback_api_address: Option<ApiAddress>,
     /// The configuration file, if one was given.
     pub(crate) config_file: Option<PathBuf>,
@@ -95,18 +95,18 @@ impl ResolvedConfig {
         for setting in other_settings.into_iter().chain(api_setting) {
             let from_flags = flags.values.get(setting.key);
             let from_file = file_layer.get(setting.key);
-            let from_flags = with_override_variable(setting.key, from_flags);
+            let from_flags = apply_override_variable(setting.key, from_flags);
             let Some(raw) = from_flags.as_ref().or(from_file) else { continue };
             let is_shared_api_variable =
                 setting.key == API_SETTING_KEY && raw.origin.is_variable(&setting.env_var_name());
-            let effective = match from_file.filter(|_| is_shared_api_variable) {
-                Some(file_value) => settings.apply_shared_api_variable(setting, raw, file_value)?,
+            let effective_value = match from_file.filter(|_| is_shared_api_variable) {
+                Some(file_value) => settings.choose_api_address_from_variable_or_file(setting, raw, file_value)?,
                 None => {
                     raw.apply(setting, &mut settings.config)?;
                     raw
                 }
             };
-            settings.origins.insert(setting.key, effective.origin.clone());
+            settings.origins.insert(setting.key, effective_value.origin.clone());
         }
         let AgentConfig { services, zone, .. } = &mut settings.config;
         for instance in services {
@@ -119,9 +119,9 @@ impl ResolvedConfig {
     /// that takes effect.
     ///
     /// Client commands read that variable too, so it is not necessarily meant for the agent. The file wins if
-    /// the variable is not a valid address to serve, or names only one of the file's listeners. Otherwise the
-    /// variable wins, and the file's address is kept as a fallback.
-    fn apply_shared_api_variable<'a>(
+    /// the agent cannot listen on the variable's value, or if the variable names just one of several
+    /// listeners in the file. Otherwise the variable wins, and the file's address is kept as a fallback.
+    fn choose_api_address_from_variable_or_file<'a>(
         &mut self,
         setting: &SettingSpec,
         from_variable: &'a RawSetting,
@@ -133,7 +133,7 @@ impl ResolvedConfig {
         if from_variable.apply(setting, &mut self.config).is_err() {
             let problem = format!("{} names no address to serve", setting.env_var_name());
             self.warnings.push(format!("{problem}: {} is served, as the file says", file_config.api));
-        } else if file_config.api == self.config.api || !file_config.api.includes(&self.config.api) {
+        } else if file_config.api == self.config.api || !file_config.api.includes_listeners_of(&self.config.api) {
             self.fallback_api_address = Some(file_config.api);
             return Ok(from_variable);
         }
@@ -213,11 +213,11 @@ impl FromArgMatches for AgentFlags {
     }
 }
 
-/// Returns the value of the setting `key` from its entry in [`OVERRIDE_VARIABLES`], if that variable is set,
-/// and otherwise `raw`.
+/// Returns the value of the override variable of the setting `key` (see [`OVERRIDE_VARIABLES`]). Returns
+/// `raw` if that environment variable is not set.
 ///
-/// An override variable takes precedence over the setting's usual variable, but not over its flag.
-fn with_override_variable(key: &str, raw: Option<&RawSetting>) -> Option<RawSetting> {
+/// An override variable takes precedence over the setting's usual variable, but not over the setting's flag.
+fn apply_override_variable(key: &str, raw: Option<&RawSetting>) -> Option<RawSetting> {
     let is_flag = raw.is_some_and(|raw| matches!(raw.origin, SettingOrigin::Flag(_)));
     if is_flag {
         return raw.cloned();
@@ -225,8 +225,8 @@ fn with_override_variable(key: &str, raw: Option<&RawSetting>) -> Option<RawSett
     read_override_variable(key).or_else(|| raw.cloned())
 }
 
-/// Reads the override variable of the setting `key`. Returns `None` if there is none, or if it is unset
-/// or empty.
+/// Reads the environment variable that [`OVERRIDE_VARIABLES`] lists for the setting `key`. Returns `None` if
+/// no variable is listed, or if the variable is unset or empty.
 fn read_override_variable(key: &str) -> Option<RawSetting> {
     let (_, variable) = OVERRIDE_VARIABLES.into_iter().find(|(setting_key, _)| *setting_key == key)?;
     let text = std::env::var(variable).ok()?;
@@ -270,9 +270,9 @@ impl RawSetting {
         let detail = if setting.key == "name" {
             self.value.as_str().and_then(describe_invalid_name)
         } else {
-            let bracketed =
+            let bracketed_address =
                 suspect_values.iter().find_map(|text| add_missing_ipv6_brackets(text.as_str()?.trim()));
-            bracketed.map(|address| format!("an IPv6 address needs brackets before its port: {address}"))
+            bracketed_address.map(|address| format!("an IPv6 address needs brackets before its port: {address}"))
         };
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
         let message = format!("{} can't be {source_text} ({}){detail}", setting.key, self.origin);
@@ -294,7 +294,7 @@ impl RawSetting {
 
     /// Builds the error for an invalid `[[service]]` table, which shows its line in the file and the reason.
     fn invalid_table_error(&self) -> CliError {
-        let Err((table_index, DefinitionError { message, fix })) = parse_service_tables(&self.value) else {
+        let Err((table_index, InstanceDefinitionError { message, suggested_fix: fix })) = parse_service_tables(&self.value) else {
             // Parsing succeeded this time, because a host name that failed to resolve a moment ago resolves
             // now.
             return CliError::new(ExitKind::Failed, format!("{} was refused", self.origin), "try again");
@@ -464,11 +464,11 @@ fn unknown_variable_warnings() -> Vec<String> {
             || name == CLIENT_ONLY_VARIABLE
             || SETTINGS.iter().any(|setting| !setting.is_file_only() && setting.env_var_name() == name)
     };
-    let mut unknown: Vec<_> = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
-    unknown.retain(|name| {
+    let mut unknown_variables: Vec<_> = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
+    unknown_variables.retain(|name| {
         name.starts_with(ENV_PREFIX) && !is_known(name) && !is_container_platform_variable(name)
     });
-    unknown.sort_unstable();
+    unknown_variables.sort_unstable();
     let format_warning = |name: String| {
         let (closest, similarity) = closest_setting(&name[ENV_PREFIX.len()..].to_lowercase());
         let hint = if similarity < TYPO_SIMILARITY_THRESHOLD {
@@ -478,7 +478,7 @@ fn unknown_variable_warnings() -> Vec<String> {
         };
         format!("{name} is not a setting, and has no effect{hint}")
     };
-    unknown.into_iter().map(format_warning).collect()
+    unknown_variables.into_iter().map(format_warning).collect()
 }
 
 /// Returns the setting whose key or TOML path is most similar to `text`, and its Jaro-Winkler similarity from
@@ -490,8 +490,8 @@ fn closest_setting(text: &str) -> (&'static SettingSpec, f64) {
             .into_iter()
             .fold(0.0, f64::max)
     };
-    let scored = SETTINGS.iter().map(|setting| (setting, similarity_to(setting)));
-    scored.max_by(|a, b| a.1.total_cmp(&b.1)).expect("there are settings")
+    let scored_settings = SETTINGS.iter().map(|setting| (setting, similarity_to(setting)));
+    scored_settings.max_by(|a, b| a.1.total_cmp(&b.1)).expect("there are settings")
 }
 
 /// The prefix of the environment variables of all settings.
@@ -500,9 +500,11 @@ const ENV_PREFIX: &str = "TIDINGS_";
 /// The key of the `api` setting, whose variable `TIDINGS_API` is also read by client commands.
 const API_SETTING_KEY: &str = "api";
 
-/// Pairs of a setting's key and a variable that takes precedence over the setting's usual variable.
+/// Environment variables that take precedence over a setting's usual variable, as pairs of setting key and
+/// variable name.
 ///
-/// `TIDINGS_API_LISTEN` exists because only agents read it, and `TIDINGS_LOG` is a shorthand.
+/// `TIDINGS_API_LISTEN` exists because only agents read it, whereas client commands also read `TIDINGS_API`.
+/// `TIDINGS_LOG` is a shorthand for `TIDINGS_LOG_LEVEL`.
 const OVERRIDE_VARIABLES: [(&str, &str); 2] =
     [(API_SETTING_KEY, "TIDINGS_API_LISTEN"), ("log_level", "TIDINGS_LOG")];
 

@@ -1,5 +1,5 @@
-//! Removes what shells, editors and container platforms add to the values of settings, such as quotes and
-//! carriage returns.
+//! Cleans up the values of settings. Removes characters that shells, editors and container platforms add,
+//! such as quotes and carriage returns.
 //!
 //! The same rules apply to flags, environment variables and the configuration file.
 

@@ -91,7 +91,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(&mut config.name, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
+            assign_and_return_some(&mut config.name, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
         },
         to_json: |config| json!(config.name.clone().or_else(node_name_from_hostname)),
     },
@@ -104,8 +104,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "an address as 10.0.0.7:8434 or [::1]:8434, or auto; port 0 takes a free one",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "auto" => assign(&mut config.listen, None),
-            text => assign(&mut config.listen, Some(parse_listen_address(text)?)),
+            "auto" => assign_and_return_some(&mut config.listen, None),
+            text => assign_and_return_some(&mut config.listen, Some(parse_listen_address(text)?)),
         },
         to_json: |config| config.listen.map_or_else(|| json!("auto"), |listen| json!(listen)),
     },
@@ -118,7 +118,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                   the port listened on",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(&mut config.advertise, Some(AdvertiseAddress::parse(value.as_str()?)?))
+            assign_and_return_some(&mut config.advertise, Some(AdvertiseAddress::parse(value.as_str()?)?))
         },
         to_json: |config| json!(config.advertise.as_ref().map(ToString::to_string)),
     },
@@ -128,7 +128,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The address of any live node of the cluster. May be given several times, or separated by commas in the variable",
         accepted_values: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
         is_repeatable: true,
-        parse_into: |config, value| assign(&mut config.seeds, parse_seeds(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.seeds, parse_seeds(value)?),
         to_json: |config| json!(config.seeds),
     },
     SettingSpec {
@@ -138,7 +138,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                neighbours. Given like a seed",
         accepted_values: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
         is_repeatable: true,
-        parse_into: |config, value| assign(&mut config.neighbours, parse_seeds(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.neighbours, parse_seeds(value)?),
         to_json: |config| json!(config.neighbours),
     },
     SettingSpec {
@@ -151,7 +151,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                   or one address and one Unix socket; port 0 takes a free one",
         is_repeatable: true,
         parse_into: |config, value| {
-            assign(&mut config.api, ApiAddress::parse(value, config.api_cert.is_some())?)
+            assign_and_return_some(&mut config.api, ApiAddress::parse(value, config.api_cert.is_some())?)
         },
         to_json: |config| config.api.to_json(),
     },
@@ -163,7 +163,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a list of host names without ports: the flag several times, commas in the variable, [\"a.example\"] in the \
                   file",
         is_repeatable: true,
-        parse_into: |config, value| assign(&mut config.api_hosts, parse_hostnames(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.api_hosts, parse_hostnames(value)?),
         to_json: |config| json!(config.api_hosts),
     },
     SettingSpec {
@@ -172,7 +172,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "A file with one or two tokens, one per line. Requests that write need one of them, except on the Unix socket",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.api_token_file, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| assign_and_return_some(&mut config.api_token_file, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.api_token_file),
     },
     SettingSpec {
@@ -182,7 +182,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "writes or all",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(&mut config.api_token_scope, TokenScope::from_name(value.as_str()?)?)
+            assign_and_return_some(&mut config.api_token_scope, TokenScope::from_name(value.as_str()?)?)
         },
         to_json: |config| json!(config.api_token_scope.as_str()),
     },
@@ -192,7 +192,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The certificate for HTTPS in PEM, and its intermediate certificates",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.api_cert, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| assign_and_return_some(&mut config.api_cert, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.api_cert),
     },
     SettingSpec {
@@ -201,7 +201,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The private key of the certificate, in PEM",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.api_key, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| assign_and_return_some(&mut config.api_key, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.api_key),
     },
     SettingSpec {
@@ -210,7 +210,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to serve the web page, at /: on or off",
         accepted_values: "on or off",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.is_ui_enabled, parse_on_off(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.is_ui_enabled, parse_on_off(value)?),
         to_json: |config| json!(if config.is_ui_enabled { "on" } else { "off" }),
     },
     SettingSpec {
@@ -219,7 +219,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The cluster's name: nodes of different clusters ignore each other",
         accepted_values: "1 to 64 bytes of text without control characters",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.cluster, parse_cluster_name(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.cluster, parse_cluster_name(value)?),
         to_json: |config| json!(config.cluster),
     },
     SettingSpec {
@@ -228,7 +228,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "A file with the cluster's encryption keys, one per line, from `tidings keyring generate`. All traffic between nodes is encrypted",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.key_file, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| assign_and_return_some(&mut config.key_file, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.key_file),
     },
     SettingSpec {
@@ -237,7 +237,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to use the key file: on, off, or accept, which also takes unencrypted traffic until all nodes have keys",
         accepted_values: "on, accept or off",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.encryption, value.as_str()?.parse().ok()?),
+        parse_into: |config, value| assign_and_return_some(&mut config.encryption, value.as_str()?.parse().ok()?),
         to_json: |config| json!(config.encryption.to_string()),
     },
     SettingSpec {
@@ -246,7 +246,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Where to save the keys of this node. Without it, they are lost when the agent stops",
         accepted_values: "the path of a directory",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.data_dir, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| assign_and_return_some(&mut config.data_dir, Some(parse_path(value.as_str()?)?)),
         to_json: |config| json!(config.data_dir),
     },
     SettingSpec {
@@ -259,7 +259,7 @@ pub const SETTINGS: &[SettingSpec] = &[
             let zone = value
                 .as_str()
                 .filter(|zone| (1..=63).contains(&zone.len()) && !zone.contains(char::is_control))?;
-            assign(&mut config.zone, Some(zone.to_owned()))
+            assign_and_return_some(&mut config.zone, Some(zone.to_owned()))
         },
         to_json: |config| json!(config.zone),
     },
@@ -269,7 +269,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How much `tidings route` assigns to this node, in proportion to the weights of the others; 0 for nothing",
         accepted_values: "a number from 0 to 65535",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.weight, u16::try_from(parse_number(value)?).ok()?),
+        parse_into: |config, value| assign_and_return_some(&mut config.weight, u16::try_from(parse_number(value)?).ok()?),
         to_json: |config| json!(config.weight),
     },
     SettingSpec {
@@ -279,8 +279,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "an address as 127.0.0.1:8600, or off; port 0 takes a free one",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "off" => assign(&mut config.dns_address, None),
-            text => assign(&mut config.dns_address, Some(tidings::config::parse_address(text, 8600)?)),
+            "off" => assign_and_return_some(&mut config.dns_address, None),
+            text => assign_and_return_some(&mut config.dns_address, Some(tidings::config::parse_address(text, 8600)?)),
         },
         to_json: |config| config.dns_address.map_or_else(|| json!("off"), |dns| json!(dns)),
     },
@@ -290,7 +290,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The instances of services that this node has, each in a table [[service]] of the file",
         accepted_values: "each instance as a table [[service]] with `name` and `address`",
         is_repeatable: true,
-        parse_into: |config, value| assign(&mut config.services, parse_service_tables(value).ok()?),
+        parse_into: |config, value| assign_and_return_some(&mut config.services, parse_service_tables(value).ok()?),
         to_json: |config| config.services.iter().map(LocalInstance::to_config_json).collect(),
     },
     #[cfg(feature = "cassandra")]
@@ -305,7 +305,7 @@ pub const SETTINGS: &[SettingSpec] = &[
             let seeds = parse_list(value)?
                 .into_iter()
                 .map(|seed| crate::config::cassandra::seeds::CassandraSeed::parse(seed).ok());
-            assign(&mut config.cassandra.seeds, seeds.collect::<Option<_>>()?)
+            assign_and_return_some(&mut config.cassandra.seeds, seeds.collect::<Option<_>>()?)
         },
         to_json: |config| config.cassandra.seeds.iter().map(ToString::to_string).collect(),
     },
@@ -317,7 +317,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "1 to 1024 bytes of text",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.cassandra.name,
                 crate::config::cassandra::parse_cluster_name(value.as_str()?).ok()?,
             )
@@ -332,7 +332,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "the name of a class, as Murmur3Partitioner",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.cassandra.partitioner,
                 crate::config::cassandra::parse_partitioner(value.as_str()?).ok()?,
             )
@@ -347,7 +347,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "an IP address of this machine, as 10.0.0.9 or 10.0.0.9:7000",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.cassandra.listen,
                 Some(crate::config::cassandra::parse_listen_address(value.as_str()?).ok()?),
             )
@@ -363,7 +363,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, value| {
             let address = crate::config::cassandra::parse_advertise_address(value.as_str()?).ok()?;
-            assign(&mut config.cassandra.advertise, Some(address))
+            assign_and_return_some(&mut config.cassandra.advertise, Some(address))
         },
         to_json: |config| json!(config.cassandra.advertise),
     },
@@ -375,8 +375,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "an address as 127.0.0.1:8500, or off; port 0 takes a free one",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "off" => assign(&mut config.consul_address, None),
-            text => assign(&mut config.consul_address, Some(tidings::config::parse_address(text, 8500)?)),
+            "off" => assign_and_return_some(&mut config.consul_address, None),
+            text => assign_and_return_some(&mut config.consul_address, Some(tidings::config::parse_address(text, 8500)?)),
         },
         to_json: |config| config.consul_address.map_or_else(|| json!("off"), |consul| json!(consul)),
     },
@@ -392,7 +392,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                 (1..=63).contains(&name.len())
                     && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
             };
-            assign(&mut config.consul_datacenter, value.as_str().filter(is_valid_name)?.to_owned())
+            assign_and_return_some(&mut config.consul_datacenter, value.as_str().filter(is_valid_name)?.to_owned())
         },
         to_json: |config| json!(config.consul_datacenter),
     },
@@ -403,7 +403,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(&mut config.renamed_from, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
+            assign_and_return_some(&mut config.renamed_from, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
         },
         to_json: |config| json!(config.renamed_from),
     },
@@ -415,7 +415,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, value| {
             let day = Duration::from_secs(24 * 3_600);
-            assign(
+            assign_and_return_some(
                 &mut config.name_conflict_timeout,
                 require_in_range(parse_duration(value)?, &(Duration::ZERO..=day))?,
             )
@@ -429,7 +429,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a duration as 500ms, 1s or 2m, from 10ms to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.gossip_interval,
                 require_in_range(parse_duration(value)?, &Config::INTERVAL_RANGE)?,
             )
@@ -442,7 +442,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "In which direction this node exchanges updates in its rounds: push, pull or push-pull",
         accepted_values: "push, pull or push-pull",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.gossip_mode, parse_gossip_mode(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.gossip_mode, parse_gossip_mode(value)?),
         to_json: |config| json!(config.gossip_mode.to_string()),
     },
     SettingSpec {
@@ -452,7 +452,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 1 to 32",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(&mut config.fanout, require_in_range(parse_number(value)?, &Config::FANOUT_RANGE)?)
+            assign_and_return_some(&mut config.fanout, require_in_range(parse_number(value)?, &Config::FANOUT_RANGE)?)
         },
         to_json: |config| json!(config.fanout),
     },
@@ -463,7 +463,7 @@ pub const SETTINGS: &[SettingSpec] = &[
                an offer), or off",
         accepted_values: "off, ring, ring+EAGER, or (blind|feedback)-(counter|coin)-K, with xPARTNERS after it",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.rumor_spread, value.as_str()?.parse().ok()?),
+        parse_into: |config, value| assign_and_return_some(&mut config.rumor_spread, value.as_str()?.parse().ok()?),
         to_json: |config| json!(config.rumor_spread.to_string()),
     },
     SettingSpec {
@@ -473,7 +473,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a duration as 20ms or 1s, up to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.write_batch_delay,
                 require_in_range(parse_duration(value)?, &Config::HOLD_RANGE)?,
             )
@@ -487,7 +487,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 1 to 100000",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.rumor_datagrams_per_second,
                 require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
             )
@@ -501,7 +501,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a size as 64KiB, from 1KiB to 16MiB",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.rumor_bytes_per_second,
                 require_in_range(u32::try_from(parse_size(value)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
             )
@@ -515,7 +515,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a duration as 30s or 5m, from 100ms to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.topic_retention,
                 require_in_range(parse_duration(value)?, &Config::RETENTION_RANGE)?,
             )
@@ -529,7 +529,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 1 to 16777216; more than half of max_keys counts as half",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.max_topic_keys,
                 require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?,
             )
@@ -543,7 +543,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a size as 2MiB, from 1B to 4GiB; more than half of max_bytes counts as half",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.max_topic_bytes,
                 require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?,
             )
@@ -557,7 +557,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 1 to 100000",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.topic_datagrams_per_second,
                 require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
             )
@@ -571,7 +571,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a size as 2MiB, from 1KiB to 16MiB",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.topic_bytes_per_second,
                 require_in_range(u32::try_from(parse_size(value)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
             )
@@ -584,7 +584,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to limit this node's writes while the cluster is overloaded: on or off",
         accepted_values: "on or off",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.flow_control, parse_on_off(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.flow_control, parse_on_off(value)?),
         to_json: |config| json!(if config.flow_control { "on" } else { "off" }),
     },
     SettingSpec {
@@ -594,12 +594,12 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 0 to 1000",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
-                &mut config.patience,
+            assign_and_return_some(
+                &mut config.patience_intervals,
                 require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::PATIENCE_RANGE)?,
             )
         },
-        to_json: |config| json!(config.patience),
+        to_json: |config| json!(config.patience_intervals),
     },
     SettingSpec {
         key: "datagram",
@@ -608,7 +608,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a size as 1200B or 8KiB, from 512B to 65507B",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.max_datagram_bytes,
                 require_in_range(parse_size(value)?, &Config::DATAGRAM_SIZE_RANGE)?,
             )
@@ -622,9 +622,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 1 to 16777216",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(&mut config.max_keys, require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?)
+            assign_and_return_some(&mut config.max_keys_per_node, require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?)
         },
-        to_json: |config| json!(config.max_keys),
+        to_json: |config| json!(config.max_keys_per_node),
     },
     SettingSpec {
         key: "max_bytes",
@@ -633,9 +633,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(&mut config.max_bytes, require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?)
+            assign_and_return_some(&mut config.max_state_bytes_per_node, require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?)
         },
-        to_json: |config| json!(format_size(config.max_bytes)),
+        to_json: |config| json!(format_size(config.max_state_bytes_per_node)),
     },
     SettingSpec {
         key: "grace",
@@ -644,7 +644,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a duration as 10m or 1h, from 10ms to 365d",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.tombstone_grace,
                 require_in_range(parse_duration(value)?, &Config::GRACE_RANGE)?,
             )
@@ -658,7 +658,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a duration as 10m or 24h, from 10ms to 3650d",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign(
+            assign_and_return_some(
                 &mut config.forget_after,
                 require_in_range(parse_duration(value)?, &Config::FORGET_AFTER_RANGE)?,
             )
@@ -672,8 +672,8 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a duration as 30s or 5m, or never",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
-            "never" => assign(&mut config.ready_alone_after, None),
-            _ => assign(&mut config.ready_alone_after, Some(parse_duration(value)?)),
+            "never" => assign_and_return_some(&mut config.ready_alone_after, None),
+            _ => assign_and_return_some(&mut config.ready_alone_after, Some(parse_duration(value)?)),
         },
         to_json: |config| match config.ready_alone_after {
             Some(delay) => json!(humantime::format_duration(delay).to_string()),
@@ -688,7 +688,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, value| {
             let level = value.as_str()?;
-            assign(&mut config.log_level, parse_log_filter(level).map(|_| level.to_owned())?)
+            assign_and_return_some(&mut config.log_level, parse_log_filter(level).map(|_| level.to_owned())?)
         },
         to_json: |config| json!(config.log_level),
     },
@@ -698,7 +698,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The log format: text, or json with one object per line",
         accepted_values: "text or json",
         is_repeatable: false,
-        parse_into: |config, value| assign(&mut config.log_format, LogFormat::from_name(value.as_str()?)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.log_format, LogFormat::from_name(value.as_str()?)?),
         to_json: |config| json!(config.log_format.as_str()),
     },
     SettingSpec {
@@ -709,14 +709,14 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a list of patterns: the flag several times, commas in the variable, allow = [\"config/*\"] below [requests] \
                   in the file",
         is_repeatable: true,
-        parse_into: |config, value| assign(&mut config.remote_write_patterns, parse_key_patterns(value)?),
+        parse_into: |config, value| assign_and_return_some(&mut config.remote_write_patterns, parse_key_patterns(value)?),
         to_json: |config| json!(config.remote_write_patterns),
     },
 ];
 
 /// Stores `value` in `field`. Always returns `Some`, so that each `parse_into` closure in [`SETTINGS`] can be
 /// a single expression.
-fn assign<T>(field: &mut T, value: T) -> Option<()> {
+fn assign_and_return_some<T>(field: &mut T, value: T) -> Option<()> {
     *field = value;
     Some(())
 }
@@ -808,7 +808,7 @@ mod tests {
             |builder, amount| builder.rumor_budget(u32::try_from(amount).unwrap(), 1 << 10);
         let rumor_bytes: ApplyToBuilder =
             |builder, amount| builder.rumor_budget(1, u32::try_from(amount).unwrap());
-        let grace: ApplyToBuilder = |builder, ms| builder.grace(Duration::from_millis(ms as u64));
+        let set_tombstone_grace: ApplyToBuilder = |builder, ms| builder.grace(Duration::from_millis(ms as u64));
         let forget_after: ApplyToBuilder =
             |builder, ms| builder.forget_after(Duration::from_millis(ms as u64));
         let max_keys: ApplyToBuilder = |builder, amount| builder.state_limits(amount, 1);
@@ -821,7 +821,7 @@ mod tests {
             ("rumor_bytes", 1 << 10, 1 << 24, format_bytes, rumor_bytes),
             ("max_keys", 1, 1 << 24, format_number, max_keys),
             ("max_bytes", 1, 1 << 32, format_bytes, max_bytes),
-            ("grace", 10, 365 * 24 * 3_600_000, format_millis, grace),
+            ("grace", 10, 365 * 24 * 3_600_000, format_millis, set_tombstone_grace),
             ("forget_after", 10, 3_650 * 24 * 3_600_000, format_millis, forget_after),
         ] {
             for (value, is_valid) in [(min - 1, false), (min, true), (max, true), (max + 1, false)] {

@@ -20,8 +20,8 @@ use output_throttle::OutputThrottle;
 
 mod output_throttle;
 
-/// The running checks that share one check ID, by instance key: the instance's service name and ID in
-/// Tidings.
+/// The running health checks that share one check ID, keyed by the Tidings service name and instance ID of
+/// their instance.
 type ChecksByInstance = BTreeMap<(Label, Label), RunningCheck>;
 
 /// The health checks that are running, and the tasks that apply the write requests of Consul clients.
@@ -52,7 +52,7 @@ impl RunningChecks {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with_check<T>(
+    fn with_running_check<T>(
         &self,
         key: &(Label, Label),
         check_id: &str,
@@ -91,8 +91,8 @@ impl RunningChecks {
 
     /// Returns how much longer a check may stay critical before its instance is deregistered. Returns `None`
     /// if the check is not critical or has no such limit.
-    fn time_until_removal(&self, key: &(Label, Label), check_id: &str) -> Option<Duration> {
-        self.with_check(key, check_id, |running| {
+    fn time_until_deregistration(&self, key: &(Label, Label), check_id: &str) -> Option<Duration> {
+        self.with_running_check(key, check_id, |running| {
             Some(running.check.remove_after?.saturating_sub(running.critical_since?.elapsed()))
         })?
     }
@@ -121,8 +121,8 @@ impl RunningCheck {
 }
 
 impl ConsulApi {
-    /// Starts the checks of all instances that were restored from before the agent started. The first probes
-    /// are staggered over time.
+    /// Starts the health checks of all instances that were restored from an earlier run of the agent. The
+    /// first runs of the checks are staggered over time.
     pub(super) async fn start_restored_checks(self: &Arc<Self>) {
         let instances = self.registry.consul_instances().await;
         let stagger_step = STARTUP_STAGGER_STEP
@@ -139,8 +139,8 @@ impl ConsulApi {
         }
     }
 
-    /// Starts the checks of an instance, with the first probes after `initial_delay`. Unchanged checks keep
-    /// running, and checks that the instance no longer has are stopped.
+    /// Starts the health checks of an instance, which first run after `initial_delay`. Unchanged checks keep
+    /// running. Checks that the instance no longer has are stopped.
     pub(super) fn start_checks(
         self: &Arc<Self>,
         key: &(Label, Label),
@@ -178,13 +178,14 @@ impl ConsulApi {
 
     /// Restarts the timer of a TTL check, so that the next heartbeat has the full TTL to arrive.
     pub(super) fn reset_ttl_timer(self: &Arc<Self>, key: &(Label, Label), check_id: &str) {
-        self.running_checks.with_check(key, check_id, |running| {
+        self.running_checks.with_running_check(key, check_id, |running| {
             let task = self.spawn_check_task(key, &running.check, running.check.every);
             std::mem::replace(&mut running.task, task).abort();
         });
     }
 
-    /// Spawns the task of a check. Its first probe or heartbeat is due after `delay`.
+    /// Spawns the task of a health check. An HTTP or TCP check first runs after `delay`. A TTL check expires
+    /// after `delay` unless a heartbeat arrives.
     fn spawn_check_task(
         self: &Arc<Self>,
         key: &(Label, Label),
@@ -232,7 +233,7 @@ impl ConsulApi {
             // The instance keeps only the beginning of a long output.
             let stored_output =
                 instance.checks().iter().find(|check| check.id == check_id).map_or("", |check| &check.output);
-            let effect = self.running_checks.with_check(key, check_id, |running| {
+            let effect = self.running_checks.with_running_check(key, check_id, |running| {
                 running.record_result(status, stored_output, has_changed, now_ms)
             });
             let effect = effect.unwrap_or(UpdateEffect::SaveAndPublish);
@@ -243,7 +244,7 @@ impl ConsulApi {
             self.running_checks.stop_check(key, check_id);
             return None;
         };
-        if self.running_checks.time_until_removal(key, check_id) == Some(Duration::ZERO) {
+        if self.running_checks.time_until_deregistration(key, check_id) == Some(Duration::ZERO) {
             // Deregistration aborts the check task that may be calling this function, so it needs a task of
             // its own.
             tokio::spawn(Arc::clone(self).deregister_if_still_critical(key.clone()));
@@ -252,8 +253,8 @@ impl ConsulApi {
     }
 
     async fn deregister_if_still_critical(self: Arc<Self>, key: (Label, Label)) {
-        let _change_guard = self.change_lock.lock().await;
-        let found = self.registry.find_instance(&key.0, &key.1).await;
+        let _change_guard = self.instance_change_lock.lock().await;
+        let found_instance = self.registry.find_instance(&key.0, &key.1).await;
         // An instance in maintenance is kept, because the operator expects it back. The check may also have
         // recovered in the meantime.
         let is_critical =
@@ -262,7 +263,7 @@ impl ConsulApi {
             !local_instance.is_in_maintenance()
                 && local_instance.consul_instance.as_deref().is_some_and(is_critical)
         };
-        if !found.is_some_and(|found| should_deregister(&found.instance)) {
+        if !found_instance.is_some_and(|found| should_deregister(&found.instance)) {
             return;
         }
         let service = key.0.as_str();
@@ -278,16 +279,16 @@ impl ConsulApi {
     }
 }
 
-/// The delay between the first probes of two restored instances. It is shortened if they would not all fit in
-/// [`STARTUP_STAGGER_WINDOW`].
+/// The delay between starting the health checks of one restored instance and those of the next. The delay is
+/// shortened if necessary, so that all checks start within [`STARTUP_STAGGER_WINDOW`].
 const STARTUP_STAGGER_STEP: Duration = Duration::from_millis(5);
 const STARTUP_STAGGER_WINDOW: Duration = Duration::from_secs(5);
-/// The delay before deregistration is tried again for an instance that is overdue, for example because it is
-/// in maintenance.
-const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How often deregistration is retried for an instance that has been critical for too long but is still
+/// registered, for example because it is in maintenance.
+const DEREGISTRATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Marks a TTL check as critical after `timeout`, and again when its instance is due for deregistration. Each
-/// heartbeat replaces this task with a new one.
+/// Marks a TTL check as critical after `timeout`. Records that result again when the instance is due for
+/// deregistration, which triggers the deregistration. Each TTL heartbeat replaces this task with a new one.
 async fn run_ttl_timer(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, mut timeout: Duration) {
     loop {
         sleep_restarting_on_pause(timeout).await;
@@ -295,13 +296,13 @@ async fn run_ttl_timer(consul: Weak<ConsulApi>, key: (Label, Label), check: Chec
         if consul.on_check_result(&key, &check.id, Status::Critical, Check::TTL_EXPIRED).await.is_none() {
             return;
         }
-        let Some(remaining) = consul.running_checks.time_until_removal(&key, &check.id) else { return };
-        timeout = if remaining.is_zero() { REMOVAL_RETRY_INTERVAL } else { remaining };
+        let Some(remaining) = consul.running_checks.time_until_deregistration(&key, &check.id) else { return };
+        timeout = if remaining.is_zero() { DEREGISTRATION_RETRY_INTERVAL } else { remaining };
     }
 }
 
-/// Probes the instance at the check's interval. A status is recorded once it has occurred as many times in a
-/// row as the check's threshold requires.
+/// Runs an HTTP or TCP health check at its interval. A status is recorded only after it has occurred a
+/// configured number of times in a row.
 async fn run_check_loop(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, initial_delay: Duration) {
     let mut streak_status = check.status;
     let mut streak_len = u16::MAX;

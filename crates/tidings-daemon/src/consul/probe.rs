@@ -1,6 +1,8 @@
-//! Runs one HTTP or TCP health check by Consul's rules for the request, redirects and status codes.
+//! Runs one HTTP or TCP health check. Follows Consul's rules for building the request, following redirects
+//! and interpreting status codes.
 //!
-//! The output of a check is gossiped, so it never repeats the user info, query, headers or body of the request.
+//! The output of a check is gossiped, so the output never includes the request's credentials, query string,
+//! headers or body.
 
 use std::error::Error;
 use std::time::Duration;
@@ -13,14 +15,16 @@ use crate::services::{CheckError, http, tcp};
 
 const MAX_REDIRECTS: usize = 10;
 
-/// Runs a check once, and returns its status and output. Returns `None` for a TTL check, and if the check
-/// failed through a fault of the agent, which says nothing about the instance's health.
+/// Runs a health check once, and returns its status and output.
+///
+/// Returns `None` for a TTL check. Also returns `None` if a fault in the agent made the check fail, because
+/// such a failure says nothing about the instance's health.
 pub(super) async fn run_check(check: &Check) -> Option<(Status, String)> {
     let result = match &check.kind {
         CheckKind::Ttl => return None,
         CheckKind::Tcp(address) => {
-            let connected = tcp::check(address, check.limit).await;
-            connected.map(|()| (Status::Passing, format!("TCP connect {address}: Success")))
+            let connect_result = tcp::run_tcp_check(address, check.limit).await;
+            connect_result.map(|()| (Status::Passing, format!("TCP connect {address}: Success")))
         }
         CheckKind::Http(definition) => check_http(definition, check.limit).await,
     };
@@ -40,7 +44,7 @@ async fn check_http(
 ) -> Result<(Status, String), CheckError> {
     let url = parse_url(&definition.url).map_err(http::invalid_request_error)?;
     let request = build_request(definition, &url).map_err(http::invalid_request_error)?;
-    let response = http::check(request, timeout).await?;
+    let response = http::run_http_check(request, timeout).await?;
     let status = match response.status {
         status if status.is_success() => Status::Passing,
         StatusCode::TOO_MANY_REQUESTS => Status::Warning,

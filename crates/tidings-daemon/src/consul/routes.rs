@@ -17,7 +17,7 @@ use tidings_api::text::redact_url_credentials;
 use tidings_consul::{ApiRequest, ReadRequest, RequestError, WatchScope};
 
 use crate::consul::ConsulApi;
-use crate::http::secondary_listener::plain_text_error_response;
+use crate::http::consul_server::plain_text_error_response;
 
 /// The maximum size of a request body. It is larger than any registration that could be gossiped.
 const MAX_BODY_BYTES: usize = 256 << 10;
@@ -31,18 +31,18 @@ async fn handle_request(State(consul): State<Arc<ConsulApi>>, request: Request) 
 }
 
 /// Converts a request error to a plain-text response, which is the format that Consul clients expect.
-fn refusal_response(RequestError { status, text }: RequestError) -> Response {
+fn request_error_response(RequestError { status, text }: RequestError) -> Response {
     (StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), text).into_response()
 }
 
 impl ConsulApi {
     async fn dispatch_request(self: Arc<Self>, request: Request) -> Result<Response, Response> {
         let (parts, body) = request.into_parts();
-        let bad_request = |message: &str| refusal_response(RequestError::bad_request(message));
+        let bad_request = |message: &str| request_error_response(RequestError::bad_request(message));
         let Some(path) = parts.uri.path().strip_prefix("/v1/") else {
             let message =
                 "this is Consul's API of services, as an agent of Tidings serves it: ask below /v1/";
-            return Err(refusal_response(RequestError::new(404, message)));
+            return Err(request_error_response(RequestError::new(404, message)));
         };
         let decode_segment = |segment: &str| percent_decode_str(segment).decode_utf8().map(String::from);
         let path: Vec<_> = path
@@ -55,26 +55,26 @@ impl ConsulApi {
             .0;
         let body = to_bytes(body, MAX_BODY_BYTES).await;
         let body = body.map_err(|_| {
-            refusal_response(RequestError::new(413, format!("the body has more than {MAX_BODY_BYTES} bytes")))
+            request_error_response(RequestError::new(413, format!("the body has more than {MAX_BODY_BYTES} bytes")))
         })?;
         // HEAD is handled like GET, because the server strips the response body.
         let method = if parts.method == Method::HEAD { Method::GET } else { parts.method };
         match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
-            .map_err(refusal_response)?
+            .map_err(request_error_response)?
         {
             ApiRequest::Question(read_request) => {
-                self.handle_query(&read_request, path.starts_with(&["agent", "checks"].map(String::from)))
+                self.handle_read_request(&read_request, path.starts_with(&["agent", "checks"].map(String::from)))
                     .await
             }
             ApiRequest::Change(change) => self
-                .apply_change_detached(change, body)
+                .apply_write_detached(change, body)
                 .await
                 .map(|()| StatusCode::OK.into_response())
-                .map_err(refusal_response),
+                .map_err(request_error_response),
         }
     }
 
-    async fn handle_query(
+    async fn handle_read_request(
         &self,
         read_request: &ReadRequest,
         is_agent_checks_request: bool,
@@ -82,13 +82,13 @@ impl ConsulApi {
         let mut is_complete = true;
         if let Some(scope) = &read_request.subject {
             if *scope != WatchScope::Nothing {
-                is_complete = self.is_view_complete().await?;
+                is_complete = self.is_catalog_complete().await?;
             }
             self.block_until_changed(scope, read_request).await?;
         } else if read_request.is_leader_request() && self.catalog.ensure_ready().await.is_err() {
             return Ok(json_response(&Value::from(""), false));
         }
-        let (index, mut body) = self.view.evaluate_query(read_request);
+        let (index, mut body) = self.catalog_view.evaluate_query(read_request);
         if let Some(checks) = body.as_mut().filter(|_| is_agent_checks_request) {
             self.overlay_latest_outputs(checks).await;
         }
@@ -98,7 +98,7 @@ impl ConsulApi {
             return Err(no_leader_response());
         }
         if is_empty && let Some(WatchScope::Service(name)) = &read_request.subject {
-            self.refuse_if_pending(name).await?;
+            self.refuse_if_service_pending(name).await?;
         }
         let mut response = match body {
             Some(body) => json_response(&body, read_request.is_pretty),
@@ -132,24 +132,25 @@ impl ConsulApi {
         }
     }
 
-    /// Returns whether the view contains the instances of the whole cluster. Fails with Consul's "No cluster
-    /// leader" error if the node is not yet ready to answer lookups.
-    async fn is_view_complete(&self) -> Result<bool, Response> {
+    /// Returns whether the [`CatalogView`](super::CatalogView) contains the instances of the whole cluster.
+    /// Fails with Consul's "No cluster leader" error if the node is not yet ready to answer lookups.
+    async fn is_catalog_complete(&self) -> Result<bool, Response> {
         // Readiness comes first. The other way round, a node that joins between the two calls would count as ready alone,
         // and would answer from a view that has not caught up.
         self.catalog.ensure_ready().await.map_err(|_| no_leader_response())?;
-        Ok(self.catalog.ensure_joined().await.is_ok() && self.view.sync_after_join().await)
+        Ok(self.catalog.ensure_joined().await.is_ok() && self.catalog_view.resync_once_after_join().await)
     }
 
-    /// Returns an error if a node is still finding out which instances the service has.
-    async fn refuse_if_pending(&self, name: &str) -> Result<(), Response> {
+    /// Returns an error if the service `name` is pending, which means that some node is still discovering the
+    /// service's instances.
+    async fn refuse_if_service_pending(&self, name: &str) -> Result<(), Response> {
         let (Ok(service), Ok(directory)) = (Label::new(name), self.catalog.current_directory().await) else {
             return Ok(());
         };
         if directory.is_pending(&service) {
             let message =
                 format!("the instances of {service} are not known yet. See why with `tidings status`");
-            return Err(refusal_response(RequestError::new(500, message)));
+            return Err(request_error_response(RequestError::new(500, message)));
         }
         Ok(())
     }
@@ -166,7 +167,7 @@ impl ConsulApi {
         tokio::select! {
             biased;
             problem = self.state.wait_for_shutdown() => Err(plain_text_error_response(problem)),
-            () = self.view.wait_for_newer_index(scope, read_request.index, read_request.wait) => Ok(()),
+            () = self.catalog_view.wait_for_newer_index(scope, read_request.index, read_request.wait) => Ok(()),
         }
     }
 }
@@ -175,7 +176,7 @@ impl ConsulApi {
 fn no_leader_response() -> Response {
     let message =
         "No cluster leader: this node has not joined its cluster yet. See why with `tidings status`";
-    refusal_response(RequestError::new(500, message))
+    request_error_response(RequestError::new(500, message))
 }
 
 fn json_response(body: &Value, is_pretty: bool) -> Response {

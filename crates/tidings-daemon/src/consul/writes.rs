@@ -24,7 +24,7 @@ use crate::services::{LocalInstance, RegistrationSource, UpdateEffect};
 const HOST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Converts a write error of the node to the status and message for a Consul client.
-fn refusal_from_error(error: Error) -> RequestError {
+fn node_error_to_request_error(error: Error) -> RequestError {
     let (status, message) = Problem::from(error).into_status_and_message();
     RequestError::new(status, message)
 }
@@ -32,7 +32,7 @@ fn refusal_from_error(error: Error) -> RequestError {
 impl ConsulApi {
     /// Applies a write request in a detached task, so that the write completes even if the client
     /// disconnects.
-    pub(super) async fn apply_change_detached(
+    pub(super) async fn apply_write_detached(
         self: &Arc<Self>,
         request: WriteRequest,
         body: Bytes,
@@ -40,20 +40,20 @@ impl ConsulApi {
         let consul = Arc::clone(self);
         self.running_checks
             .detached_tasks
-            .run_to_completion(async move { consul.apply_change(request, &body).await })
+            .run_to_completion(async move { consul.apply_write(request, &body).await })
             .await
     }
 
-    async fn apply_change(self: &Arc<Self>, request: WriteRequest, body: &[u8]) -> Result<(), RequestError> {
+    async fn apply_write(self: &Arc<Self>, request: WriteRequest, body: &[u8]) -> Result<(), RequestError> {
         match request {
             WriteRequest::Register { replaces_checks } => self.register(body, replaces_checks).await,
             WriteRequest::Deregister(id) => {
-                let _change_guard = self.change_lock.lock().await;
+                let _change_guard = self.instance_change_lock.lock().await;
                 let key = self.instance_key_for_id(&id)?;
                 self.deregister(&key).await
             }
             WriteRequest::Maintain { id, is_on, reason } => {
-                let _change_guard = self.change_lock.lock().await;
+                let _change_guard = self.instance_change_lock.lock().await;
                 let key = self.instance_key_for_id(&id)?;
                 self.registry
                     .update_consul_instance(&key, |instance| {
@@ -61,8 +61,8 @@ impl ConsulApi {
                     })
                     .await;
                 let updated =
-                    self.registry.set_maintenance(&key.0, &key.1, is_on).await.map_err(refusal_from_error)?;
-                self.view.catch_up(&key).await;
+                    self.registry.set_maintenance(&key.0, &key.1, is_on).await.map_err(node_error_to_request_error)?;
+                self.catalog_view.wait_for_own_write(&key).await;
                 updated.map(drop).ok_or_else(|| RequestError::unknown_service(&id))
             }
             WriteRequest::RegisterCheck => {
@@ -77,7 +77,7 @@ impl ConsulApi {
                     };
                     was_found |= self.registry.update_consul_instance(&key, remove).await.is_some();
                     self.running_checks.stop_check(&key, &check_id);
-                    self.view.catch_up(&key).await;
+                    self.catalog_view.wait_for_own_write(&key).await;
                 }
                 if was_found { Ok(()) } else { Err(RequestError::unknown_check(&check_id)) }
             }
@@ -90,7 +90,7 @@ impl ConsulApi {
     async fn register(self: &Arc<Self>, body: &[u8], replaces_checks: bool) -> Result<(), RequestError> {
         let mut instance = Instance::from_register_body(body)?;
         let address = resolve_host(instance.host()).await;
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.instance_change_lock.lock().await;
         let key = instance.labels();
         let previous_key = self.instance_key_for_id(instance.id()).ok();
         let previous = match &previous_key {
@@ -113,7 +113,7 @@ impl ConsulApi {
             id: key.1.clone(),
             registration,
             check_schedule: None,
-            heartbeat: None,
+            last_ttl_heartbeat: None,
             drain_state: None,
             source: RegistrationSource::Api,
             consul_instance: Some(Box::new(instance.clone())),
@@ -122,13 +122,13 @@ impl ConsulApi {
         let is_renamed = previous_key.as_ref().is_some_and(|previous_key| *previous_key != key);
         local_instance
             .set_maintenance(is_renamed && previous.is_some_and(|previous| previous.is_in_maintenance()));
-        self.registry.register(local_instance).await.map_err(refusal_from_error)?;
+        self.registry.register(local_instance).await.map_err(node_error_to_request_error)?;
         self.start_checks(&key, &instance, Duration::ZERO);
         // Consul identifies an instance by its ID alone, so the entry under the old service name must go.
         if let Some(previous_key) = previous_key.filter(|_| is_renamed) {
             self.deregister(&previous_key).await?;
         }
-        self.view.catch_up(&key).await;
+        self.catalog_view.wait_for_own_write(&key).await;
         Ok(())
     }
 
@@ -139,7 +139,7 @@ impl ConsulApi {
         id: &str,
         change: impl FnOnce(&mut Instance) -> Result<(), RequestError>,
     ) -> Result<(), RequestError> {
-        let _change_guard = self.change_lock.lock().await;
+        let _change_guard = self.instance_change_lock.lock().await;
         let key = self.instance_key_for_id(id)?;
         let update = self.registry.update_consul_instance(&key, |instance| {
             if let Err(error) = change(instance) {
@@ -150,14 +150,14 @@ impl ConsulApi {
         });
         let instance = update.await.ok_or_else(|| RequestError::unknown_service(id))??;
         self.start_checks(&key, &instance, Duration::ZERO);
-        self.view.catch_up(&key).await;
+        self.catalog_view.wait_for_own_write(&key).await;
         Ok(())
     }
 
     pub(super) async fn deregister(&self, key: &(Label, Label)) -> Result<(), RequestError> {
-        self.registry.deregister(&key.0, &key.1).await.map_err(refusal_from_error)?;
+        self.registry.deregister(&key.0, &key.1).await.map_err(node_error_to_request_error)?;
         self.running_checks.stop_instance_checks(key);
-        self.view.catch_up(key).await;
+        self.catalog_view.wait_for_own_write(key).await;
         Ok(())
     }
 
@@ -180,7 +180,7 @@ impl ConsulApi {
             let effect = self.on_check_result(&key, check_id, status, output).await;
             was_found |= effect.is_some();
             if effect == Some(UpdateEffect::SaveAndPublish) {
-                self.view.catch_up(&key).await;
+                self.catalog_view.wait_for_own_write(&key).await;
             }
         }
         if was_found { Ok(()) } else { Err(RequestError::unknown_check(check_id)) }
@@ -189,7 +189,7 @@ impl ConsulApi {
     /// Returns the Tidings service name and instance ID for a Consul service ID, whichever API registered the
     /// instance.
     fn instance_key_for_id(&self, id: &str) -> Result<(Label, Label), RequestError> {
-        self.view.instance_key_for_id(id).ok_or_else(|| RequestError::unknown_service(id))
+        self.catalog_view.instance_key_for_id(id).ok_or_else(|| RequestError::unknown_service(id))
     }
 }
 

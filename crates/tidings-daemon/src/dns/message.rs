@@ -1,5 +1,5 @@
-//! Parses DNS queries and encodes the responses, including EDNS (RFC 6891) and truncation. The `names` module
-//! decides which records a name has.
+//! Parses DNS queries and encodes the responses, including EDNS (RFC 6891) and truncation. The
+//! `name_resolution` module decides which records a name has.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use domain::base::{Message, MessageBuilder, Serial, Ttl};
 use domain::rdata::{A, Aaaa, Ns, Soa, Srv};
 
 use super::DnsServer;
-use super::names::{DOMAIN, DnsLookup, DnsRecord};
+use super::name_resolution::{DOMAIN, DnsLookupResult, DnsRecord};
 
 /// The maximum size of a UDP query, in bytes, as advertised to clients in the OPT record.
 pub(super) const ADVERTISED_UDP_PAYLOAD_SIZE: u16 = 1_232;
@@ -83,14 +83,14 @@ impl DnsServer {
         let lookup = if is_internet_class {
             self.resolve_name(&labels, question.qtype()).await
         } else {
-            DnsLookup::OutsideZone
+            DnsLookupResult::OutsideZone
         };
-        let is_doubtful = matches!(lookup, DnsLookup::DoubtfulRecords(_));
+        let is_doubtful = matches!(lookup, DnsLookupResult::PossiblyStaleRecords(_));
         let (rcode, records) = match lookup {
-            DnsLookup::Records(records) | DnsLookup::DoubtfulRecords(records) => (Rcode::NOERROR, records),
-            DnsLookup::NoSuchName => (Rcode::NXDOMAIN, Vec::new()),
-            DnsLookup::OutsideZone => return error_response(Rcode::REFUSED),
-            DnsLookup::NotReady => return error_response(Rcode::SERVFAIL),
+            DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) => (Rcode::NOERROR, records),
+            DnsLookupResult::NoSuchName => (Rcode::NXDOMAIN, Vec::new()),
+            DnsLookupResult::OutsideZone => return error_response(Rcode::REFUSED),
+            DnsLookupResult::NotReady => return error_response(Rcode::SERVFAIL),
         };
         let max_bytes = match transport {
             DnsTransport::Tcp => u16::MAX,
@@ -118,7 +118,7 @@ impl DnsServer {
         owner_name: &Name<Vec<u8>>,
         record: &DnsRecord,
     ) -> bool {
-        let pushed = match record {
+        let push_result = match record {
             DnsRecord::Address(IpAddr::V4(ip)) => {
                 answer.push((owner_name, Class::IN, RECORD_TTL, A::new(*ip)))
             }
@@ -132,7 +132,7 @@ impl DnsServer {
                 answer.push((owner_name, Class::IN, RECORD_TTL, Srv::new(1, *weight, *port, name)))
             }
         };
-        pushed.is_ok()
+        push_result.is_ok()
     }
 
     /// Returns the zone's SOA record, which accompanies negative responses. Its minimum TTL of zero forbids
@@ -166,10 +166,10 @@ fn finish_response(
     }
     let mut additional_section = authority_section.additional();
     // The addresses of the SRV targets save the client another query. Those that do not fit are left out.
-    let mut targets: Vec<_> = records.iter().filter_map(DnsRecord::srv_target).collect();
-    targets.sort_unstable_by_key(|(_, ip)| *ip);
-    targets.dedup_by_key(|(_, ip)| *ip);
-    for (name, ip) in targets {
+    let mut srv_targets: Vec<_> = records.iter().filter_map(DnsRecord::srv_target).collect();
+    srv_targets.sort_unstable_by_key(|(_, ip)| *ip);
+    srv_targets.dedup_by_key(|(_, ip)| *ip);
+    for (name, ip) in srv_targets {
         let _ = match ip {
             IpAddr::V4(ip) => additional_section.push((name, Class::IN, RECORD_TTL, A::new(ip))),
             IpAddr::V6(ip) => additional_section.push((name, Class::IN, RECORD_TTL, Aaaa::new(ip))),

@@ -28,7 +28,7 @@ impl DnsUdpSocket {
     }
 
     /// Receives datagrams into `buffer`, and returns their sender and length. The buffer may hold several
-    /// datagrams from one client, each of `stride` bytes.
+    /// datagrams from one client, each [`RecvMeta::stride`] bytes long.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<RecvMeta> {
         let mut metadata = [RecvMeta::default()];
         let receive =

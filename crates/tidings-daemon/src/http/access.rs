@@ -1,6 +1,6 @@
 //! Access control for the HTTP API: bearer tokens (RFC 6750) and the TLS certificate.
 //!
-//! Both are read from files at startup and again on SIGHUP. The `guard` middleware calls
+//! Both are read from files at startup and again on SIGHUP. The `auth_middleware` module calls
 //! `AccessControl::authorize` for each request.
 
 use std::fs;
@@ -21,7 +21,7 @@ use tidings_api::tokens;
 
 use crate::config::AgentConfig;
 use crate::config::token_scope::TokenScope;
-use crate::http::paths;
+use crate::http::exempt_paths;
 use crate::http::problem::{Problem, ProblemKind};
 
 /// The kind of connection on which a request arrived. The server attaches it to each request as an extension.
@@ -48,8 +48,8 @@ pub struct AccessControl {
     certificate: Option<(PathBuf, TlsIdentity)>,
 }
 
-/// The liveness and readiness probes. They need no token, because supervisors have none and the probes reveal
-/// only whether the agent is healthy.
+/// The paths of the liveness and readiness probes. These paths need no token, because supervisors have no
+/// token and the responses reveal only whether the agent is healthy.
 const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
 impl ConnectionKind {
@@ -123,12 +123,12 @@ impl AccessControl {
         let token_hashes = |access: &Self| {
             access.token_hashes.iter().map(|known_hash| known_hash.as_ref().to_vec()).collect::<Vec<_>>()
         };
-        let chain = |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
+        let certificate_chain = |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
         let mut changed = Vec::new();
         if token_hashes(self) != token_hashes(previous) {
             changed.push("api_token_file");
         }
-        if chain(self) != chain(previous) {
+        if certificate_chain(self) != certificate_chain(previous) {
             changed.push("api_cert");
         }
         changed
@@ -163,7 +163,7 @@ impl AccessControl {
 /// (which holds no data and prompts for the token) and the OpenAPI document (which is the same on all
 /// agents).
 pub(crate) fn is_token_exempt(path: &str) -> bool {
-    HEALTH_PROBE_PATHS.contains(&path) || paths::is_ui_path(path) || path == paths::OPENAPI_PATH
+    HEALTH_PROBE_PATHS.contains(&path) || exempt_paths::is_ui_path(path) || path == exempt_paths::OPENAPI_PATH
 }
 
 /// Returns the bearer token from the `Authorization` header, if there is one.

@@ -1,7 +1,8 @@
 //! Runs each request within the server's limits on time and memory.
 //!
-//! The server calls [`respond_within_limits`] for every route on every port. It applies the request body
-//! timeout from `deadline`, and charges the response to the [`MemoryBudget`].
+//! The server calls [`respond_within_limits`] for every route on every port. That function applies the
+//! request body timeout from the `stall_timeouts` module, and counts the response against the
+//! [`MemoryBudget`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,11 +21,12 @@ use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use percent_encoding::percent_decode_str;
 
-use crate::http::deadline::{ReadTimeoutBody, SharedLimits};
+use crate::http::stall_timeouts::{ReadTimeoutBody, SharedLimits};
 use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 use crate::http::problem::{Problem, ProblemKind};
 
-/// Responses up to this size never wait for memory, so that stalled clients cannot delay probes and ordinary lookups.
+/// Responses up to this size never wait for room in the memory budget, so that stalled clients cannot delay
+/// health probes and ordinary lookups.
 const MAX_SMALL_RESPONSE_BYTES: usize = 128 << 10;
 /// The query parameters that make a request block, in our API and in Consul's.
 const BLOCKING_PARAMS: [&str; 2] = ["wait", "index"];
@@ -88,30 +90,31 @@ fn charge_response_to_budget(
     budget: &Arc<MemoryBudget>,
     reservation: Option<MemoryCharge>,
 ) -> Response {
-    response.map(|body| Body::new(ChargedBody { body, budget: Arc::clone(budget), reservation }))
+    response.map(|body| Body::new(MemoryTrackedBody { body, budget: Arc::clone(budget), reservation }))
 }
 
-/// A response body whose frames count against the budget. Hyper drops a body as soon as it has queued the last frame,
-/// so each frame carries its own charge.
-struct ChargedBody {
+/// A response body whose frames count against the memory budget. Hyper drops a body as soon as it has queued
+/// the last frame, so each frame holds its own [`MemoryCharge`] until the frame is written.
+struct MemoryTrackedBody {
     body: Body,
     budget: Arc<MemoryBudget>,
-    /// The memory reserved for the response, which is released once the first frame has its own charge.
+    /// The part of the memory budget that was reserved for the response. It is released once the first frame
+    /// is itself counted against the budget.
     reservation: Option<MemoryCharge>,
 }
 
-struct ChargedBytes {
+struct MemoryTrackedBytes {
     bytes: Bytes,
     _charge: MemoryCharge,
 }
 
-impl AsRef<[u8]> for ChargedBytes {
+impl AsRef<[u8]> for MemoryTrackedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl HttpBody for ChargedBody {
+impl HttpBody for MemoryTrackedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -123,7 +126,7 @@ impl HttpBody for ChargedBody {
             frame.map_data(|bytes| {
                 let charge = self.budget.charge(bytes.len());
                 self.reservation = None;
-                Bytes::from_owner(ChargedBytes { bytes, _charge: charge })
+                Bytes::from_owner(MemoryTrackedBytes { bytes, _charge: charge })
             })
         })
     }

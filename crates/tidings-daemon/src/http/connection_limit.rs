@@ -31,10 +31,11 @@ struct ConnectionUsage {
     open_count: usize,
     /// The number of connections on which a request is being answered.
     busy_count: usize,
-    /// The idle connections by idle ID, longest idle first. Each has the time at which it became idle, and
-    /// its eviction signal.
+    /// The idle connections, longest idle first. The key is an ID that increases each time a connection
+    /// becomes idle. The value holds the time at which the connection became idle, and the signal that evicts
+    /// it.
     idle_connections: BTreeMap<u64, (Instant, Arc<Notify>)>,
-    /// The idle ID that was assigned most recently.
+    /// The most recently assigned key of `idle_connections`.
     last_idle_id: u64,
 }
 
@@ -43,7 +44,7 @@ pub(crate) struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
     /// The connection's key in `idle_connections`, from the last time that it became idle.
     idle_id: AtomicU64,
-    eviction: Arc<Notify>,
+    eviction_signal: Arc<Notify>,
 }
 
 /// The number of evicted connections that may still be closing while new ones are accepted.
@@ -67,7 +68,7 @@ impl ConnectionLimiter {
 
     /// Returns whether so many connections are busy that only those reserved for monitoring are left.
     pub(super) fn has_only_reserved_capacity(&self) -> bool {
-        self.lock().busy_count >= self.max_unreserved()
+        self.lock().busy_count >= self.max_unreserved_connections()
     }
 
     /// Returns whether all connections are busy, so that none can be evicted for a new one.
@@ -75,7 +76,7 @@ impl ConnectionLimiter {
         self.lock().busy_count >= self.max_connections
     }
 
-    fn max_unreserved(&self) -> usize {
+    fn max_unreserved_connections(&self) -> usize {
         self.max_connections - RESERVED_MONITORING_CONNECTIONS.min(self.max_connections / 8)
     }
 
@@ -84,8 +85,8 @@ impl ConnectionLimiter {
         self.lock().evict_longest_idle();
     }
 
-    /// Waits until a slot is free, or the longest idle connection has had its grace period. Returns at once
-    /// if no connection is idle.
+    /// Waits until a connection slot is free, or until the longest idle connection has been idle for
+    /// [`EVICTION_GRACE_PERIOD`] and may be evicted. Returns at once if no connection is idle.
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let remaining_grace = {
@@ -113,9 +114,9 @@ impl ConnectionLimiter {
             usage.evict_longest_idle();
         }
         usage.open_count += 1;
-        let idle_id = AtomicU64::new(usage.add_idle(&eviction));
+        let idle_id = AtomicU64::new(usage.add_idle_connection(&eviction));
         drop(usage);
-        Arc::new(ConnectionPermit { limiter: Arc::clone(self), idle_id, eviction })
+        Arc::new(ConnectionPermit { limiter: Arc::clone(self), idle_id, eviction_signal: eviction })
     }
 
     /// Waits briefly for evicted connections to close, so that there are file descriptors for the next
@@ -141,7 +142,7 @@ impl ConnectionUsage {
         }
     }
 
-    fn add_idle(&mut self, eviction: &Arc<Notify>) -> u64 {
+    fn add_idle_connection(&mut self, eviction: &Arc<Notify>) -> u64 {
         self.last_idle_id += 1;
         self.idle_connections.insert(self.last_idle_id, (Instant::now(), Arc::clone(eviction)));
         self.last_idle_id
@@ -151,16 +152,16 @@ impl ConnectionUsage {
 impl ConnectionPermit {
     /// Waits until the connection is evicted, after which the caller must close it.
     pub(crate) async fn wait_for_eviction(&self) {
-        self.eviction.notified().await;
+        self.eviction_signal.notified().await;
     }
 
     /// Marks the connection as busy until the returned guard is dropped.
-    pub(crate) fn begin_request(self: &Arc<Self>) -> RequestGuard {
+    pub(crate) fn begin_request(self: &Arc<Self>) -> BusyConnectionGuard {
         let mut usage = self.limiter.lock();
         usage.idle_connections.remove(&self.idle_id.load(Relaxed));
-        let uses_reserved_capacity = usage.busy_count >= self.limiter.max_unreserved();
+        let uses_reserved_capacity = usage.busy_count >= self.limiter.max_unreserved_connections();
         usage.busy_count += 1;
-        RequestGuard { permit: Arc::clone(self), uses_reserved_capacity }
+        BusyConnectionGuard { permit: Arc::clone(self), uses_reserved_capacity }
     }
 }
 
@@ -175,35 +176,35 @@ impl Drop for ConnectionPermit {
 }
 
 /// A guard that keeps a connection marked as busy while a request is being answered.
-pub(crate) struct RequestGuard {
+pub(crate) struct BusyConnectionGuard {
     permit: Arc<ConnectionPermit>,
     /// Whether the request uses the capacity reserved for monitoring. If so, only monitoring requests are
     /// served.
     pub(super) uses_reserved_capacity: bool,
 }
 
-impl RequestGuard {
+impl BusyConnectionGuard {
     /// Moves the guard into a response body, so that the connection stays busy until the whole body is sent.
     pub(super) fn attach_to_body(self, body: Body) -> Body {
-        Body::new(GuardedBody { body, _request_guard: self })
+        Body::new(BodyWithBusyGuard { body, _request_guard: self })
     }
 }
 
-impl Drop for RequestGuard {
+impl Drop for BusyConnectionGuard {
     fn drop(&mut self) {
         let mut usage = self.permit.limiter.lock();
         usage.busy_count -= 1;
-        let idle_id = usage.add_idle(&self.permit.eviction);
+        let idle_id = usage.add_idle_connection(&self.permit.eviction_signal);
         self.permit.idle_id.store(idle_id, Relaxed);
     }
 }
 
-struct GuardedBody {
+struct BodyWithBusyGuard {
     body: Body,
-    _request_guard: RequestGuard,
+    _request_guard: BusyConnectionGuard,
 }
 
-impl HttpBody for GuardedBody {
+impl HttpBody for BodyWithBusyGuard {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -14,38 +14,39 @@ use tidings_api::time::timestamp_now;
 use tidings_api::timeline::NodeChangeBody;
 use tidings_api::views::{ClusterViewsBody, NodeViewBody};
 
-use crate::http::extract::{self, PathParams};
+use crate::http::extractors::{self, PathParams};
 use crate::http::problem::Problem;
 use crate::http::state::AppState;
-use crate::http::views_cache::CachedViews;
+use crate::http::cluster_views_cache::CachedClusterViews;
 
-/// How long to wait for other nodes to report their views.
-const VIEWS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long collected views are reused, so that many clients cost the cluster no more than one.
-const VIEWS_CACHE_TTL: Duration = Duration::from_secs(1);
+/// How long to wait for each other node to report its own view of the cluster.
+const CLUSTER_VIEWS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a response to `GET /v1/views` is reused. With this cache, many clients cause no more cluster
+/// traffic than a single client.
+const CLUSTER_VIEWS_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// Handles `GET /v1/views`: asks all nodes for their view of the cluster, or returns a recent result from the
 /// cache.
-pub(super) async fn get_views(State(state): State<Arc<AppState>>) -> Result<Json<ClusterViewsBody>, Problem> {
+pub(super) async fn get_cluster_views(State(state): State<Arc<AppState>>) -> Result<Json<ClusterViewsBody>, Problem> {
     // Concurrent requests wait on this lock and then share the result.
-    let mut cache = state.views_cache.0.lock().await;
+    let mut cache = state.cluster_views_cache.0.lock().await;
     let members = state.node.members().await?.into_iter();
     let member_states: Vec<_> =
         members.map(|member| (member.name, member.generation, member.standing)).collect();
     // Views from before a membership change would contradict what this agent has already reported.
     if let Some(cached) = &*cache
-        && cached.collected_at.elapsed() < VIEWS_CACHE_TTL
+        && cached.collected_at.elapsed() < CLUSTER_VIEWS_CACHE_TTL
         && cached.member_states == member_states
     {
         return Ok(Json(ClusterViewsBody::clone(&cached.views)));
     }
-    let views = Arc::new(collect_views(&state).await?);
-    *cache = Some(CachedViews { collected_at: Instant::now(), member_states, views: Arc::clone(&views) });
+    let views = Arc::new(collect_cluster_views(&state).await?);
+    *cache = Some(CachedClusterViews { collected_at: Instant::now(), member_states, views: Arc::clone(&views) });
     Ok(Json(ClusterViewsBody::clone(&views)))
 }
 
-async fn collect_views(state: &AppState) -> Result<ClusterViewsBody, tidings::Error> {
-    let ClusterViews { views, silent, older, .. } = state.node.query_views(VIEWS_TIMEOUT).await?;
+async fn collect_cluster_views(state: &AppState) -> Result<ClusterViewsBody, tidings::Error> {
+    let ClusterViews { views, silent, older, .. } = state.node.query_views(CLUSTER_VIEWS_TIMEOUT).await?;
     let unanswered_view = |view_state: &str| {
         let view_state = view_state.to_owned();
         move |name: NodeName| NodeViewBody {
@@ -54,14 +55,14 @@ async fn collect_views(state: &AppState) -> Result<ClusterViewsBody, tidings::Er
             ..NodeViewBody::default()
         }
     };
-    let mut nodes: Vec<_> = views.iter().map(to_node_view).collect();
+    let mut nodes: Vec<_> = views.iter().map(to_node_view_body).collect();
     nodes.extend(silent.into_iter().map(unanswered_view("silent")));
     nodes.extend(older.into_iter().map(unanswered_view("older")));
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(ClusterViewsBody { at: timestamp_now(), asker: state.node.name().to_string(), nodes })
 }
 
-fn to_node_view(view: &NodeView) -> NodeViewBody {
+fn to_node_view_body(view: &NodeView) -> NodeViewBody {
     NodeViewBody {
         name: view.node.to_string(),
         state: "answered".to_owned(),
@@ -80,7 +81,7 @@ pub(super) async fn get_member_history(
     State(state): State<Arc<AppState>>,
     PathParams(name): PathParams<String>,
 ) -> Result<Json<Vec<NodeChangeBody>>, Problem> {
-    let name = if name == extract::SELF_ALIAS { state.node.name().to_string() } else { name };
+    let name = if name == extractors::SELF_ALIAS { state.node.name().to_string() } else { name };
     let changes = state.event_log.timeline().await.node_history(&name);
     if changes.is_empty() && state.node.state(&name).await?.is_none() {
         return Err(state.node_not_found(&name).await);

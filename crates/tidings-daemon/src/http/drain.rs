@@ -15,14 +15,14 @@ use tidings_api::drain::DrainResultBody;
 use tidings_api::time::saturating_millis;
 use tidings_api::timeouts::MAX_WAIT;
 
-use crate::http::extract::{PathParams, normalize_flags};
+use crate::http::extractors::{PathParams, expand_bare_query_flags};
 use crate::http::kv_write::humantime_text;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::services::{instance_not_found, parse_label};
 use crate::http::state::AppState;
 
 /// The default time to wait for other nodes to confirm the drain.
-const DEFAULT_WAIT: Duration = Duration::from_secs(10);
+const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
 
 /// The query parameters of a drain request, for example `?wait=10s`.
 #[derive(Deserialize, JsonSchema)]
@@ -42,9 +42,9 @@ pub(super) async fn drain_instance(
 ) -> Result<Json<DrainResultBody>, Problem> {
     let bad_request =
         |detail| Problem::new(ProblemKind::BadRequest, detail, "say it as ?wait=10s: an hour at most");
-    let Query(DrainParams { wait }) = Query::<DrainParams>::try_from_uri(&normalize_flags(&uri))
+    let Query(DrainParams { wait }) = Query::<DrainParams>::try_from_uri(&expand_bare_query_flags(&uri))
         .map_err(|error| bad_request(error.body_text()))?;
-    let wait = wait.unwrap_or(DEFAULT_WAIT);
+    let wait = wait.unwrap_or(DEFAULT_CONFIRMATION_WAIT);
     if wait > MAX_WAIT {
         return Err(bad_request("answers are waited for no longer than an hour".to_owned()));
     }

@@ -1,10 +1,10 @@
 //! Records the node's events for the HTTP API.
 //!
-//! One task reads the node's event stream. It serialises each event into a ring buffer for the readers of
-//! `/v1/events`, updates the timeline, and notes when each key was last written. New readers, and readers
-//! that have fallen behind, get a snapshot of the state first.
+//! One task reads the node's event stream. The task serialises each event into a ring buffer for the readers
+//! of `/v1/events`. It also updates the [`Timeline`] of membership changes, and records when each key was
+//! last written. New readers, and readers that have fallen behind, first get a snapshot of the cluster state.
 
-pub(super) mod frame;
+pub(super) mod sse_frame;
 mod last_writes;
 pub(super) mod ring;
 pub(super) mod snapshot;
@@ -22,10 +22,10 @@ use tidings_api::event::EventBody;
 use tidings_api::time::format_timestamp;
 use tokio::sync::watch;
 
-use crate::http::event_log::frame::SseFrame;
+use crate::http::event_log::sse_frame::SseFrame;
 use crate::http::event_log::last_writes::LastWrites;
 use crate::http::event_log::ring::{EventRing, RingEntry};
-use crate::http::event_log::snapshot::{ChunkedSnapshot, SharedChunks, event_key};
+use crate::http::event_log::snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem::Problem;
 use crate::timeline::Timeline;
@@ -40,10 +40,11 @@ pub struct EventLog {
     ring: Mutex<EventRing>,
     /// The sequence number of the last event in the ring. The channel closes when the node stops.
     pub(super) last_seq: watch::Receiver<u64>,
-    /// The chunks that the snapshots of all readers share. The lock also ensures that only one full copy of
-    /// the state is in transit.
-    snapshot_chunks: tokio::sync::Mutex<SharedChunks>,
-    /// The last write of each key, used to detect renewals and to report when a write arrived.
+    /// The pieces of state snapshots, shared between readers to save memory. The lock also ensures that only
+    /// one full copy of the state is being processed at a time.
+    snapshot_chunks: tokio::sync::Mutex<SharedSnapshotChunks>,
+    /// The last write of each key. Used to detect renewals (writes that repeat a key's existing value), and
+    /// to report when a write arrived.
     last_writes: Mutex<LastWrites>,
     pub(super) timeline: Arc<Timeline>,
 }
@@ -148,8 +149,8 @@ impl EventLog {
         }
     }
 
-    /// Returns the timeline after catching up, so that it includes every change that earlier responses have
-    /// shown.
+    /// Returns the timeline of membership changes, after waiting for the log to ingest pending events. The
+    /// timeline then includes every change that earlier API responses have shown.
     pub(crate) async fn timeline(&self) -> &Timeline {
         self.catch_up().await;
         &self.timeline
@@ -174,8 +175,9 @@ impl EventLog {
         Ok(StateSnapshot { seq: watch.position(), taken_at, generation, events })
     }
 
-    /// Builds the initial state for a reader of the keys under `prefix`. Waits while `budget` is exceeded.
-    pub(super) async fn initial_state(
+    /// Builds the snapshot that starts the event stream of a client that reads the keys under `prefix`. Waits
+    /// while the memory `budget` is exceeded.
+    pub(super) async fn build_initial_state(
         &self,
         prefix: &str,
         budget: &Arc<MemoryBudget>,
@@ -229,8 +231,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The maximum time that a request waits for the log to ingest the node's pending events.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The snapshot that a reader is sent before it follows the ring, with the data for the closing `synced`
-/// event.
+/// The snapshot that starts a client's event stream, before the live events from the ring buffer. Also holds
+/// the data for the `synced` event, which marks the end of the snapshot.
 pub(super) struct InitialState {
     pub(super) gap_frame: Option<SseFrame>,
     /// The sequence number of the last event that the snapshot includes.

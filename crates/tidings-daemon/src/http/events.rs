@@ -19,8 +19,8 @@ use tidings_api::event::EventBody;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::http::event_log::frame::{self, FrameSource, SseFrame};
-use crate::http::event_log::ring::RingRead;
+use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
+use crate::http::event_log::ring::RingReadResult;
 use crate::http::event_log::{EventLog, InitialState};
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem::{Problem, ProblemKind};
@@ -48,7 +48,7 @@ pub(crate) async fn stream_events(
     let permit = Arc::clone(&state.reader_permits)
         .try_acquire_owned()
         .map_err(|_| Problem::too_many_readers(state.max_readers))?;
-    Ok(frame::sse_response(
+    Ok(sse_frame::sse_response(
         EventStreamReader::new(state, budget, permit, prefix, headers.get("last-event-id")).await?,
     ))
 }
@@ -57,19 +57,19 @@ pub(crate) async fn stream_events(
 struct EventStreamReader {
     state: Arc<AppState>,
     event_log: Arc<EventLog>,
-    budget: Arc<MemoryBudget>,
+    memory_budget: Arc<MemoryBudget>,
     _reader_permit: OwnedSemaphorePermit,
     key_prefix: String,
     /// The sequence number of the last event that was sent to the client or skipped by its prefix filter.
     cursor_seq: u64,
     /// The sequence number in the last event ID that was sent to the client.
     last_sent_seq: u64,
-    /// The snapshot that must be sent before events from the ring, or `None` if there is nothing left of it
-    /// to send.
+    /// The snapshot that must be sent before any events from the ring buffer. `None` if no part of a snapshot
+    /// remains to be sent.
     initial_state: Option<InitialState>,
     /// Whether the stream is held back until this node is ready. This applies to a client that got its state
-    /// from another agent or an earlier run of this one: until this node has joined, the client knows more
-    /// than the node does.
+    /// from another agent, or from an earlier run of this agent. Until this node has joined its cluster, such
+    /// a client knows more than the node does.
     is_waiting_for_join: bool,
 }
 
@@ -93,7 +93,7 @@ impl EventStreamReader {
         let mut reader = Self {
             state,
             event_log,
-            budget,
+            memory_budget: budget,
             _reader_permit: permit,
             key_prefix: prefix,
             cursor_seq: start_seq,
@@ -113,14 +113,14 @@ impl EventStreamReader {
     /// Restarts the stream from a snapshot of the current state. `gap` is `Some` if the client missed events,
     /// and then holds the sequence number of the client's last event, if that is known.
     async fn restart_from_snapshot(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
-        let initial_state = self.event_log.initial_state(&self.key_prefix, &self.budget).await?;
+        let initial_state = self.event_log.build_initial_state(&self.key_prefix, &self.memory_budget).await?;
         let InitialState { seq, taken_at, generation, .. } = initial_state;
         let gap_frame = gap.map(|last_known_seq| {
-            let missed = last_known_seq.map(|last_known_seq| seq.saturating_sub(last_known_seq));
+            let missed_event_count = last_known_seq.map(|last_known_seq| seq.saturating_sub(last_known_seq));
             let node = self.event_log.node.name().as_str();
             SseFrame::event(
                 &self.event_log.snapshot_event_id(),
-                &EventBody::gap(seq, taken_at, node, generation, missed),
+                &EventBody::gap(seq, taken_at, node, generation, missed_event_count),
             )
         });
         self.initial_state = Some(InitialState { gap_frame, ..initial_state });
@@ -141,19 +141,19 @@ impl EventStreamReader {
             self.cursor_seq = seq;
             self.last_sent_seq = seq;
             self.initial_state = None;
-            let synced = EventBody::synced(seq, taken_at, self.event_log.node.name().as_str(), generation);
-            Some(SseFrame::event(&self.event_log.event_id(seq), &synced))
+            let synced_event = EventBody::synced(seq, taken_at, self.event_log.node.name().as_str(), generation);
+            Some(SseFrame::event(&self.event_log.event_id(seq), &synced_event))
         }
     }
 
-    /// Returns the frame to send while there are no events. If the filter has skipped events, the frame
-    /// carries the client's new position.
+    /// Returns the frame to send while there are no events. If the prefix filter has skipped events, the
+    /// frame advances the client's last event ID past the skipped events.
     fn keep_alive_frame(&mut self) -> SseFrame {
         if self.last_sent_seq == self.cursor_seq {
             return SseFrame::keep_alive_comment();
         }
         self.last_sent_seq = self.cursor_seq;
-        SseFrame::position_marker(&self.event_log.event_id(self.cursor_seq))
+        SseFrame::event_id_update(&self.event_log.event_id(self.cursor_seq))
     }
 }
 
@@ -173,12 +173,12 @@ impl FrameSource for EventStreamReader {
             }
             let ring_read = self.event_log.lock_ring().read_next(&mut self.cursor_seq, &self.key_prefix);
             match ring_read {
-                RingRead::Frame(frame) => {
+                RingReadResult::Frame(frame) => {
                     self.last_sent_seq = self.cursor_seq;
                     return Some(frame);
                 }
-                RingRead::Lagged => self.restart_from_snapshot(Some(Some(self.cursor_seq))).await.ok()?,
-                RingRead::UpToDate => {
+                RingReadResult::Lagged => self.restart_from_snapshot(Some(Some(self.cursor_seq))).await.ok()?,
+                RingReadResult::UpToDate => {
                     let seq = self.cursor_seq;
                     let mut last_seq = self.event_log.last_seq.clone();
                     let next_event = last_seq.wait_for(|last_seq| *last_seq > seq);

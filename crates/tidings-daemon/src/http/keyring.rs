@@ -13,11 +13,11 @@ use tidings::Member;
 use tidings_api::body::{self, KeyringBody};
 
 use crate::http::access::ConnectionKind;
-use crate::http::extract::{PathParams, normalize_flags};
+use crate::http::extractors::{PathParams, expand_bare_query_flags};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
-/// The maximum size of a key file in a request body.
+/// The maximum size of an encryption key file in a request body.
 const MAX_KEY_FILE_BYTES: usize = 64 << 10;
 
 /// The query parameters for activating or removing an encryption key.
@@ -30,7 +30,7 @@ pub(super) struct ForceParams {
 
 impl ForceParams {
     fn parse_force_flag(uri: &Uri) -> Result<bool, Problem> {
-        let parsed = Query::<Self>::try_from_uri(&normalize_flags(uri)).map(|Query(Self { force })| force);
+        let parsed = Query::<Self>::try_from_uri(&expand_bare_query_flags(uri)).map(|Query(Self { force })| force);
         parsed.map_err(|error| {
             Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?force=true, or without")
         })
@@ -45,12 +45,12 @@ pub(super) async fn list_keyrings(
 }
 
 /// Handles `PUT /v1/keyring`: installs the keys from the key file in the body on all nodes.
-pub(super) async fn install_keys(
+pub(super) async fn install_encryption_keys(
     State(state): State<Arc<AppState>>,
     Extension(connection_kind): Extension<ConnectionKind>,
     body: Body,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    state.authorize_key_change(connection_kind)?;
+    state.authorize_keyring_change(connection_kind)?;
     let bytes = to_bytes(body, MAX_KEY_FILE_BYTES).await.map_err(|_| {
         let detail = format!("the keys did not arrive whole, or have more than {MAX_KEY_FILE_BYTES} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "send the text of a key file")
@@ -60,35 +60,35 @@ pub(super) async fn install_keys(
 }
 
 /// Handles `PUT /v1/keyring/{key}`: makes all nodes encrypt with this key.
-pub(super) async fn use_key(
+pub(super) async fn activate_encryption_key(
     State(state): State<Arc<AppState>>,
     Extension(connection_kind): Extension<ConnectionKind>,
     PathParams(fingerprint): PathParams<String>,
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    state.authorize_key_change(connection_kind)?;
+    state.authorize_keyring_change(connection_kind)?;
     state.node.use_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
     member_keyrings(&state).await.map(Json)
 }
 
 /// Handles `DELETE /v1/keyring/{key}`: removes this key from all nodes.
-pub(super) async fn remove_key(
+pub(super) async fn remove_encryption_key(
     State(state): State<Arc<AppState>>,
     Extension(connection_kind): Extension<ConnectionKind>,
     PathParams(fingerprint): PathParams<String>,
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    state.authorize_key_change(connection_kind)?;
+    state.authorize_keyring_change(connection_kind)?;
     state.node.remove_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
     member_keyrings(&state).await.map(Json)
 }
 
 async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> {
     let members = state.node.members().await?;
-    let mut descriptions = state.node.descriptions().await?;
-    let own_keys_since = descriptions.get(state.node.name()).map(|description| description.keys_since);
+    let mut node_descriptions = state.node.descriptions().await?;
+    let own_keys_since = node_descriptions.get(state.node.name()).map(|description| description.keys_since);
     let to_body = |Member { name, standing: member_state, .. }: Member| {
-        let description = descriptions.remove(&name).unwrap_or_default();
+        let description = node_descriptions.remove(&name).unwrap_or_default();
         KeyringBody {
             node: name.to_string(),
             state: body::MemberStateBody::from(member_state),
@@ -103,7 +103,7 @@ async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> 
 
 impl AppState {
     /// Refuses a keyring change if a third party could have sent or read the request.
-    fn authorize_key_change(&self, connection_kind: ConnectionKind) -> Result<(), Problem> {
+    fn authorize_keyring_change(&self, connection_kind: ConnectionKind) -> Result<(), Problem> {
         let access = self.access();
         if connection_kind == ConnectionKind::PlainRemote {
             let fix = "ask on the agent's own machine, over HTTPS, or over the Unix socket";

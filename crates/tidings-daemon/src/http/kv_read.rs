@@ -16,7 +16,7 @@ use tidings_api::etag::ETag;
 use tidings_api::timeouts::MAX_WAIT;
 use tokio::time::{Instant, timeout_at};
 
-use crate::http::extract::{KeyPath, normalize_flags};
+use crate::http::extractors::{KeyPath, expand_bare_query_flags};
 use crate::http::kv_write::humantime_text;
 use crate::http::preconditions::Preconditions;
 use crate::http::problem::{Problem, ProblemKind};
@@ -42,7 +42,7 @@ pub(super) async fn get_key(
     uri: Uri,
     key_path: KeyPath,
 ) -> Result<Response, Problem> {
-    let params = Query::<ReadParams>::try_from_uri(&normalize_flags(&uri));
+    let params = Query::<ReadParams>::try_from_uri(&expand_bare_query_flags(&uri));
     let Query(params) = params.map_err(|error| {
         let fix = "ask with ?wait=30s (500ms, 1m), ?raw=true, both with & between them, or neither";
         Problem::new(ProblemKind::BadRequest, error.body_text(), fix)

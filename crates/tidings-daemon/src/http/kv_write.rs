@@ -1,6 +1,6 @@
 //! Handles `PUT` and `DELETE` of `/v1/kv/{owner}/{key}`.
 //!
-//! Only its owner can change a key, so a write to another node's key is sent to that node as a request.
+//! Only the node that owns a key can change it, so a write to another node's key is forwarded to that node.
 //! `If-Match` and `If-None-Match` make a write a compare-and-set.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tidings_api::body::WriteReceiptBody;
 use tidings_api::etag::ETag;
 use tidings_api::timeouts::MAX_WAIT;
 
-use crate::http::extract::{KeyPath, normalize_flags};
+use crate::http::extractors::{KeyPath, expand_bare_query_flags};
 use crate::http::preconditions::Preconditions;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
@@ -56,12 +56,12 @@ pub(super) struct WriteParams {
 /// The maximum number of attempts at a conditional write while other clients write the same key.
 const MAX_CAS_ATTEMPTS: usize = 5;
 
-/// The value size above which a write waits for the event log to catch up. A full event queue of values up to
-/// this size takes 16 MiB.
+/// After writing a value larger than this, the handler waits for the event log to catch up. This backpressure
+/// bounds memory use: a full event queue of values up to this size takes 16 MiB.
 const LARGE_VALUE_BYTES: usize = 4 << 10;
 
 /// The default time to wait for the reply of a key's owner.
-const DEFAULT_WAIT: Duration = Duration::from_secs(10);
+const DEFAULT_OWNER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handles `PUT /v1/kv/{owner}/{key}`: sets the key to the request body.
 pub(super) async fn put_key(
@@ -178,9 +178,10 @@ impl AppState {
 }
 
 impl AppState {
-    /// Writes a key of `owner` if the preconditions hold. If they allow more than one revision, reads the
-    /// current revision and asks the owner for a compare-and-set against it, retrying if the key was written
-    /// in between.
+    /// Writes a key of the node `owner` if the preconditions hold.
+    ///
+    /// If the preconditions allow more than one revision, first reads the key's current revision. Then asks
+    /// the owner for a compare-and-set against that revision, and retries if the key was written in between.
     async fn write_with_preconditions(
         &self,
         preconditions: &Preconditions,
@@ -192,17 +193,17 @@ impl AppState {
             return self.node.request_within(owner_timeout, owner, Request { expected, ..request }).await;
         }
         let record = self.node.get(owner, request.key.as_str()).await?;
-        let mut current = record.map_or(ABSENT_REVISION, |record| record.stamp());
+        let mut current_revision = record.map_or(ABSENT_REVISION, |record| record.stamp());
         for _ in 0..MAX_CAS_ATTEMPTS {
-            if !preconditions.are_satisfied_by(current) {
+            if !preconditions.are_satisfied_by(current_revision) {
                 break;
             }
-            let request = Request { expected: Some(current), ..request.clone() };
+            let request = Request { expected: Some(current_revision), ..request.clone() };
             let outcome = self.node.request_within(owner_timeout, owner, request).await?;
             let RequestOutcome::Conflict(actual) = outcome else { return Ok(outcome) };
-            current = actual.unwrap_or(ABSENT_REVISION);
+            current_revision = actual.unwrap_or(ABSENT_REVISION);
         }
-        Ok(RequestOutcome::Conflict(Some(current).filter(|current| *current != ABSENT_REVISION)))
+        Ok(RequestOutcome::Conflict(Some(current_revision).filter(|current| *current != ABSENT_REVISION)))
     }
 }
 
@@ -211,7 +212,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-        let Query(WriteParams { wait, ttl, ephemeral }) = Query::try_from_uri(&normalize_flags(&parts.uri))
+        let Query(WriteParams { wait, ttl, ephemeral }) = Query::try_from_uri(&expand_bare_query_flags(&parts.uri))
             .map_err(|error| {
             let fix = "say it as ?wait=10s, ?ttl=30s (500ms, 1h) or ?ephemeral=true, with & between several";
             bad_request(error.body_text(), fix)
@@ -224,7 +225,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
         }
         let preconditions = Preconditions::from_headers(&parts.headers)?;
         let lifetime = Lifetime { ttl, is_ephemeral: ephemeral };
-        Ok(Self { preconditions, owner_timeout: wait.unwrap_or(DEFAULT_WAIT), lifetime })
+        Ok(Self { preconditions, owner_timeout: wait.unwrap_or(DEFAULT_OWNER_TIMEOUT), lifetime })
     }
 }
 

@@ -35,7 +35,7 @@ struct UnixSocketListener {
     file_id: FileId,
 }
 
-/// The device and inode of a file, which distinguish it from other files that had the same path.
+/// The device and inode of a file. They distinguish the file from other files that have had the same path.
 type FileId = (u64, u64);
 
 /// The failure to bind one of the API's addresses.

@@ -1,4 +1,5 @@
-//! Handlers for `/v1/members`, which list the nodes, return one node, and make all nodes forget one.
+//! Handlers for `/v1/members`, which list the nodes, return one node, and remove a node from the member lists
+//! of all nodes.
 
 use std::sync::Arc;
 
@@ -11,27 +12,28 @@ use tidings::membership::RemoveError;
 use tidings_api::body::{KnownOrForgottenMember, MemberBody, RemovedNodeBody};
 use tidings_api::time::{format_timestamp, timestamp_ago};
 
-use crate::http::extract::{MemberPath, SELF_ALIAS, normalize_flags};
+use crate::http::extractors::{MemberPath, SELF_ALIAS, expand_bare_query_flags};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
 /// The query parameters for listing nodes.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct MemberFilter {
-    /// Whether to include nodes that have been forgotten.
+    /// Whether to include nodes that have been forgotten (removed from the member list).
     #[serde(default)]
     all: bool,
 }
 
-/// Handles `GET /v1/members`: lists the known nodes and, on request, the forgotten ones.
+/// Handles `GET /v1/members`: lists the known nodes. With `?all`, also lists the forgotten nodes, which have
+/// been removed from the member list.
 pub(super) async fn list_members(
     State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<KnownOrForgottenMember>>, Problem> {
-    let Query(filter) = Query::<MemberFilter>::try_from_uri(&normalize_flags(&uri)).map_err(|error| {
+    let Query(filter) = Query::<MemberFilter>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
         Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?all=true, ?all=false or neither")
     })?;
-    let known_members = state.member_bodies().await?.into_iter().map(KnownOrForgottenMember::Known);
+    let known_members = state.build_member_bodies().await?.into_iter().map(KnownOrForgottenMember::Known);
     let forgotten = if filter.all { state.node.forgotten_nodes().await? } else { Vec::new() };
     let forgotten = forgotten.iter().map(|forgotten| KnownOrForgottenMember::Forgotten(forgotten.into()));
     Ok(Json(known_members.chain(forgotten).collect()))
@@ -42,7 +44,7 @@ pub(super) async fn get_member(
     State(state): State<Arc<AppState>>,
     MemberPath(name): MemberPath,
 ) -> Result<Json<MemberBody>, Problem> {
-    let mut members = state.member_bodies().await?.into_iter();
+    let mut members = state.build_member_bodies().await?.into_iter();
     match members.find(|member| member.name == name || (name == SELF_ALIAS && member.is_self)) {
         Some(member) => Ok(Json(member)),
         None => Err(state.node_not_found(&name).await),
@@ -65,13 +67,13 @@ pub(super) async fn remove_member(
 }
 
 impl AppState {
-    /// Builds the JSON body of every node that has not been forgotten, from its member state, description,
-    /// last contact and timeline.
-    async fn member_bodies(&self) -> Result<Vec<MemberBody>, tidings::Error> {
+    /// Builds the JSON response body for each node in the member list. Each body combines the node's member
+    /// state, its gossiped description, its last contact and its history in the timeline.
+    async fn build_member_bodies(&self) -> Result<Vec<MemberBody>, tidings::Error> {
         let members = self.node.members().await?;
         let unresponsive = self.node.unresponsive_nodes().await?;
         let descriptions = self.node.descriptions().await?;
-        let contacts = self.node.contacts().await?;
+        let last_contacts = self.node.contacts().await?;
         let timeline = self.event_log.timeline().await;
         let mut sorted_ids: Vec<_> = members.iter().map(|member| member.name.id()).collect();
         sorted_ids.sort_unstable();
@@ -79,9 +81,9 @@ impl AppState {
             let name = &member.name;
             let description = descriptions.get(&member.name);
             let body = MemberBody::new(member, &unresponsive);
-            let contact = contacts.get(name);
+            let last_contact = last_contacts.get(name);
             let is_suspected = body.is_suspected();
-            let suspected_for = contact.and_then(|contact| contact.suspected_for);
+            let suspected_for = last_contact.and_then(|contact| contact.suspected_for);
             let own_api_address = self.api_address.address.filter(|_| member.is_self);
             MemberBody {
                 release: description.map(|description| description.release.clone()),
@@ -95,7 +97,7 @@ impl AppState {
                 } else {
                     timeline.node_state_since(name).map(format_timestamp)
                 },
-                last_contact_ms: contact.map(|contact| tidings_api::time::saturating_millis(contact.quiet)),
+                last_contact_ms: last_contact.map(|contact| tidings_api::time::saturating_millis(contact.quiet)),
                 suspected_since: suspected_for.filter(|_| is_suspected).map(timestamp_ago),
                 place: sorted_ids.binary_search(&name.id()).ok(),
                 ..body

@@ -1,8 +1,8 @@
-//! The memory budget for data that the agent holds on behalf of HTTP clients: unsent responses, state snapshots of
-//! event streams, and partly received request bodies.
+//! The memory budget for data that the agent holds on behalf of HTTP clients: unsent responses, state
+//! snapshots of event streams, and partly received request bodies.
 //!
-//! While the budget is exceeded, large responses wait (see `admission`), and connections whose clients have stalled are
-//! closed (see `deadline`), which frees their share.
+//! While the budget is exceeded, large responses wait (see `admission`). Connections whose clients have
+//! stalled are closed (see `stall_timeouts`), which frees the memory that they hold.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) struct MemoryBudget {
 #[derive(Debug)]
 pub(super) struct MemoryCharge {
     budget: Arc<MemoryBudget>,
-    bytes: usize,
+    charged_bytes: usize,
 }
 
 impl MemoryBudget {
@@ -59,7 +59,8 @@ impl MemoryBudget {
         self.used_bytes() > self.limit_bytes()
     }
 
-    /// Raises the limit if `bytes` is the largest response so far.
+    /// Records the size of a response. If it is the largest response so far, the budget's limit grows
+    /// accordingly.
     pub(super) fn record_response_size(&self, bytes: usize) {
         self.largest_response_bytes.fetch_max(bytes, SeqCst);
     }
@@ -67,7 +68,7 @@ impl MemoryBudget {
     /// Counts memory that is already allocated, even if that exceeds the budget.
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> MemoryCharge {
         self.used_bytes.fetch_add(bytes, SeqCst);
-        MemoryCharge { budget: Arc::clone(self), bytes }
+        MemoryCharge { budget: Arc::clone(self), charged_bytes: bytes }
     }
 
     /// Reserves memory for one response, unless the budget is already exceeded.
@@ -75,7 +76,7 @@ impl MemoryBudget {
         self.record_response_size(bytes);
         let add_if_within_limit = |used| (used <= self.limit_bytes()).then_some(used + bytes);
         self.used_bytes.fetch_update(SeqCst, SeqCst, add_if_within_limit).ok()?;
-        Some(MemoryCharge { budget: Arc::clone(self), bytes })
+        Some(MemoryCharge { budget: Arc::clone(self), charged_bytes: bytes })
     }
 
     /// Waits until the budget is no longer exceeded, and reserves memory for one response.
@@ -88,7 +89,7 @@ impl MemoryBudget {
                 let mut released = pin!(self.memory_released.notified());
                 released.as_mut().enable();
                 if let Some(charge) = self.try_reserve(bytes) {
-                    self.wake_waiter();
+                    self.wake_newest_waiter();
                     return charge;
                 }
                 released.await;
@@ -105,7 +106,7 @@ impl MemoryBudget {
     }
 
     /// Wakes the newest waiter, so that a working client does not queue behind a backlog of stalled ones.
-    fn wake_waiter(&self) {
+    fn wake_newest_waiter(&self) {
         if !self.is_exceeded() {
             self.memory_released.notify_last();
         }
@@ -115,14 +116,14 @@ impl MemoryBudget {
 impl MemoryCharge {
     pub(super) fn grow(&mut self, bytes: usize) {
         self.budget.used_bytes.fetch_add(bytes, SeqCst);
-        self.bytes += bytes;
+        self.charged_bytes += bytes;
     }
 }
 
 impl Drop for MemoryCharge {
     fn drop(&mut self) {
-        self.budget.used_bytes.fetch_sub(self.bytes, SeqCst);
-        self.budget.wake_waiter();
+        self.budget.used_bytes.fetch_sub(self.charged_bytes, SeqCst);
+        self.budget.wake_newest_waiter();
     }
 }
 

@@ -17,7 +17,7 @@ use tidings::services::{Health, Label};
 
 use crate::http::problem::Problem;
 use crate::http::state::AppState;
-use crate::timeline::logger::ChangeCounts;
+use crate::timeline::logger::NodeChangeCounts;
 
 /// Builds the text of the response to a Prometheus scrape.
 struct MetricsWriter {
@@ -67,8 +67,9 @@ impl MetricsWriter {
     }
 }
 
-/// The reasons for dropping a datagram that an operator should investigate. Their counters are exported from
-/// the start with the value 0, because Prometheus would otherwise not see the first drop as an increase.
+/// The reasons for dropping a datagram that an operator should investigate. The counter for each reason is
+/// exported from the start with the value 0. Otherwise Prometheus would not see the first drop as an
+/// increase.
 const PREDECLARED_DROP_REASONS: [&str; 8] =
     ["checksum", "cluster", "flood", "malformed", "own_name", "too_large", "unbelievable", "version"];
 
@@ -103,7 +104,7 @@ pub(super) async fn get_metrics(
         key_count,
     );
     add_activity_metrics(&mut writer, &status, &state);
-    add_service_metrics(&mut writer, state.registry.instance_healths().await);
+    add_service_metrics(&mut writer, state.registry.list_instance_health().await);
     #[cfg(feature = "cassandra")]
     add_cassandra_metrics(&mut writer);
     add_process_metrics(&mut writer);
@@ -121,7 +122,7 @@ pub(super) async fn get_metrics(
 fn add_membership_metrics(
     writer: &mut MetricsWriter,
     status: &Status,
-    change_counts: &ChangeCounts,
+    change_counts: &NodeChangeCounts,
     key_count: u64,
 ) {
     let bool_to_f64 = |flag: bool| f64::from(u8::from(flag));
@@ -184,7 +185,7 @@ fn add_membership_metrics(
     }
 }
 
-/// Adds the health of this node's service instances. Each agent exports only its own.
+/// Adds the health of this node's service instances. Each agent exports only the instances of its own node.
 fn add_service_metrics(writer: &mut MetricsWriter, healths: Vec<(Label, Label, Health)>) {
     let to_sample = |(service, id, health): (Label, Label, Health)| {
         let labels = [format_label("service", service.as_str()), format_label("id", id.as_str())];
@@ -221,8 +222,8 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
         ("tidings_stream_bytes", "Bytes in these streams.", |traffic| traffic.stream_bytes),
     ];
     for (name, help, read_field) in traffic_metrics {
-        let directions = [("sent", &status.sent), ("received", &status.received)];
-        let samples = directions
+        let traffic_by_direction = [("sent", &status.sent), ("received", &status.received)];
+        let samples = traffic_by_direction
             .map(|(direction, traffic)| (format_label("direction", direction), to_f64(read_field(traffic))));
         writer.add_family(name, MetricType::Counter, help, samples);
     }
@@ -247,8 +248,8 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
         "Whether the data directory is well.",
         f64::from(u8::from(!is_failing)),
     );
-    let readers = state.max_readers - state.reader_permits.available_permits();
-    writer.add_gauge("tidings_event_readers", "Clients that read /v1/events.", to_f64(readers as u64));
+    let active_reader_count = state.max_readers - state.reader_permits.available_permits();
+    writer.add_gauge("tidings_event_readers", "Clients that read /v1/events.", to_f64(active_reader_count as u64));
     writer.add_gauge("tidings_event_readers_max", "How many there can be.", to_f64(state.max_readers as u64));
 }
 

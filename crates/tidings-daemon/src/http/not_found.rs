@@ -1,6 +1,6 @@
-//! Builds the problems for a node, key, service or live instance that was not found.
+//! Builds the error responses ([`Problem`]s) for a node, key, service or live instance that was not found.
 //!
-//! Where possible, a problem suggests the closest existing name and the command that lists all names.
+//! Where possible, a response suggests the closest existing name and the command that lists all names.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 use crate::services::InstanceFilter;
 
-/// The maximum number of zones that a problem lists.
+/// The maximum number of availability zones that an error response lists.
 const MAX_LISTED_ZONES: usize = 5;
 
 impl AppState {
-    /// Builds the problem for an unknown node name.
+    /// Builds the error response for an unknown node name.
     pub(super) async fn node_not_found(&self, name: &str) -> Problem {
         // An error is ignored, because the members are only needed for the suggestion.
         let members = self.node.members().await.unwrap_or_default();
@@ -26,19 +26,19 @@ impl AppState {
         Problem::new(ProblemKind::NoSuchNode, format!("no node {name:?} is known"), fix)
     }
 
-    /// Builds the problem for a key that the known node `owner` does not have.
+    /// Builds the error response for a key that the known node `owner` does not have.
     pub(super) async fn key_not_found(&self, owner: &str, key: &str) -> Problem {
         let entries =
             self.node.state(owner).await.ok().flatten().map(|state| state.entries).unwrap_or_default();
         let local_name = self.node.name().as_str();
-        let qualifier =
+        let owner_qualifier =
             if owner == local_name { String::new() } else { format!(", as far as {local_name} knows") };
         let suggestion = closest_match(key, entries.keys().map(|key| key.as_str()));
         let fix = format_suggestion(suggestion, &format!("tidings state {owner}"));
-        Problem::new(ProblemKind::NoSuchKey, format!("{owner} has no key {key:?}{qualifier}"), fix)
+        Problem::new(ProblemKind::NoSuchKey, format!("{owner} has no key {key:?}{owner_qualifier}"), fix)
     }
 
-    /// Builds the problem for a service that no node has registered.
+    /// Builds the error response for a service that no node has registered.
     pub(super) async fn service_not_found(&self, name: &Label) -> Problem {
         let instances = self.catalog.known_instances().await.unwrap_or_default();
         let fix = format_suggestion(
@@ -49,7 +49,7 @@ impl AppState {
     }
 }
 
-/// Builds the problem for a known service that has no live instance matching `filter`.
+/// Builds the error response for a known service that has no live instance matching `filter`.
 pub(super) fn no_live_instance_problem(
     service: &Label,
     filter: &InstanceFilter,
@@ -80,8 +80,8 @@ pub(super) fn no_live_instance_problem(
     )
 }
 
-/// Formats a fix that offers `suggestion`, if there is one, and names the `command` that lists all
-/// candidates.
+/// Formats the suggested fix of an error response. The text offers the similar name `suggestion`, if there is
+/// one, and names the `command` that lists all valid names.
 fn format_suggestion(suggestion: Option<&str>, command: &str) -> String {
     match suggestion {
         Some(suggestion) => format!("did you mean {suggestion}? `{command}` lists all"),

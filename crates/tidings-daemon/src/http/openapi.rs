@@ -1,7 +1,7 @@
 //! Handles `GET /openapi.json`, an OpenAPI 3.0 document that is generated from the route table in `routes`.
 //!
-//! The document is the same on all agents of a release and reveals nothing about this one. Like the web UI,
-//! it therefore needs no token.
+//! The document is the same on all agents of a release, and reveals nothing about an individual agent. Like
+//! the web UI, it therefore needs no token.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -14,10 +14,10 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 use tidings_api::body::ProblemBody;
 
-use crate::http::event_log::frame::EVENT_STREAM_MEDIA_TYPE;
+use crate::http::event_log::sse_frame::EVENT_STREAM_MEDIA_TYPE;
 use crate::http::problem::ProblemKind;
 use crate::http::route::{BodyContent, Route, SchemaFn};
-use crate::http::{access, paths, routes};
+use crate::http::{access, exempt_paths, routes};
 
 static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| build_document(&routes::all_routes()).to_string());
 
@@ -32,9 +32,9 @@ const API_DESCRIPTION: &str = "The HTTP API of a Tidings agent. `@self` is the a
 /// Builds the operations of the OpenAPI document, and collects the schemas that they refer to.
 struct DocumentBuilder {
     /// The generator for the schemas of request bodies and query parameters.
-    request_schemas: SchemaGenerator,
+    request_schema_generator: SchemaGenerator,
     /// The generator for the schemas of response bodies.
-    response_schemas: SchemaGenerator,
+    response_schema_generator: SchemaGenerator,
 }
 
 fn build_document(routes: &[Route]) -> Value {
@@ -42,15 +42,15 @@ fn build_document(routes: &[Route]) -> Value {
     settings.transforms.insert(0, Box::new(relax_schema));
     let request_schemas = settings.clone().for_deserialize().into_generator();
     let mut builder =
-        DocumentBuilder { request_schemas, response_schemas: settings.for_serialize().into_generator() };
+        DocumentBuilder { request_schema_generator: request_schemas, response_schema_generator: settings.for_serialize().into_generator() };
     let mut paths = BTreeMap::<_, Map<_, _>>::new();
     for route in routes {
         let operation = builder.build_operation(route);
         paths.entry(route.path).or_default().insert(route.method.to_owned(), operation);
     }
-    let mut schemas = builder.response_schemas.take_definitions(true);
-    schemas.append(&mut builder.request_schemas.take_definitions(true));
-    let problem_examples: Map<_, _> = ProblemKind::agent_kinds()
+    let mut schemas = builder.response_schema_generator.take_definitions(true);
+    schemas.append(&mut builder.request_schema_generator.take_definitions(true));
+    let problem_examples: Map<_, _> = ProblemKind::kinds_returned_by_agent()
         .map(|kind| (kind.status_name_and_title().1.to_owned(), problem_example(kind)))
         .collect();
     json!({
@@ -77,7 +77,8 @@ fn build_document(routes: &[Route]) -> Value {
     })
 }
 
-/// Builds the OpenAPI example for a kind of problem, with placeholders for the detail and the fix.
+/// Builds the OpenAPI example for one kind of error response, with placeholders for the detail and the
+/// suggested fix.
 fn problem_example(kind: ProblemKind) -> Value {
     let body = kind.to_body("what is so".to_owned(), "what to do about it".to_owned());
     json!({"summary": body.title, "value": body})
@@ -96,7 +97,7 @@ impl DocumentBuilder {
             operation["security"] = json!([]);
         }
         if let Some(BodyContent { media_type, schema }) = route.request_body {
-            operation["requestBody"] = json!({"content": {media_type: {"schema": generate_schema(&mut self.request_schemas, schema)}}});
+            operation["requestBody"] = json!({"content": {media_type: {"schema": generate_schema(&mut self.request_schema_generator, schema)}}});
         }
         operation
     }
@@ -109,7 +110,7 @@ impl DocumentBuilder {
         let mut parameters: Vec<_> = path_parameter_names(route.path).map(path_parameter).collect();
         let query_schema = route
             .query_schema
-            .map(|schema_fn| generate_schema(&mut self.request_schemas, schema_fn))
+            .map(|schema_fn| generate_schema(&mut self.request_schema_generator, schema_fn))
             .unwrap_or_default();
         for (name, schema) in query_schema["properties"].as_object().into_iter().flatten() {
             if route.query_param_names.is_empty() || route.query_param_names.contains(&name.as_str()) {
@@ -145,7 +146,7 @@ impl DocumentBuilder {
             .map(|body| {
                 (
                     body.media_type.to_owned(),
-                    json!({"schema": generate_schema(&mut self.response_schemas, body.schema)}),
+                    json!({"schema": generate_schema(&mut self.response_schema_generator, body.schema)}),
                 )
             })
             .collect();
@@ -158,11 +159,11 @@ impl DocumentBuilder {
             responses.insert("304".to_owned(), json!({"description": "Not changed"}));
         }
         let mut by_status = BTreeMap::<_, Vec<ProblemKind>>::new();
-        for kind in ProblemKind::agent_kinds().filter(|kind| can_return_problem(*kind, route, needs_token)) {
+        for kind in ProblemKind::kinds_returned_by_agent().filter(|kind| can_return_problem(*kind, route, needs_token)) {
             by_status.entry(kind.status_name_and_title().0.as_u16()).or_default().push(kind);
         }
         let schema =
-            generate_schema(&mut self.response_schemas, SchemaGenerator::subschema_for::<ProblemBody>);
+            generate_schema(&mut self.response_schema_generator, SchemaGenerator::subschema_for::<ProblemBody>);
         for (status, kinds) in by_status {
             let titles: Vec<_> = kinds.iter().map(|kind| kind.status_name_and_title().2).collect();
             let examples: Map<_, _> = kinds
@@ -178,7 +179,7 @@ impl DocumentBuilder {
     }
 }
 
-/// Returns whether `route` can respond with a problem of this kind.
+/// Returns whether `route` can return an error response of this kind.
 fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bool {
     let common_problems = [
         (ProblemKind::BadRequest, true),
@@ -186,8 +187,8 @@ fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bo
         (ProblemKind::AgentStarting, route.path != "/livez"),
         (ProblemKind::TooLarge, route.request_body.is_some()),
         (ProblemKind::RequestTimeout, route.request_body.is_some()),
-        (ProblemKind::Overloaded, !paths::is_monitoring_path(route.path)),
-        (ProblemKind::HostNotAllowed, !paths::is_monitoring_path(route.path)),
+        (ProblemKind::Overloaded, !exempt_paths::is_monitoring_path(route.path)),
+        (ProblemKind::HostNotAllowed, !exempt_paths::is_monitoring_path(route.path)),
         (ProblemKind::CrossOriginWrite, route.method != "get"),
         (ProblemKind::MissingToken, needs_token),
         (ProblemKind::InvalidToken, needs_token),

@@ -92,9 +92,11 @@ impl Preconditions {
             && !self.if_none_match.as_ref().is_some_and(|etags| etags.matches_revision(current))
     }
 
-    /// Returns `Some(Some(revision))` if the conditions allow exactly one revision. The key's owner can check
-    /// that itself, so the key need not be read first. Returns `Some(None)` if there are no conditions, and
-    /// `None` in all other cases.
+    /// Reduces the conditions to one expected revision, if possible. The key's owner can check a single
+    /// revision itself, so the key need not be read first.
+    ///
+    /// Returns `Some(Some(revision))` if the conditions allow exactly one revision, `Some(None)` if there are
+    /// no conditions, and `None` in all other cases.
     pub(super) fn single_expected_revision(&self) -> Option<Option<Revision>> {
         match (&self.if_match, &self.if_none_match) {
             (None, None) => Some(None),

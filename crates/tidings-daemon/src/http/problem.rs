@@ -1,7 +1,7 @@
 //! The error responses of the HTTP API, in the format `application/problem+json` (RFC 9457).
 //!
-//! Handlers return a [`Problem`], and errors of the node convert into one. In addition to the RFC's members,
-//! every problem has a `fix` that tells the user what to do.
+//! Handlers return a [`Problem`], and errors of the node convert into a `Problem`. In addition to the JSON
+//! fields that the RFC defines, every response has a `fix` field that tells the user what to do.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ pub struct Problem {
     retry_after: Option<Duration>,
 }
 
-/// The category of a [`Problem`], which determines its HTTP status and the `type` member that clients match
-/// on.
+/// The category of a [`Problem`]. It determines the HTTP status and the JSON field `type`, which clients
+/// match on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProblemKind {
     BadRequest,
@@ -60,7 +60,7 @@ pub enum ProblemKind {
     NodeStopped,
     AgentStarting,
     Overloaded,
-    /// The action is not possible in the current state. Only the demo returns this kind.
+    /// The action is not possible in the current state. Only `tidings demo` returns this kind.
     InvalidState,
 }
 
@@ -77,8 +77,9 @@ impl ProblemKind {
         }
     }
 
-    /// Returns all kinds that an agent can respond with, which excludes the one that only the demo uses.
-    pub(super) fn agent_kinds() -> impl Iterator<Item = Self> {
+    /// Returns all kinds of error response that an agent can return. This excludes
+    /// [`InvalidState`](Self::InvalidState), which only `tidings demo` uses.
+    pub(super) fn kinds_returned_by_agent() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied().filter(|kind| *kind != Self::InvalidState)
     }
 
@@ -144,18 +145,20 @@ impl Problem {
         Self { kind, detail: detail.into(), suggested_fix: fix.into(), retry_after: None }
     }
 
-    /// Creates the problem for a request that cannot be served because the node is leaving the cluster.
+    /// Creates the error response for a request that cannot be served because the node is leaving the
+    /// cluster.
     pub(crate) fn node_leaving() -> Self {
         Self::new(ProblemKind::NodeLeaving, "the node is leaving the cluster", "ask another agent")
     }
 
-    /// Creates the problem for a node that has not joined its cluster yet.
+    /// Creates the error response for a node that has not joined its cluster yet.
     pub(crate) fn not_joined() -> Self {
         let fix = "see why with `tidings status`";
         Self::new(ProblemKind::NotJoined, "the node has not joined its cluster yet", fix)
     }
 
-    /// Creates the problem for a client that would exceed the limit on event streams and blocking queries.
+    /// Creates the error response for a client that would exceed the limit on event streams and blocking
+    /// queries.
     pub(crate) fn too_many_readers(max_readers: usize) -> Self {
         let fix = "ask another agent, or allow this one more open files";
         let detail = format!("{max_readers} clients read events here, and more can't");
@@ -244,7 +247,8 @@ impl From<Error> for Problem {
     }
 }
 
-/// Returns a fix in terms of the agent and its commands, for errors where the library cannot suggest one.
+/// Returns a suggested fix that refers to the agent's settings and commands. This covers errors for which the
+/// `tidings` library cannot suggest a fix.
 fn suggested_command(error: &Error) -> Option<&'static str> {
     if let Error::UnknownKey { .. } = error {
         Some("see which there are with `tidings keyring list`")

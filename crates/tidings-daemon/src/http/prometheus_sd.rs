@@ -1,9 +1,9 @@
 //! Handles `GET /v1/sd/prometheus`, which lists scrape targets in the format of Prometheus's HTTP service
 //! discovery.
 //!
-//! By default every registered instance is a target, even while it fails. Otherwise its `up` metric could
-//! never be 0, and no alert could fire. After an error response Prometheus keeps its previous list, which is
-//! right as long as nothing better is known.
+//! By default every registered instance is a target, even while it is failing. Otherwise the instance's `up`
+//! metric could never be 0, and no alert could fire. After an error response, Prometheus keeps its previous
+//! list of targets, which is the best information available.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use tidings::services::{ClientKind, Health, Instance, Label, LookupError};
 use tidings::{Member, MemberState};
 
-use crate::http::extract::normalize_flags;
+use crate::http::extractors::expand_bare_query_flags;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 use crate::services::NotReadyError;
@@ -48,7 +48,7 @@ impl DiscoveryParams {
                 "ask with ?service=NAME, and with &tag=KEY=VALUE or &live=true",
             )
         };
-        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&normalize_flags(uri))
+        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&expand_bare_query_flags(uri))
             .map_err(|error| bad_request(error.body_text()))?;
         let mut params = Self::default();
         for (name, value) in pairs {

@@ -13,7 +13,7 @@ use axum::routing::{self, MethodRouter};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use tokio::sync::Semaphore;
 
-use crate::http::event_log::frame::EVENT_STREAM_MEDIA_TYPE;
+use crate::http::event_log::sse_frame::EVENT_STREAM_MEDIA_TYPE;
 use crate::http::problem::ProblemKind;
 use crate::http::state::AppState;
 
@@ -38,7 +38,8 @@ pub(super) struct Route {
     pub(super) request_body: Option<BodyContent>,
     /// The possible bodies of a successful response, one per media type.
     pub(super) response_bodies: Vec<BodyContent>,
-    /// The problems that this route can return in addition to those common to all routes.
+    /// The kinds of error response that this route can return, in addition to the kinds that are common to
+    /// all routes.
     pub(super) problem_kinds: Vec<ProblemKind>,
     /// The route's handler, or `None` if the handler of another route serves the path.
     handler: Option<MethodRouter<Arc<AppState>>>,
@@ -60,7 +61,7 @@ fn binary_schema(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// Creates a `GET` route that appears in the OpenAPI document but is served by another route's handler.
-pub(super) fn documented_only(path: &'static str, summary: &'static str) -> Route {
+pub(super) fn documentation_only_route(path: &'static str, summary: &'static str) -> Route {
     Route {
         method: "get",
         path,
@@ -99,8 +100,10 @@ impl Route {
         Self { router_paths: router_paths.to_vec(), ..self }
     }
 
-    /// Queues requests beyond `max_concurrent`. This is for handlers that hold a copy of all keys or all members
-    /// across an `await`, where a burst of requests would otherwise hold one copy each.
+    /// Limits the route to `max_concurrent` requests at a time, and queues further requests.
+    ///
+    /// Use this for handlers that hold a copy of all keys or all members across an `await`. Without a limit,
+    /// each request in a burst would hold its own copy.
     pub(super) fn with_concurrency_limit(self, max_concurrent: usize) -> Self {
         let permits = Arc::new(Semaphore::new(max_concurrent));
         let throttle = middleware::from_fn(move |request: Request, next: Next| {
@@ -177,7 +180,7 @@ impl Route {
         self
     }
 
-    /// Documents additional problems that the route can return.
+    /// Documents additional kinds of error response that the route can return.
     pub(super) fn may_fail_with(mut self, problem_kinds: &[ProblemKind]) -> Self {
         self.problem_kinds.extend(problem_kinds);
         self

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use tidings_api::body::{
-    AssignedNodeBody, InstanceBody, InstanceName, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
+    KeyAssigneeBody, InstanceBody, InstanceName, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
-use tidings_api::check::InstanceWithCheck;
+use tidings_api::check::InstanceWithHealthCheck;
 use tidings_api::drain::DrainResultBody;
 use tidings_api::event::EventBody;
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
@@ -18,35 +18,35 @@ use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, Top
 use tidings_api::trace::TraceBody;
 use tidings_api::views::ClusterViewsBody;
 
-use crate::http::exchanges::{self, ExchangeBody};
-use crate::http::node::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
+use crate::http::gossip_exchanges::{self, ExchangeBody};
+use crate::http::agent_handlers::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
 use crate::http::problem::ProblemKind::{
     self, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey, NoSuchNode,
     NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
     QueryExpired, RateLimited, RevisionConflict, WouldLockOutNodes, WriteRefused,
 };
-use crate::http::route::{Route, delete, documented_only, get, post, put};
+use crate::http::route::{Route, delete, documentation_only_route, get, post, put};
 use crate::http::state::AppState;
 use crate::http::{
-    diagnostics, drain, events, keyring, kv_read, kv_write, members, metrics, openapi, paths, prometheus_sd,
-    services, timeline, topics, trace, ui,
+    diagnostics, drain, events, keyring, kv_read, kv_write, members, metrics, openapi, exempt_paths, prometheus_sd,
+    services, timeline, topics, propagation_trace, ui,
 };
 use crate::services::ServiceDefinition;
 
-/// The problems that any key write can return, whichever node owns the key.
+/// The kinds of error response that any key write can return, whichever node owns the key.
 const WRITE_PROBLEMS: &[ProblemKind] =
     &[InvalidKey, RevisionConflict, RateLimited, InsufficientStorage, NodeLeaving];
-/// The additional problems of a write to another node's key.
+/// The additional kinds of error response for a write to another node's key.
 const REMOTE_WRITE_PROBLEMS: &[ProblemKind] = &[NoSuchNode, WriteRefused, OwnerTimeout];
-/// The problems that a change to one of this node's instances can return.
+/// The kinds of error response for a change to one of this node's service instances.
 const REGISTRATION_PROBLEMS: &[ProblemKind] =
     &[InvalidService, NoSuchService, RateLimited, InsufficientStorage, NodeLeaving];
-/// The problems that a change to the encryption keys can return.
+/// The kinds of error response for a change to the encryption keys.
 const KEYRING_PROBLEMS: &[ProblemKind] = &[WriteRefused, NoSuchKey, WouldLockOutNodes];
-/// The maximum number of key listings that are built at once. A listing keeps one worker thread busy, and the
-/// other thread has to stay free for gossip.
+/// The maximum number of key listings that are built at once. A listing keeps one of the agent's two worker
+/// threads busy, and the other thread has to stay free for gossip.
 const MAX_CONCURRENT_KEY_LISTINGS: usize = 1;
-/// The maximum number of concurrent requests per route that hold a list of all nodes.
+/// The maximum number of concurrent requests to each route whose handler holds a list of all nodes in memory.
 const MAX_CONCURRENT_NODE_LISTINGS: usize = 4;
 /// The query parameters of a request that lists the instances of all services.
 const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "tag", "node", "zone", "wait"];
@@ -69,10 +69,10 @@ pub(super) fn all_routes() -> Vec<Route> {
 
 fn agent_routes() -> Vec<Route> {
     vec![
-        documented_only("/", "Serves the web page, unless the setting `ui` is off")
+        documentation_only_route("/", "Serves the web page, unless the setting `ui` is off")
             .returns_text("text/html")
             .may_fail_with(&[NoSuchRoute]),
-        get(paths::OPENAPI_PATH, openapi::get_document, "Describes all routes")
+        get(exempt_paths::OPENAPI_PATH, openapi::get_document, "Describes all routes")
             .returns_json::<serde_json::Map<String, serde_json::Value>>(),
         get("/v1/status", get_status, "Returns the health of the node")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
@@ -110,7 +110,7 @@ fn member_routes() -> Vec<Route> {
         )
         .returns_json::<Vec<NodeChangeBody>>()
         .may_fail_with(&[NoSuchNode]),
-        get("/v1/views", diagnostics::get_views, "Asks all nodes how they see each other")
+        get("/v1/views", diagnostics::get_cluster_views, "Asks all nodes how they see each other")
             .returns_json::<ClusterViewsBody>(),
         get(
             "/v1/timeline",
@@ -121,7 +121,7 @@ fn member_routes() -> Vec<Route> {
         .returns_json::<TimelineBody>(),
         get(
             "/v1/exchanges",
-            exchanges::list_recent_exchanges,
+            gossip_exchanges::list_recent_exchanges,
             "Lists the exchanges that the node began lately",
         )
         .returns_json::<Vec<ExchangeBody>>(),
@@ -132,11 +132,11 @@ fn kv_routes() -> Vec<Route> {
     vec![
         post(
             "/v1/trace/{key}",
-            trace::trace_write,
+            propagation_trace::trace_write_propagation,
             "Sets a key of this node, and measures when each node has it",
         )
         .mounted_at(&["/v1/trace/", "/v1/trace/{*key}"])
-        .query_params::<trace::TraceParams>()
+        .query_params::<propagation_trace::TraceParams>()
         .with_preconditions()
         .accepts_bytes()
         .returns_json::<TraceBody>()
@@ -218,7 +218,7 @@ fn service_routes() -> Vec<Route> {
             .only_query_params(&["live", "tag", "node", "zone", "wait", "checks"])
             .with_preconditions()
             .with_etag()
-            .returns_json::<Vec<InstanceWithCheck>>()
+            .returns_json::<Vec<InstanceWithHealthCheck>>()
             .may_fail_with(&[InvalidService, Overloaded, NodeLeaving, RateLimited, InsufficientStorage]),
         get(
             "/v1/route/{key}",
@@ -228,13 +228,13 @@ fn service_routes() -> Vec<Route> {
         .mounted_at(&["/v1/route/{*key}"])
         .query_params::<services::ServiceParams>()
         .only_query_params(&["n", "service", "live", "tag", "node", "zone"])
-        .returns_json::<Vec<AssignedNodeBody>>()
+        .returns_json::<Vec<KeyAssigneeBody>>()
         .may_fail_with(&[InvalidService, NoSuchService]),
         get("/v1/sd/prometheus", prometheus_sd::list_targets, "Lists targets for Prometheus")
             .query_params::<services::ServiceParams>()
             .only_query_params(&["service", "tag", "live"])
             .returns_json::<Vec<prometheus_sd::TargetGroup>>(),
-        documented_only("/v1/services/{name}/pick", "Chooses the instance to ask next")
+        documentation_only_route("/v1/services/{name}/pick", "Chooses the instance to ask next")
             .query_params::<services::ServiceParams>()
             .only_query_params(&["by", "tag", "node", "zone"])
             .returns_json::<InstanceBody>()
@@ -291,7 +291,7 @@ fn keyring_routes() -> Vec<Route> {
             .returns_json::<Vec<KeyringBody>>(),
         put(
             "/v1/keyring",
-            keyring::install_keys,
+            keyring::install_encryption_keys,
             "Installs the keys of a key file, given as the body, on all nodes",
         )
         .accepts_bytes()
@@ -299,7 +299,7 @@ fn keyring_routes() -> Vec<Route> {
         .may_fail_with(KEYRING_PROBLEMS),
         put(
             "/v1/keyring/{key}",
-            keyring::use_key,
+            keyring::activate_encryption_key,
             "Makes all nodes encrypt with the key of this fingerprint",
         )
         .query_params::<keyring::ForceParams>()
@@ -307,7 +307,7 @@ fn keyring_routes() -> Vec<Route> {
         .may_fail_with(KEYRING_PROBLEMS),
         delete(
             "/v1/keyring/{key}",
-            keyring::remove_key,
+            keyring::remove_encryption_key,
             "Removes the key of this fingerprint from all nodes",
         )
         .query_params::<keyring::ForceParams>()

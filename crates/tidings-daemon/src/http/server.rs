@@ -1,7 +1,7 @@
 //! The HTTP/1 server: accepts connections, performs the TLS handshake, and runs hyper on each connection.
 //!
-//! It applies the limits from `connection_limit`, `deadline` and `admission`, so that no client can exhaust
-//! the agent's resources. On shutdown, it lets the responses in progress finish.
+//! The server applies the limits from the modules `connection_limit`, `stall_timeouts` and `admission`, so
+//! that no client can exhaust the agent's resources. On shutdown, it lets the responses in progress finish.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -31,10 +31,10 @@ use tokio_rustls::TlsAcceptor;
 use crate::http::access::ConnectionKind;
 use crate::http::admission;
 use crate::http::connection_limit::{ConnectionLimiter, ConnectionPermit};
-use crate::http::deadline::{SharedLimits, WriteTimeoutStream};
+use crate::http::stall_timeouts::{SharedLimits, WriteTimeoutStream};
 use crate::http::listeners::{AcceptedConnection, Listeners};
 use crate::http::memory_budget::MemoryBudget;
-use crate::http::paths::is_monitoring_path;
+use crate::http::exempt_paths::is_monitoring_path;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::limits;
 
@@ -51,11 +51,15 @@ const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 const MEMORY_BUDGET_BYTES: usize = 32 << 20;
 /// The limit for each of hyper's two buffers per connection. It is also the maximum size of a request's head.
 const MAX_HYPER_BUFFER_BYTES: usize = 64 << 10;
-/// The size of the kernel's send buffer. By default it grows to megabytes for each client that does not read,
-/// and a slow client would look stalled until it had drained a third of that.
+/// The size of the kernel's send buffer for each connection.
+///
+/// By default, the buffer grows to megabytes for each client that does not read. A socket only becomes
+/// writable again once a third of its buffer is free, so with such a large buffer a slow client would look
+/// stalled.
 const SOCKET_SEND_BUFFER_BYTES: usize = 256 << 10;
-/// The idle time before TCP keep-alive probes start. With the next two constants, this ends the blocking
-/// queries of a vanished host after two minutes.
+/// The idle time before TCP keep-alive probes start. Together with [`KEEPALIVE_INTERVAL`] and
+/// [`KEEPALIVE_PROBES`], this closes the connections of a vanished client after two minutes, which ends its
+/// blocking queries.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 6;
@@ -66,7 +70,7 @@ struct HttpServer {
     http1_builder: http1::Builder,
     routes: TowerToHyperService<Router>,
     /// The router for clients that send plain HTTP to an HTTPS port.
-    plain_http_rejection: TowerToHyperService<Router>,
+    plain_http_rejection_routes: TowerToHyperService<Router>,
     limits: SharedLimits,
 }
 
@@ -118,9 +122,10 @@ pub(super) async fn serve(
     graceful_shutdown.shutdown().await;
 }
 
-/// Accepts connections forever, and serves each with `routes` in its own task. `tls_config` returns the
-/// current TLS configuration, or `None` for plain HTTP. A client that sends plain HTTP while TLS is
-/// configured is served by `plain_http_rejection`.
+/// Accepts connections forever, and serves each with `routes` in its own task.
+///
+/// `tls_config` returns the current TLS configuration, or `None` for plain HTTP. If a client sends plain HTTP
+/// while TLS is configured, the second router answers it with an error.
 pub(super) async fn accept_loop(
     listeners: &Listeners,
     ConnectionTracker { graceful_shutdown, shutdown_sender, limits }: &ConnectionTracker,
@@ -135,7 +140,7 @@ pub(super) async fn accept_loop(
     // Hyper must queue the frames of a response. Copying them would release their charge too early.
     http1_builder.writev(true);
     let [routes, plain_http_rejection] = [routes, plain_http_rejection].map(TowerToHyperService::new);
-    let server = HttpServer { http1_builder, routes, plain_http_rejection, limits: limits.clone() };
+    let server = HttpServer { http1_builder, routes, plain_http_rejection_routes: plain_http_rejection, limits: limits.clone() };
     let limiter = &limits.connection_limiter;
     let mut has_warned = false;
     loop {
@@ -144,14 +149,14 @@ pub(super) async fn accept_loop(
                 limiter.wait_for_capacity().await;
                 let server = server.clone();
                 let tls_config = tls_config();
-                let watcher = graceful_shutdown.watcher();
+                let shutdown_watcher = graceful_shutdown.watcher();
                 let shutdown_receiver = shutdown_sender.subscribe();
                 let permit = limiter.acquire_permit();
                 tokio::spawn(async move {
-                    let serving =
-                        server.serve_connection(connection, tls_config, watcher, shutdown_receiver, &permit);
+                    let serve_future =
+                        server.serve_connection(connection, tls_config, shutdown_watcher, shutdown_receiver, &permit);
                     tokio::select! {
-                        result = serving => if let Err(error) = result {
+                        result = serve_future => if let Err(error) = result {
                             tracing::debug!(%error, "a connection of the API broke off");
                         },
                         () = permit.wait_for_eviction() => tracing::debug!("an idle connection gave way to another one"),
@@ -209,7 +214,7 @@ impl HttpServer {
         match handshake_result? {
             Ok(stream) => self.serve_http(stream, ConnectionKind::Tls, watcher, permit).await,
             Err(stream) => {
-                let server = Self { routes: self.plain_http_rejection.clone(), ..self };
+                let server = Self { routes: self.plain_http_rejection_routes.clone(), ..self };
                 server.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, permit).await
             }
         }

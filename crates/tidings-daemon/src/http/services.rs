@@ -1,8 +1,8 @@
 //! Handlers for `/v1/services` and `/v1/route`.
 //!
-//! They list the service instances of all nodes, register and update this node's instances, pick an instance
-//! for a request, and find the nodes that a key is assigned to. Lookups are answered from the local catalog;
-//! only `?checks=true` contacts other nodes.
+//! The handlers list the service instances of all nodes, register and update this node's instances, and pick
+//! an instance for load balancing. They also find the nodes that rendezvous hashing assigns to a key. Lookups
+//! are answered from the local catalog; only `?checks=true` contacts other nodes.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use tidings::routing::Ring;
 use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Instance, Label, LookupError, ZonePreference,
 };
-use tidings_api::body::{AssignedNodeBody, InstanceBody, InstanceName};
-use tidings_api::check::InstanceWithCheck;
-use tidings_api::instance::DefinitionError;
+use tidings_api::body::{KeyAssigneeBody, InstanceBody, InstanceName};
+use tidings_api::check::InstanceWithHealthCheck;
+use tidings_api::instance::InstanceDefinitionError;
 use tidings_api::text::redact_url_credentials;
 use tidings_api::timeouts::MAX_WAIT;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use crate::http::extract::{PathParams, SELF_ALIAS, decode_path_suffix, normalize_flags};
+use crate::http::extractors::{PathParams, SELF_ALIAS, decode_path_suffix, expand_bare_query_flags};
 use crate::http::not_found::no_live_instance_problem;
 use crate::http::preconditions::matches_if_none_match;
 use crate::http::problem::{Problem, ProblemKind};
@@ -43,8 +43,9 @@ const PICK_PATH_SEGMENT: &str = "pick";
 const MAX_BODY_BYTES: usize = 64 << 10;
 /// How long after the agent's start a lookup waits for the node to join its cluster. Most nodes join at once.
 const JOIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// The number of assigned nodes that `/v1/route` returns by default.
-const DEFAULT_ASSIGNED_NODES: usize = 3;
+/// How many nodes `GET /v1/route/{key}` returns by default, out of those that rendezvous hashing ranks
+/// highest for the key.
+const DEFAULT_ASSIGNED_NODE_COUNT: usize = 3;
 
 /// The query parameters of the service routes. Each route uses a subset.
 #[derive(Default, JsonSchema)]
@@ -55,10 +56,10 @@ pub(super) struct ServiceParams {
     /// Returns only instances that have this tag, given as `KEY=VALUE`. May be repeated.
     #[schemars(rename = "tag", with = "Option<Vec<String>>")]
     tags: Vec<(String, String)>,
-    /// Returns only the instances of this node. Takes a node name or `@self`.
+    /// Returns only the instances of the given node. Takes a node name or `@self`.
     node: Option<String>,
-    /// Returns only instances in this zone; `any` allows all zones. By default, a pick prefers the instances
-    /// in the zone of the agent's node, as long as they have spare capacity.
+    /// Returns only instances in this zone; `any` allows all zones. By default, load balancing prefers the
+    /// instances in the same zone as the agent, as long as those instances have spare capacity.
     #[schemars(with = "Option<String>")]
     zone: ZonePreference,
     /// How long to wait for the list to differ from the `ETag` in `If-None-Match`, for example `30s`. The
@@ -83,7 +84,7 @@ pub(super) struct ServiceParams {
 impl ServiceParams {
     fn from_uri(uri: &Uri) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-        let pairs = Query::<Vec<(String, String)>>::try_from_uri(&normalize_flags(uri))
+        let pairs = Query::<Vec<(String, String)>>::try_from_uri(&expand_bare_query_flags(uri))
             .map_err(|error| bad_request(error.body_text(), QUERY_USAGE_HINT))?;
         let mut params = Self::default();
         for (name, value) in pairs.0 {
@@ -176,8 +177,8 @@ pub(super) async fn list_service_instances(
     list_instances(&state, &headers, &uri, Some(&parse_label(&service)?)).await
 }
 
-/// Lists the instances of one service, or of all. If the client sends the `ETag` of the list that it has, the
-/// request blocks until the list differs or `wait` has elapsed.
+/// Lists the instances of one service, or of all services. If the client sends the `ETag` of the list that it
+/// already has, the request blocks until the list differs or `wait` has elapsed.
 async fn list_instances(
     state: &AppState,
     headers: &HeaderMap,
@@ -216,15 +217,15 @@ async fn list_instances(
             let checks = match service.filter(|_| params.checks) {
                 Some(service) => {
                     state
-                        .remote_checks
-                        .latest_checks(&state.node, &state.registry, service, &instances)
+                        .remote_check_cache
+                        .latest_check_results(&state.node, &state.registry, service, &instances)
                         .await?
                 }
                 None => Vec::new(),
             };
             // The bodies are built after the last `await`, so concurrent requests do not hold a copy each.
             let mut checks = checks.into_iter();
-            let to_body = |instance: &Instance| InstanceWithCheck {
+            let to_body = |instance: &Instance| InstanceWithHealthCheck {
                 instance: InstanceBody {
                     since: timeline.instance_health_since(instance),
                     ..InstanceBody::from(instance)
@@ -273,8 +274,8 @@ fn compute_etag(instances: &[&Instance]) -> String {
     format!("\"{:016x}\"", hasher.finish())
 }
 
-/// Handles `GET /v1/services/{name}/{id}`: returns an instance of this node. If the ID is `pick`, returns the
-/// instance, on any node, that should receive the next request.
+/// Handles `GET /v1/services/{name}/{id}`: returns an instance of this node. If the ID is `pick`, the load
+/// balancer instead chooses the instance that should receive the next request, which may be on any node.
 pub(super) async fn get_or_pick_instance(
     State(state): State<Arc<AppState>>,
     PathParams((service, id)): PathParams<(String, String)>,
@@ -323,7 +324,7 @@ pub(super) async fn register_instance(
     let id = parse_label(&id)?;
     if id.as_str() == PICK_PATH_SEGMENT {
         let detail = format!("{PICK_PATH_SEGMENT:?} can't be the ID of an instance: it stands for a choice");
-        return Err(DefinitionError::new(detail, "give the instance another ID").into());
+        return Err(InstanceDefinitionError::new(detail, "give the instance another ID").into());
     }
     let text = read_text_body(body).await?;
     let local_instance = if text.trim().is_empty() {
@@ -340,7 +341,7 @@ pub(super) async fn register_instance(
         let parse_result =
             spawn_blocking(|| definition.into_instance(Some((service, id)), RegistrationSource::Api)).await;
         let on_task_failure =
-            |error| Err(DefinitionError::new(format!("the instance was not read: {error}"), "ask again"));
+            |error| Err(InstanceDefinitionError::new(format!("the instance was not read: {error}"), "ask again"));
         let mut local_instance = parse_result.unwrap_or_else(on_task_failure)?;
         local_instance.registration.zone =
             local_instance.registration.zone.or_else(|| state.default_zone.clone());
@@ -382,7 +383,7 @@ pub(super) async fn set_maintenance(
         "off" | "false" => false,
         invalid => {
             return Err(
-                DefinitionError::new(format!("maintenance can't be {invalid:?}"), "send on or off").into()
+                InstanceDefinitionError::new(format!("maintenance can't be {invalid:?}"), "send on or off").into()
             );
         }
     };
@@ -401,14 +402,14 @@ pub(super) async fn report_load(
     let service = parse_label(&service)?;
     let id = parse_label(&id)?;
     let text = read_text_body(body).await?;
-    let requests = text.trim().parse().map_err(|_| {
+    let active_requests = text.trim().parse().map_err(|_| {
         let detail = format!("a load can't be {:?}", text.trim());
-        DefinitionError::new(detail, "send how many requests are under way, as 12")
+        InstanceDefinitionError::new(detail, "send how many requests are under way, as 12")
     })?;
     if state.node.own_instance(service.as_str(), id.as_str()).await?.is_none() {
         return Err(instance_not_found(&state, &service, &id).await);
     }
-    state.node.report_load(service.as_str(), id.as_str(), requests).await?;
+    state.node.report_load(service.as_str(), id.as_str(), active_requests).await?;
     Ok(state.instance_name_body(&service, &id))
 }
 
@@ -417,10 +418,10 @@ pub(super) async fn report_load(
 pub(super) async fn list_assigned_nodes(
     State(state): State<Arc<AppState>>,
     uri: Uri,
-) -> Result<Json<Vec<AssignedNodeBody>>, Problem> {
+) -> Result<Json<Vec<KeyAssigneeBody>>, Problem> {
     let key = decode_path_suffix(uri.path(), "/v1/route/")?;
     let params = ServiceParams::from_uri(&uri)?;
-    let max_nodes = params.max_nodes.unwrap_or(DEFAULT_ASSIGNED_NODES);
+    let max_nodes = params.max_nodes.unwrap_or(DEFAULT_ASSIGNED_NODE_COUNT);
     // This fails until the node is ready, because a node that has not joined would assign every key to
     // itself.
     let directory = state.service_directory().await?;
@@ -435,20 +436,20 @@ pub(super) async fn list_assigned_nodes(
             return Err(state.service_not_found(service).await);
         }
         let ring = Ring::from_instances(instances);
-        return Ok(Json(ring.owners(&key, max_nodes).into_iter().map(AssignedNodeBody::from).collect()));
+        return Ok(Json(ring.owners(&key, max_nodes).into_iter().map(KeyAssigneeBody::from).collect()));
     }
     let ring = state.node.ring().await?;
     let members = state.node.members().await?;
     let to_assigned_node = |name: &tidings::NodeName| {
         let member = members.iter().find(|member| member.name == *name)?;
-        Some(AssignedNodeBody { name: name.to_string(), id: None, address: member.address })
+        Some(KeyAssigneeBody { name: name.to_string(), id: None, address: member.address })
     };
     Ok(Json(ring.owners(&key, max_nodes).into_iter().filter_map(to_assigned_node).collect()))
 }
 
 impl AppState {
-    /// Returns the service directory, or a problem if the node is not ready for lookups. A node that has just
-    /// started is first given some time to join its cluster.
+    /// Returns the service directory, or an error response if the node is not ready for lookups. A node that
+    /// has just started is first given some time to join its cluster.
     async fn service_directory(&self) -> Result<Arc<Directory>, Problem> {
         self.wait_for_initial_join().await;
         Ok(self.catalog.ready_directory().await?)
@@ -467,8 +468,8 @@ impl AppState {
         Json(InstanceName { service, id, node })
     }
 
-    /// Builds the JSON body of a local instance from its gossiped registration and from the check details
-    /// that only this agent has.
+    /// Builds the JSON body of a local instance. The body combines the instance's gossiped registration with
+    /// the health check details that only this agent has.
     async fn local_instance_body(&self, status: &LocalInstanceStatus) -> Result<InstanceBody, Problem> {
         let local_instance = &status.instance;
         let Some(published) =
@@ -510,21 +511,21 @@ async fn read_text_body(body: Body) -> Result<String, Problem> {
         Problem::new(ProblemKind::TooLarge, detail, "send what the instance is, and nothing else")
     })?;
     String::from_utf8(bytes.into())
-        .map_err(|_| DefinitionError::new("the body is not UTF-8", "send it as UTF-8").into())
+        .map_err(|_| InstanceDefinitionError::new("the body is not UTF-8", "send it as UTF-8").into())
 }
 
 pub(super) fn parse_label(text: &str) -> Result<Label, Problem> {
-    Label::new(text).map_err(|error| DefinitionError::from(error).into())
+    Label::new(text).map_err(|error| InstanceDefinitionError::from(error).into())
 }
 
-impl From<DefinitionError> for Problem {
-    fn from(error: DefinitionError) -> Self {
-        Self::new(ProblemKind::InvalidService, error.message, error.fix)
+impl From<InstanceDefinitionError> for Problem {
+    fn from(error: InstanceDefinitionError) -> Self {
+        Self::new(ProblemKind::InvalidService, error.message, error.suggested_fix)
     }
 }
 
-/// Builds the problem for an instance that this node has not registered. If another node has the instance,
-/// the fix names that node.
+/// Builds the error response for an instance that this node has not registered. If another node has the
+/// instance, the suggested fix names that node.
 pub(super) async fn instance_not_found(state: &AppState, service: &Label, id: &Label) -> Problem {
     let detail = format!("{} has not registered {service} with the ID {id}", state.node.name());
     // An error is ignored, because the instances are only needed for the hint.

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::http::access::AccessControl;
 use crate::http::fallback::reject_plain_http;
 use crate::http::listeners::Listeners;
-use crate::http::node::livez;
+use crate::http::agent_handlers::livez;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::server::{self, ConnectionTracker};
 
@@ -49,7 +49,8 @@ impl StartupGate {
         server::accept_loop(listeners, connections, routers, || access.tls_config()).await
     }
 
-    /// Opens the gate: `routes` handles the waiting requests and all later ones on the gate's connections.
+    /// Opens the gate. From now on `routes` handles the requests that were waiting, and all later requests on
+    /// the connections that the gate accepted.
     pub(crate) fn open(&self, routes: Router) {
         self.0.send_replace(Some(routes));
     }
@@ -60,16 +61,16 @@ async fn forward_when_started(
     request: Request,
 ) -> Response {
     let path = request.uri().path();
-    let accept = request.headers().get(header::ACCEPT);
+    let accept_header = request.headers().get(header::ACCEPT);
     let max_wait = if HEALTH_PROBE_PATHS.contains(&path) {
         Duration::ZERO
-    } else if accept.is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream")) {
+    } else if accept_header.is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream")) {
         Duration::MAX
     } else {
         STARTUP_WAIT_TIMEOUT
     };
-    let opened = timeout(max_wait, routes.wait_for(Option::is_some)).await;
-    let started_routes = opened.ok().and_then(Result::ok).and_then(|routes| routes.clone());
+    let wait_result = timeout(max_wait, routes.wait_for(Option::is_some)).await;
+    let started_routes = wait_result.ok().and_then(Result::ok).and_then(|routes| routes.clone());
     match started_routes {
         Some(routes) => TowerToHyperService::new(routes).call(request).await.into_response(),
         None if path == "/livez" => livez().await.into_response(),

@@ -17,17 +17,17 @@ use crate::http::access::AccessControl;
 use crate::http::event_log::EventLog;
 use crate::http::gossip_timing::GossipTiming;
 use crate::http::problem::Problem;
-use crate::http::views_cache::ViewsCache;
+use crate::http::cluster_views_cache::ClusterViewsCache;
 use crate::loopback::GossipAddressSettings;
-use crate::services::{RemoteChecks, ServiceCatalog, ServiceRegistry};
+use crate::services::{RemoteCheckCache, ServiceCatalog, ServiceRegistry};
 
 /// The state that all HTTP handlers share: the node, the data derived from it, and the API's settings.
 pub struct AppState {
     pub(super) node: Node,
     pub(super) event_log: Arc<EventLog>,
-    pub(super) views_cache: ViewsCache,
+    pub(super) cluster_views_cache: ClusterViewsCache,
     /// A cache of the health check results that other nodes reported recently.
-    pub(super) remote_checks: RemoteChecks,
+    pub(super) remote_check_cache: RemoteCheckCache,
     pub(super) registry: Arc<ServiceRegistry>,
     pub(super) catalog: Arc<ServiceCatalog>,
     /// The zone for instances that are registered without one.
@@ -51,13 +51,14 @@ pub struct AppState {
     pub(super) started_at: Instant,
     /// The agent's start time on the wall clock, in RFC 3339 format.
     pub(super) started_at_rfc3339: String,
-    /// The time after which the node reports ready even though no seed has answered. `None` means never.
+    /// How long after startup the node reports itself ready even though no seed has answered. If `None`, the
+    /// node keeps waiting for a seed.
     ready_alone_after: Option<Duration>,
     /// The source of the seeds: a flag, an environment variable or a file. `None` if no seeds are configured.
     pub(super) seeds_source: Mutex<Option<String>>,
-    /// The settings that determine the gossip address. `None` in the demo, whose nodes are not meant to be
-    /// joined.
-    gossip_settings: Option<GossipAddressSettings>,
+    /// The settings that determine the gossip address. `None` in `tidings demo`, because other machines are
+    /// not meant to join the demo's nodes.
+    gossip_address_settings: Option<GossipAddressSettings>,
 }
 
 /// The settings and components that an [`AppState`] needs in addition to the node and its event log.
@@ -73,7 +74,7 @@ pub struct AppConfig {
     pub default_zone: Option<String>,
     pub gossip_timing: GossipTiming,
     pub seeds_source: Option<String>,
-    pub gossip_settings: Option<GossipAddressSettings>,
+    pub gossip_address_settings: Option<GossipAddressSettings>,
 }
 
 impl AppState {
@@ -91,7 +92,7 @@ impl AppState {
             default_zone,
             gossip_timing,
             seeds_source,
-            gossip_settings,
+            gossip_address_settings: gossip_settings,
         } = config;
         let reader_permits = Arc::new(Semaphore::new(max_readers));
         let is_leaving = watch::Sender::new(false);
@@ -102,8 +103,8 @@ impl AppState {
         Self {
             node,
             event_log,
-            views_cache: ViewsCache::default(),
-            remote_checks: RemoteChecks::default(),
+            cluster_views_cache: ClusterViewsCache::default(),
+            remote_check_cache: RemoteCheckCache::default(),
             registry,
             catalog,
             default_zone,
@@ -119,17 +120,18 @@ impl AppState {
             started_at_rfc3339: time::timestamp_now(),
             ready_alone_after,
             seeds_source: Mutex::new(seeds_source),
-            gossip_settings,
+            gossip_address_settings: gossip_settings,
         }
     }
 
-    /// Returns the notice that other machines cannot join, if the node gossips on loopback only.
+    /// If the node gossips on loopback only, returns a message for the user that other machines cannot join
+    /// it.
     pub(crate) fn loopback_notice(&self) -> Option<LoopbackNotice> {
-        self.gossip_settings.as_ref()?.loopback_notice(self.node.address())
+        self.gossip_address_settings.as_ref()?.loopback_notice(self.node.address())
     }
 
-    /// Returns whether the node has joined its cluster, or has tried for `ready_alone_after` without finding
-    /// it.
+    /// Returns whether the node is ready. It is ready once it has joined its cluster, or has searched for the
+    /// cluster for `ready_alone_after` without finding it.
     pub(crate) async fn is_ready(&self) -> Result<bool, tidings::Error> {
         let has_waited_long_enough =
             self.ready_alone_after.is_some_and(|delay| self.started_at.elapsed() >= delay);

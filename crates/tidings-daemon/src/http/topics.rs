@@ -19,10 +19,10 @@ use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_WAIT};
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::http::event_log::frame::{self, FrameSource, SseFrame};
-use crate::http::extract::{PathParams, TopicPath};
+use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
+use crate::http::extractors::{PathParams, TopicPath};
 use crate::http::kv_write::{humantime_text, read_body};
-use crate::http::node::OkBody;
+use crate::http::agent_handlers::OkBody;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
@@ -35,7 +35,8 @@ pub(super) struct SubscribeParams {
     #[serde(default, deserialize_with = "humantime_text::deserialize")]
     #[schemars(with = "Option<String>")]
     since: Option<Duration>,
-    /// Whether this subscriber answers queries on the topic.
+    /// Whether this subscriber answers queries on the topic. A query is a message to which the sender expects
+    /// replies.
     #[serde(default)]
     answer: bool,
 }
@@ -96,7 +97,7 @@ pub(super) async fn subscribe(
         subscription.answer_queries();
     }
     let node = state.node.clone();
-    Ok(frame::sse_response(TopicStreamReader {
+    Ok(sse_frame::sse_response(TopicStreamReader {
         subscription,
         node,
         _reader_permit: permit,
@@ -171,7 +172,7 @@ impl FrameSource for TopicStreamReader {
         match delivery {
             Some(delivery) => Some(self.delivery_frame(&delivery?)),
             // The marker tells the client where to resume. Its ID also encodes the time of that position.
-            None => Some(SseFrame::position_marker(&self.event_id())),
+            None => Some(SseFrame::event_id_update(&self.event_id())),
         }
     }
 }

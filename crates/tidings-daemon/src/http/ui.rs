@@ -1,8 +1,8 @@
 //! Serves the web UI at `/`. Its files are in the directory `ui/page`, and are embedded in the binary.
 //!
-//! The assets are served under a hash of all files, so browsers can cache them forever and never mix those of
-//! two releases. They hold no cluster data: the page fetches that from the API, with the token that its user
-//! enters.
+//! Each asset's URL contains a hash of all files. Browsers can therefore cache the assets forever, and never
+//! mix assets from two releases. The assets hold no cluster data. The page fetches that data from the API,
+//! with the token that the user enters.
 
 use std::sync::{Arc, LazyLock};
 
@@ -105,8 +105,8 @@ const ASSETS: &[EmbeddedAsset] = embed_assets![
     "views.js",
 ];
 
-/// The content security policy: the page may only load its own files and call its own agent, and text can
-/// never become markup.
+/// The content security policy of the web UI. The page may only load its own files and call its own agent.
+/// The policy also forbids inserting strings into the page as HTML.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 

@@ -1,7 +1,7 @@
 //! Finds one-way nodes: live nodes whose replies do not reach this node.
 //!
-//! The node's status warns of such a link only once there is no doubt, which takes a long time. `/v1/status`
-//! uses this module to show the evidence earlier.
+//! The node's own status warns of such a one-way link only once it is certain, which takes a long time.
+//! `/v1/status` uses this module to show the unanswered gossip exchanges earlier.
 
 use std::time::Duration;
 
@@ -12,28 +12,32 @@ use tidings_api::time::{format_timestamp, unix_time_ms};
 
 use crate::http::state::AppState;
 
-/// The number of consecutive unanswered exchanges after which a node is reported.
+/// The number of consecutive unanswered gossip exchanges after which the status reports that a peer's replies
+/// do not arrive.
 const MIN_MISSED_REPLIES: usize = 3;
 /// The number of gossip intervals without contact after which a node is no longer known to be running.
-const MAX_QUIET_INTERVALS: u32 = 3;
-/// The maximum age of an exchange that counts. Older ones may have been recorded for another client, some
-/// time ago.
+const MAX_INTERVALS_WITHOUT_CONTACT: u32 = 3;
+/// Gossip exchanges older than this are ignored. They may be left over from a recording that another API
+/// client triggered some time ago.
 const MAX_EXCHANGE_AGE: Duration = Duration::from_secs(30);
 
-/// Returns the live nodes that other nodes can reach, but that did not reply to this node's latest exchanges.
-/// The node records exchanges only while they are being requested, and this call is such a request.
+/// Returns the live nodes that other nodes can reach, but that did not reply to this node's latest gossip
+/// exchanges.
+///
+/// The node records exchanges only while some caller keeps asking for them. Calling this function keeps that
+/// recording active.
 pub(super) async fn find_one_way_nodes(
     state: &AppState,
     members: &[Member],
 ) -> Result<Vec<OneWayNodeBody>, tidings::Error> {
     let exchanges = state.node.exchanges().await?;
     let interval = state.gossip_timing.gossip_interval;
-    let contacts = state.node.contacts().await?;
+    let last_contacts = state.node.contacts().await?;
     let timeline = state.event_log.timeline().await;
     let has_recent_contact = |member: &&Member| {
-        let contact = contacts.get(&member.name);
+        let last_contact = last_contacts.get(&member.name);
         member.standing == MemberState::Live
-            && contact.is_some_and(|contact| contact.quiet < MAX_QUIET_INTERVALS * interval)
+            && last_contact.is_some_and(|contact| contact.quiet < MAX_INTERVALS_WITHOUT_CONTACT * interval)
     };
     let to_one_way_node = |member: &Member| {
         let member_exchanges = exchanges.iter().rev().filter(|exchange| exchange.address == member.address);
@@ -57,8 +61,10 @@ pub(super) async fn find_one_way_nodes(
     Ok(members.iter().filter(has_recent_contact).filter_map(to_one_way_node).collect())
 }
 
-/// Returns the start times of the latest run of unanswered exchanges with one node, newest first. `exchanges`
-/// yields the start time of each exchange with that node and whether it was answered, also newest first.
+/// Returns the start times of the latest consecutive unanswered gossip exchanges with one peer, newest first.
+///
+/// `exchanges` yields the start time of each exchange with that peer, and whether the exchange was answered.
+/// It is also ordered newest first.
 fn recent_unanswered_times(
     exchanges: impl Iterator<Item = (WallClock, bool)>,
     now: WallClock,

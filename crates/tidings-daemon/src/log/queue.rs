@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 
 /// The capacity of the queue in bytes. A line that does not fit is dropped.
 const MAX_QUEUED_BYTES: usize = 512 << 10;
-/// How long a flush waits without progress before it concludes that the reader has stalled.
+/// How long a flush waits without progress before it concludes that the process that reads stderr has
+/// stalled.
 const FLUSH_STALL_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a flush may take in total, even if the reader keeps making progress.
+/// How long a flush may take in total, even if the process that reads stderr keeps making progress.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A bounded queue of log lines that are waiting for the writer thread.
@@ -29,7 +30,8 @@ struct LogQueueState {
     written_lines: u64,
     /// The total number of lines lost because the queue was full or the write failed.
     dropped_lines: u64,
-    /// The number of lines dropped from a full queue that have not been reported in the log yet.
+    /// The number of lines that were dropped because the queue was full, and whose loss has not been reported
+    /// in the log yet.
     unreported_drops: u64,
 }
 

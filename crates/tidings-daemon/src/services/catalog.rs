@@ -52,11 +52,12 @@ impl NotReadyError {
 #[derive(Debug)]
 pub struct ServiceCatalog {
     node: Node,
-    /// The time from which the node counts as ready even if it has not joined a cluster. Unset means never.
+    /// The time from which the node counts as ready even if it has not joined a cluster. If this is unset,
+    /// the node is only ready once it has joined.
     ready_alone_at: OnceLock<Instant>,
     services: tokio::sync::Mutex<Option<Services>>,
     /// Notifies subscribers whenever instances change.
-    change_sender: watch::Sender<()>,
+    instance_change_sender: watch::Sender<()>,
     is_watcher_running: Mutex<bool>,
     balancers: tokio::sync::Mutex<BTreeMap<(Label, BalancingStrategy, InstanceFilter), Balancer>>,
 }
@@ -71,7 +72,7 @@ impl ServiceCatalog {
         let change_sender = watch::Sender::new(());
         let is_watcher_running = Mutex::new(false);
         let ready_alone_at = OnceLock::new();
-        Arc::new(Self { node, ready_alone_at, services, change_sender, is_watcher_running, balancers })
+        Arc::new(Self { node, ready_alone_at, services, instance_change_sender: change_sender, is_watcher_running, balancers })
     }
 
     /// Sets the time from which the node counts as ready even if it has not joined a cluster.
@@ -97,7 +98,8 @@ impl ServiceCatalog {
         Ok(self.current_directory().await?)
     }
 
-    /// Returns an error unless the node has joined its cluster, or counts as ready without that.
+    /// Returns an error unless the node is ready: it has joined its cluster, or has passed `ready_alone_at`
+    /// without finding the cluster.
     #[cfg(feature = "consul")]
     pub(crate) async fn ensure_ready(&self) -> Result<(), NotReadyError> {
         self.ready_directory().await.map(drop)
@@ -128,30 +130,30 @@ impl ServiceCatalog {
     /// Returns a receiver that is notified whenever instances change. The task that watches for changes runs
     /// only while there are receivers.
     pub(crate) fn subscribe_to_changes(self: &Arc<Self>) -> watch::Receiver<()> {
-        let receiver = self.change_sender.subscribe();
+        let receiver = self.instance_change_sender.subscribe();
         let mut is_watcher_running = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_watcher_running {
             *is_watcher_running = true;
-            tokio::spawn(Arc::clone(self).forward_changes());
+            tokio::spawn(Arc::clone(self).notify_subscribers_of_changes());
         }
         receiver
     }
 
-    async fn forward_changes(self: Arc<Self>) {
+    async fn notify_subscribers_of_changes(self: Arc<Self>) {
         let mut services = self.node.services().await.ok();
         // Something may have changed before this task began to watch.
-        self.change_sender.send_replace(());
+        self.instance_change_sender.send_replace(());
         while let Some(subscription) = &mut services {
             tokio::select! {
                 changed = subscription.changed() => {
                     if changed.is_err() {
                         services = None;
                     }
-                    self.change_sender.send_replace(());
+                    self.instance_change_sender.send_replace(());
                 }
-                () = self.change_sender.closed() => {
+                () = self.instance_change_sender.closed() => {
                     let mut is_watcher_running = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
-                    if self.change_sender.receiver_count() == 0 {
+                    if self.instance_change_sender.receiver_count() == 0 {
                         *is_watcher_running = false;
                         return;
                     }
@@ -161,9 +163,10 @@ impl ServiceCatalog {
         *self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner) = false;
     }
 
-    /// Returns the balancer for a service, strategy and filter, and creates it if necessary.
+    /// Returns the load balancer for a service, strategy and filter, and creates it if necessary.
     ///
-    /// Balancers are cached between requests, because each choice depends on the earlier ones.
+    /// Balancers are cached between requests, because each choice of an instance depends on the earlier
+    /// choices.
     pub(crate) async fn cached_balancer(
         &self,
         service: &Label,

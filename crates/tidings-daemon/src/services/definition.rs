@@ -14,14 +14,14 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings::services::{Health, Label, Registration};
-use tidings_api::instance::{DefinitionError, Host, missing_port_error, parse_host_and_port, parse_port};
+use tidings_api::instance::{InstanceDefinitionError, Host, missing_port_error, parse_host_and_port, parse_port};
 
-use crate::services::check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
-use crate::services::heartbeat::TtlHeartbeat;
+use crate::services::health_check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
+use crate::services::ttl_heartbeat::TtlHeartbeat;
 use crate::services::restart_detection::DrainState;
 
-/// A service instance to register. An instance from a response can be sent back unchanged, because its
-/// read-only fields are ignored.
+/// The definition of a service instance to register. A client may send back an instance from an API response
+/// unchanged, because the response's read-only fields are ignored.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "InstanceToRegister")]
@@ -108,13 +108,15 @@ pub struct LocalInstance {
     pub(crate) id: Label,
     /// The address, tags and health as they were registered.
     ///
-    /// Without a check, this health is published as it is. With a TTL check, it is the health that the last
-    /// heartbeat reported. With any other check, it only says whether the instance is in maintenance.
+    /// The meaning of the health depends on the instance's health check. Without a check, the health is
+    /// published unchanged. With a TTL check, it is the health that the last TTL heartbeat reported. With any
+    /// other check, it only says whether the instance is in maintenance.
     pub(crate) registration: Registration,
     pub(crate) check_schedule: Option<CheckSchedule>,
     /// The last heartbeat of a TTL check. `None` for other checks, and before the first heartbeat.
-    pub(crate) heartbeat: Option<TtlHeartbeat>,
-    /// The state of the current drain. `None` unless the instance is drained.
+    pub(crate) last_ttl_heartbeat: Option<TtlHeartbeat>,
+    /// What is needed to detect the instance's restart while it is drained (out of service until its process
+    /// restarts). `None` if the instance is not drained.
     pub(crate) drain_state: Option<DrainState>,
     pub(crate) source: RegistrationSource,
     /// The registration and checks of an instance that was registered through the Consul API. Those checks
@@ -169,15 +171,15 @@ impl fmt::Display for ScalarText {
 
 impl ServiceDefinition {
     /// Parses the JSON body of a registration request.
-    pub(crate) fn from_json(text: &str) -> Result<Self, DefinitionError> {
+    pub(crate) fn from_json(text: &str) -> Result<Self, InstanceDefinitionError> {
         serde_json::from_str(text).map_err(|error| match serde_json::from_str(text) {
             Ok(fields) => explain_deserialize_error(&fields, &error),
-            Err(_) => DefinitionError::new(format!("the body is no JSON ({error})"), EXPECTED_OBJECT_HINT),
+            Err(_) => InstanceDefinitionError::new(format!("the body is no JSON ({error})"), EXPECTED_OBJECT_HINT),
         })
     }
 
     /// Parses a `[[service]]` table of the configuration file.
-    fn from_config_table(table: &Value) -> Result<Self, DefinitionError> {
+    fn from_config_table(table: &Value) -> Result<Self, InstanceDefinitionError> {
         Self::deserialize(table).map_err(|error| explain_deserialize_error(table, &error))
     }
 
@@ -189,19 +191,19 @@ impl ServiceDefinition {
         self,
         path_labels: Option<(Label, Label)>,
         source: RegistrationSource,
-    ) -> Result<LocalInstance, DefinitionError> {
+    ) -> Result<LocalInstance, InstanceDefinitionError> {
         let address = non_empty_text(self.address).unwrap_or_default();
         let (host, port) = parse_host_and_port(&address)?;
         let port = match (port, non_empty_text(self.port).map(|port| parse_port(&port)).transpose()?) {
             (Some(port), Some(port_field)) if port != port_field => {
-                return Err(DefinitionError::new(
+                return Err(InstanceDefinitionError::new(
                     format!("there are two ports, {port} and {port_field}"),
                     "give one",
                 ));
             }
             (port, port_field) => port.or(port_field).ok_or_else(|| missing_port_error(&address))?,
         };
-        let parse_label = |text: String| Label::new(&text).map_err(DefinitionError::from);
+        let parse_label = |text: String| Label::new(&text).map_err(InstanceDefinitionError::from);
         let name = non_empty_text(self.name).map(parse_label).transpose()?;
         let id = non_empty_text(self.id).map(parse_label).transpose()?;
         let (service, id) = match path_labels {
@@ -211,7 +213,7 @@ impl ServiceDefinition {
             ),
             None => {
                 let name =
-                    name.ok_or_else(|| DefinitionError::new("the service has no name", "give it as `name`"))?;
+                    name.ok_or_else(|| InstanceDefinitionError::new("the service has no name", "give it as `name`"))?;
                 (name, id.map_or_else(|| parse_label(port.to_string()), Ok)?)
             }
         };
@@ -230,7 +232,7 @@ impl ServiceDefinition {
         {
             let fix =
                 "put the instance into a table [[service]] of that file, or use http://, tcp:// or ttl:";
-            return Err(DefinitionError::new(
+            return Err(InstanceDefinitionError::new(
                 format!("{check} is a command, which only the agent's own file may have"),
                 fix,
             ));
@@ -247,7 +249,7 @@ impl ServiceDefinition {
             id,
             registration,
             check_schedule: schedule,
-            heartbeat: None,
+            last_ttl_heartbeat: None,
             drain_state: None,
             source,
             consul_instance: None,
@@ -265,9 +267,9 @@ fn ensure_body_matches_path(
     from_path: Label,
     from_body: Option<Label>,
     field_name: &str,
-) -> Result<Label, DefinitionError> {
+) -> Result<Label, InstanceDefinitionError> {
     match from_body {
-        Some(from_body) if from_body != from_path => Err(DefinitionError::new(
+        Some(from_body) if from_body != from_path => Err(InstanceDefinitionError::new(
             format!("the path has the {field_name} {from_path}, and the body {from_body}"),
             "give the same one, or leave it out of the body",
         )),
@@ -276,21 +278,21 @@ fn ensure_body_matches_path(
 }
 
 impl TagsInput {
-    fn into_map(self) -> Result<BTreeMap<String, String>, DefinitionError> {
+    fn into_map(self) -> Result<BTreeMap<String, String>, InstanceDefinitionError> {
         let pairs: Vec<_> = match self {
             Self::Object(tags) => tags.into_iter().map(|(key, value)| (key, value.to_string())).collect(),
             Self::List(tags) => {
                 let tags = tags.into_iter().filter(|tag| !tag.trim().is_empty());
                 let parse_tag = |tag: String| {
                     let (key, value) = tag.split_once('=').ok_or_else(|| {
-                        DefinitionError::new(
+                        InstanceDefinitionError::new(
                             format!("the tag {tag:?} is not KEY=VALUE"),
                             "give it as version=2",
                         )
                     })?;
                     Ok((key.to_owned(), value.trim().to_owned()))
                 };
-                tags.map(parse_tag).collect::<Result<_, DefinitionError>>()?
+                tags.map(parse_tag).collect::<Result<_, InstanceDefinitionError>>()?
             }
         };
         let mut tag_map = BTreeMap::new();
@@ -298,7 +300,7 @@ impl TagsInput {
             if let Some(previous_value) = tag_map.insert(key.trim().to_owned(), value) {
                 let key = key.trim();
                 let message = format!("the tag {key:?} is there twice, once as {previous_value:?}");
-                return Err(DefinitionError::new(message, "give one of them: a tag has one value"));
+                return Err(InstanceDefinitionError::new(message, "give one of them: a tag has one value"));
             }
         }
         Ok(tag_map)
@@ -344,41 +346,41 @@ impl LocalInstance {
 
 /// Parses the `[[service]]` tables of the configuration file. An error includes the zero-based index of the
 /// invalid table.
-pub(crate) fn parse_service_tables(tables: &Value) -> Result<Vec<LocalInstance>, (usize, DefinitionError)> {
+pub(crate) fn parse_service_tables(tables: &Value) -> Result<Vec<LocalInstance>, (usize, InstanceDefinitionError)> {
     let tables = tables.as_array().map_or_else(|| std::slice::from_ref(tables), Vec::as_slice);
     let mut instances: Vec<LocalInstance> = Vec::new();
     for (index, table) in tables.iter().enumerate() {
         let name = ["name", "service"].iter().find_map(|key| table.get(key)?.as_str());
         let name_suffix = name.map_or_else(String::new, |name_suffix| format!(" ({name_suffix})"));
-        let with_table_context = |DefinitionError { message, fix }| {
+        let with_table_context = |InstanceDefinitionError { message, suggested_fix: fix }| {
             (
                 index,
-                DefinitionError::new(
+                InstanceDefinitionError::new(
                     format!("[[service]] number {}{name_suffix}: {message}", index + 1),
                     fix,
                 ),
             )
         };
         if !table.is_object() {
-            return Err((index, DefinitionError::new("services are tables", "begin each with [[service]]")));
+            return Err((index, InstanceDefinitionError::new("services are tables", "begin each with [[service]]")));
         }
         let instance = ServiceDefinition::from_config_table(table)
             .and_then(|definition| definition.into_instance(None, RegistrationSource::File))
             .map_err(with_table_context)?;
         if instances.iter().any(|other| (&other.service, &other.id) == (&instance.service, &instance.id)) {
             let message = format!("the ID {} is there twice", instance.id);
-            return Err(with_table_context(DefinitionError::new(message, "give each instance its own `id`")));
+            return Err(with_table_context(InstanceDefinitionError::new(message, "give each instance its own `id`")));
         }
         instances.push(instance);
     }
     Ok(instances)
 }
 
-/// Turns serde's `error` for the definition `fields` into a message that names the invalid or unknown field
-/// and suggests a fix.
-fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> DefinitionError {
+/// Explains why serde failed to deserialise the service definition in `fields`. The returned error names the
+/// invalid or unknown field, and suggests a fix.
+fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> InstanceDefinitionError {
     let Value::Object(object) = fields else {
-        return DefinitionError::new(
+        return InstanceDefinitionError::new(
             "an instance is an object, and this is something else",
             EXPECTED_OBJECT_HINT,
         );
@@ -387,18 +389,18 @@ fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> Defin
         ServiceDefinition::deserialize(&json!({ key.as_str(): value })).is_err()
     };
     let Some((key, value)) = object.iter().find(is_invalid_field) else {
-        return DefinitionError::new(error.to_string(), "give each field once");
+        return InstanceDefinitionError::new(error.to_string(), "give each field once");
     };
     let canonical_key = if key == "service" { "name" } else { key };
     if let Some((_, accepted_values)) = FIELD_HINTS.iter().find(|(field, _)| *field == canonical_key) {
-        return DefinitionError::new(format!("{key} can't be {value}"), format!("give {accepted_values}"));
+        return InstanceDefinitionError::new(format!("{key} can't be {value}"), format!("give {accepted_values}"));
     }
     let field_names = FIELD_HINTS.map(|(field, _)| field);
     let similarity = |name: &&str| strsim::jaro_winkler(name, key);
-    let closest =
+    let closest_field_name =
         field_names.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default();
-    let fix = format!("did you mean {closest}? The fields are {}", field_names.join(", "));
-    DefinitionError::new(format!("{key:?} is an unknown field"), fix)
+    let fix = format!("did you mean {closest_field_name}? The fields are {}", field_names.join(", "));
+    InstanceDefinitionError::new(format!("{key:?} is an unknown field"), fix)
 }
 
 /// The suggested fix for a definition that is not a JSON object.
@@ -408,12 +410,12 @@ const EXPECTED_OBJECT_HINT: &str =
 fn parse_check_schedule(
     check: Option<&str>,
     [interval, timeout, remove_after]: [Option<String>; 3],
-) -> Result<Option<CheckSchedule>, DefinitionError> {
+) -> Result<Option<CheckSchedule>, InstanceDefinitionError> {
     let parse_duration = |text: &str, description: &str| {
         let duration =
             humantime::parse_duration(text).ok().filter(|duration| CHECK_DURATION_RANGE.contains(duration));
         duration.ok_or_else(|| {
-            DefinitionError::new(
+            InstanceDefinitionError::new(
                 format!("{text:?} can't be {description}"),
                 "give 100ms to 24h, with the unit",
             )
@@ -422,7 +424,7 @@ fn parse_check_schedule(
     let check = check.filter(|check| !check.trim().is_empty()).map(HealthCheck::parse).transpose()?;
     let Some(check) = check else {
         let missing_check_error = |field_name| {
-            DefinitionError::new(
+            InstanceDefinitionError::new(
                 format!("{field_name} is a setting of a check, and there is none"),
                 "give `check`, too",
             )
@@ -450,7 +452,7 @@ mod tests {
 
     use super::*;
 
-    fn parse_table(table: Value) -> Result<LocalInstance, DefinitionError> {
+    fn parse_table(table: Value) -> Result<LocalInstance, InstanceDefinitionError> {
         parse_service_tables(&json!([table]))
             .map(|mut instances| instances.remove(0))
             .map_err(|(_, error)| error)

@@ -1,8 +1,8 @@
 //! Draining: takes an instance of this node out of service until its process has been restarted.
 //!
-//! A drain ends by itself when the instance's check shows that the process stopped and came back, or when
-//! `restart_detection` sees a new socket listening on its port. Maintenance, in contrast, ends only on an
-//! operator's command.
+//! A drain ends automatically in two cases: the instance's health check shows that the process stopped and
+//! came back, or `restart_detection` sees a new socket listening on the instance's port. Maintenance, in
+//! contrast, ends only on an operator's command.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -12,10 +12,10 @@ use tidings::Error;
 use tidings::services::{Health, Label};
 use tokio::time::{Instant, sleep};
 
-use crate::services::check::CheckError;
+use crate::services::health_check::CheckError;
 use crate::services::definition::LocalInstance;
 use crate::services::health_state::HealthState;
-use crate::services::heartbeat::TtlHeartbeat;
+use crate::services::ttl_heartbeat::TtlHeartbeat;
 use crate::services::registry::{InstanceKey, RegistryEntry, ServiceRegistry};
 use crate::services::restart_detection::DrainState;
 
@@ -23,8 +23,8 @@ use crate::services::restart_detection::DrainState;
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an instance may stay drained before the node's status warns about it.
 const LONG_DRAIN_THRESHOLD: Duration = Duration::from_secs(600);
-/// The [`CheckError::reason`] of a check that could not connect. Unlike a timeout or an error status, a
-/// single such result shows that the process is gone.
+/// The [`CheckError::reason`] of a health check that could not connect. A single failure to connect shows
+/// that the instance's process is gone, whereas a timeout or an error status does not.
 const CONNECT_FAILED_REASON: &str = "it takes no connection";
 
 impl ServiceRegistry {
@@ -90,8 +90,8 @@ impl ServiceRegistry {
         true
     }
 
-    /// Ends the drain of an instance whose process has restarted. Does nothing if the entry no longer matches
-    /// the `observed` instance.
+    /// Ends the drain of an instance whose process has restarted. `observed` is the instance as the caller
+    /// last saw it. Does nothing if the registered instance no longer matches `observed`.
     async fn return_to_service(self: Arc<Self>, observed: LocalInstance) {
         let first_check = observed.run_first_check(&self.node).await;
         let mut entries = self.entries.lock().await;
@@ -127,7 +127,7 @@ impl ServiceRegistry {
 impl LocalInstance {
     /// Returns whether a missed TTL heartbeat or a failing Consul check shows that the instance is down.
     pub(super) fn is_known_down(&self) -> bool {
-        self.heartbeat.is_some_and(TtlHeartbeat::is_missed) || self.is_failing_consul_check()
+        self.last_ttl_heartbeat.is_some_and(TtlHeartbeat::is_missed) || self.is_failing_consul_check()
     }
 
     /// Ends the drain if the drained process is known to have exited, and returns whether it did so. Call
@@ -153,10 +153,10 @@ impl RegistryEntry {
             && self.health_state.last_error().is_some()
     }
 
-    /// Records the result of a check, and ends the drain if the result shows that the drained process has
-    /// exited or restarted. `duration` is `None` for a missed heartbeat.
+    /// Records the result of a health check, and ends the drain if the result shows that the drained process
+    /// has exited or restarted. `duration` is `None` for a missed TTL heartbeat.
     ///
-    /// Returns whether the health changed in a way that other nodes must learn, and whether the drain state
+    /// Returns two flags: whether the health changed and must be published, and whether the drain state
     /// changed.
     pub(super) fn apply_check_result(
         &mut self,

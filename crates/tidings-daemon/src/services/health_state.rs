@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 use tidings::topics::WallClock;
 use tidings_api::time::{format_timestamp, timestamp_now};
 
-use crate::services::check::CheckError;
-use crate::services::heartbeat::TtlHeartbeat;
+use crate::services::health_check::CheckError;
+use crate::services::ttl_heartbeat::TtlHeartbeat;
 
-/// The number of consecutive failed checks after which a passing instance is failing.
+/// The number of consecutive failed checks after which a passing instance is marked as failing.
 const FAILURE_THRESHOLD: u32 = 3;
-/// The number of consecutive successful checks after which a failing instance is passing again.
+/// The number of consecutive successful checks after which a failing instance is marked as passing again.
 const SUCCESS_THRESHOLD: u32 = 2;
-/// The number of fast re-checks for an instance that has never passed. Together they take one check interval.
-const STARTUP_RECHECKS: u32 = 5;
+/// How many times a health check is repeated at a shorter interval while a new instance has not passed yet.
+/// Together, these repeats take one normal check interval.
+const STARTUP_RECHECK_COUNT: u32 = 5;
 
 /// The health of one instance, and the recent check results that it is based on.
 #[derive(Debug, Clone, Default)]
@@ -24,24 +25,25 @@ pub(super) struct HealthState {
     hysteresis: HealthHysteresis,
     /// The error of the last conclusive check. `None` if that check passed, or if there has been none.
     last_error: Option<CheckError>,
-    /// The reason given by the check that made the instance failing. Later failures do not replace it.
+    /// The failure reason from the health check that caused the instance to be marked as failing. Later
+    /// failures do not replace this reason.
     failure_reason: Option<String>,
     /// When this agent first saw the instance failing. `None` while it is passing.
     failing_since: Option<Instant>,
-    /// The error of the last check, if that check was inconclusive because of an agent failure.
+    /// The error of the last health check, if a fault in the agent made that check inconclusive.
     inconclusive_error: Option<CheckError>,
-    last_check: Option<LastCheck>,
+    last_check: Option<LastCheckResult>,
     /// The number of checks run so far, including inconclusive ones.
     check_count: u32,
 }
 
 /// The outcome of an instance's most recent check, as the API reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct LastCheck {
+pub(super) struct LastCheckResult {
     pub(super) checked_at: String,
     /// Whether the check passed. `None` if it was inconclusive.
     pub(super) has_passed: Option<bool>,
-    /// How long the check took. `None` for a heartbeat.
+    /// How long the check took. `None` for a TTL heartbeat.
     pub(super) duration: Option<Duration>,
     /// The number of consecutive failed checks up to and including this one.
     pub(super) consecutive_failures: u32,
@@ -87,7 +89,7 @@ impl HealthState {
             None => previous_failures,
         };
         let output = result.as_ref().err().map(CheckError::output_or_message).unwrap_or_default();
-        self.last_check = Some(LastCheck {
+        self.last_check = Some(LastCheckResult {
             checked_at: timestamp_now(),
             has_passed,
             duration,
@@ -96,15 +98,15 @@ impl HealthState {
         });
     }
 
-    pub(super) fn last_check(&self) -> Option<&LastCheck> {
+    pub(super) fn last_check(&self) -> Option<&LastCheckResult> {
         self.last_check.as_ref()
     }
 
-    /// Counts a check result towards the thresholds. Returns whether the health or the failure reason
-    /// changed, so that other nodes must be updated.
+    /// Counts a check result towards [`FAILURE_THRESHOLD`] or [`SUCCESS_THRESHOLD`]. Returns whether the
+    /// health or the failure reason changed, in which case other nodes must be updated.
     pub(super) fn apply_result(&mut self, result: Result<(), CheckError>) -> bool {
         let Some(result) = self.filter_inconclusive(result) else { return false };
-        let has_changed = self.hysteresis.count_result(result.is_ok());
+        let has_changed = self.hysteresis.record_result(result.is_ok());
         self.update_failure_details(result, has_changed)
     }
 
@@ -116,8 +118,8 @@ impl HealthState {
         self.update_failure_details(result, has_changed)
     }
 
-    /// Returns `result` if it is conclusive. An agent failure is stored as `inconclusive_error` instead, and
-    /// yields `None`.
+    /// Returns `result` if it is conclusive. If the agent itself caused the check to fail, stores the error
+    /// in `inconclusive_error` and returns `None`.
     fn filter_inconclusive(&mut self, result: Result<(), CheckError>) -> Option<Result<(), CheckError>> {
         self.inconclusive_error = result.as_ref().err().filter(|error| error.is_agent_failure).cloned();
         self.inconclusive_error.is_none().then_some(result)
@@ -149,7 +151,7 @@ impl HealthState {
     /// Returns whether the next check can wait for the full interval: the last result agrees with the
     /// instance's health, and the fast re-checks after startup are over.
     pub(super) fn is_settled(&self) -> bool {
-        let is_starting = !self.hysteresis.has_ever_passed && self.check_count <= STARTUP_RECHECKS;
+        let is_starting = !self.hysteresis.has_ever_passed && self.check_count <= STARTUP_RECHECK_COUNT;
         !is_starting && self.hysteresis.contrary_result_streak == 0
     }
 
@@ -169,7 +171,7 @@ impl HealthState {
 
 impl HealthHysteresis {
     /// Counts the result of a check. Returns whether the instance's health has changed.
-    fn count_result(&mut self, has_passed: bool) -> bool {
+    fn record_result(&mut self, has_passed: bool) -> bool {
         if has_passed == self.is_passing {
             self.contrary_result_streak = 0;
             return false;
@@ -209,7 +211,7 @@ mod tests {
         let mut hysteresis = HealthHysteresis::default();
         let mut is_passing_after = |outcomes: &[bool]| {
             for has_passed in outcomes {
-                hysteresis.count_result(*has_passed);
+                hysteresis.record_result(*has_passed);
             }
             hysteresis.is_passing
         };
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_reason_of_the_check_that_changed_the_health() {
+    fn later_failures_do_not_replace_the_failure_reason() {
         let failure = |reason: &str| Err(CheckError::new(reason, ""));
         let mut health_state = HealthState::default();
         assert_eq!(health_state.failure_reason(), "it was not checked yet");

@@ -1,10 +1,10 @@
-//! The registry of this node's service instances: registers them, runs their health checks, and publishes
-//! them as keys of the node.
+//! The registry of this node's service instances. It registers them, runs their health checks, and publishes
+//! each instance as a key in the node's gossiped state.
 //!
-//! An instance is on disk twice: with its check in the saved services, and as a key of the node. At startup
-//! the key is rewritten from the saved instance, so a change is atomic as long as no key exists without a
-//! saved instance. A new instance is therefore saved before its key is written, and a key is deleted before
-//! its saved instance is.
+//! An instance is on disk twice: in the saved services (with its health check), and as a gossiped key in the
+//! node's own files. At startup, the key is rewritten from the saved instance. A change is therefore atomic
+//! as long as no key exists without a saved instance. To ensure that, a new instance is saved before its key
+//! is written, and a key is deleted before its saved instance is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -17,18 +17,18 @@ use tidings::diagnostics::DiskHealth;
 use tidings::net::has_address;
 use tidings::services::{Health, Label, Registration};
 use tidings::{Error, Node, WriteError};
-use tidings_api::check::CheckResultBody;
+use tidings_api::check::HealthCheckResultBody;
 use tidings_api::time::{saturating_millis, unix_time_ms};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::services::check::{CheckError, CheckSchedule, HealthCheck, sleep_restarting_on_pause};
+use crate::services::health_check::{CheckError, CheckSchedule, HealthCheck, sleep_restarting_on_pause};
 use crate::services::definition::{LocalInstance, RegistrationSource};
-use crate::services::detached::DetachedTasks;
+use crate::services::detached_tasks::DetachedTasks;
 use crate::services::draining::watch_for_restart;
 use crate::services::health_state::HealthState;
-use crate::services::heartbeat::{HeartbeatState, TtlHeartbeat};
+use crate::services::ttl_heartbeat::{TtlHeartbeatState, TtlHeartbeat};
 use crate::services::remote_checks::STATE_ANSWERED;
 use crate::services::saver::BackgroundSaver;
 use crate::services::store::InstanceChanges;
@@ -52,9 +52,9 @@ pub struct ServiceRegistry {
     /// Whether the files with the saved instances were intact at startup.
     disk_health_at_start: DiskHealth,
     pub(super) entries: Mutex<RegistryEntries>,
-    /// The instances whose key survived a restart while their saved check was lost. Never lock `entries`
-    /// while holding this lock.
-    lost_checks: Mutex<BTreeSet<InstanceKey>>,
+    /// The instances that are still published in the gossiped state after a restart, but whose saved health
+    /// check definition was lost. Never lock `entries` while holding this lock.
+    instances_with_lost_check: Mutex<BTreeSet<InstanceKey>>,
     detached_tasks: DetachedTasks,
     /// Whether the node is leaving the cluster, in which case health changes are no longer published.
     pub(super) is_leaving: AtomicBool,
@@ -68,7 +68,8 @@ pub(super) type RegistryEntries = BTreeMap<InstanceKey, RegistryEntry>;
 pub(super) struct RegistryEntry {
     pub(super) instance: LocalInstance,
     pub(super) health_state: HealthState,
-    /// The error of the last attempt to write the instance's key. `None` if the key is up to date.
+    /// The error of the last attempt to publish the instance in the node's gossiped state. `None` if the
+    /// published state is up to date.
     pub(super) publish_error: Option<String>,
     /// When this agent began to track the instance's drain. `None` unless the instance is drained.
     pub(super) drained_since: Option<Instant>,
@@ -83,7 +84,8 @@ pub(super) struct RegistryEntry {
 #[derive(Debug)]
 struct AbortOnDrop(JoinHandle<()>);
 
-/// A local instance together with the error of its last check, if that failed or was inconclusive.
+/// A local instance, together with the error of its last health check if that check failed or was
+/// inconclusive.
 #[derive(Debug, Clone)]
 pub struct LocalInstanceStatus {
     pub(crate) instance: LocalInstance,
@@ -111,13 +113,13 @@ impl LocalInstance {
     pub(super) fn to_registration(&self, health_state: &HealthState) -> Registration {
         let registration = match &self.consul_instance {
             Some(consul) => self.registration_from_consul(consul),
-            None => self.registration_from_check(health_state),
+            None => self.registration_with_check_health(health_state),
         };
         let is_drained = self.drain_state.is_some() && registration.health != Health::Maintenance;
         if is_drained { registration.drained() } else { registration }
     }
 
-    fn registration_from_check(&self, health_state: &HealthState) -> Registration {
+    fn registration_with_check_health(&self, health_state: &HealthState) -> Registration {
         let health = match (&self.check_schedule, self.registration.health) {
             (_, Health::Maintenance) => Health::Maintenance,
             (Some(_), _) if health_state.is_passing() => Health::Passing,
@@ -143,7 +145,7 @@ impl LocalInstance {
     /// results of other checks.
     fn restored_health_state(&self) -> HealthState {
         let mut health_state = HealthState::default();
-        if let Some((heartbeat, ttl)) = self.heartbeat.zip(self.ttl()) {
+        if let Some((heartbeat, ttl)) = self.last_ttl_heartbeat.zip(self.ttl()) {
             health_state.apply_heartbeat(heartbeat, ttl);
         }
         health_state
@@ -161,17 +163,17 @@ impl LocalInstance {
         check_kind(self) == check_kind(other) && self.has_same_address(other)
     }
 
-    /// Copies the drain, the maintenance mode and the last heartbeat from `previous`, the registration that
-    /// this one replaces, as far as they still apply.
+    /// Copies the drain state, the maintenance mode and the last TTL heartbeat from `previous`, which is the
+    /// registration being replaced. State that no longer applies is not copied.
     fn inherit_state_from(&mut self, previous: &Self) {
         self.inherit_drain_and_maintenance(previous);
-        self.heartbeat = previous.heartbeat.filter(|_| self.has_same_check_and_address(previous));
+        self.last_ttl_heartbeat = previous.last_ttl_heartbeat.filter(|_| self.has_same_check_and_address(previous));
     }
 
     /// Returns a TTL heartbeat with the current time and the health of this registration.
-    fn to_heartbeat(&self) -> TtlHeartbeat {
+    fn to_ttl_heartbeat(&self) -> TtlHeartbeat {
         let is_failing = self.registration.health == Health::Failing;
-        let state = if is_failing { HeartbeatState::Failing } else { HeartbeatState::Passing };
+        let state = if is_failing { TtlHeartbeatState::Failing } else { TtlHeartbeatState::Passing };
         TtlHeartbeat { at_ms: unix_time_ms(), state }
     }
 
@@ -190,8 +192,8 @@ impl LocalInstance {
         }
     }
 
-    /// Runs the instance's check once. Returns `None` if there is no active check, or if it takes longer than
-    /// [`FIRST_CHECK_WAIT`].
+    /// Runs the instance's health check once. Returns `None` if the instance has no HTTP, TCP or command
+    /// check, or if the check takes longer than [`FIRST_CHECK_WAIT`].
     pub(super) async fn run_first_check(&self, node: &Node) -> Option<TimedCheckResult> {
         let schedule = self.check_schedule.as_ref().filter(|_| !self.has_ttl_check())?;
         let started_at = Instant::now();
@@ -223,11 +225,11 @@ pub(super) fn merge_saved_and_configured(
             instance.inherit_state_from(saved_instance);
         }
     }
-    let unconfigured: Vec<_> = saved
+    let unconfigured_instances: Vec<_> = saved
         .into_iter()
         .filter(|saved_instance| !configured.iter().any(|instance| has_same_key(saved_instance, instance)))
         .collect();
-    let (removed_from_config, api_instances): (Vec<_>, Vec<_>) = unconfigured
+    let (removed_from_config, api_instances): (Vec<_>, Vec<_>) = unconfigured_instances
         .into_iter()
         .partition(|saved_instance| saved_instance.source == RegistrationSource::File);
     merged.extend(api_instances);
@@ -266,7 +268,7 @@ impl ServiceRegistry {
     ) -> Result<(LocalInstanceStatus, bool), Error> {
         let mut entries = self.entries.lock().await;
         let instance_key = instance.key();
-        let new_heartbeat = instance.ttl().filter(|_| is_heartbeat).map(|ttl| (instance.to_heartbeat(), ttl));
+        let new_heartbeat = instance.ttl().filter(|_| is_heartbeat).map(|ttl| (instance.to_ttl_heartbeat(), ttl));
         let old_entry = entries.get(&instance_key);
         self.carry_over_state(&mut instance, old_entry).await?;
         if let Some(old_entry) =
@@ -288,7 +290,7 @@ impl ServiceRegistry {
         let mut health_state =
             old_entry.map_or_else(HealthState::default, |old_entry| old_entry.health_state.clone());
         if let Some((heartbeat, ttl)) = new_heartbeat {
-            instance.heartbeat = Some(heartbeat);
+            instance.last_ttl_heartbeat = Some(heartbeat);
             health_state.apply_heartbeat(heartbeat, ttl);
             if health_state.is_passing() {
                 instance.end_drain_if_restarted();
@@ -314,7 +316,7 @@ impl ServiceRegistry {
         }
         let status = self.install_entry(&mut entries, instance, health_state, delay).to_status();
         let pending_save = (!is_new).then(|| self.save_instance(&entries, &instance_key));
-        self.lost_checks.lock().await.remove(&instance_key);
+        self.instances_with_lost_check.lock().await.remove(&instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
         if let Some(pending_save) = pending_save {
@@ -352,8 +354,8 @@ impl ServiceRegistry {
         Ok(())
     }
 
-    /// Saves a new instance, and then writes its key. If the node refuses the key, the saved instance is
-    /// removed again.
+    /// Saves a new instance to disk, and then publishes it in the node's gossiped state. If the node refuses
+    /// that write, the saved instance is removed again.
     async fn save_and_publish_new(
         &self,
         instance: &LocalInstance,
@@ -369,8 +371,8 @@ impl ServiceRegistry {
         publish_result
     }
 
-    /// Writes the instance's key, which gossip then spreads. If that exceeds a size limit, retries without
-    /// the failure reason and the check outputs.
+    /// Writes the instance's registration to the node's gossiped state. If the write exceeds a size limit,
+    /// retries without the failure reason and the health check outputs.
     pub(super) async fn publish_registration(
         &self,
         service: &str,
@@ -391,7 +393,8 @@ impl ServiceRegistry {
         }
     }
 
-    /// Deregisters an instance. Returns whether the instance or its key existed.
+    /// Deregisters an instance. Returns whether the instance existed, either in the registry or in the node's
+    /// gossiped state.
     pub(crate) async fn deregister(self: &Arc<Self>, service: &Label, id: &Label) -> Result<bool, Error> {
         self.detached_tasks
             .run_to_completion(Arc::clone(self).remove_instance((service.clone(), id.clone())))
@@ -402,7 +405,7 @@ impl ServiceRegistry {
         let mut entries = self.entries.lock().await;
         let had_key = self.node.deregister(&instance_key.0, &instance_key.1).await?;
         let pending_save = entries.remove(&instance_key).map(|_| self.save_instance(&entries, &instance_key));
-        self.lost_checks.lock().await.remove(&instance_key);
+        self.instances_with_lost_check.lock().await.remove(&instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
         let Some(pending_save) = pending_save else { return Ok(had_key) };
@@ -474,8 +477,8 @@ impl ServiceRegistry {
         self.entries.lock().await.get(&(service.clone(), id.clone())).map(RegistryEntry::to_status)
     }
 
-    /// Applies the instances of a reloaded configuration file. As after a restart, each is registered as the
-    /// file defines it, and those removed from the file are deregistered.
+    /// Applies the service instances of a reloaded configuration file. Each instance is registered as the
+    /// file defines it, just as after a restart. Instances that were removed from the file are deregistered.
     ///
     /// Returns whether any instance changed.
     pub(crate) async fn apply_configured_instances(
@@ -510,7 +513,7 @@ impl ServiceRegistry {
     }
 
     /// Returns the latest check result of each local instance of `service`, by instance ID.
-    pub(crate) async fn latest_checks(&self, service: &str) -> BTreeMap<String, CheckResultBody> {
+    pub(crate) async fn latest_check_results(&self, service: &str) -> BTreeMap<String, HealthCheckResultBody> {
         let entries = self.entries.lock().await;
         let service_entries =
             entries.iter().filter(|((service_name, _), _)| service_name.as_str() == service);
@@ -518,7 +521,7 @@ impl ServiceRegistry {
     }
 
     /// Returns the service name, the ID and the health of each local instance.
-    pub(crate) async fn instance_healths(&self) -> Vec<(Label, Label, Health)> {
+    pub(crate) async fn list_instance_health(&self) -> Vec<(Label, Label, Health)> {
         let entries = self.entries.lock().await;
         let health = |entry: &RegistryEntry| entry.instance.to_registration(&entry.health_state).health;
         entries
@@ -582,10 +585,10 @@ impl ServiceRegistry {
         let entry = entries.get_mut(instance_key)?;
         let is_missed_heartbeat = entry.instance.has_ttl_check();
         let has_expired =
-            is_missed_heartbeat && !entry.instance.heartbeat.is_some_and(TtlHeartbeat::is_missed);
+            is_missed_heartbeat && !entry.instance.last_ttl_heartbeat.is_some_and(TtlHeartbeat::is_missed);
         if has_expired {
-            entry.instance.heartbeat =
-                Some(TtlHeartbeat { at_ms: unix_time_ms(), state: HeartbeatState::Missed });
+            entry.instance.last_ttl_heartbeat =
+                Some(TtlHeartbeat { at_ms: unix_time_ms(), state: TtlHeartbeatState::Missed });
         }
         let was_inconclusive = entry.health_state.inconclusive_error().is_some();
         let (has_health_changed, has_drain_changed) =
@@ -649,7 +652,7 @@ impl ServiceRegistry {
 
     /// Recomputes the warnings about local instances that the node's status shows.
     pub(super) async fn update_warnings(&self, entries: &RegistryEntries) {
-        let messages = warnings::collect_warnings(entries, &*self.lost_checks.lock().await);
+        let messages = warnings::collect_warnings(entries, &*self.instances_with_lost_check.lock().await);
         // This fails only if the node has stopped, and then there is no status to update.
         let _ = self.node.set_warnings("services", messages).await;
     }
@@ -700,13 +703,13 @@ impl RegistryEntry {
     }
 
     /// Describes the instance's check and its latest result, for the API.
-    fn to_check_body(&self) -> CheckResultBody {
+    fn to_check_body(&self) -> HealthCheckResultBody {
         let Some(CheckSchedule { check, interval, .. }) = &self.instance.check_schedule else {
             return self.instance.worst_consul_check();
         };
         let last_check = self.health_state.last_check();
         let interval = if let HealthCheck::Ttl(ttl) = check { ttl } else { interval };
-        CheckResultBody {
+        HealthCheckResultBody {
             at: last_check.map(|last_check| last_check.checked_at.clone()),
             passed: last_check.and_then(|last_check| last_check.has_passed),
             took_ms: last_check.and_then(|last_check| last_check.duration).map(saturating_millis),
@@ -716,7 +719,7 @@ impl RegistryEntry {
                 .filter(|output| !output.is_empty()),
             what: Some(check.to_string()),
             every_ms: Some(saturating_millis(*interval)),
-            ..CheckResultBody::with_state(STATE_ANSWERED)
+            ..HealthCheckResultBody::with_state(STATE_ANSWERED)
         }
     }
 
@@ -742,7 +745,7 @@ async fn run_check_loop(
             // Each heartbeat replaces this task with a new one, so finishing the sleep means that a heartbeat
             // was missed.
             sleep_restarting_on_pause(delay).await;
-            (HeartbeatState::Missed.to_check_result(ttl), ttl)
+            (TtlHeartbeatState::Missed.to_check_result(ttl), ttl)
         } else {
             sleep(delay).await;
             let started_at = Instant::now();
@@ -774,8 +777,8 @@ async fn run_check_loop(
     }
 }
 
-/// Refreshes the status warnings once a check has run for [`FIRST_CHECK_OVERDUE_AFTER`], because it may be
-/// the instance's first check. Never returns.
+/// Waits for [`FIRST_CHECK_OVERDUE_AFTER`] while a health check runs, and then refreshes the status warnings.
+/// If this is the instance's first check, the status then reports it as overdue. Never returns.
 async fn warn_if_first_check_overdue(registry: &Weak<ServiceRegistry>) -> Infallible {
     sleep(FIRST_CHECK_OVERDUE_AFTER).await;
     if let Some(registry) = registry.upgrade() {

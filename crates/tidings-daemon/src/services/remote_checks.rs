@@ -1,7 +1,8 @@
 //! Collects the latest health check results of a service's instances from all nodes.
 //!
-//! Check results are not gossiped, so each agent knows only those of its own instances. Agents request them
-//! from each other with a query on the topic `tidings/checks`, and cache the replies briefly.
+//! Check results are not gossiped, so each agent knows only the results of its own instances. Agents request
+//! results from each other by sending a query on the pub/sub topic `tidings/checks`, and cache the replies
+//! briefly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -10,17 +11,17 @@ use std::time::Duration;
 use tidings::services::{Instance, Label};
 use tidings::topics::Delivery;
 use tidings::{Error, MemberState, Node, Value};
-use tidings_api::check::CheckResultBody;
+use tidings_api::check::HealthCheckResultBody;
 use tidings_api::text::redact_url_credentials;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::services::check::{MAX_OUTPUT_BYTES, truncate_to_bytes};
+use crate::services::health_check::{MAX_OUTPUT_BYTES, truncate_to_bytes};
 use crate::services::registry::ServiceRegistry;
 
-/// The topic of the queries. A query holds the name of a service, and a reply is a JSON object that maps
-/// instance IDs to [`CheckResultBody`] values.
-const CHECKS_TOPIC: &str = "tidings/checks";
+/// The pub/sub topic on which agents ask each other for health check results. A query holds the name of a
+/// service. A reply is a JSON object that maps instance IDs to [`CheckResultBody`] values.
+const CHECK_RESULTS_TOPIC: &str = "tidings/checks";
 /// How long to wait for the replies of other nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long replies are cached, so that many clients that poll at once cause only one query.
@@ -30,32 +31,33 @@ const MAX_CACHED_SERVICES: usize = 64;
 /// The maximum length of a text field in another node's reply, other than the check's output.
 const MAX_TEXT_FIELD_BYTES: usize = 1 << 10;
 
-/// The `state` of a [`CheckResultBody`] whose node reported the instance's check.
+/// The `state` of a [`CheckResultBody`] if the instance's node replied with a health check result.
 pub(crate) const STATE_ANSWERED: &str = "answered";
-/// The `state` of an instance that has no health check.
+/// The `state` of a [`CheckResultBody`] if the instance has no health check.
 pub(crate) const STATE_NO_CHECK: &str = "none";
-/// The `state` of an instance whose node did not reply, or is not live.
+/// The `state` of a [`CheckResultBody`] if the instance's node did not reply, or is not live.
 const STATE_NO_REPLY: &str = "silent";
-/// The `state` of an instance whose node does not serve these queries, as is the case for older releases.
+/// The `state` of a [`CheckResultBody`] if the instance's node does not answer queries for health check
+/// results, as is the case for older releases.
 const STATE_OLDER_RELEASE: &str = "older";
 
 /// Answers other nodes' queries for this node's check results, until the node stops.
 pub(crate) async fn serve_check_queries(node: Node, registry: Weak<ServiceRegistry>) {
-    let Ok(mut subscription) = node.subscribe(CHECKS_TOPIC).await else { return };
+    let Ok(mut subscription) = node.subscribe(CHECK_RESULTS_TOPIC).await else { return };
     drop(node);
     subscription.answer_queries();
     while let Some(delivery) = subscription.next().await {
         let Delivery::Query(query) = delivery else { continue };
         let Some(registry) = registry.upgrade() else { return };
-        let checks = local_checks(&registry, query.value.as_str().unwrap_or_default()).await;
+        let checks = local_check_results(&registry, query.value.as_str().unwrap_or_default()).await;
         // If this fails because the node has stopped, the subscription ends too.
         let _ = query.answer(encode_within_value_limit(checks)).await;
     }
 }
 
 /// Returns the latest checks of this node's instances of `service`, by instance ID, with passwords redacted.
-async fn local_checks(registry: &ServiceRegistry, service: &str) -> BTreeMap<String, CheckResultBody> {
-    let checks = registry.latest_checks(service).await.into_iter();
+async fn local_check_results(registry: &ServiceRegistry, service: &str) -> BTreeMap<String, HealthCheckResultBody> {
+    let checks = registry.latest_check_results(service).await.into_iter();
     checks.map(|(id, check)| (id, redact_passwords(check))).collect()
 }
 
@@ -63,7 +65,7 @@ async fn local_checks(registry: &ServiceRegistry, service: &str) -> BTreeMap<Str
 ///
 /// If the checks don't fit, their outputs are first shortened and then removed. If that is not enough, whole
 /// checks are dropped.
-fn encode_within_value_limit(mut checks: BTreeMap<String, CheckResultBody>) -> Vec<u8> {
+fn encode_within_value_limit(mut checks: BTreeMap<String, HealthCheckResultBody>) -> Vec<u8> {
     let encode = |checks: &BTreeMap<_, _>| serde_json::to_vec(checks).expect("text and numbers are JSON");
     for max_bytes in [MAX_OUTPUT_BYTES, MAX_OUTPUT_BYTES / 8, 0] {
         checks = checks.into_iter().map(|(id, check)| (id, truncate_output(check, max_bytes))).collect();
@@ -81,33 +83,35 @@ fn encode_within_value_limit(mut checks: BTreeMap<String, CheckResultBody>) -> V
 
 /// A short-lived cache of other nodes' check results, by service.
 #[derive(Debug, Default)]
-pub(crate) struct RemoteChecks(Mutex<BTreeMap<Label, Arc<Mutex<CachedReplies>>>>);
+pub(crate) struct RemoteCheckCache(Mutex<BTreeMap<Label, Arc<Mutex<CachedReplies>>>>);
 
-/// The time and the replies of the last query for one service. `None` before the first query.
-type CachedReplies = Option<(Instant, Arc<CheckReplies>)>;
+/// The time and the replies of the last query for one service's health check results. `None` before the first
+/// query.
+type CachedReplies = Option<(Instant, Arc<CheckQueryReplies>)>;
 
-/// The replies to one query: the checks of each node by instance ID, and the nodes that gave no usable reply.
+/// The replies to one query for health check results. Holds each node's results by instance ID, and the nodes
+/// that gave no usable reply.
 #[derive(Debug, Default)]
-struct CheckReplies {
-    checks_by_node: BTreeMap<String, BTreeMap<String, CheckResultBody>>,
+struct CheckQueryReplies {
+    checks_by_node: BTreeMap<String, BTreeMap<String, HealthCheckResultBody>>,
     unresponsive_nodes: BTreeSet<String>,
 }
 
-impl RemoteChecks {
+impl RemoteCheckCache {
     /// Returns the latest check result of each of `instances`, in the same order. Queries the other nodes if
     /// necessary.
-    pub(crate) async fn latest_checks(
+    pub(crate) async fn latest_check_results(
         &self,
         node: &Node,
         registry: &ServiceRegistry,
         service: &Label,
         instances: &[&Instance],
-    ) -> Result<Vec<CheckResultBody>, Error> {
+    ) -> Result<Vec<HealthCheckResultBody>, Error> {
         let local_name = node.name();
         let needs_query =
             instances.iter().any(|instance| instance.node != *local_name && instance.checked != Some(false));
-        let replies = if needs_query { self.query_cached(node, service).await? } else { Arc::default() };
-        let own_checks = local_checks(registry, service.as_str()).await;
+        let replies = if needs_query { self.query_cluster_or_use_cache(node, service).await? } else { Arc::default() };
+        let own_checks = local_check_results(registry, service.as_str()).await;
         let check_for = |instance: &&Instance| {
             let node_name = instance.node.as_str();
             let id = instance.id.as_str();
@@ -117,22 +121,22 @@ impl RemoteChecks {
                 replies.checks_by_node.get(node_name)
             };
             match node_checks {
-                _ if instance.checked == Some(false) => CheckResultBody::with_state(STATE_NO_CHECK),
+                _ if instance.checked == Some(false) => HealthCheckResultBody::with_state(STATE_NO_CHECK),
                 // The ID can be missing, because a program may have written the instance's key without going
                 // through the agent's registry.
                 Some(checks) => {
-                    checks.get(id).cloned().unwrap_or_else(|| CheckResultBody::with_state(STATE_NO_CHECK))
+                    checks.get(id).cloned().unwrap_or_else(|| HealthCheckResultBody::with_state(STATE_NO_CHECK))
                 }
                 None if replies.unresponsive_nodes.contains(node_name) => {
-                    CheckResultBody::with_state(STATE_NO_REPLY)
+                    HealthCheckResultBody::with_state(STATE_NO_REPLY)
                 }
-                None => CheckResultBody::with_state(STATE_OLDER_RELEASE),
+                None => HealthCheckResultBody::with_state(STATE_OLDER_RELEASE),
             }
         };
         Ok(instances.iter().map(check_for).collect())
     }
 
-    async fn query_cached(&self, node: &Node, service: &Label) -> Result<Arc<CheckReplies>, Error> {
+    async fn query_cluster_or_use_cache(&self, node: &Node, service: &Label) -> Result<Arc<CheckQueryReplies>, Error> {
         let cache_entry = {
             let mut cache = self.0.lock().await;
             if cache.len() >= MAX_CACHED_SERVICES && !cache.contains_key(service) {
@@ -153,19 +157,19 @@ impl RemoteChecks {
     }
 }
 
-async fn query_cluster(node: &Node, service: &Label) -> Result<CheckReplies, Error> {
-    let outcome = node.query(CHECKS_TOPIC, service.as_str(), QUERY_TIMEOUT).await?;
+async fn query_cluster(node: &Node, service: &Label) -> Result<CheckQueryReplies, Error> {
+    let outcome = node.query(CHECK_RESULTS_TOPIC, service.as_str(), QUERY_TIMEOUT).await?;
     let members = node.members().await?.into_iter();
     let non_live_nodes =
         members.filter(|member| member.standing != MemberState::Live).map(|member| member.name);
     let unresponsive = outcome.silent.into_iter().chain(outcome.missing.into_keys()).chain(non_live_nodes);
-    let mut replies = CheckReplies {
+    let mut replies = CheckQueryReplies {
         unresponsive_nodes: unresponsive.map(|name| name.to_string()).collect(),
-        ..CheckReplies::default()
+        ..CheckQueryReplies::default()
     };
     for answer in outcome.answers {
         let node_name = answer.node.to_string();
-        match serde_json::from_slice::<BTreeMap<String, CheckResultBody>>(answer.value.as_bytes()) {
+        match serde_json::from_slice::<BTreeMap<String, HealthCheckResultBody>>(answer.value.as_bytes()) {
             Ok(checks) => {
                 let checks =
                     checks.into_iter().map(|(id, check)| (id, sanitize_remote_check(check))).collect();
@@ -179,13 +183,13 @@ async fn query_cluster(node: &Node, service: &Label) -> Result<CheckReplies, Err
 }
 
 /// Truncates the output of `check` to at most `max_bytes`.
-fn truncate_output(mut check: CheckResultBody, max_bytes: usize) -> CheckResultBody {
+fn truncate_output(mut check: HealthCheckResultBody, max_bytes: usize) -> HealthCheckResultBody {
     check.output = check.output.map(|output| truncate_to_bytes(&output, max_bytes).to_owned());
     check
 }
 
 /// Removes the credentials from URLs in the description and the output of `check`, so that anyone may see it.
-fn redact_passwords(mut check: CheckResultBody) -> CheckResultBody {
+fn redact_passwords(mut check: HealthCheckResultBody) -> HealthCheckResultBody {
     for text in [&mut check.what, &mut check.output] {
         *text = text.take().map(|text| redact_url_credentials(&text));
     }
@@ -194,7 +198,7 @@ fn redact_passwords(mut check: CheckResultBody) -> CheckResultBody {
 
 /// Applies this node's own limits to a check received from another node: redacts passwords, truncates text
 /// and replaces unknown states.
-fn sanitize_remote_check(check: CheckResultBody) -> CheckResultBody {
+fn sanitize_remote_check(check: HealthCheckResultBody) -> HealthCheckResultBody {
     let mut check = redact_passwords(check);
     for text in [&mut check.at, &mut check.what] {
         *text = text.take().map(|text| truncate_to_bytes(&text, MAX_TEXT_FIELD_BYTES).to_owned());
@@ -210,10 +214,10 @@ mod tests {
 
     #[test]
     fn shrinks_a_reply_to_fit_the_value_size_limit() {
-        let check_with_output = |output: &str| CheckResultBody {
+        let check_with_output = |output: &str| HealthCheckResultBody {
             output: Some(output.to_owned()),
             what: Some("http://:80/".to_owned()),
-            ..CheckResultBody::with_state(STATE_ANSWERED)
+            ..HealthCheckResultBody::with_state(STATE_ANSWERED)
         };
         let build_checks = |count: usize| {
             (0..count)
@@ -223,7 +227,7 @@ mod tests {
         for (count, expected_count) in [(1, 1), (100, 100), (10_000, 625)] {
             let encoded = encode_within_value_limit(build_checks(count));
             assert!(encoded.len() <= Value::MAX_LEN);
-            let decoded: BTreeMap<String, CheckResultBody> =
+            let decoded: BTreeMap<String, HealthCheckResultBody> =
                 serde_json::from_slice(&encoded).expect("our own answer");
             assert_eq!(decoded.len(), expected_count, "of {count}");
         }
@@ -232,11 +236,11 @@ mod tests {
     #[test]
     fn truncates_and_redacts_checks_from_other_nodes() {
         let long_text = || Some("é".repeat(10_000));
-        let check = CheckResultBody {
+        let check = HealthCheckResultBody {
             at: long_text(),
             output: long_text(),
             what: long_text(),
-            ..CheckResultBody::with_state("odd")
+            ..HealthCheckResultBody::with_state("odd")
         };
         let sanitised = sanitize_remote_check(check);
         let len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
@@ -246,10 +250,10 @@ mod tests {
         );
         assert_eq!(sanitised.state, STATE_ANSWERED);
         let text_with_password = || Some("curl http://ann:word@db/".to_owned());
-        let check = sanitize_remote_check(CheckResultBody {
+        let check = sanitize_remote_check(HealthCheckResultBody {
             output: text_with_password(),
             what: text_with_password(),
-            ..CheckResultBody::default()
+            ..HealthCheckResultBody::default()
         });
         assert_eq!([check.output, check.what], [(); 2].map(|()| Some("curl http://***@db/".to_owned())));
     }

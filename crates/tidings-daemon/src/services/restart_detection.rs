@@ -1,10 +1,10 @@
 //! Detects that a drained instance has restarted, even if the restart was too quick for its health check to
 //! fail.
 //!
-//! A restarted program listens on new sockets. When an instance is drained, the agent therefore reads the
-//! inodes of the sockets that listen on its port from `/proc`. The instance has restarted once all of those
-//! are gone and another socket listens. If nothing listened at the time of the drain, the process had already
-//! exited, so any socket is a new one.
+//! A restarted program listens on new sockets. When an instance is drained, the agent therefore reads from
+//! `/proc` the inodes of the sockets that listen on the instance's port. The instance has restarted once all
+//! of those sockets are gone and another socket listens. If no socket listened at the time of the drain, the
+//! process had already exited, so any listening socket shows a restart.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,7 +14,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use tidings::net::has_address;
 
-/// The state of an instance's process at the time of its drain, against which a restart is detected.
+/// The state of an instance's process at the time when the instance was drained. The agent detects a restart
+/// by comparing this with the current state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct DrainState {
     /// The kernel's boot ID at the time of the drain. A different ID means that the machine, and so the

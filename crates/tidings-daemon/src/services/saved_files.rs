@@ -1,19 +1,21 @@
 //! The on-disk format of the saved service instances: the snapshot `services` and the journal
 //! `services.journal` in the data directory.
 //!
-//! They hold the instances of this node with their checks. The node's keys are derived from them at each start. Check
-//! definitions are only here, because they can contain secrets and keys are gossiped.
+//! These files hold the instances of this node with their health checks. At each start, the node's gossiped
+//! registrations are derived from the files. Health check definitions are stored only in these files and are
+//! not gossiped, because they can contain secrets.
 //!
-//! `services` is JSON with one instance on each line, and the journal has one change on each line. Every line has a checksum,
-//! so damage costs only the lines that it touches.
+//! `services` is JSON with one instance on each line, and the journal has one change on each line. Every line
+//! has a checksum, so only the damaged lines of a file are lost.
 //!
-//! A journal that has lost its last lines looks like a shorter journal, so `services.count` holds its length. That file is
-//! updated before a change is acknowledged, without a sync of its own. It is therefore exact after `kill -9`, and never too
-//! high after a power cut. Earlier releases neither read nor write it.
+//! A journal that has lost its last lines looks like a valid, shorter journal. The file `services.count`
+//! therefore holds the journal's length. That file is updated before a change is acknowledged, but is not
+//! synced. The recorded length is thus exact after `kill -9`, and never too high after a power cut. Earlier
+//! releases neither read nor write `services.count`.
 
 mod checksum;
 mod recovery;
-mod row;
+mod instance_row;
 #[cfg(test)]
 mod tests;
 
@@ -28,27 +30,27 @@ use tidings_api::time::unix_time_ms;
 
 use crate::disk::{replace_atomically, sync_data};
 use crate::services::definition::LocalInstance;
-use checksum::LineFormat;
+use checksum::ChecksummedLineFormat;
 use recovery::RecoveryReader;
-use row::{InstanceRow, JournalRecord};
+use instance_row::{InstanceRow, JournalRecord};
 
 /// The version of the file format. Earlier releases refuse any other version.
 const FORMAT_VERSION: u32 = 1;
-/// The last line of `services`.
+/// The last line of the snapshot file `services`.
 const SNAPSHOT_FOOTER: &[u8] = b"]}";
 /// How many times reading a file is attempted before the error counts as permanent.
 const MAX_READ_ATTEMPTS: usize = 3;
 
 /// The path of the `services` snapshot, from which the paths of its journal and count file are derived.
 #[derive(Debug, Clone)]
-pub(crate) struct ServiceFiles(PathBuf);
+pub(crate) struct SavedServiceFiles(PathBuf);
 
 /// The instances read from the saved files, and any damage found in those files.
 #[derive(Debug, Default)]
 pub(super) struct LoadedInstances {
     pub(super) instances: Vec<LocalInstance>,
-    /// A description of each part that could not be read. If there are any, instances may be missing or out
-    /// of date.
+    /// A description of each part of the files that could not be read. If this list is not empty, instances
+    /// may be missing or out of date.
     pub(super) damage_reports: Vec<String>,
     /// Whether the journal ends in the middle of a line, as it may after a power cut.
     pub(super) is_journal_torn: bool,
@@ -59,7 +61,7 @@ pub(super) struct LoadedInstances {
 /// The size and the timestamp of a `services` snapshot that was just written.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WrittenSnapshot {
-    pub(super) len: usize,
+    pub(super) len_bytes: usize,
     /// The Unix time of writing in microseconds, which ties a journal to this snapshot.
     pub(super) written_at_micros: u128,
 }
@@ -74,7 +76,7 @@ impl LoadedInstances {
     }
 }
 
-impl ServiceFiles {
+impl SavedServiceFiles {
     pub(crate) fn in_data_dir(data_dir: &Path) -> Self {
         Self(data_dir.join("services"))
     }
@@ -83,7 +85,7 @@ impl ServiceFiles {
         self.0.with_extension("journal")
     }
 
-    pub(super) fn count_path(&self) -> PathBuf {
+    pub(super) fn journal_len_path(&self) -> PathBuf {
         self.0.with_extension("count")
     }
 
@@ -106,7 +108,7 @@ impl ServiceFiles {
             Ok(bytes) => {
                 let bytes = bytes.unwrap_or_default();
                 recovery.read_journal(&bytes);
-                let count_line = read_with_retries(&self.count_path()).ok().flatten().unwrap_or_default();
+                let count_line = read_with_retries(&self.journal_len_path()).ok().flatten().unwrap_or_default();
                 recovery.check_journal_len(bytes.len(), &count_line);
             }
             Err(error) => recovery.record_damage(format!("`services.journal` can't be read: {error}")),
@@ -135,7 +137,8 @@ impl ServiceFiles {
         Ok(())
     }
 
-    /// Replaces `services` with these instances. Once this returns, they survive a crash of the machine.
+    /// Replaces the snapshot file `services` with `instances`. Once this returns, the instances survive a
+    /// crash of the machine.
     pub(super) fn write_snapshot<'a>(
         &self,
         instances: impl ExactSizeIterator<Item = &'a LocalInstance>,
@@ -145,14 +148,14 @@ impl ServiceFiles {
             r#"{{"format":{FORMAT_VERSION},"written":{written_at_micros},"count":{},"services":["#,
             instances.len()
         );
-        let mut bytes = LineFormat::HEADER.add_checksum(header.as_bytes());
+        let mut bytes = ChecksummedLineFormat::HEADER.add_checksum(header.as_bytes());
         for (index, instance) in instances.enumerate() {
             bytes.extend_from_slice(if index == 0 { b"\n" } else { b",\n" });
-            bytes.extend(LineFormat::ROW.add_checksum(&serde_json::to_vec(&InstanceRow::new(instance))?));
+            bytes.extend(ChecksummedLineFormat::INSTANCE_ROW.add_checksum(&serde_json::to_vec(&InstanceRow::new(instance))?));
         }
         bytes.extend([b"\n", SNAPSHOT_FOOTER, b"\n"].concat());
         replace_atomically(&self.0, &bytes)?;
-        Ok(WrittenSnapshot { len: bytes.len(), written_at_micros })
+        Ok(WrittenSnapshot { len_bytes: bytes.len(), written_at_micros })
     }
 }
 
@@ -170,7 +173,7 @@ pub(super) fn encode_journal_line(
         JournalRecord::Registered(Box::new(InstanceRow::new(instance)))
     });
     let mut line =
-        LineFormat::for_journal(snapshot_written_at_micros).add_checksum(&serde_json::to_vec(&record)?);
+        ChecksummedLineFormat::for_journal(snapshot_written_at_micros).add_checksum(&serde_json::to_vec(&record)?);
     line.push(b'\n');
     Ok(line)
 }
@@ -178,8 +181,8 @@ pub(super) fn encode_journal_line(
 /// Encodes the content of `services.count` for a journal of `len` bytes.
 ///
 /// The content never gets shorter as the journal grows, so the file can be overwritten without truncating it.
-pub(super) fn encode_count_line(snapshot_written_at_micros: u128, len: u64) -> Vec<u8> {
-    LineFormat::for_journal(snapshot_written_at_micros)
+pub(super) fn encode_journal_len_line(snapshot_written_at_micros: u128, len: u64) -> Vec<u8> {
+    ChecksummedLineFormat::for_journal(snapshot_written_at_micros)
         .add_checksum(format!(r#"{{"journal":{{"bytes":{len}}}}}"#).as_bytes())
 }
 

@@ -12,7 +12,7 @@ use tidings::Node;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::services::saved_files::ServiceFiles;
+use crate::services::saved_files::SavedServiceFiles;
 use crate::services::store::{InstanceChanges, InstanceStore};
 
 /// A handle to the task that saves changes of instances. The task ends when the handle is dropped.
@@ -34,12 +34,13 @@ struct SaveQueue {
     pending_changes: Arc<Mutex<InstanceChanges>>,
 }
 
-/// The longest time that a caller waits for a save, because a failing disk must not keep an instance in
-/// service.
+/// The longest time that a caller waits for a save. The wait is bounded so that a failing disk cannot stop an
+/// instance from being taken out of service.
 const SAVE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a save may run before the node's status warns that the disk is not responding.
 const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(3);
-/// The subject under which this module's warnings are set in the node's status.
+/// The key under which `tidings status` groups this module's warnings. Setting new warnings replaces the
+/// earlier warnings with this key.
 const WARNING_SUBJECT: &str = "saved services";
 /// How long to wait before retrying a failed save.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 impl BackgroundSaver {
     /// Spawns the task that saves to `files`, and reports failures in the status of `node`. If `is_damaged`
     /// is set, the files are backed up before the first write.
-    pub(super) fn spawn(files: ServiceFiles, is_damaged: bool, node: Node) -> Self {
+    pub(super) fn spawn(files: SavedServiceFiles, is_damaged: bool, node: Node) -> Self {
         let queue = SaveQueue {
             store: Arc::new(Mutex::new(InstanceStore::new(files, is_damaged))),
             pending_changes: Arc::default(),

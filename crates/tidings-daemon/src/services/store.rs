@@ -11,17 +11,17 @@ use tidings::services::Label;
 
 use crate::disk::{sync_data, sync_parent_directory};
 use crate::services::definition::LocalInstance;
-use crate::services::saved_files::{ServiceFiles, encode_count_line, encode_journal_line};
+use crate::services::saved_files::{SavedServiceFiles, encode_journal_len_line, encode_journal_line};
 
 /// The new state of each changed instance, by service and ID. `None` means that the instance was
 /// deregistered.
 pub(super) type InstanceChanges = BTreeMap<(Label, Label), Option<LocalInstance>>;
 
-/// The blocking writer of the saved instances. It keeps a copy of all instances, from which it rewrites the
-/// snapshot.
+/// Writes the service instances to disk, using blocking I/O. The store keeps a copy of all instances, from
+/// which it rewrites the snapshot.
 #[derive(Debug)]
 pub(super) struct InstanceStore {
-    files: ServiceFiles,
+    files: SavedServiceFiles,
     /// Whether the files are damaged and have not been backed up yet. They are not overwritten before the
     /// backup succeeds.
     is_damaged: bool,
@@ -34,21 +34,22 @@ pub(super) struct InstanceStore {
 #[derive(Debug)]
 struct InstanceJournal {
     file: File,
-    /// The file `services.count`, if it could be created.
-    count_file: Option<File>,
+    /// The file `services.count`, which records the journal's length. `None` if the file could not be
+    /// created.
+    journal_len_file: Option<File>,
     /// The timestamp that identifies the snapshot that this journal continues.
     snapshot_written_at_micros: u128,
-    len: usize,
+    len_bytes: usize,
     /// The length in bytes beyond which the snapshot is rewritten instead of appending to the journal.
     max_len: usize,
 }
 
-/// The length that the journal may always reach before the snapshot is rewritten, even if the snapshot is
-/// smaller.
+/// The minimum size limit of the journal. The journal may always grow to this size before the snapshot is
+/// rewritten, even if the snapshot is smaller.
 const MIN_JOURNAL_CAPACITY_BYTES: usize = 64 << 10;
 
 impl InstanceStore {
-    pub(super) fn new(files: ServiceFiles, is_damaged: bool) -> Self {
+    pub(super) fn new(files: SavedServiceFiles, is_damaged: bool) -> Self {
         Self { files, is_damaged, instances: BTreeMap::new(), journal: None }
     }
 
@@ -72,7 +73,7 @@ impl InstanceStore {
     /// Rewrites the snapshot if the journal contains changes, because some earlier releases do not read the
     /// journal.
     pub(super) fn close(&mut self) -> io::Result<()> {
-        if self.journal.as_ref().is_some_and(|journal| journal.len > 0) {
+        if self.journal.as_ref().is_some_and(|journal| journal.len_bytes > 0) {
             self.journal = None;
             self.journal = Some(self.rewrite_snapshot()?);
         }
@@ -90,13 +91,13 @@ impl InstanceStore {
         file.write_all(format!("{}\n", snapshot.written_at_micros).as_bytes())?;
         sync_data(&file)?;
         sync_parent_directory(&path)?;
-        let count_file = File::create(self.files.count_path()).ok();
+        let count_file = File::create(self.files.journal_len_path()).ok();
         Ok(InstanceJournal {
             file,
-            count_file,
+            journal_len_file: count_file,
             snapshot_written_at_micros: snapshot.written_at_micros,
-            len: 0,
-            max_len: snapshot.len.max(MIN_JOURNAL_CAPACITY_BYTES),
+            len_bytes: 0,
+            max_len: snapshot.len_bytes.max(MIN_JOURNAL_CAPACITY_BYTES),
         })
     }
 }
@@ -112,24 +113,24 @@ impl InstanceJournal {
                 instance.as_ref(),
             )?);
         }
-        if self.len + lines.len() > self.max_len {
+        if self.len_bytes + lines.len() > self.max_len {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.file.write_all(&lines)?;
         sync_data(&self.file)?;
-        self.len += lines.len();
+        self.len_bytes += lines.len();
         // The changes are safe either way. A count that is too low only makes damage harder to notice.
-        if let Err(error) = self.write_count_file() {
+        if let Err(error) = self.write_journal_len_file() {
             tracing::debug!(%error, "the length of `services.journal` could not be saved");
         }
         Ok(self)
     }
 
-    fn write_count_file(&mut self) -> io::Result<()> {
-        let Some(count_file) = &mut self.count_file else { return Ok(()) };
+    fn write_journal_len_file(&mut self) -> io::Result<()> {
+        let Some(count_file) = &mut self.journal_len_file else { return Ok(()) };
         count_file.rewind()?;
         count_file
-            .write_all(&encode_count_line(self.snapshot_written_at_micros, self.file.stream_position()?))
+            .write_all(&encode_journal_len_line(self.snapshot_written_at_micros, self.file.stream_position()?))
     }
 }
 
@@ -149,7 +150,7 @@ mod tests {
             id: Label::new(id).expect("a label"),
             registration: Registration::new(port),
             check_schedule: None,
-            heartbeat: None,
+            last_ttl_heartbeat: None,
             drain_state: None,
             source: RegistrationSource::Api,
             consul_instance: None,
@@ -164,7 +165,7 @@ mod tests {
     #[test]
     fn each_change_survives_a_crash_at_any_moment() {
         let dir = tempfile::tempdir().expect("a directory");
-        let files = ServiceFiles::in_data_dir(dir.path());
+        let files = SavedServiceFiles::in_data_dir(dir.path());
         let mut store = InstanceStore::new(files.clone(), false);
         let deregister_change = BTreeMap::from([(web_instance("1", 0).key(), None)]);
         let changes =
@@ -178,7 +179,7 @@ mod tests {
         assert_eq!(checkpoints.last().expect("there are four").1, [web_instance("2", 3)]);
         let full_journal = fs::read(files.journal_path()).expect("it is there");
         // A crash never leaves the count ahead of the journal.
-        fs::remove_file(files.count_path()).expect("it is there");
+        fs::remove_file(files.journal_len_path()).expect("it is there");
         for len in checkpoints[0].0..=full_journal.len() {
             fs::write(files.journal_path(), &full_journal[..len]).expect("the directory takes a file");
             // A line that lacks only its newline is complete.
@@ -198,7 +199,7 @@ mod tests {
     #[test]
     fn compacts_the_journal_when_it_is_full_and_on_close() {
         let dir = tempfile::tempdir().expect("a directory");
-        let files = ServiceFiles::in_data_dir(dir.path());
+        let files = SavedServiceFiles::in_data_dir(dir.path());
         let mut store = InstanceStore::new(files.clone(), false);
         let mut max_journal_len = 0;
         let large_instance = |port| {
@@ -226,7 +227,7 @@ mod tests {
     #[test]
     fn ignores_a_journal_that_belongs_to_another_snapshot() {
         let dir = tempfile::tempdir().expect("a directory");
-        let files = ServiceFiles::in_data_dir(dir.path());
+        let files = SavedServiceFiles::in_data_dir(dir.path());
         let mut store = InstanceStore::new(files.clone(), false);
         store.save(register_change("1", 1)).expect("the directory takes a file");
         store.save(register_change("2", 2)).expect("the directory takes a file");

@@ -1,7 +1,7 @@
 //! Builds the warnings about local service instances that `tidings status` shows.
 //!
-//! They cover instances that are failing, can't be checked, could not be published, have lost their check, or
-//! have been drained for too long.
+//! There is a warning for an instance that is failing, can't be checked, could not be published, or has been
+//! drained for too long. There is also a warning if an instance's saved health check definition was lost.
 
 use std::collections::BTreeSet;
 
@@ -31,8 +31,8 @@ impl RegistryEntry {
             && instance.drain_state.is_none()
     }
 
-    /// Returns a message for each problem with the instance's health, its check, its publication or its
-    /// drain.
+    /// Returns a warning for each problem with the instance: a failing or inconclusive health check, a
+    /// failure to publish the instance, or an overdue drain.
     fn warnings(&self) -> impl Iterator<Item = String> {
         let name = format!("{} {}", self.instance.service, self.instance.id);
         let health_state = &self.health_state;
@@ -73,8 +73,8 @@ impl RegistryEntry {
     }
 }
 
-/// Returns the status warnings for all `entries`, and for the instances in `lost_checks`, of which only the
-/// key remains.
+/// Returns the status warnings for all `entries` and for `lost_checks`. The instances in `lost_checks` are
+/// still published, but their saved health check definitions were lost.
 pub(super) fn collect_warnings(
     entries: &RegistryEntries,
     lost_checks: &BTreeSet<InstanceKey>,

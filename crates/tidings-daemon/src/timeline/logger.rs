@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidings::NodeName;
-use tidings_api::timeline::{EvidenceBody, describe_cause};
+use tidings_api::timeline::{EvidenceBody, describe_unreachable_cause};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use crate::timeline::SubjectState;
+use crate::timeline::NodeOrInstanceState;
 
 /// The maximum number of changes that are logged per [`RATE_LIMIT_WINDOW`]. Further changes are only counted.
 const MAX_LINES_PER_WINDOW: u32 = 10;
@@ -15,15 +15,15 @@ const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(1);
 
 /// The number of state changes of other nodes, by kind and cause.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ChangeCounts(BTreeMap<(&'static str, String), u64>);
+pub(crate) struct NodeChangeCounts(BTreeMap<(&'static str, String), u64>);
 
-impl ChangeCounts {
+impl NodeChangeCounts {
     /// Counts `change` if the node became unreachable, departed, or recovered from being unreachable.
     pub(crate) fn record_change(&mut self, change: &NodeChangeRecord) {
-        if change.state == SubjectState::Unreachable {
-            let cause = change.evidence.as_ref().and_then(|evidence| evidence.cause.clone());
+        if change.state == NodeOrInstanceState::Unreachable {
+            let cause = change.liveness_evidence.as_ref().and_then(|evidence| evidence.cause.clone());
             self.increment("unreachable", cause.unwrap_or_default());
-        } else if change.state == SubjectState::Departed {
+        } else if change.state == NodeOrInstanceState::Departed {
             self.increment("departed", String::new());
         } else if change.unreachable_for.is_some() {
             self.increment("returned", String::new());
@@ -45,10 +45,10 @@ impl ChangeCounts {
 #[derive(Debug)]
 pub(crate) struct NodeChangeRecord {
     pub(crate) node: NodeName,
-    pub(crate) state: SubjectState,
+    pub(crate) state: NodeOrInstanceState,
     /// How long the node was unreachable, if this change is its recovery.
     pub(crate) unreachable_for: Option<Duration>,
-    pub(crate) evidence: Option<Box<EvidenceBody>>,
+    pub(crate) liveness_evidence: Option<Box<EvidenceBody>>,
 }
 
 /// Spawns a task that logs the changes sent to the returned channel, until the sender is dropped.
@@ -83,22 +83,22 @@ struct ChangeLogger {
 
 impl ChangeLogger {
     fn log_change(&mut self, change: &NodeChangeRecord) {
-        let NodeChangeRecord { node, state, unreachable_for, evidence } = change;
+        let NodeChangeRecord { node, state, unreachable_for, liveness_evidence: evidence } = change;
         let EvidenceBody { phi, cause, .. } = evidence.as_deref().cloned().unwrap_or_default();
         let cause = cause.unwrap_or_default();
         match state {
-            SubjectState::Unreachable
-            | SubjectState::Departed
-            | SubjectState::Live
-            | SubjectState::Restarted
-            | SubjectState::Forgotten => {}
+            NodeOrInstanceState::Unreachable
+            | NodeOrInstanceState::Departed
+            | NodeOrInstanceState::Live
+            | NodeOrInstanceState::Restarted
+            | NodeOrInstanceState::Forgotten => {}
             // A node that joins is logged as live right afterwards. Suspected nodes appear in the status
             // instead.
-            SubjectState::Joined | SubjectState::Suspected => return,
-            SubjectState::Passing
-            | SubjectState::Failing
-            | SubjectState::Maintenance
-            | SubjectState::Deregistered => return,
+            NodeOrInstanceState::Joined | NodeOrInstanceState::Suspected => return,
+            NodeOrInstanceState::Passing
+            | NodeOrInstanceState::Failing
+            | NodeOrInstanceState::Maintenance
+            | NodeOrInstanceState::Deregistered => return,
         }
         if !self.try_reserve_line(Instant::now()) {
             return;
@@ -106,13 +106,13 @@ impl ChangeLogger {
         let unreachable_secs = unreachable_for.map(|duration| duration.as_secs());
         match (state, unreachable_secs) {
             (_, Some(away_s)) => tracing::info!(%node, away_s, "a node is live again"),
-            (SubjectState::Unreachable, _) => {
-                let cause = describe_cause(&cause);
+            (NodeOrInstanceState::Unreachable, _) => {
+                let cause = describe_unreachable_cause(&cause);
                 tracing::warn!(%node, phi = phi.unwrap_or_default(), %cause, "a node is unreachable");
             }
-            (SubjectState::Departed, _) => tracing::info!(%node, "a node has left"),
-            (SubjectState::Restarted, _) => tracing::info!(%node, "a node has restarted"),
-            (SubjectState::Forgotten, _) => tracing::info!(%node, "a node is forgotten"),
+            (NodeOrInstanceState::Departed, _) => tracing::info!(%node, "a node has left"),
+            (NodeOrInstanceState::Restarted, _) => tracing::info!(%node, "a node has restarted"),
+            (NodeOrInstanceState::Forgotten, _) => tracing::info!(%node, "a node is forgotten"),
             (_, None) => tracing::info!(%node, "a node is live"),
         }
     }

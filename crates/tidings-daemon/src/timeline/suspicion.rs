@@ -9,10 +9,10 @@ use tidings::topics::WallClock;
 use tidings::{Node, NodeName};
 use tokio::time::sleep;
 
-use super::changes::{ChangeSubject, TimelineChange};
-use super::counts::FINE_BUCKET_WIDTH;
-use super::evidence;
-use super::{SubjectState, Timeline, TimelineState};
+use super::change_history::{ChangeSubject, TimelineChange};
+use super::activity_counts::FINE_BUCKET_WIDTH;
+use super::liveness_evidence;
+use super::{NodeOrInstanceState, Timeline, TimelineState};
 
 impl Timeline {
     /// Polls for suspected nodes and records the changes, until the node stops.
@@ -39,16 +39,16 @@ impl Timeline {
             };
             let changes = self.lock().diff_suspected_nodes(&suspected);
             for mut change in changes {
-                if change.state == SubjectState::Suspected {
+                if change.state == NodeOrInstanceState::Suspected {
                     let evidence_against =
-                        evidence::fetch_evidence_against(&node, &change.subject.node).await;
-                    change.evidence = Some(Box::new(evidence_against));
+                        liveness_evidence::fetch_failure_evidence(&node, &change.subject.node).await;
+                    change.liveness_evidence = Some(Box::new(evidence_against));
                 }
                 let mut inner = self.lock();
                 // An event may have changed the node's state in the meantime.
                 if inner.node_changes.state(&change.subject) == change.previous_state {
                     inner.record_node_change(change);
-                    self.node_changed.send_replace(());
+                    self.node_change_sender.send_replace(());
                 }
             }
         }
@@ -64,10 +64,10 @@ impl TimelineState {
         for node in self.node_changes.suspected_nodes() {
             if !suspected.iter().any(|(name, _)| *name == node) {
                 let subject = ChangeSubject { node, instance_key: None };
-                let previous_state = Some(SubjectState::Suspected);
+                let previous_state = Some(NodeOrInstanceState::Suspected);
                 changes.push(TimelineChange {
                     previous_state,
-                    ..TimelineChange::new(WallClock(now_ms), subject, SubjectState::Live)
+                    ..TimelineChange::new(WallClock(now_ms), subject, NodeOrInstanceState::Live)
                 });
             }
         }
@@ -78,7 +78,7 @@ impl TimelineState {
             else {
                 continue;
             };
-            if previous_state != SubjectState::Suspected {
+            if previous_state != NodeOrInstanceState::Suspected {
                 let suspected_at =
                     WallClock(now_ms.saturating_sub(tidings_api::time::saturating_millis(*suspected_for)));
                 let suspected_at = self
@@ -87,7 +87,7 @@ impl TimelineState {
                     .map_or(suspected_at, |since| suspected_at.max(since));
                 changes.push(TimelineChange {
                     previous_state: Some(previous_state),
-                    ..TimelineChange::new(suspected_at, subject, SubjectState::Suspected)
+                    ..TimelineChange::new(suspected_at, subject, NodeOrInstanceState::Suspected)
                 });
             }
         }
@@ -105,8 +105,8 @@ mod tests {
 
     use super::*;
 
-    /// The gossip interval. A node that is cut off is suspected for several intervals before it becomes
-    /// unreachable, and with this value that spans several polls.
+    /// The gossip interval in these tests. A disconnected node is suspected for several gossip intervals
+    /// before it becomes unreachable. With this value, the monitor polls several times during that suspicion.
     const GOSSIP_INTERVAL: Duration = Duration::from_secs(30);
 
     /// Starts two nodes, and returns the first node, its timeline and the second node.
@@ -124,7 +124,7 @@ mod tests {
     async fn node_is_suspected_while_it_does_not_respond() {
         let network = Network::new();
         let (_ann, timeline, bob) = two_node_cluster(&network).await;
-        let mut node_changed = timeline.node_changed.subscribe();
+        let mut node_changed = timeline.node_change_sender.subscribe();
         let mut next_state = async || {
             timeout(20 * GOSSIP_INTERVAL, node_changed.changed()).await.unwrap().unwrap();
             timeline
@@ -133,12 +133,12 @@ mod tests {
                 .state(&ChangeSubject { node: bob.name().clone(), instance_key: None })
         };
         network.cut(["ann"], ["bob"]);
-        assert_eq!(next_state().await, Some(SubjectState::Suspected));
+        assert_eq!(next_state().await, Some(NodeOrInstanceState::Suspected));
         network.heal();
-        assert_eq!(next_state().await, Some(SubjectState::Live));
+        assert_eq!(next_state().await, Some(NodeOrInstanceState::Live));
     }
 
-    /// Wake-ups are most of the cost of an idle agent.
+    /// The monitor must stay asleep, because wake-ups account for most of an idle agent's CPU use.
     #[tokio::test(start_paused = true)]
     async fn monitor_is_not_woken_while_all_nodes_respond() {
         let (ann, timeline, _bob) = two_node_cluster(&Network::new()).await;

@@ -2,7 +2,7 @@
 
 use super::Guarantee::*;
 use super::*;
-use crate::history::Condition::{self, *};
+use crate::history::ClusterCondition::{self, *};
 use crate::history::{
     Delivery, HOSTS, Instance, Key, ListedHealth, Lookup, LookupInterface, Port, Publication, Read,
     RequestOutcome, Sample, TimelineEvent, Value, Write,
@@ -20,7 +20,7 @@ fn brief_span_at(time: ElapsedSecs) -> Span {
 
 /// Returns a history in which two agents run and one instance is healthy throughout. Each entry of
 /// `conditions` gives a condition with its start and end, and replaces the default for that condition.
-fn healthy_history_with(conditions: &[(Condition, ElapsedSecs, ElapsedSecs)]) -> History {
+fn healthy_history_with(conditions: &[(ClusterCondition, ElapsedSecs, ElapsedSecs)]) -> History {
     let mut history = History { ended_at: ANSWER_TIME, ..History::default() };
     history.instances.insert(PORT, Instance { node: OWNER, service: "web" });
     for &(condition, start, end) in conditions {
@@ -54,8 +54,8 @@ fn http_lookup(time: ElapsedSecs, answer: Result<Option<ListedHealth>, &str>) ->
 
 /// Returns the guarantees that are violated if a lookup lists the instance as `listing`, where `None` means
 /// that the instance is absent.
-fn violations_for_listing(
-    conditions: &[(Condition, ElapsedSecs, ElapsedSecs)],
+fn violations_for_listed_health(
+    conditions: &[(ClusterCondition, ElapsedSecs, ElapsedSecs)],
     listing: Option<ListedHealth>,
 ) -> Vec<Guarantee> {
     let mut history = healthy_history_with(conditions);
@@ -66,35 +66,35 @@ fn violations_for_listing(
 #[test]
 fn a_dead_node_may_be_listed_as_live_only_within_the_detection_window() {
     let live = Some(ListedHealth::Live);
-    assert_eq!(violations_for_listing(&[(Running(OWNER), 0.0, 90.0)], live), []);
-    assert_eq!(violations_for_listing(&[(Running(OWNER), 0.0, 70.0)], live), [DeadNotReportedLive]);
-    assert_eq!(violations_for_listing(&[(Running(OWNER), 0.0, 70.0)], Some(ListedHealth::Fallback)), []);
+    assert_eq!(violations_for_listed_health(&[(Running(OWNER), 0.0, 90.0)], live), []);
+    assert_eq!(violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0)], live), [DeadNotReportedLive]);
+    assert_eq!(violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0)], Some(ListedHealth::Fallback)), []);
     // Neither a partition nor a recent start of the observer excuses listing a dead node as live.
     assert_eq!(
-        violations_for_listing(&[(Running(OWNER), 0.0, 70.0), (Isolated(OBSERVER), 0.0, 200.0)], live),
+        violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0), (Isolated(OBSERVER), 0.0, 200.0)], live),
         [DeadNotReportedLive]
     );
     assert_eq!(
-        violations_for_listing(&[(Running(OWNER), 0.0, 70.0), (Running(OBSERVER), 99.0, 200.0)], live),
+        violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0), (Running(OBSERVER), 99.0, 200.0)], live),
         [DeadNotReportedLive]
     );
 }
 
 #[test]
-fn flags_a_failed_instance_listed_as_live_and_a_replaced_node_listed_as_fallback() {
+fn failed_instance_must_not_be_live_and_replaced_node_must_not_be_a_dns_fallback() {
     let failed_instance = [(Healthy(PORT), 0.0, 70.0), (MaybeHealthy(PORT), 0.0, 70.0)];
-    assert_eq!(violations_for_listing(&failed_instance, Some(ListedHealth::Live)), [DeadNotReportedLive]);
-    assert_eq!(violations_for_listing(&failed_instance[..1], Some(ListedHealth::Live)), []);
+    assert_eq!(violations_for_listed_health(&failed_instance, Some(ListedHealth::Live)), [DeadNotReportedLive]);
+    assert_eq!(violations_for_listed_health(&failed_instance[..1], Some(ListedHealth::Live)), []);
     let replaced_node = [(Running(OWNER), 0.0, 70.0), (Replaced(OWNER), 71.0, 200.0)];
-    assert_eq!(violations_for_listing(&replaced_node, Some(ListedHealth::Fallback)), [DeadNotReportedLive]);
-    assert_eq!(violations_for_listing(&replaced_node, None), []);
+    assert_eq!(violations_for_listed_health(&replaced_node, Some(ListedHealth::Fallback)), [DeadNotReportedLive]);
+    assert_eq!(violations_for_listed_health(&replaced_node, None), []);
 }
 
 #[test]
 fn a_healthy_instance_must_become_live_and_stay_live() {
-    assert_eq!(violations_for_listing(&[], Some(ListedHealth::NotLive)), [HealthyInstanceRecovers]);
-    assert_eq!(violations_for_listing(&[(Healthy(PORT), 90.0, 200.0)], Some(ListedHealth::NotLive)), []);
-    assert_eq!(violations_for_listing(&[(Isolated(OWNER), 0.0, 90.0)], Some(ListedHealth::NotLive)), []);
+    assert_eq!(violations_for_listed_health(&[], Some(ListedHealth::NotLive)), [HealthyInstanceRecovers]);
+    assert_eq!(violations_for_listed_health(&[(Healthy(PORT), 90.0, 200.0)], Some(ListedHealth::NotLive)), []);
+    assert_eq!(violations_for_listed_health(&[(Isolated(OWNER), 0.0, 90.0)], Some(ListedHealth::NotLive)), []);
 
     let mut lossy_history = healthy_history_with(&[(PacketLoss, 0.0, 200.0)]);
     lossy_history.lookups = vec![
@@ -105,28 +105,28 @@ fn a_healthy_instance_must_become_live_and_stay_live() {
 }
 
 #[test]
-fn a_machine_stall_suspends_checks_for_one_window_only() {
-    assert_eq!(violations_for_listing(&[(Stall, 85.0, 86.0)], None), []);
-    assert_eq!(violations_for_listing(&[(Stall, 75.0, 76.0)], None), [HealthyInstanceRecovers]);
+fn a_stall_of_the_test_machine_excuses_wrong_answers_only_briefly() {
+    assert_eq!(violations_for_listed_health(&[(Stall, 85.0, 86.0)], None), []);
+    assert_eq!(violations_for_listed_health(&[(Stall, 75.0, 76.0)], None), [HealthyInstanceRecovers]);
     assert!(is_inconclusive(&healthy_history_with(&[(Stall, 85.0, 86.0)])));
     assert!(!is_inconclusive(&healthy_history_with(&[(Stall, 75.0, 76.0)])));
 }
 
 #[test]
-fn rejected_updates_excuse_a_missing_instance_only_if_reported_and_over_the_limit() {
+fn an_instance_may_be_missing_only_if_the_agent_reports_rejecting_oversized_state() {
     let low_limits = (LowLimits(OBSERVER), 0.0, 200.0);
     let ballast = (Ballast(OWNER), 70.0, 200.0);
     let reported_rejection = (Rejecting { observer: OBSERVER, owner: OWNER }, 90.0, 90.1);
-    assert_eq!(violations_for_listing(&[low_limits, ballast, reported_rejection], None), []);
-    assert_eq!(violations_for_listing(&[low_limits, ballast], None), [HealthyInstanceRecovers]);
-    assert_eq!(violations_for_listing(&[low_limits, reported_rejection], None), [HealthyInstanceRecovers]);
-    assert_eq!(violations_for_listing(&[ballast, reported_rejection], None), [HealthyInstanceRecovers]);
+    assert_eq!(violations_for_listed_health(&[low_limits, ballast, reported_rejection], None), []);
+    assert_eq!(violations_for_listed_health(&[low_limits, ballast], None), [HealthyInstanceRecovers]);
+    assert_eq!(violations_for_listed_health(&[low_limits, reported_rejection], None), [HealthyInstanceRecovers]);
+    assert_eq!(violations_for_listed_health(&[ballast, reported_rejection], None), [HealthyInstanceRecovers]);
 }
 
 #[test]
 fn a_new_agent_may_fail_lookups_but_must_not_return_incomplete_answers() {
     let just_started = [(Running(OBSERVER), 99.0, 200.0)];
-    assert_eq!(violations_for_listing(&just_started, None), [ReadyImpliesFullState]);
+    assert_eq!(violations_for_listed_health(&just_started, None), [ReadyImpliesFullState]);
     for (conditions, expected) in [(&just_started[..], vec![]), (&[], vec![UpdatesPropagate])] {
         let mut history = healthy_history_with(conditions);
         history.lookups.push(http_lookup(ANSWER_TIME, Err("503")));
@@ -134,11 +134,11 @@ fn a_new_agent_may_fail_lookups_but_must_not_return_incomplete_answers() {
     }
 }
 
-/// Returns the guarantees that are violated if `reader` reads the value `returned_number`, or no value for
-/// `None`.
+/// Returns the guarantees that are violated if `reader` reads the value numbered `returned_number`. `None`
+/// means that the read finds no value.
 ///
-/// Before that read, the owner writes value 1 at 10 s, and value 2 with the time and outcome in
-/// `second_write`.
+/// Before that read, the key's owner writes twice: value 1 at 10 s, and then value 2. `second_write` gives
+/// the time and the outcome of the second write.
 fn violations_for_read(
     mut history: History,
     second_write: (ElapsedSecs, RequestOutcome),
@@ -169,7 +169,7 @@ fn violations_for_read(
 }
 
 #[test]
-fn an_acknowledged_write_must_be_visible_at_once_on_its_owner_and_within_a_window_elsewhere() {
+fn acknowledged_write_must_be_visible_immediately_on_its_owner_and_soon_on_other_nodes() {
     let acknowledged_at = |time| (time, RequestOutcome::Acknowledged);
     assert_eq!(violations_for_read(healthy_history_with(&[]), acknowledged_at(99.0), OWNER, Some(2)), []);
     assert_eq!(
@@ -213,7 +213,7 @@ fn a_write_with_unknown_outcome_may_take_effect_but_a_refused_write_must_not() {
 }
 
 #[test]
-fn messages_must_arrive_once_and_in_order_or_be_covered_by_an_exact_gap() {
+fn messages_must_arrive_once_and_in_order_or_be_counted_as_missed() {
     use Delivery::{Gap, Message};
     let is_accepted = |conditions: &[_], deliveries: &[Delivery]| {
         let mut history = healthy_history_with(conditions);

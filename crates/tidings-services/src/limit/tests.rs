@@ -9,9 +9,9 @@ use std::ops::Range;
 
 use super::*;
 
-const STEP: Duration = Duration::from_millis(1);
-const LIMIT: f64 = 500.0;
-const NODES: usize = 8;
+const TIME_STEP: Duration = Duration::from_millis(1);
+const RATE_LIMIT: f64 = 500.0;
+const NODE_COUNT: usize = 8;
 /// How long a request waits for capacity before it is dropped.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -37,9 +37,10 @@ struct RunStats {
     peak_rate_ratio: f64,
     /// The number of admitted requests, divided by the number that could have been admitted.
     utilisation: f64,
-    /// The utilisation in those seconds in which the demand had been steady for two seconds.
+    /// The fraction of the admissible requests that were admitted, counting only the seconds in which the
+    /// demand had been steady for two seconds.
     steady_utilisation: f64,
-    /// The largest number of ledgers that one node published within a second.
+    /// The largest number of share updates (ledgers) that one node published within a second.
     max_publishes_per_second: usize,
     mean_publishes_per_second: f64,
     max_ledger_bytes: usize,
@@ -49,9 +50,9 @@ struct Simulation {
     rng: Rng,
     now: Moment,
     quotas: Vec<Quota>,
-    /// For each node, the ledgers that it has received from the others, by sender.
+    /// For each node, the latest share record (ledger) that it has received from each other node.
     peer_ledgers: Vec<BTreeMap<usize, PeerLedger>>,
-    /// The ledgers in transit, as (arrival time, recipient, sender, ledger).
+    /// The share records (ledgers) in transit between nodes, as (arrival time, recipient, sender, ledger).
     ledgers_in_flight: Vec<(Moment, usize, usize, Ledger)>,
     published_ledgers: Vec<Vec<(Moment, Ledger)>>,
     /// The requests that wait for capacity, as (retry time, node, arrival time).
@@ -61,14 +62,14 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64) -> Self {
         let now = Moment::default();
-        let new_quota = |node| Quota::new(LIMIT, 100 * seed + node, false, now);
+        let new_quota = |node| Quota::new(RATE_LIMIT, 100 * seed + node, false, now);
         Self {
             rng: Rng::new(seed),
             now,
-            quotas: (0..NODES as u64).map(new_quota).collect(),
-            peer_ledgers: vec![BTreeMap::new(); NODES],
+            quotas: (0..NODE_COUNT as u64).map(new_quota).collect(),
+            peer_ledgers: vec![BTreeMap::new(); NODE_COUNT],
             ledgers_in_flight: Vec::new(),
-            published_ledgers: vec![Vec::new(); NODES],
+            published_ledgers: vec![Vec::new(); NODE_COUNT],
             waiting_requests: BinaryHeap::new(),
         }
     }
@@ -90,11 +91,11 @@ impl Simulation {
         }
     }
 
-    /// Delivers the ledgers that are due. A ledger that a partition blocks is delivered afterwards, unless a
-    /// newer one has replaced it.
+    /// Delivers the share records (ledgers) whose arrival time has come. A ledger that a partition blocks is
+    /// delivered after the partition, unless a newer ledger has replaced it.
     fn deliver_ledgers(&mut self, is_partitioned: bool) {
         let is_separated =
-            |node: usize, peer: usize| is_partitioned && (node < NODES / 2) != (peer < NODES / 2);
+            |node: usize, peer: usize| is_partitioned && (node < NODE_COUNT / 2) != (peer < NODE_COUNT / 2);
         let now = self.now;
         let in_flight = std::mem::take(&mut self.ledgers_in_flight);
         for (arrives_at, recipient, sender, ledger) in in_flight {
@@ -122,7 +123,7 @@ impl Simulation {
         let Some(ledger) = self.quotas[node].update(&peers, Some(Duration::from_secs(60)), self.now) else {
             return;
         };
-        for recipient in (0..NODES).filter(|recipient| *recipient != node) {
+        for recipient in (0..NODE_COUNT).filter(|recipient| *recipient != node) {
             let delay = Duration::from_millis(20 + self.rng.random_below(60) as u64);
             // A newer ledger replaces one from the same sender that is still in transit.
             self.ledgers_in_flight
@@ -133,23 +134,23 @@ impl Simulation {
     }
 }
 
-fn is_steady(pattern: DemandPattern, second: usize) -> bool {
+fn is_demand_steady(pattern: DemandPattern, second: usize) -> bool {
     let is_unchanged = |node| {
         (1..=2).all(|seconds_ago| {
             second >= seconds_ago && pattern(node, second - seconds_ago) == pattern(node, second)
         })
     };
-    (0..NODES).all(is_unchanged)
+    (0..NODE_COUNT).all(is_unchanged)
 }
 
 fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u64) -> RunStats {
     let mut simulation = Simulation::new(seed);
     let mut admitted = Vec::new();
     let mut admissible_per_second = Vec::new();
-    let mut arrivals = [0_u32; NODES];
+    let mut arrivals = [0_u32; NODE_COUNT];
     if scenario.has_fixed_shares {
         simulation.quotas =
-            (0..NODES as u64).map(|node| Quota::new(LIMIT / 8.0, node, true, simulation.now)).collect();
+            (0..NODE_COUNT as u64).map(|node| Quota::new(RATE_LIMIT / 8.0, node, true, simulation.now)).collect();
     }
     for step in 0..1_000 * seconds {
         let second = step / 1_000;
@@ -158,7 +159,7 @@ fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u
                 .crashed_node_and_second
                 .is_none_or(|(crashed_node, crash_second)| crashed_node != node || second < crash_second)
         };
-        simulation.now = simulation.now + STEP;
+        simulation.now = simulation.now + TIME_STEP;
         let mut admitted_now = 0;
         while simulation
             .waiting_requests
@@ -168,7 +169,7 @@ fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u
             let Some(Reverse((_, node, arrived_at))) = simulation.waiting_requests.pop() else { break };
             admitted_now += usize::from(is_up(node) && simulation.try_admit(node, arrived_at));
         }
-        for node in (0..NODES).filter(|node| is_up(*node)) {
+        for node in (0..NODE_COUNT).filter(|node| is_up(*node)) {
             if simulation.rng.random_ratio(pattern(node, second), 1_000) {
                 arrivals[node] += 1;
                 admitted_now += usize::from(simulation.try_admit(node, simulation.now));
@@ -186,10 +187,10 @@ fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u
                     })
                 };
                 simulation.mark_unreachable(|observer, peer| {
-                    is_dead(peer) || is_partitioned && (observer < NODES / 2) != (peer < NODES / 2)
+                    is_dead(peer) || is_partitioned && (observer < NODE_COUNT / 2) != (peer < NODE_COUNT / 2)
                 });
             }
-            for node in (0..NODES).filter(|node| is_up(*node) && (step + 6 * node) % 50 == 0) {
+            for node in (0..NODE_COUNT).filter(|node| is_up(*node) && (step + 6 * node) % 50 == 0) {
                 simulation.update_quota(node);
             }
         }
@@ -202,8 +203,8 @@ fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u
             };
             let admissible =
                 |nodes: Range<usize>, capacity: f64| capacity.min(arrivals[nodes].iter().sum::<u32>().into());
-            let first_half = 0..NODES / 2;
-            let second_half = NODES / 2..NODES;
+            let first_half = 0..NODE_COUNT / 2;
+            let second_half = NODE_COUNT / 2..NODE_COUNT;
             let crashed_node_index = scenario.crashed_node_and_second.map(|(node, _)| node);
             let lost_share = crashed_node_index
                 .filter(|node| !is_up(*node))
@@ -212,9 +213,9 @@ fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u
                 admissible(first_half.clone(), total_share(first_half))
                     + admissible(second_half.clone(), total_share(second_half))
             } else {
-                admissible(0..NODES, LIMIT - lost_share)
+                admissible(0..NODE_COUNT, RATE_LIMIT - lost_share)
             });
-            arrivals = [0; NODES];
+            arrivals = [0; NODE_COUNT];
         }
     }
     compute_stats(&simulation, pattern, &admitted, &admissible_per_second)
@@ -243,12 +244,12 @@ fn compute_stats(
     };
     let all_publications = || simulation.published_ledgers.iter().flatten();
     RunStats {
-        peak_rate_ratio: peak_admitted as f64 / LIMIT,
+        peak_rate_ratio: peak_admitted as f64 / RATE_LIMIT,
         utilisation: utilisation_over(&|_| true),
-        steady_utilisation: utilisation_over(&|second| is_steady(pattern, second)),
+        steady_utilisation: utilisation_over(&|second| is_demand_steady(pattern, second)),
         max_publishes_per_second: simulation.published_ledgers.iter().map(peak_publishes).max().unwrap_or(0),
         mean_publishes_per_second: all_publications().count() as f64
-            / (NODES * admitted.len() / 1_000) as f64,
+            / (NODE_COUNT * admitted.len() / 1_000) as f64,
         max_ledger_bytes: all_publications().map(|(_, ledger)| ledger.to_value().len()).max().unwrap_or(0),
     }
 }
@@ -263,7 +264,7 @@ fn skewed_demand(node: usize, _: usize) -> usize {
 
 /// A demand pattern in which one node is busy at a time, changing every five seconds.
 fn moving_hotspot_demand(node: usize, second: usize) -> usize {
-    if second / 5 % NODES == node { 700 } else { 5 }
+    if second / 5 % NODE_COUNT == node { 700 } else { 5 }
 }
 
 fn random_demand(node: usize, second: usize) -> usize {
@@ -276,9 +277,11 @@ fn slow_random_demand(node: usize, second: usize) -> usize {
     random_demand(node, second / 4)
 }
 
-/// Compares the shared limit with fixed shares. In the table, "busiest" is the peak rate as a percentage of
-/// the limit, and "used" is the utilisation in percent. "steady" counts only seconds after two seconds of
-/// unchanged demand, and "told" is the number of publications per node and second.
+/// Compares the shared rate limit with fixed equal shares, and prints a table.
+///
+/// The column "busiest" is the peak rate as a percentage of the limit. "used" is the utilisation in percent,
+/// and "steady" is the utilisation once the demand has been unchanged for two seconds. "told" is the number
+/// of updates that each node gossips per second.
 #[test]
 fn cluster_stays_within_the_limit_and_uses_most_of_it() {
     let no_faults = Scenario::default();
@@ -299,29 +302,29 @@ fn cluster_stays_within_the_limit_and_uses_most_of_it() {
         ("skewed, a crash", skewed_demand, &crash),
         ("random each 4 s, a crash", slow_random_demand, &crash),
     ] {
-        let fixed = simulate(pattern, &Scenario { has_fixed_shares: true, ..scenario.clone() }, 60, 1);
-        let shared = simulate(pattern, scenario, 60, 1);
+        let fixed_share_stats = simulate(pattern, &Scenario { has_fixed_shares: true, ..scenario.clone() }, 60, 1);
+        let shared_limit_stats = simulate(pattern, scenario, 60, 1);
         assert!(
-            shared.peak_rate_ratio <= 1.05
-                && shared.max_publishes_per_second <= 4
-                && shared.max_ledger_bytes < 256,
-            "{name}: {shared:?}"
+            shared_limit_stats.peak_rate_ratio <= 1.05
+                && shared_limit_stats.max_publishes_per_second <= 4
+                && shared_limit_stats.max_ledger_bytes < 256,
+            "{name}: {shared_limit_stats:?}"
         );
         assert!(
-            shared.steady_utilisation.is_nan() || shared.steady_utilisation >= 0.95,
-            "{name}: {shared:?}"
+            shared_limit_stats.steady_utilisation.is_nan() || shared_limit_stats.steady_utilisation >= 0.95,
+            "{name}: {shared_limit_stats:?}"
         );
         let [fixed_peak, fixed_used, shared_peak, shared_used, shared_steady] = [
-            fixed.peak_rate_ratio,
-            fixed.utilisation,
-            shared.peak_rate_ratio,
-            shared.utilisation,
-            shared.steady_utilisation,
+            fixed_share_stats.peak_rate_ratio,
+            fixed_share_stats.utilisation,
+            shared_limit_stats.peak_rate_ratio,
+            shared_limit_stats.utilisation,
+            shared_limit_stats.steady_utilisation,
         ]
         .map(|ratio| 100.0 * ratio);
         table += &format!(
             "{name:28}{fixed_peak:8.0}{fixed_used:8.0}{shared_peak:10.0}{shared_used:7.0}{shared_steady:7.0}{:6.1}\n",
-            shared.mean_publishes_per_second
+            shared_limit_stats.mean_publishes_per_second
         );
     }
     expect_test::expect![[r#"
@@ -339,8 +342,8 @@ fn cluster_stays_within_the_limit_and_uses_most_of_it() {
     .assert_eq(&table);
 }
 
-/// Runs `quota` for `millis` milliseconds with more demand than the limit, and returns the last ledger that
-/// it published.
+/// Runs `quota` for `millis` milliseconds with more demand than the limit. Returns the last record of its
+/// share (ledger) that the quota published.
 fn run_overloaded(
     quota: &mut Quota,
     peers: &[&PeerLedger],
@@ -353,37 +356,37 @@ fn run_overloaded(
             last_published = quota.update(peers, None, *now).or(last_published);
         }
         let _ = quota.try_acquire(1, *now);
-        *now = *now + STEP;
+        *now = *now + TIME_STEP;
     }
     last_published.map(|ledger| PeerLedger { ledger, lost: None })
 }
 
 fn fast_start_quota(cluster_size: usize, seed: u64) -> Quota {
-    let mut quota = Quota::new(LIMIT, seed, false, Moment::default());
+    let mut quota = Quota::new(RATE_LIMIT, seed, false, Moment::default());
     quota.enable_fast_start(cluster_size);
     quota
 }
 
 #[test]
-fn a_claim_is_used_only_once_it_is_confirmed_or_a_second_old() {
+fn claimed_capacity_is_usable_only_after_confirmation_or_one_second() {
     for is_confirmed in [true, false] {
         let mut quota = fast_start_quota(10, 1);
         let mut now = Moment::default();
         let published = run_overloaded(&mut quota, &[], &mut now, 900).unwrap();
         assert_eq!(
             (published.ledger.start, quota.share(), quota.has_unconfirmed_claim()),
-            (LIMIT, 50.0, true)
+            (RATE_LIMIT, 50.0, true)
         );
         if is_confirmed {
             quota.confirm_claim();
         }
         run_overloaded(&mut quota, &[], &mut now, if is_confirmed { 1 } else { 400 });
-        assert_eq!((quota.share(), quota.has_unconfirmed_claim()), (LIMIT, false));
+        assert_eq!((quota.share(), quota.has_unconfirmed_claim()), (RATE_LIMIT, false));
     }
 }
 
 #[test]
-fn the_later_of_two_conflicting_claims_is_surrendered() {
+fn later_node_gives_up_capacity_that_two_nodes_claimed() {
     let mut first = fast_start_quota(10, 1);
     let mut second = fast_start_quota(10, 2);
     let mut first_now = Moment::default();
@@ -394,7 +397,7 @@ fn the_later_of_two_conflicting_claims_is_surrendered() {
     first.update(&[], None, first_now);
     second.confirm_claim();
     second.update(&[&first_ledger], None, second_now);
-    assert_eq!((first.share(), second.share()), (LIMIT, 0.0));
+    assert_eq!((first.share(), second.share()), (RATE_LIMIT, 0.0));
     assert_eq!(
         run_overloaded(&mut second, &[&first_ledger], &mut second_now, 300).unwrap().ledger.start,
         0.0
@@ -402,35 +405,35 @@ fn the_later_of_two_conflicting_claims_is_surrendered() {
 }
 
 #[test]
-fn a_node_takes_no_provisional_share_of_a_limit_that_is_in_use() {
+fn fast_start_takes_no_capacity_that_another_node_holds() {
     let mut now = Moment::default();
-    let holding_peer = run_overloaded(&mut Quota::new(LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
+    let holding_peer = run_overloaded(&mut Quota::new(RATE_LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
     let mut quota = fast_start_quota(2, 2);
     run_overloaded(&mut quota, &[&holding_peer], &mut now, 3_000);
     assert_eq!(quota.share(), 0.0);
 }
 
 #[test]
-fn a_provisional_share_is_not_transferred_before_conflicts_are_visible() {
+fn node_does_not_give_away_its_fast_start_share_while_it_may_conflict() {
     let mut now = Moment::default();
     let mut busy_peer = run_overloaded(&mut fast_start_quota(10, 1), &[], &mut now, 1).unwrap();
-    busy_peer.ledger.demand = LIMIT;
+    busy_peer.ledger.demand = RATE_LIMIT;
     let mut quota = fast_start_quota(10, 2);
     assert!(run_overloaded(&mut quota, &[&busy_peer], &mut now, 1).unwrap().ledger.given.is_empty());
-    busy_peer.ledger.start = LIMIT;
+    busy_peer.ledger.start = RATE_LIMIT;
     quota.update(&[&busy_peer], None, now);
     assert_eq!(quota.share(), 0.0);
 }
 
 #[test]
-fn acquired_free_capacity_is_surrendered_to_a_delayed_claim() {
+fn node_gives_up_free_capacity_when_a_peers_claim_to_it_arrives_late() {
     let mut idle_quota = fast_start_quota(10, 1);
     let started_at = Moment::default();
     idle_quota.update(&[], None, started_at);
     idle_quota.update(&[], None, started_at + FREE_CAPACITY_DELAY);
-    assert_eq!(idle_quota.share(), LIMIT);
+    assert_eq!(idle_quota.share(), RATE_LIMIT);
     let claiming_peer =
         run_overloaded(&mut fast_start_quota(10, 2), &[], &mut Moment::default(), 300).unwrap();
-    idle_quota.update(&[&claiming_peer], None, started_at + FREE_CAPACITY_DELAY + STEP);
+    idle_quota.update(&[&claiming_peer], None, started_at + FREE_CAPACITY_DELAY + TIME_STEP);
     assert_eq!(idle_quota.share(), 0.0);
 }

@@ -14,7 +14,8 @@ use super::{generate_scenario, shrink};
 use tidings_world::checker::Violation;
 use tidings_world::scenario::{Action, Outcome, Scenario, run};
 
-/// A swarm test of a range of random seeds, each of which generates one scenario.
+/// A fuzzing run over a range of random seeds. Each seed generates one fault scenario, which is simulated and
+/// checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Campaign {
     /// The random seeds to run. The end of the range is exclusive.
@@ -44,8 +45,8 @@ pub struct Report {
     pub simulated: Duration,
     /// The total CPU time spent running the scenarios.
     pub processor: Duration,
-    /// The number of times that each kind of event occurred, by name. Required kinds that never occurred have
-    /// a count of zero.
+    /// How often each kind of notable event (such as a crash or a damaged datagram) occurred, keyed by its
+    /// name. Kinds that a campaign is expected to trigger are listed even if their count is zero.
     pub coverage: BTreeMap<&'static str, u64>,
     /// The seeds whose scenarios violated an invariant, in ascending order.
     pub failures: Vec<FailingSeed>,
@@ -60,8 +61,8 @@ pub struct FailingSeed {
     pub seed: u64,
     /// The invariant that the original scenario violated, with the time and details of the violation.
     pub broken: Violation,
-    /// A scenario that violates the same invariant. It is minimised for the first three failures of a
-    /// campaign, and is the original scenario for later ones.
+    /// A scenario that violates the same invariant as this seed's scenario. For the first three failures of a
+    /// campaign it is a minimised version. For later failures it is the original scenario.
     pub scenario: Scenario,
     /// Whether `scenario` has been minimised with [`shrink()`].
     pub is_shrunk: bool,
@@ -69,7 +70,8 @@ pub struct FailingSeed {
 
 /// The maximum number of failing scenarios that a campaign minimises, because shrinking is slow.
 const MAX_FAILURES_TO_SHRINK: usize = 3;
-/// The number of seeds from which a campaign is expected to trigger every required kind of event.
+/// The minimum number of seeds at which a campaign is expected to trigger every event in
+/// [`REQUIRED_COVERAGE_COUNTERS`].
 const MIN_SEEDS_FOR_FULL_COVERAGE: u64 = 200;
 
 /// The kinds of event that a large enough campaign must trigger, in addition to every kind of scenario

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use super::generate::{ScenarioGenerator, choose, sample_range};
+use super::generate::{ScenarioGenerator, choose_random, sample_range};
 use super::transfer_faults::TransferFault;
 use tidings_world::scenario::{Action, LossDirection, Scenario, Topology};
 
@@ -53,7 +53,7 @@ impl ClusterFault {
             37..40 => Self::AddressReuse,
             88..91 => Self::Transfer(TransferFault::LowPathMtu),
             91..94 => Self::Transfer(TransferFault::SlowLinks),
-            94..97 => Self::Transfer(TransferFault::UnequalLimits),
+            94..97 => Self::Transfer(TransferFault::UnequalSizeLimits),
             97..100 => Self::Transfer(TransferFault::MassJoin),
             _ => Self::NoFault,
         }
@@ -93,7 +93,7 @@ impl ClusterFault {
         scenario.latency = if self == Self::HighLatency {
             (interval * 3 / 10, interval * 9 / 20)
         } else {
-            (Duration::from_millis(1), choose(rng, &[interval / 25, interval / 5]))
+            (Duration::from_millis(1), choose_random(rng, &[interval / 25, interval / 5]))
         };
     }
 
@@ -107,7 +107,7 @@ impl ClusterFault {
             Self::Transfer(transfer_fault) => transfer_fault.add_steps(generator),
             Self::LossyNodes => {
                 let direction =
-                    choose(generator.rng, &[LossDirection::Both, LossDirection::Out, LossDirection::In]);
+                    choose_random(generator.rng, &[LossDirection::Both, LossDirection::Out, LossDirection::In]);
                 let loss_rate = generator.random_probability(30, 90);
                 generator.add_temporary_fault(Action::LossAt {
                     nodes: shuffled_nodes[..affected_count].to_vec(),
@@ -206,7 +206,7 @@ mod tests {
             ClusterFault::AddressReuse,
             ClusterFault::Transfer(TransferFault::LowPathMtu),
             ClusterFault::Transfer(TransferFault::SlowLinks),
-            ClusterFault::Transfer(TransferFault::UnequalLimits),
+            ClusterFault::Transfer(TransferFault::UnequalSizeLimits),
             ClusterFault::Transfer(TransferFault::MassJoin),
         ];
         for fault in all_faults {

@@ -48,7 +48,7 @@ pub fn generate_scenario(seed: u64) -> Scenario {
         generator.add_change_requests();
     }
     if generator.chance_one_in(3) {
-        generator.add_forgotten_nodes();
+        generator.add_nodes_to_be_forgotten();
     }
     cluster_fault.add_steps(&mut ScenarioGenerator { rng: &mut cluster_fault_rng, scenario: &mut scenario });
     // Topic steps use their own generator, so that adding them does not shift the scenario's other random
@@ -62,11 +62,11 @@ pub fn generate_scenario(seed: u64) -> Scenario {
     scenario
 }
 
-/// Replaces restarts from a stale or torn disk with restarts from an intact disk, if the scenario also sets a
-/// clock back.
+/// If the scenario sets a clock back, replaces its restarts from a stale or torn disk with restarts from an
+/// intact disk.
 ///
-/// The two faults together can give two incarnations of a node the same generation, and no node could tell
-/// them apart.
+/// A clock that goes back, combined with such a disk, can give two incarnations of a node the same generation
+/// number. No node could then tell the two incarnations apart.
 fn avoid_generation_reuse(scenario: &mut Scenario) {
     let sets_clock_back =
         |step: &Step| matches!(step.action, Action::Clock { by: offset_secs, .. } if offset_secs < 0);
@@ -89,17 +89,17 @@ fn random_cluster(rng: &mut Rng, seed: u64) -> Scenario {
         _ => (33, 64),
     };
     let node_count = sample_range(rng, min_nodes, max_nodes);
-    let interval = choose(rng, &[1_000, 1_000, 1_000, 1_000, 200, 3_000]);
+    let interval = choose_random(rng, &[1_000, 1_000, 1_000, 1_000, 200, 3_000]);
     let interval = Duration::from_millis(interval);
     // This draw always gives `Full`, but removing it would change the scenario of every seed.
-    let topology = choose(rng, &[Topology::Full; 5]);
+    let topology = choose_random(rng, &[Topology::Full; 5]);
     let topology = if node_count <= 16 && rng.random_ratio(1, 6) {
-        choose(rng, &[Topology::Ring, Topology::Line, Topology::Star])
+        choose_random(rng, &[Topology::Ring, Topology::Line, Topology::Star])
     } else {
         topology
     };
-    let max_latency = choose(rng, &[interval / 100, interval / 20, interval / 5]);
-    let mode = choose(
+    let max_latency = choose_random(rng, &[interval / 100, interval / 20, interval / 5]);
+    let mode = choose_random(
         rng,
         &[Mode::PushPull, Mode::PushPull, Mode::PushPull, Mode::PushPull, Mode::Push, Mode::Pull],
     );
@@ -113,9 +113,9 @@ fn random_cluster(rng: &mut Rng, seed: u64) -> Scenario {
         mode,
         mongering: random_rumor_spread(rng),
         interval,
-        fanout: choose(rng, &[1, 1, 1, 2, 3]),
-        datagram: choose(rng, &[1_200, 1_200, 1_200, 512, 1_400]),
-        max_bytes: choose(rng, &[64 << 10, 256 << 10]),
+        fanout: choose_random(rng, &[1, 1, 1, 2, 3]),
+        datagram: choose_random(rng, &[1_200, 1_200, 1_200, 512, 1_400]),
+        max_bytes: choose_random(rng, &[64 << 10, 256 << 10]),
         max_nodes: defaults::max_nodes(),
         grace: defaults::grace(),
         forget_after: defaults::forget_after(),
@@ -132,14 +132,14 @@ fn random_cluster(rng: &mut Rng, seed: u64) -> Scenario {
 
 fn random_rumor_spread(rng: &mut Rng) -> RumorSpread {
     let stop_rule =
-        choose(rng, &[RumorStopRule::Counter(1), RumorStopRule::Counter(3), RumorStopRule::Coin(2)]);
+        choose_random(rng, &[RumorStopRule::Counter(1), RumorStopRule::Counter(3), RumorStopRule::Coin(2)]);
     let random_spread = RumorSpread::Random {
         partners: sample_range(rng, 1, 3),
         feedback: rng.random_ratio(1, 2),
         stop: stop_rule,
     };
     let ring = RumorSpread::Ring { eager: 0 };
-    choose(
+    choose_random(
         rng,
         &[
             ring,
@@ -176,8 +176,8 @@ impl<'a> ScenarioGenerator<'a> {
         self.rng.random_below(self.scenario.nodes)
     }
 
-    /// Returns a random probability in whole percent, from `min_percent` to `max_percent` inclusive, as a
-    /// fraction.
+    /// Picks a random whole percentage from `min_percent` to `max_percent` inclusive, and returns it as a
+    /// probability between 0 and 1.
     pub(super) fn random_probability(&mut self, min_percent: usize, max_percent: usize) -> f64 {
         let percent = u32::try_from(self.random_in_range(min_percent, max_percent)).unwrap_or_default();
         f64::from(percent) / 100.0
@@ -194,9 +194,8 @@ impl<'a> ScenarioGenerator<'a> {
         self.scenario.chaos * u32::try_from(self.rng.random_below(1_000)).unwrap_or_default() / 1_000
     }
 
-    /// Adds a step to the scenario. Skips a step that could disconnect a sparse topology, and any step after
-    /// the fault
-    /// phase that is not a write.
+    /// Adds a step (a timed fault or write) to the scenario. The step is skipped if it could disconnect a
+    /// sparse topology. After the scenario's fault phase, only writes are added.
     pub(super) fn add_step(&mut self, starts_at: Duration, duration: Option<Duration>, action: Action) {
         let fits_topology = self.scenario.shape == Topology::Full || !action.may_disconnect_topology();
         if fits_topology && (starts_at < self.scenario.chaos || action.is_write()) {
@@ -204,8 +203,8 @@ impl<'a> ScenarioGenerator<'a> {
         }
     }
 
-    /// Adds a step that applies `action` for `duration`, pauses for as long, and repeats. Skips the step if
-    /// `starts_at` is after the fault phase.
+    /// Adds a step that alternates between applying `action` for `duration` and pausing for the same time.
+    /// Adds nothing if `starts_at` is after the scenario's fault phase.
     pub(super) fn add_repeating_step(&mut self, starts_at: Duration, duration: Duration, action: Action) {
         if starts_at < self.scenario.chaos {
             self.scenario.steps.push(Step {
@@ -263,7 +262,7 @@ impl<'a> ScenarioGenerator<'a> {
     }
 
     /// Adds keys with a TTL, ephemeral keys and deletes, and sometimes shortens the tombstone grace period.
-    /// All expiry and tombstone collection ends well before the convergence phase does.
+    /// All values expire, and all tombstones are collected, well before the scenario ends.
     fn add_expiring_values(&mut self) {
         if self.chance_one_in(2) {
             self.scenario.grace = self.random_duration_in_intervals(1, 10);
@@ -292,8 +291,9 @@ impl<'a> ScenarioGenerator<'a> {
         }
     }
 
-    /// Adds requests in which nodes ask an owner to change keys that the owner also writes. In half of the
-    /// scenarios, all requests go to the same owner. All requests end well before the convergence phase does.
+    /// Adds change requests, in which one node asks another (the owner) to write one of the owner's keys. The
+    /// owner also writes those keys itself. In half of the scenarios, all requests go to the same owner. All
+    /// requests finish well before the scenario ends.
     fn add_change_requests(&mut self) {
         let shared_owner = self.random_node();
         let uses_shared_owner = self.chance_one_in(2);
@@ -307,7 +307,7 @@ impl<'a> ScenarioGenerator<'a> {
                 format!("k{}", self.rng.random_below(6))
             };
             let delete = self.chance_one_in(5);
-            let expected = choose(
+            let expected = choose_random(
                 self.rng,
                 &[
                     WritePrecondition::Any,
@@ -326,7 +326,7 @@ impl<'a> ScenarioGenerator<'a> {
             };
             let action = Action::Request { node, owner, key, delete, expected, ttl, ephemeral, wait };
             let starts_at = self.random_fault_time();
-            for _ in 0..choose(self.rng, &[1, 1, 3]) {
+            for _ in 0..choose_random(self.rng, &[1, 1, 3]) {
                 self.add_step(starts_at, None, action.clone());
             }
         }
@@ -379,7 +379,7 @@ impl<'a> ScenarioGenerator<'a> {
             if self.chance_one_in(2) {
                 let delay = self.random_duration_in_intervals(3, 15);
                 let disk =
-                    choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
+                    choose_random(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
                 self.add_step(starts_at + delay, None, Action::Restart { node, disk });
             }
         }
@@ -389,11 +389,12 @@ impl<'a> ScenarioGenerator<'a> {
         format!("t{}", self.rng.random_below(2))
     }
 
-    /// Adds nodes that go away permanently or for a long time, and are then forgotten.
+    /// Adds nodes that go away permanently or for a long time, and are then forgotten (dropped from the
+    /// member lists).
     ///
-    /// A node is forgotten when another node removes it, or when `forget_after` elapses, which happens in the
-    /// convergence phase at the latest. Some of the nodes come back afterwards.
-    fn add_forgotten_nodes(&mut self) {
+    /// A node is forgotten when another node removes it, or when `forget_after` elapses. That timeout elapses
+    /// in the scenario's final convergence phase at the latest. Some of the nodes come back afterwards.
+    fn add_nodes_to_be_forgotten(&mut self) {
         self.scenario.forget_after = self.random_duration_in_intervals(60, 90);
         if self.chance_one_in(4) {
             // The partition lasts long enough for each side to forget the other.
@@ -514,7 +515,7 @@ impl<'a> ScenarioGenerator<'a> {
     }
 
     fn add_stream_faults(&mut self) {
-        let fault = choose(
+        let fault = choose_random(
             self.rng,
             &[
                 StreamFaultKind::Refused,
@@ -578,12 +579,12 @@ impl<'a> ScenarioGenerator<'a> {
         let stays_down = self.chance_one_in(3) && node >= self.scenario.seeds;
         self.add_step(starts_at, None, Action::Crash { node, stays: stays_down });
         if !stays_down && self.chance_one_in(2) {
-            let disk = choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
+            let disk = choose_random(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
             let delay = self.random_duration_in_intervals(0, 30);
             self.add_step(starts_at + delay, None, Action::Restart { node, disk });
         }
         if self.chance_one_in(6) {
-            let disk = choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
+            let disk = choose_random(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
             let restart_window = self.random_duration_in_intervals(1, 5);
             self.add_at_random_time(Action::MassRestart { disk, within: restart_window });
         }
@@ -599,7 +600,7 @@ impl<'a> ScenarioGenerator<'a> {
             return;
         }
         let disk =
-            choose(self.rng, &[DiskAfterCrash::Torn, DiskAfterCrash::Stale, DiskAfterCrash::Collected]);
+            choose_random(self.rng, &[DiskAfterCrash::Torn, DiskAfterCrash::Stale, DiskAfterCrash::Collected]);
         self.add_step(starts_at, None, Action::Crash { node, stays: false });
         self.add_step(starts_at + delay, None, Action::Restart { node, disk });
     }
@@ -628,16 +629,16 @@ impl<'a> ScenarioGenerator<'a> {
         let offsets_secs = [10, -10, 3_600, -3_600, -YEAR_SECS, YEAR_SECS, 10 * YEAR_SECS, -10 * YEAR_SECS];
         let choice_count =
             if self.scenario.steps.iter().any(is_off_by_years) { 4 } else { offsets_secs.len() };
-        let offset_secs = choose(self.rng, &offsets_secs[..choice_count]);
+        let offset_secs = choose_random(self.rng, &offsets_secs[..choice_count]);
         self.add_step(starts_at, None, Action::Clock { node, by: offset_secs });
         if self.chance_one_in(2) {
-            let disk = choose(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
+            let disk = choose_random(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
             let delay = self.random_duration_in_intervals(1, 5);
             self.add_step(starts_at, None, Action::Crash { node, stays: false });
             self.add_step(starts_at + delay, None, Action::Restart { node, disk });
         }
         if self.chance_one_in(2) {
-            let drift = choose(self.rng, &[10_000, -10_000, 2_000, -2_000]);
+            let drift = choose_random(self.rng, &[10_000, -10_000, 2_000, -2_000]);
             self.scenario.drift = vec![drift, -drift, 0, drift];
         }
     }
@@ -678,7 +679,7 @@ impl<'a> ScenarioGenerator<'a> {
         let writer = self.random_node();
         let load_starts_at = self.scenario.chaos;
         // These sizes give less load than exchanges can carry, about as much, or more.
-        let max_value_bytes = choose(self.rng, &[200, 500, 1_000]);
+        let max_value_bytes = choose_random(self.rng, &[200, 500, 1_000]);
         for write_index in 0..90_u32 {
             let starts_at = load_starts_at + self.scenario.load * write_index / 90;
             let key = format!("load{write_index}");
@@ -705,7 +706,7 @@ pub(super) fn sample_range(rng: &mut Rng, min: usize, max: usize) -> usize {
     min + rng.random_below(max.saturating_sub(min) + 1)
 }
 
-pub(super) fn choose<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
+pub(super) fn choose_random<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
     items[rng.random_below(items.len())]
 }
 

@@ -34,7 +34,7 @@ struct Shrinker<'a> {
 impl Shrinker<'_> {
     /// Applies `change` to a copy of the smallest scenario, and keeps the copy if it still fails. Returns
     /// whether the copy was kept.
-    fn try_change(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
+    fn try_simplification(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
         let mut candidate = self.smallest.clone();
         change(&mut candidate);
         candidate.drop_invalid_steps();
@@ -57,7 +57,7 @@ impl Shrinker<'_> {
             let mut start = 0;
             while start < self.smallest.steps.len() {
                 let end = (start + chunk_len).min(self.smallest.steps.len());
-                if !self.try_change(|scenario| drop(scenario.steps.drain(start..end))) {
+                if !self.try_simplification(|scenario| drop(scenario.steps.drain(start..end))) {
                     start = end;
                 }
             }
@@ -71,37 +71,37 @@ impl Shrinker<'_> {
             scenario.seeds = scenario.seeds.min(node_count);
         };
         while self.smallest.nodes > 3
-            && self.try_change(|scenario| set_node_count(scenario, scenario.nodes / 2))
+            && self.try_simplification(|scenario| set_node_count(scenario, scenario.nodes / 2))
         {}
         while self.smallest.nodes > 2
-            && self.try_change(|scenario| set_node_count(scenario, scenario.nodes - 1))
+            && self.try_simplification(|scenario| set_node_count(scenario, scenario.nodes - 1))
         {}
     }
 
     fn simplify_settings(&mut self) {
-        self.try_change(|scenario| scenario.load = Duration::ZERO);
-        self.try_change(|scenario| scenario.drift.clear());
-        self.try_change(|scenario| scenario.tail = Duration::ZERO);
-        self.try_change(|scenario| scenario.shape = Topology::Full);
-        self.try_change(|scenario| scenario.mode = tidings_core::Mode::PushPull);
-        self.try_change(|scenario| scenario.mongering = tidings_core::RumorSpread::default());
-        self.try_change(|scenario| scenario.fanout = 1);
-        self.try_change(|scenario| scenario.datagram = 1_200);
-        self.try_change(|scenario| scenario.disk = false);
-        self.try_change(|scenario| scenario.grace = tidings_world::scenario::defaults::grace());
-        self.try_change(|scenario| scenario.retention = tidings_world::scenario::defaults::retention());
-        self.try_change(|scenario| scenario.latency = (Duration::from_millis(1), Duration::from_millis(10)));
+        self.try_simplification(|scenario| scenario.load = Duration::ZERO);
+        self.try_simplification(|scenario| scenario.drift.clear());
+        self.try_simplification(|scenario| scenario.tail = Duration::ZERO);
+        self.try_simplification(|scenario| scenario.shape = Topology::Full);
+        self.try_simplification(|scenario| scenario.mode = tidings_core::Mode::PushPull);
+        self.try_simplification(|scenario| scenario.mongering = tidings_core::RumorSpread::default());
+        self.try_simplification(|scenario| scenario.fanout = 1);
+        self.try_simplification(|scenario| scenario.datagram = 1_200);
+        self.try_simplification(|scenario| scenario.disk = false);
+        self.try_simplification(|scenario| scenario.grace = tidings_world::scenario::defaults::grace());
+        self.try_simplification(|scenario| scenario.retention = tidings_world::scenario::defaults::retention());
+        self.try_simplification(|scenario| scenario.latency = (Duration::from_millis(1), Duration::from_millis(10)));
     }
 
-    /// Tries to shorten the fault phase, and to remove each step's duration.
+    /// Tries to shorten the scenario's fault phase, and to remove the optional `duration` of each step.
     fn shorten_durations(&mut self) {
         let last_step_at = self.smallest.steps.iter().map(|step| step.at).max().unwrap_or_default();
         let second = Duration::from_secs(1);
         while self.smallest.chaos / 2 > last_step_at + second
-            && self.try_change(|scenario| scenario.chaos /= 2)
+            && self.try_simplification(|scenario| scenario.chaos /= 2)
         {}
         for step_index in 0..self.smallest.steps.len() {
-            self.try_change(|scenario| scenario.steps[step_index].lasts = None);
+            self.try_simplification(|scenario| scenario.steps[step_index].lasts = None);
         }
     }
 }
@@ -113,7 +113,7 @@ mod tests {
     use tidings_world::scenario::Action;
 
     #[test]
-    fn keeps_only_what_the_failure_needs() {
+    fn shrinking_keeps_only_the_steps_needed_to_fail() {
         let first_crashed_node = |scenario: &Scenario| {
             let crashed_node = |step: &tidings_world::scenario::Step| {
                 if let Action::Crash { node, .. } = step.action { Some(node) } else { None }

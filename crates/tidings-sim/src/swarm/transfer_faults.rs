@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidings_core::Mode;
 use tidings_world::scenario::{Action, Scenario, StreamFaultKind, Topology, defaults};
 
-use super::generate::{ScenarioGenerator, choose};
+use super::generate::{ScenarioGenerator, choose_random};
 
 /// A condition that makes it hard for a node to receive the state of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,14 +19,14 @@ pub(super) enum TransferFault {
     /// A node joins over a slow link, after an owner with a lot of data has garbage-collected a tombstone.
     SlowLinks,
     /// A node joins with a `max_bytes` limit that is lower than the size of one owner's data.
-    UnequalLimits,
+    UnequalSizeLimits,
     /// Many nodes join at the same time.
     MassJoin,
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The time by which the fault phase is extended when a transfer fault is the only fault. All state must
-/// arrive within this time, while the fault is still active.
+/// The extra time that a scenario's fault phase gets when a transfer fault is its only fault. All state must
+/// reach every node within this time, while the fault is still active.
 const CONVERGENCE_ALLOWANCE: Duration = Duration::from_secs(240);
 
 impl TransferFault {
@@ -39,8 +39,10 @@ impl TransferFault {
         }
     }
 
-    /// Adds the steps that cause this fault. Except with `MassJoin`, half of the scenarios lose all their
-    /// other faults, so that the checker can require progress while this fault is active.
+    /// Adds the steps that cause this fault.
+    ///
+    /// In half of the scenarios, this also removes all other faults, so that the invariant checker can
+    /// require progress while this fault is active. `MassJoin` always keeps the other faults.
     pub(super) fn add_steps(self, generator: &mut ScenarioGenerator<'_>) {
         let is_only_fault = self != Self::MassJoin && generator.chance_one_in(2);
         if is_only_fault {
@@ -52,7 +54,7 @@ impl TransferFault {
             Self::LowPathMtu => {
                 let path_mtu = generator.random_in_range(512, 1_150);
                 generator.add_step(starts_at, None, Action::Largest { bytes: path_mtu });
-                let fault = choose(generator.rng, &[StreamFaultKind::Stalled, StreamFaultKind::Refused]);
+                let fault = choose_random(generator.rng, &[StreamFaultKind::Stalled, StreamFaultKind::Refused]);
                 generator.add_step(starts_at, None, Action::Streams { fault });
                 add_bulk_writes(generator, starts_at + SECOND, node, 1, 20_000);
             }
@@ -65,15 +67,15 @@ impl TransferFault {
                 generator.add_step(joins_at, None, Action::Bandwidth { bytes: bandwidth });
                 generator.add_step(joins_at, None, Action::Join {});
             }
-            Self::UnequalLimits => {
+            Self::UnequalSizeLimits => {
                 let max_bytes = to_non_zero_u32(generator.random_in_range(4_000, 16_000));
                 generator.add_step(starts_at, None, Action::JoinWithLimit { bytes: max_bytes });
-                let (key_count, value_bytes) = choose(generator.rng, &[(3, 20_000), (100, 500)]);
+                let (key_count, value_bytes) = choose_random(generator.rng, &[(3, 20_000), (100, 500)]);
                 let writes_at = generator.random_fault_time() / 2;
                 add_bulk_writes(generator, writes_at, node, key_count, value_bytes);
             }
             Self::MassJoin => {
-                let value_bytes = choose(generator.rng, &[100, 5_000]);
+                let value_bytes = choose_random(generator.rng, &[100, 5_000]);
                 add_bulk_writes(generator, starts_at / 2, node, 10, value_bytes);
                 for _ in 0..generator.random_in_range(4, 16) {
                     generator.add_step(starts_at, None, Action::Join {});
@@ -86,8 +88,8 @@ impl TransferFault {
     }
 }
 
-/// Removes all steps except the plain sets and deletes of the fault phase, and restores the default gossip
-/// mode and timing.
+/// Removes all faults from the scenario, and restores the default gossip mode and timing. Only the plain key
+/// sets and deletes of the fault phase remain as steps.
 fn remove_faults(scenario: &mut Scenario) {
     let fault_phase = scenario.chaos;
     scenario.steps.retain(|step| {

@@ -1,5 +1,5 @@
-//! Address validation, as in QUIC: until an address has echoed a cookie, it is sent at most three times as
-//! many bytes as were received from it.
+//! Address validation, as in QUIC. Until an address has echoed a cookie, a node sends that address at most
+//! three times as many bytes as the node received from it.
 //!
 //! This keeps a node from amplifying traffic towards a spoofed source address. The module also covers rate
 //! limits for each source, and corrupt datagrams.
@@ -14,7 +14,8 @@ use tidings_sim::{Simulation, StreamFault};
 use crate::forgery::empty_syn;
 use crate::{MINUTE, SECOND, config, start_cluster};
 
-/// Returns an encoded SYN from an unknown node, whose empty digest window shows that it lacks all state.
+/// Returns an encoded SYN from an unknown node. Its digest is empty, which asks the receiver for all of its
+/// state.
 fn syn_requesting_everything() -> Vec<u8> {
     let heartbeat_state =
         HeartbeatState { generation: Generation(1_799_999_999_000), heartbeat: Heartbeat(1) };
@@ -85,7 +86,8 @@ fn new_node_receives_the_full_state_after_echoing_the_cookie() {
     assert_eq!(sim.counts().syns, 3, "two SYNs from bob, one with the cookie, and one from ann");
 }
 
-/// A push from a superseded incarnation is answered with a push that has at most three times as many bytes.
+/// When an outdated incarnation of a node sends a PUSH message, the reply is at most three times as large as
+/// that message.
 #[test]
 fn reply_to_a_push_from_an_old_incarnation_respects_the_amplification_limit() {
     let mut sim = Simulation::new(4);
@@ -179,10 +181,10 @@ fn corrupt_datagrams_are_rejected() {
     assert_eq!(sim.core(nodes[0]).state_hash(), state_hash);
 }
 
-/// Large state is fetched only from validated addresses, so a forged offer cannot direct streams or extra
-/// traffic at a victim.
+/// A node fetches large state only from validated addresses. A forged message that advertises large state
+/// therefore cannot direct streams or extra traffic at a victim.
 #[test]
-fn forged_offer_of_large_state_triggers_no_fetch() {
+fn forged_advertisement_of_large_state_triggers_no_fetch() {
     let mut sim = Simulation::new(5);
     let nodes = start_cluster(&mut sim, 3, &config());
     let victim = sim.start("victim", Config::new("another"), &[]);
@@ -208,8 +210,8 @@ fn forged_offer_of_large_state_triggers_no_fetch() {
     assert_eq!(sim.counts().streams, 0);
 }
 
-/// Thousands of datagrams spoofed from a healthy node's address do not use up the budget that the node's own
-/// messages need, so it is never marked as unreachable.
+/// Thousands of datagrams are spoofed from a healthy node's address. They do not use up the rate limit that
+/// the node's real messages need, so the node is never marked as unreachable.
 #[test]
 fn flood_spoofed_from_a_members_address_does_not_make_it_unreachable() {
     let mut sim = Simulation::new(6);

@@ -1,13 +1,13 @@
-//! Announcements, such as the health of a service, reach other nodes even when the owner's disk fails or
-//! hangs (promise S13 in PROTOCOL.md).
+//! Tests that announcements reach other nodes even when the owner's disk fails or hangs (promise S13 in
+//! PROTOCOL.md). An announcement is a write that need not wait for the disk, such as the health of a service.
 
 use tidings_core::MemberState;
 use tidings_sim::{DiskAfterCrash, Simulation};
 
 use crate::{MINUTE, SECOND, durable_config, member_state, start_cluster, value_text};
 
-/// While a node's disk fails or hangs, its health changes and its leave still reach other nodes. Ordinary
-/// writes do not.
+/// While a node's disk fails or hangs, other nodes still learn of its health changes and of its graceful
+/// leave. They do not receive its ordinary writes.
 #[test]
 fn faulty_disk_does_not_delay_health_changes_or_a_leave() {
     for disk_hangs in [false, true] {
@@ -40,8 +40,8 @@ fn faulty_disk_does_not_delay_health_changes_or_a_leave() {
     }
 }
 
-/// A node crashes while it cannot save. Its next incarnation starts from the last saved state, and its new
-/// announcements replace the unsaved ones on other nodes.
+/// A node crashes while its disk is failing, and restarts from the last saved state. Its new announcements
+/// (writes that do not wait for the disk) replace the unsaved ones that other nodes still hold.
 #[test]
 fn announcement_after_a_restart_replaces_an_unsaved_one() {
     let mut sim = Simulation::new(8);

@@ -1,4 +1,5 @@
-//! Change requests, with which one node asks another to write one of its own keys.
+//! Change requests, with which one node (the requester) asks another (the owner) to write one of the owner's
+//! keys.
 //!
 //! A request is applied at most once and gets a response, despite lost datagrams and restarts of either node.
 
@@ -21,7 +22,7 @@ fn change_request(key: &str, value: Option<&str>, expected_revision: Option<Revi
 }
 
 /// Asks `owner` to set `config/color` to `value`, with a timeout of one minute.
-fn request_color(sim: &mut Simulation, requester: NodeIndex, owner: NodeIndex, value: &str) -> RequestId {
+fn request_color_change(sim: &mut Simulation, requester: NodeIndex, owner: NodeIndex, value: &str) -> RequestId {
     sim.request(requester, owner, change_request("config/color", Some(value), None), MINUTE).expect("it asks")
 }
 
@@ -44,7 +45,7 @@ fn last_outcome(sim: &Simulation, requester: NodeIndex) -> &Result<RequestOutcom
     &sim.answers(requester).last().expect("an answer").1
 }
 
-fn is_applied(sim: &Simulation, requester: NodeIndex) -> bool {
+fn is_last_request_applied(sim: &Simulation, requester: NodeIndex) -> bool {
     matches!(last_outcome(sim, requester), Ok(RequestOutcome::Applied(_)))
 }
 
@@ -69,7 +70,7 @@ fn own_entry_count(sim: &Simulation, node: NodeIndex, prefix: &str) -> usize {
 
 /// Runs for twenty seconds, then asserts that no invariant was violated, `requester` has no pending request,
 /// and the cluster has converged.
-fn assert_settles(sim: &mut Simulation, requester: NodeIndex) {
+fn assert_cluster_settles(sim: &mut Simulation, requester: NodeIndex) {
     sim.run(20 * SECOND);
     assert_eq!(sim.first_violation(), None);
     assert_eq!(own_entry_count(sim, requester, "tidings/req/"), 0);
@@ -79,7 +80,7 @@ fn assert_settles(sim: &mut Simulation, requester: NodeIndex) {
 #[test]
 fn reachable_owner_responds_within_a_few_round_trips() {
     let (mut sim, [requester, relay, owner]) = three_node_cluster(1, config());
-    request_color(&mut sim, requester, owner, "green");
+    request_color_change(&mut sim, requester, owner, "green");
     let elapsed = run_until_answered(&mut sim, requester, 1);
     assert!(elapsed < SECOND / 10, "{elapsed:?}");
     let Ok(RequestOutcome::Applied((generation, version))) = last_outcome(&sim, requester).clone() else {
@@ -92,7 +93,7 @@ fn reachable_owner_responds_within_a_few_round_trips() {
         Some("green"),
         "the value arrives with the response"
     );
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(value_text(&sim, relay, owner, "config/color").as_deref(), Some("green"));
 }
 
@@ -100,11 +101,11 @@ fn reachable_owner_responds_within_a_few_round_trips() {
 fn request_and_response_are_relayed_by_a_third_node() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(2, config());
     sim.network.partition(&[requester], &[owner]);
-    request_color(&mut sim, requester, owner, "green");
+    request_color_change(&mut sim, requester, owner, "green");
     let elapsed = run_until_answered(&mut sim, requester, 1);
-    assert!(is_applied(&sim, requester) && elapsed < 5 * SECOND, "{elapsed:?}");
+    assert!(is_last_request_applied(&sim, requester) && elapsed < 5 * SECOND, "{elapsed:?}");
     sim.network.heal();
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
 }
 
 #[test]
@@ -118,10 +119,10 @@ fn request_is_relayed_by_a_shared_neighbour() {
         sim.set_neighbours(nodes[index], &neighbours);
     }
     sim.run_until(MINUTE, |sim| sim.has_converged()).expect("all nodes see each other as live");
-    request_color(&mut sim, nodes[0], nodes[2], "green");
+    request_color_change(&mut sim, nodes[0], nodes[2], "green");
     run_until_answered(&mut sim, nodes[0], 1);
-    assert!(is_applied(&sim, nodes[0]));
-    assert_settles(&mut sim, nodes[0]);
+    assert!(is_last_request_applied(&sim, nodes[0]));
+    assert_cluster_settles(&mut sim, nodes[0]);
 }
 
 /// With 25 % of datagrams lost and 25 % duplicated, each of two hundred requests is applied exactly once.
@@ -132,7 +133,7 @@ fn each_request_is_applied_once_despite_loss_and_duplication() {
     sim.network.duplicates = PerMille(250);
     for turn in 0..200 {
         let sender = if turn % 2 == 0 { requester } else { relay };
-        request_color(&mut sim, sender, owner, &format!("{turn}"));
+        request_color_change(&mut sim, sender, owner, &format!("{turn}"));
         sim.run(SECOND / 5);
     }
     run_until_answered(&mut sim, requester, 100);
@@ -146,7 +147,7 @@ fn each_request_is_applied_once_despite_loss_and_duplication() {
         assert_eq!(color_event_count(&sim, owner, owner, &format!("{turn}")), 1, "{turn}");
     }
     sim.network.loss = PerMille(0);
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
 }
 
 /// The requester crashes soon after making a request, and restarts with its disk. The request is applied
@@ -157,7 +158,7 @@ fn request_is_not_repeated_when_the_requester_restarts() {
         [0, 1_000, 3_000, 6_000, 20_000, 40_000, 200_000].into_iter().enumerate()
     {
         let (mut sim, [requester, _, owner]) = three_node_cluster(50 + seed as u64, durable_config());
-        request_color(&mut sim, requester, owner, "green");
+        request_color_change(&mut sim, requester, owner, "green");
         sim.run(Duration::from_micros(crash_after_micros));
         sim.crash(requester);
         sim.run(10 * SECOND);
@@ -166,27 +167,28 @@ fn request_is_not_repeated_when_the_requester_restarts() {
         sim.run(SECOND);
         sim.restart(requester, DiskAfterCrash::Kept);
         sim.run(30 * SECOND);
-        assert_settles(&mut sim, requester);
+        assert_cluster_settles(&mut sim, requester);
         let was_saved = crash_after_micros > 2_000;
         let applied_count = color_event_count(&sim, owner, owner, "green");
         assert_eq!(applied_count, usize::from(was_saved), "a crash after {crash_after_micros} us");
     }
 }
 
-/// The owner crashes at each millisecond between a request and its response, and restarts with its disk. When
-/// it later writes the same key itself, the request is not applied again.
+/// The owner crashes between a change request and its response, and restarts with its disk. The test tries a
+/// crash at every millisecond. The request is not applied a second time, even after the owner overwrites the
+/// same key itself.
 #[test]
 fn request_is_applied_once_when_the_owner_restarts_midway() {
     for step in 0..40_u32 {
         let (mut sim, [requester, relay, owner]) =
             three_node_cluster(100 + u64::from(step), durable_config());
-        request_color(&mut sim, requester, owner, "green");
+        request_color_change(&mut sim, requester, owner, "green");
         sim.run(step * Duration::from_millis(1));
         sim.crash(owner);
         sim.run(SECOND);
         sim.restart(owner, DiskAfterCrash::Kept);
         run_until_answered(&mut sim, requester, 1);
-        assert!(is_applied(&sim, requester), "step {step}: {:?}", sim.answers(requester));
+        assert!(is_last_request_applied(&sim, requester), "step {step}: {:?}", sim.answers(requester));
         sim.run(5 * SECOND);
         sim.set(owner, "config/color", "black");
         sim.run(SECOND);
@@ -196,7 +198,7 @@ fn request_is_applied_once_when_the_owner_restarts_midway() {
             value_text(sim, relay, owner, "config/color").as_deref() == Some("black")
         })
         .unwrap();
-        assert_settles(&mut sim, requester);
+        assert_cluster_settles(&mut sim, requester);
         assert_eq!(value_text(&sim, owner, owner, "config/color").as_deref(), Some("black"));
         assert_eq!(color_event_count(&sim, relay, owner, "green"), 1, "step {step}");
     }
@@ -208,7 +210,7 @@ fn request_is_applied_once_when_the_owner_restarts_midway() {
 fn owner_without_a_disk_applies_a_request_once_per_incarnation() {
     for step in 0..20_u32 {
         let (mut sim, [requester, _, owner]) = three_node_cluster(200 + u64::from(step), config());
-        request_color(&mut sim, requester, owner, "green");
+        request_color_change(&mut sim, requester, owner, "green");
         sim.run(step * Duration::from_millis(5));
         sim.crash(owner);
         sim.run(SECOND);
@@ -216,20 +218,20 @@ fn owner_without_a_disk_applies_a_request_once_per_incarnation() {
         run_until_answered(&mut sim, requester, 1);
         sim.run(10 * SECOND);
         sim.set(owner, "config/color", "black");
-        assert_settles(&mut sim, requester);
+        assert_cluster_settles(&mut sim, requester);
         assert_eq!(value_text(&sim, owner, owner, "config/color").as_deref(), Some("black"), "step {step}");
     }
 }
 
-/// The requests of a node without a disk end with its incarnation, and those of its next incarnation count as
-/// new. This holds even if its clock went back by an hour, so that the owner remembers requests with a higher
-/// generation.
+/// When a node without a disk restarts, its old change requests end, and the owner treats its later requests
+/// as new. This holds even if the requester's clock went back by an hour, so that its old requests have a
+/// higher generation than its new ones.
 #[test]
 fn requests_of_a_new_incarnation_are_not_treated_as_duplicates() {
     for skew_millis in [0, -3_600_000] {
         let (mut sim, [requester, _, owner]) = three_node_cluster(300, config());
         for value in ["red", "green"] {
-            request_color(&mut sim, requester, owner, value);
+            request_color_change(&mut sim, requester, owner, value);
         }
         run_until_answered(&mut sim, requester, 2);
         sim.crash(requester);
@@ -237,10 +239,10 @@ fn requests_of_a_new_incarnation_are_not_treated_as_duplicates() {
         sim.set_clock_skew(requester, skew_millis);
         sim.restart(requester, DiskAfterCrash::Lost);
         sim.run(20 * SECOND);
-        request_color(&mut sim, requester, owner, "blue");
+        request_color_change(&mut sim, requester, owner, "blue");
         run_until_answered(&mut sim, requester, 3);
-        assert!(is_applied(&sim, requester), "{:?}", sim.answers(requester));
-        assert_settles(&mut sim, requester);
+        assert!(is_last_request_applied(&sim, requester), "{:?}", sim.answers(requester));
+        assert_cluster_settles(&mut sim, requester);
         assert_eq!(value_text(&sim, requester, owner, "config/color").as_deref(), Some("blue"));
     }
 }
@@ -274,7 +276,7 @@ fn conflicting_request_returns_the_current_revision() {
     );
     assert!(matches!(request_if_revision(&mut sim, None, Some(second_revision)), RequestOutcome::Applied(_)));
     assert_eq!(sim.value(owner, owner, "config/color"), None);
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
 }
 
 #[test]
@@ -305,7 +307,7 @@ fn refusal_includes_its_reason() {
     let reserved_key_result =
         sim.request(requester, owner, change_request("tidings/departed", Some(""), None), MINUTE);
     assert!(matches!(reserved_key_result, Err(RequestError::Write(_))));
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
 }
 
 /// The default request policy allows no keys.
@@ -313,7 +315,7 @@ fn refusal_includes_its_reason() {
 fn requests_are_refused_by_default() {
     let mut sim = Simulation::new(7);
     let nodes = start_cluster(&mut sim, 2, &config());
-    request_color(&mut sim, nodes[0], nodes[1], "green");
+    request_color_change(&mut sim, nodes[0], nodes[1], "green");
     run_until_answered(&mut sim, nodes[0], 1);
     assert!(matches!(last_outcome(&sim, nodes[0]), Ok(RequestOutcome::NotAllowed)));
     assert_eq!(sim.value(nodes[1], nodes[1], "config/color"), None);
@@ -331,25 +333,25 @@ fn request_is_withdrawn_when_it_times_out() {
     sim.run(10 * SECOND);
     sim.restart(owner, DiskAfterCrash::Kept);
     sim.run(30 * SECOND);
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(value_text(&sim, relay, owner, "config/color"), None);
 }
 
-/// A node may have 64 requests pending in total. The owner keeps a single entry for each requester, which
-/// shrinks to a watermark once the requests are complete.
+/// A node may have at most 64 change requests pending. The owner tracks them in a single entry per requester.
+/// Once the requests are complete, that entry shrinks to a watermark of a few bytes.
 #[test]
-fn requests_are_bounded_and_leave_nothing_but_a_watermark() {
+fn pending_requests_are_limited_and_completed_ones_are_cleaned_up() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(9, config());
     sim.network.partition(&[requester], &[owner]);
     for turn in 0..64 {
-        request_color(&mut sim, requester, owner, &format!("{turn}"));
+        request_color_change(&mut sim, requester, owner, &format!("{turn}"));
     }
     let request = || change_request("config/color", Some("one too many"), None);
     assert_eq!(sim.request(requester, owner, request(), MINUTE), Err(RequestError::TooMany));
     run_until_answered(&mut sim, requester, 64);
     assert_eq!(value_text(&sim, owner, owner, "config/color").as_deref(), Some("63"), "in their order");
     sim.network.heal();
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(own_entry_count(&sim, owner, "tidings/ack/"), 1);
     let own_replica = sim.core(owner).replica(sim.name(owner).id()).unwrap();
     let watermark = own_replica.entry("tidings/ack/node-0").and_then(|entry| entry.value.as_ref()).unwrap();
@@ -361,15 +363,15 @@ fn requests_are_bounded_and_leave_nothing_but_a_watermark() {
 fn a_request_that_cannot_be_saved_is_not_sent() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(10, durable_config());
     sim.break_disk(requester, true);
-    request_color(&mut sim, requester, owner, "green");
+    request_color_change(&mut sim, requester, owner, "green");
     run_until_answered(&mut sim, requester, 1);
     assert_eq!(*last_outcome(&sim, requester), Err(UnansweredReason::Unsaved));
     sim.break_disk(requester, false);
     sim.run(5 * SECOND);
-    request_color(&mut sim, requester, owner, "blue");
+    request_color_change(&mut sim, requester, owner, "blue");
     run_until_answered(&mut sim, requester, 2);
-    assert!(is_applied(&sim, requester));
-    assert_settles(&mut sim, requester);
+    assert!(is_last_request_applied(&sim, requester));
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(color_event_count(&sim, owner, owner, "green"), 0);
 }
 
@@ -378,13 +380,13 @@ fn a_request_that_cannot_be_saved_is_not_sent() {
 fn an_owner_whose_disk_fails_answers_later() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(11, durable_config());
     sim.break_disk(owner, true);
-    request_color(&mut sim, requester, owner, "green");
+    request_color_change(&mut sim, requester, owner, "green");
     sim.run(10 * SECOND);
     assert!(sim.answers(requester).is_empty());
     sim.break_disk(owner, false);
     run_until_answered(&mut sim, requester, 1);
-    assert!(is_applied(&sim, requester));
-    assert_settles(&mut sim, requester);
+    assert!(is_last_request_applied(&sim, requester));
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(color_event_count(&sim, owner, owner, "green"), 1);
 }
 
@@ -393,7 +395,7 @@ fn an_owner_whose_disk_fails_answers_later() {
 fn leaving_withdraws_pending_requests() {
     let (mut sim, [requester, relay, owner]) = three_node_cluster(12, durable_config());
     sim.crash(owner);
-    request_color(&mut sim, requester, owner, "green");
+    request_color_change(&mut sim, requester, owner, "green");
     sim.run(SECOND);
     sim.leave(requester);
     assert_eq!(*last_outcome(&sim, requester), Err(UnansweredReason::Left));
@@ -407,28 +409,29 @@ fn leaving_withdraws_pending_requests() {
     assert_eq!(value_text(&sim, relay, owner, "config/color"), None);
 }
 
-/// A request is complete once it has been answered, even if the requester cannot save its withdrawal.
+/// A change request is complete once it has been answered, even if the requester then fails to save the
+/// request's removal to disk.
 #[test]
 fn request_is_answered_once_even_if_its_withdrawal_cannot_be_saved() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(13, durable_config());
-    request_color(&mut sim, requester, owner, "green");
+    request_color_change(&mut sim, requester, owner, "green");
     sim.run_until(SECOND, |sim| own_entry_count(sim, requester, "tidings/req/") == 1).expect("it is saved");
     sim.break_disk(requester, true);
     run_until_answered(&mut sim, requester, 1);
     sim.run(2 * MINUTE);
-    assert!(is_applied(&sim, requester));
+    assert!(is_last_request_applied(&sim, requester));
     assert_eq!(sim.answers(requester).len(), 1);
     sim.break_disk(requester, false);
     sim.run(5 * SECOND);
-    request_color(&mut sim, requester, owner, "blue");
+    request_color_change(&mut sim, requester, owner, "blue");
     run_until_answered(&mut sim, requester, 2);
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(color_event_count(&sim, owner, owner, "green"), 1);
 }
 
-/// A requested TTL starts when the owner applies the request, however long the request was in transit. A
-/// requested ephemeral key ends with the owner's incarnation, although the owner's disk records the request
-/// as applied.
+/// A change request can give the value a TTL, which starts when the owner applies the request, however long
+/// the request was in transit. It can also make the key ephemeral. Such a key is gone after the owner
+/// restarts, although the owner's disk records the request as applied.
 #[test]
 fn requested_write_keeps_its_ttl_or_ephemeral_lifetime() {
     let (mut sim, [requester, relay, owner]) = three_node_cluster(14, durable_config());
@@ -439,7 +442,7 @@ fn requested_write_keeps_its_ttl_or_ephemeral_lifetime() {
     sim.run(10 * SECOND);
     sim.restart(owner, DiskAfterCrash::Kept);
     run_until_answered(&mut sim, requester, 1);
-    assert!(is_applied(&sim, requester));
+    assert!(is_last_request_applied(&sim, requester));
     sim.run(4 * SECOND);
     assert_eq!(value_text(&sim, relay, owner, "config/color").as_deref(), Some("green"));
     sim.run(2 * SECOND);
@@ -450,12 +453,12 @@ fn requested_write_keeps_its_ttl_or_ephemeral_lifetime() {
     );
     sim.request(requester, owner, request_with_lifetime(Lifetime::ephemeral()), MINUTE).unwrap();
     run_until_answered(&mut sim, requester, 2);
-    assert!(is_applied(&sim, requester));
+    assert!(is_last_request_applied(&sim, requester));
     sim.run(5 * SECOND);
     assert_eq!(value_text(&sim, relay, owner, "config/color").as_deref(), Some("green"));
     sim.crash(owner);
     sim.restart(owner, DiskAfterCrash::Kept);
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(value_text(&sim, relay, owner, "config/color"), None);
     assert_eq!(sim.answers(requester).len(), 2);
 }
@@ -468,6 +471,6 @@ fn request_that_times_out_before_it_is_saved_is_not_sent() {
         .unwrap();
     run_until_answered(&mut sim, requester, 1);
     assert_eq!(*last_outcome(&sim, requester), Err(UnansweredReason::Late));
-    assert_settles(&mut sim, requester);
+    assert_cluster_settles(&mut sim, requester);
     assert_eq!(color_event_count(&sim, owner, owner, "green"), 0);
 }

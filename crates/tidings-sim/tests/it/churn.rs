@@ -96,7 +96,8 @@ fn a_partition_heals_quickly_among_hundreds_of_dead_members() {
     }
 }
 
-/// Covers both transports: the state of one dead node fits in a datagram, while two hundred need a stream.
+/// A new node never reports already dead nodes as live. The test covers both transports: the state of one
+/// dead node fits in a datagram, while the state of two hundred needs a stream.
 #[test]
 fn new_node_never_reports_known_dead_nodes_as_live() {
     for dead_count in [1, 20, 200] {
@@ -117,7 +118,7 @@ fn new_node_never_reports_known_dead_nodes_as_live() {
 }
 
 #[test]
-fn new_node_corrects_a_wrong_verdict_from_its_seed() {
+fn new_node_sees_a_node_as_live_that_its_seed_wrongly_marked_unreachable() {
     let (mut sim, nodes) = settled_cluster(3, 4);
     sim.network.partition(&nodes[..2], &nodes[2..]);
     run_until_only_survivors_are_live(&mut sim, &nodes[..2]);
@@ -146,7 +147,7 @@ fn a_crash_is_detected_as_usual_when_another_node_takes_the_address() {
 }
 
 #[test]
-fn instance_stops_being_a_fallback_when_another_node_reuses_its_address() {
+fn lookups_stop_falling_back_to_a_dead_instance_once_its_address_is_reused() {
     let (mut sim, nodes) = settled_cluster(4, 3);
     let label = |text| Label::new(text).expect("a label");
     let mut register = |id, registration: Registration| {

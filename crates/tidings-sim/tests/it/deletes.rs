@@ -9,15 +9,15 @@ use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, Simulation};
 
 use crate::{MINUTE, SECOND, durable_config, member_state, start_cluster, value_text};
 
-const GRACE: Duration = MINUTE;
+const TOMBSTONE_GRACE: Duration = MINUTE;
 const YEAR_MILLIS: i64 = 365 * 24 * 3_600 * 1_000;
 
 fn short_grace_config() -> Config {
-    Config { grace: GRACE, ..crate::config() }
+    Config { grace: TOMBSTONE_GRACE, ..crate::config() }
 }
 
 /// Returns a simulation that checks the protocol's invariants at every step.
-fn checked_simulation(seed: u64) -> Simulation {
+fn simulation_with_invariant_checks(seed: u64) -> Simulation {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
@@ -28,7 +28,7 @@ fn assert_no_violation(sim: &Simulation) {
     assert_eq!(sim.first_violation(), None);
 }
 
-/// Returns the events that `viewer` emitted for `owner`'s `key`. Each is a time, and `true` for a set or
+/// Returns the events that `viewer` emitted for `owner`'s `key`, as `(time, is_set)` pairs. `is_set` is
 /// `false` for a delete.
 fn key_history(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, key: &str) -> Vec<(Moment, bool)> {
     let owner_events = sim.events(viewer).iter().filter(|(_, event)| event.node == *sim.name(owner));
@@ -49,25 +49,25 @@ fn was_set_then_deleted(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, k
     matches!(key_history(sim, viewer, owner, key)[..], [(_, true), (_, false)])
 }
 
-/// Returns the version up to which tombstones are garbage collected in `viewer`'s replica of `owner`, and the
-/// number of tombstones that remain in that replica.
+/// Returns two numbers about `viewer`'s replica of `owner`: the version up to which tombstones have been
+/// garbage collected, and how many tombstones remain.
 fn gc_version_and_tombstone_count(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex) -> (u64, usize) {
     let replica = sim.core(viewer).replica(sim.name(owner).id()).expect("it is known");
     let tombstones = replica.entries().filter(|(_, entry)| entry.value.is_none());
     (replica.gc_version().0, tombstones.count())
 }
 
-/// An owner holds 200 KB of state, and datagrams hold 1,200 bytes. One key is deleted and its tombstone
-/// collected while one node is partitioned away.
+/// A node is partitioned away while an owner deletes a key and garbage-collects the tombstone.
 ///
-/// That node learns of the delete from a third node, which must not truncate the reset delta that this
-/// requires. Afterwards the owner becomes reachable again.
+/// That node can then learn of the delete only through a reset, a delta that replaces its whole replica. It
+/// gets the reset from a third node, which must not truncate it, although the owner's state has 200 KB and a
+/// datagram holds 1,200 bytes. Afterwards the owner becomes reachable again.
 #[test]
-fn large_reset_does_not_resurrect_a_deleted_key() {
+fn resync_of_a_large_replica_does_not_resurrect_a_deleted_key() {
     for (seed, fault) in
         [tidings_sim::StreamFault::None, tidings_sim::StreamFault::Refused].into_iter().enumerate()
     {
-        let mut sim = checked_simulation(21 + seed as u64);
+        let mut sim = simulation_with_invariant_checks(21 + seed as u64);
         let nodes = start_cluster(&mut sim, 3, &short_grace_config());
         let [owner, peer, isolated] = nodes[..] else { unreachable!("there are three") };
         for key in 0..100 {
@@ -77,7 +77,7 @@ fn large_reset_does_not_resurrect_a_deleted_key() {
         sim.run_until(2 * MINUTE, Simulation::has_converged).expect("all nodes have the write");
         sim.network.partition(&[isolated], &[owner, peer]);
         sim.delete(owner, "key-7");
-        sim.run(2 * GRACE);
+        sim.run(2 * TOMBSTONE_GRACE);
         assert_eq!(gc_version_and_tombstone_count(&sim, peer, owner), (101, 0));
         assert!(value_text(&sim, isolated, owner, "key-7").is_some());
         sim.network.heal();
@@ -102,11 +102,11 @@ fn large_reset_does_not_resurrect_a_deleted_key() {
     }
 }
 
-/// Fifty nodes restart one after another, and fetch tombstones and expiring values from each other. Neither
-/// is kept longer as a result.
+/// Fifty nodes restart one after another, and fetch tombstones and values with a TTL from each other. This
+/// does not extend the lifetime of the tombstones or the values.
 #[test]
 fn rolling_restart_does_not_extend_ttls_or_tombstones() {
-    let mut sim = checked_simulation(22);
+    let mut sim = simulation_with_invariant_checks(22);
     let nodes = start_cluster(&mut sim, 50, &short_grace_config());
     let owner = nodes[0];
     let others = &nodes[1..];
@@ -131,7 +131,7 @@ fn rolling_restart_does_not_extend_ttls_or_tombstones() {
         );
         assert_eq!(value_text(&sim, viewer, owner, "expired"), None);
     }
-    sim.run(3 * GRACE);
+    sim.run(3 * TOMBSTONE_GRACE);
     assert_no_violation(&sim);
     for &viewer in &nodes {
         assert_eq!(gc_version_and_tombstone_count(&sim, viewer, owner).1, 0);
@@ -144,13 +144,13 @@ fn rolling_restart_does_not_extend_ttls_or_tombstones() {
 #[test]
 fn node_that_missed_a_tombstone_drops_the_deleted_key() {
     for paused_delivery in [PausedDelivery::Wait, PausedDelivery::AreLost] {
-        let mut sim = checked_simulation(23);
+        let mut sim = simulation_with_invariant_checks(23);
         let nodes = start_cluster(&mut sim, 4, &short_grace_config());
         sim.set_many(nodes[0], &[("a", "1"), ("b", "2")]);
         sim.run_until(MINUTE, Simulation::has_converged).expect("all nodes have the write");
         sim.pause(nodes[3], paused_delivery);
         sim.delete(nodes[0], "a");
-        sim.run(10 * GRACE);
+        sim.run(10 * TOMBSTONE_GRACE);
         sim.resume(nodes[3]);
         sim.run_until(MINUTE, Simulation::has_converged).expect("the resumed node catches up");
         sim.run(MINUTE);
@@ -160,12 +160,13 @@ fn node_that_missed_a_tombstone_drops_the_deleted_key() {
     }
 }
 
-/// When an owner leaves, each node drops the owner's ephemeral keys locally, without a write. A value that
-/// the next incarnation writes under the same key, even in the same round, therefore still applies.
+/// When an owner leaves, each node drops the owner's ephemeral keys locally, without creating a new version.
+/// If the owner restarts and writes the same key again, even within the same round, other nodes therefore
+/// still accept the new value.
 #[test]
 fn dropping_ephemeral_keys_on_leave_does_not_affect_the_next_incarnation() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
-        let mut sim = checked_simulation(24 + seed as u64);
+        let mut sim = simulation_with_invariant_checks(24 + seed as u64);
         let nodes = start_cluster(&mut sim, 8, &durable_config());
         let owner = nodes[3];
         let others = [&nodes[..3], &nodes[4..]].concat();
@@ -197,7 +198,7 @@ fn dropping_ephemeral_keys_on_leave_does_not_affect_the_next_incarnation() {
 /// ageing.
 #[test]
 fn wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
-    let mut sim = checked_simulation(51);
+    let mut sim = simulation_with_invariant_checks(51);
     let nodes = start_cluster(&mut sim, 5, &short_grace_config());
     sim.set(nodes[0], "deleted", "v");
     sim.set_for(nodes[0], "expired", "v", Lifetime::ttl(30 * SECOND));
@@ -208,7 +209,7 @@ fn wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
     for (index, &node) in nodes.iter().enumerate() {
         sim.set_clock_skew(node, if index % 2 == 0 { 10 * YEAR_MILLIS } else { -10 * YEAR_MILLIS });
     }
-    sim.run(GRACE - 11 * SECOND);
+    sim.run(TOMBSTONE_GRACE - 11 * SECOND);
     assert_eq!(gc_version_and_tombstone_count(&sim, nodes[0], nodes[0]).0, 0, "the grace is not over");
     for &viewer in &nodes {
         let [(_, true), (expired_at, false)] = key_history(&sim, viewer, nodes[0], "expired")[..] else {
@@ -219,7 +220,7 @@ fn wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
             "{expired_at:?} {expires_at:?}"
         );
     }
-    sim.run(GRACE);
+    sim.run(TOMBSTONE_GRACE);
     assert_eq!(gc_version_and_tombstone_count(&sim, nodes[0], nodes[0]).1, 0);
     assert!(nodes.iter().all(|&viewer| value_text(&sim, viewer, nodes[0], "lasting").is_some()));
     assert_no_violation(&sim);
@@ -229,7 +230,7 @@ fn wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
 /// the grace period. The key reappears nowhere after the partition heals.
 #[test]
 fn node_partitioned_for_ten_grace_periods_resurrects_no_key() {
-    let mut sim = checked_simulation(8);
+    let mut sim = simulation_with_invariant_checks(8);
     let nodes = start_cluster(&mut sim, 12, &short_grace_config());
     let isolated = nodes[11];
     for owner in [nodes[0], nodes[1], isolated] {
@@ -240,14 +241,14 @@ fn node_partitioned_for_ten_grace_periods_resurrects_no_key() {
     for owner in [nodes[0], nodes[1], isolated] {
         sim.delete(owner, "deleted");
     }
-    sim.run(10 * GRACE);
+    sim.run(10 * TOMBSTONE_GRACE);
     assert!(
         nodes[..11].iter().all(|&viewer| gc_version_and_tombstone_count(&sim, viewer, nodes[0]) == (2, 0))
     );
     assert!(value_text(&sim, isolated, nodes[0], "deleted").is_some());
     sim.network.heal();
     sim.run_until(MINUTE, Simulation::has_converged).expect("the cluster converges again");
-    sim.run(10 * GRACE);
+    sim.run(10 * TOMBSTONE_GRACE);
     assert_no_violation(&sim);
     for owner in [nodes[0], nodes[1], isolated] {
         for &viewer in &nodes {
@@ -261,7 +262,7 @@ fn node_partitioned_for_ten_grace_periods_resurrects_no_key() {
 /// that joins late, and nodes that receive the value indirectly.
 #[test]
 fn a_value_expires_everywhere_within_a_round() {
-    let mut sim = checked_simulation(30);
+    let mut sim = simulation_with_invariant_checks(30);
     let nodes = start_cluster(&mut sim, 32, &crate::config());
     sim.set_for(nodes[5], "key", "v", Lifetime::ttl(30 * SECOND));
     sim.run(20 * SECOND);
@@ -292,7 +293,7 @@ fn a_value_expires_everywhere_within_a_round() {
 /// restarts.
 #[test]
 fn ephemeral_key_ends_with_its_owners_incarnation() {
-    let mut sim = checked_simulation(31);
+    let mut sim = simulation_with_invariant_checks(31);
     let nodes = start_cluster(&mut sim, 6, &durable_config());
     for owner in [nodes[4], nodes[5]] {
         sim.set_for(owner, "session", "v", Lifetime::ephemeral());
@@ -326,7 +327,7 @@ fn ephemeral_key_ends_with_its_owners_incarnation() {
 /// longer TTL expires at its original deadline.
 #[test]
 fn ttl_keeps_running_while_the_owner_is_down() {
-    let mut sim = checked_simulation(32);
+    let mut sim = simulation_with_invariant_checks(32);
     let nodes = start_cluster(&mut sim, 3, &durable_config());
     sim.set_for(nodes[1], "short", "v", Lifetime::ttl(20 * SECOND));
     sim.set_for(nodes[1], "long", "v", Lifetime::ttl(100 * SECOND));

@@ -9,14 +9,14 @@ use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::{SECOND, durable_config, member_state, see_each_other_live, start_cluster, value_text};
 
-fn keyring(key_bytes: &[u8]) -> Keyring {
+fn keyring_from_repeated_bytes(key_bytes: &[u8]) -> Keyring {
     Keyring::new(key_bytes.iter().map(|&byte| Key::new([byte; Key::LEN]))).expect("keys")
 }
 
 /// Returns a simulation with `node_count` nodes that share an encryption key and see each other as live.
 fn encrypted_cluster(seed: u64, node_count: usize) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
-    sim.set_encryption(Some(keyring(&[7])), false);
+    sim.set_encryption(Some(keyring_from_repeated_bytes(&[7])), false);
     sim.enable_capture();
     let nodes = start_cluster(&mut sim, node_count, &durable_config());
     sim.run_until(20 * SECOND, |sim| see_each_other_live(sim, &nodes)).expect("the cluster forms");
@@ -89,12 +89,12 @@ fn replayed_datagrams_change_nothing() {
 #[test]
 fn node_with_a_different_key_cannot_join() {
     let (mut sim, nodes) = encrypted_cluster(1, 4);
-    sim.set_encryption(Some(keyring(&[8])), false);
+    sim.set_encryption(Some(keyring_from_repeated_bytes(&[8])), false);
     let outsider = sim.start("stranger", durable_config(), &nodes[..1]);
     sim.run(30 * SECOND);
     assert!(nodes.iter().all(|&node| member_state(&sim, node, outsider).is_none()));
     assert!(member_state(&sim, outsider, nodes[0]).is_none());
-    sim.set_encryption(Some(keyring(&[7, 8])), false);
+    sim.set_encryption(Some(keyring_from_repeated_bytes(&[7, 8])), false);
     sim.crash(outsider);
     sim.restart(outsider, DiskAfterCrash::Kept);
     let all_nodes: Vec<_> = nodes.iter().copied().chain([outsider]).collect();
@@ -131,7 +131,7 @@ fn encryption_can_be_enabled_and_disabled_by_rolling_restarts() {
         sim.enable_capture();
         // `None` stands for a node without keys, such as a node of an earlier release.
         for accepts_plain in [Some(true), Some(false), Some(true), None] {
-            sim.set_encryption(accepts_plain.map(|_| keyring(&[7])), accepts_plain.unwrap_or_default());
+            sim.set_encryption(accepts_plain.map(|_| keyring_from_repeated_bytes(&[7])), accepts_plain.unwrap_or_default());
             for &node in &nodes {
                 let started_at = sim.moment();
                 sim.crash(node);

@@ -9,7 +9,7 @@ use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 use crate::{MINUTE, SECOND, config, durable_config, member_state, start_cluster};
 
 /// Returns a simulation that checks the protocol's invariants at every step.
-fn checked_simulation(seed: u64) -> Simulation {
+fn simulation_with_invariant_checks(seed: u64) -> Simulation {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
     sim
@@ -39,7 +39,7 @@ fn state_transitions(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) ->
 #[test]
 fn older_value_is_never_emitted_after_a_newer_one() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
-        let mut sim = checked_simulation(1_700 + seed as u64);
+        let mut sim = simulation_with_invariant_checks(1_700 + seed as u64);
         let nodes = start_cluster(&mut sim, 5, &durable_config());
         sim.network.latency = (SECOND / 100, 2 * SECOND);
         sim.network.loss = PerMille(150);
@@ -76,7 +76,7 @@ fn older_value_is_never_emitted_after_a_newer_one() {
 /// of all other nodes.
 #[test]
 fn versions_do_not_decrease_after_a_restart() {
-    let mut sim = checked_simulation(18);
+    let mut sim = simulation_with_invariant_checks(18);
     let nodes = start_cluster(&mut sim, 4, &durable_config());
     let mut previous_version = Version(0);
     for turn in 0..20 {
@@ -102,12 +102,13 @@ fn versions_do_not_decrease_after_a_restart() {
     }
 }
 
-/// A node that missed a collected tombstone has its replica of the owner reset long after the owner has died.
-/// The reset must not make the owner appear live.
+/// A node missed a tombstone that has since been garbage collected, so it must refetch the owner's whole
+/// state (a replica reset). This happens long after the owner has died, and must not make the owner appear
+/// live.
 #[test]
 fn resetting_the_replica_of_a_dead_node_does_not_mark_it_live() {
     let grace = 10 * SECOND;
-    let mut sim = checked_simulation(27);
+    let mut sim = simulation_with_invariant_checks(27);
     let nodes = start_cluster(&mut sim, 3, &tidings_core::Config { grace, ..config() });
     let [owner, peer, isolated] = nodes[..] else { unreachable!("there are three") };
     let gc_version = |sim: &Simulation, viewer: NodeIndex| {
@@ -143,7 +144,7 @@ fn resetting_the_replica_of_a_dead_node_does_not_mark_it_live() {
 #[test]
 fn membership_events_alternate_without_duplicates() {
     for seed in 0..6 {
-        let mut sim = checked_simulation(5_000 + seed);
+        let mut sim = simulation_with_invariant_checks(5_000 + seed);
         let nodes = start_cluster(&mut sim, 6, &config());
         for turn in 0..12_usize {
             let faulty = nodes[turn % 5];

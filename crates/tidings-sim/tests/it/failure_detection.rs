@@ -12,7 +12,7 @@ use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulatio
 use crate::{MINUTE, SECOND, config, member_state, start_cluster};
 
 /// Returns how many times `viewer` has marked a node as unreachable since `start_time`.
-fn conviction_count(sim: &Simulation, viewer: NodeIndex, start_time: Duration) -> usize {
+fn marked_unreachable_count(sim: &Simulation, viewer: NodeIndex, start_time: Duration) -> usize {
     let start_moment = Moment::default() + start_time;
     let events = sim.events(viewer).iter().filter(|(event_at, _)| *event_at >= start_moment);
     events.filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. })).count()
@@ -40,8 +40,8 @@ fn all_nodes_detect_a_crash_and_the_restart() {
     assert!(sim.member(nodes[0], nodes[4]).unwrap().generation > old_generation);
 }
 
-/// Flap damping (D7) does not apply to a new incarnation, so a crash soon after a restart is detected as
-/// quickly as the first one.
+/// A crash soon after a restart is detected as quickly as the first crash. Flap damping, which delays marking
+/// the same node as unreachable twice, does not apply to a new incarnation.
 #[test]
 fn second_crash_is_detected_as_quickly_as_the_first() {
     let mut sim = Simulation::new(12);
@@ -77,8 +77,8 @@ fn crash_is_detected_in_a_two_node_cluster() {
     );
 }
 
-/// Under this load every reply announces more pending updates about known nodes. That backlog must not
-/// suspend failure detection.
+/// Crashes are detected even under a write load so heavy that every gossip reply says that more updates are
+/// pending. That backlog must not suspend failure detection.
 #[test]
 fn crash_is_detected_under_heavy_write_load() {
     let mut sim = Simulation::new(11);
@@ -123,11 +123,11 @@ fn graceful_leave_is_not_reported_as_a_crash() {
     let started_at = sim.now();
     sim.run(5 * MINUTE);
     assert!(all_see_departed(&sim), "the node stays departed");
-    assert!(others.iter().all(|&node| conviction_count(&sim, node, started_at) == 0));
+    assert!(others.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0));
 }
 
-/// A node that was paused does not mark its peers as unreachable for the silence, whether their datagrams
-/// were queued or lost.
+/// A node that resumes from a pause has heard nothing from its peers, but does not mark them as unreachable.
+/// This holds whether their datagrams were queued or lost.
 #[test]
 fn resumed_node_marks_no_peer_unreachable() {
     for paused_delivery in [PausedDelivery::Wait, PausedDelivery::AreLost] {
@@ -141,7 +141,7 @@ fn resumed_node_marks_no_peer_unreachable() {
             sim.resume(nodes[3]);
             sim.run(2 * MINUTE);
             assert_eq!(
-                conviction_count(&sim, nodes[3], resumed_at),
+                marked_unreachable_count(&sim, nodes[3], resumed_at),
                 0,
                 "after {seconds} s, datagrams {paused_delivery:?}"
             );
@@ -172,7 +172,7 @@ fn no_false_positives_in_an_hour_of_25_percent_loss() {
         let started_at = sim.now();
         sim.run(60 * MINUTE);
         assert!(
-            nodes.iter().all(|&node| conviction_count(&sim, node, started_at) == 0),
+            nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0),
             "{node_count} nodes"
         );
     }
@@ -212,16 +212,16 @@ fn new_node_sees_all_members_of_an_idle_cluster_as_live() {
         sim.run(MINUTE);
         assert_eq!(sim.core(new_node).member_counts()[0], (MemberState::Live, node_count + 1));
         assert_eq!(
-            conviction_count(&sim, new_node, Duration::ZERO),
+            marked_unreachable_count(&sim, new_node, Duration::ZERO),
             0,
             "{node_count} nodes with {key_count} keys"
         );
     }
 }
 
-/// A hundred nodes share their failed probes, so all of them detect a crash within a few intervals (mean of
-/// twenty runs). That time is one interval until the first probe, two of `patience`, and the time to spread
-/// the evidence.
+/// A hundred nodes tell each other about failed probes, so all of them detect a crash within a few intervals
+/// (mean of twenty runs). Detection takes one interval until the first probe, two intervals of waiting for a
+/// reply (the `patience` setting), and the time to spread the failure reports.
 #[test]
 fn hundred_nodes_detect_a_crash_within_twelve_intervals() {
     let mut total_secs = 0.0;
@@ -246,7 +246,8 @@ fn hundred_nodes_detect_a_crash_within_twelve_intervals() {
     assert!(total_secs / 20.0 <= 12.0, "{:.1}", total_secs / 20.0);
 }
 
-/// No node marks a peer as unreachable for a stall that is shorter than the `patience` setting.
+/// No node marks a peer as unreachable if the peer stalls for less than the tolerated time (the `patience`
+/// setting).
 #[test]
 fn short_stall_is_not_reported_as_a_crash() {
     for seed in 0..10 {
@@ -260,7 +261,7 @@ fn short_stall_is_not_reported_as_a_crash() {
             sim.resume(nodes[turn % 16]);
             sim.run(10 * SECOND);
         }
-        assert!(nodes.iter().all(|&node| conviction_count(&sim, node, started_at) == 0), "seed {seed}");
+        assert!(nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0), "seed {seed}");
     }
 }
 
@@ -281,7 +282,7 @@ fn single_cut_link_makes_neither_end_unreachable() {
         }
         sim.run(30 * MINUTE);
         assert!(
-            nodes.iter().all(|&node| conviction_count(&sim, node, started_at) == 0),
+            nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0),
             "{cut_directions:?}"
         );
         sim.set(nodes[2], "color", "green");
@@ -290,8 +291,9 @@ fn single_cut_link_makes_neither_end_unreachable() {
     }
 }
 
-/// Under 25 % loss, nodes need different numbers of failed probes to reach a verdict. Nodes that have reached
-/// one keep probing, so that the others follow soon instead of waiting for the phi accrual detector.
+/// Under 25 % loss, some nodes need more failed probes than others to mark a crashed node as unreachable.
+/// Nodes that have already done so keep probing it. Their reports let the others follow soon, instead of
+/// waiting for the phi accrual detector.
 #[test]
 fn five_nodes_detect_a_crash_despite_25_percent_loss() {
     let mut detection_times = Vec::new();
@@ -314,10 +316,10 @@ fn five_nodes_detect_a_crash_despite_25_percent_loss() {
     assert!(detection_times[20] < 8 * SECOND && detection_times[39] < 16 * SECOND, "{detection_times:?}");
 }
 
-/// A node's reported lag stays at a few intervals while all nodes write. On a partitioned node, the lag grows
-/// until the node marks its peers as unreachable.
+/// The replication lag that a node reports stays at a few intervals while all nodes write. On a partitioned
+/// node, the lag grows until the node marks its peers as unreachable.
 #[test]
-fn lag_stays_bounded_under_writes_and_grows_in_a_partition() {
+fn replication_lag_stays_bounded_under_writes_and_grows_in_a_partition() {
     let mut sim = Simulation::new(7);
     let nodes = sim.start_warm(16, &config());
     let lag = |sim: &Simulation, node: NodeIndex| sim.core(node).lag(sim.moment());

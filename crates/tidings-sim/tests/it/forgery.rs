@@ -31,8 +31,8 @@ impl Forger<'_> {
         self.sim.inject(self.receiver, NodeIndex(200).address(), &bytes);
     }
 
-    /// Claims these counters for `subject` in every way possible: in a digest, in a delta, and as the sender
-    /// of a message.
+    /// Sends a forged generation, heartbeat and version for `subject` in three ways: in a digest, in a delta,
+    /// and in the sender header of a message.
     fn send_forged_counters(&mut self, subject: NodeIndex, generation: u64, heartbeat: u64, version: u64) {
         let id = self.sim.name(subject).id();
         let generation = Generation(generation);
@@ -165,7 +165,8 @@ fn implausibly_high_generation_is_rejected() {
     assert_cluster_recovers(&mut sim, &nodes);
 }
 
-/// The forged generation is plausible, so the victim refutes it by moving to a higher one.
+/// A peer forges a generation for another node. The value is plausible enough to be accepted, so the victim
+/// refutes it by moving to a higher generation.
 #[test]
 fn plausible_forged_generation_is_refuted() {
     let (mut sim, nodes) = cluster_with_forged_counters(2, |heartbeat_state, max_version| {
@@ -177,7 +178,8 @@ fn plausible_forged_generation_is_refuted() {
     assert!(sim.core(nodes[2]).generation().0 >= forged_generation);
 }
 
-/// A peer sends a node a version of the node's own state that the node never wrote.
+/// A peer sends a node forged entries of the node's own state, at a version that the node never wrote. The
+/// node's keys stay unchanged.
 #[test]
 fn peers_cannot_overwrite_a_nodes_own_keys() {
     let (mut sim, nodes) = cluster_with_forged_counters(4, |heartbeat_state, max_version| {
@@ -194,7 +196,7 @@ fn peers_cannot_overwrite_a_nodes_own_keys() {
 /// Forged counters at or just below `u64::MAX` do not overflow, have no lasting effect, and exclude no node
 /// from the cluster.
 #[test]
-fn counters_near_their_maximum_do_no_harm() {
+fn forged_counters_near_u64_max_do_no_harm() {
     for offset in 0..4 {
         let near_max = u64::MAX - offset;
         for counter in ["generation", "version", "heartbeat", "all"] {
@@ -214,7 +216,8 @@ fn counters_near_their_maximum_do_no_harm() {
     }
 }
 
-/// The forged heartbeat is very high but still plausible, so the victim continues counting above it.
+/// A peer forges a very high but still plausible heartbeat for a node. That node then continues its own
+/// heartbeat counter above the forged value.
 #[test]
 fn node_advances_past_a_plausible_forged_heartbeat() {
     let (mut sim, nodes) = cluster_with_forged_counters(70, |heartbeat_state, max_version| {
@@ -261,8 +264,9 @@ fn a_forged_departure_is_refuted() {
     assert_cluster_recovers(&mut sim, &nodes);
 }
 
-/// The forged state of a live owner is too large for a datagram, so the receiver cannot relay it to the
-/// owner. The receiver's digest still reveals the forged version, and the owner continues above that version.
+/// A receiver accepts forged state of a live owner. The state is too large for a datagram, so the receiver
+/// cannot relay it to the owner. The owner still sees the forged version number in the receiver's digest, and
+/// continues with higher versions.
 #[test]
 fn forged_state_too_large_for_a_datagram_is_refuted() {
     for is_reset in [true, false] {
@@ -291,10 +295,11 @@ fn forged_state_too_large_for_a_datagram_is_refuted() {
     }
 }
 
-/// Failure evidence from an unknown sender convicts no node, even with `patience` set to zero. The same
-/// evidence from a member is accepted until the accused node refutes it.
+/// Reports of failed probes from an unknown sender get no node marked as unreachable, even with `patience`
+/// (the tolerated stall time) set to zero. The same reports from a member are accepted, until the accused
+/// node refutes them.
 #[test]
-fn failure_evidence_from_unknown_nodes_is_ignored() {
+fn failed_probe_reports_from_unknown_nodes_are_ignored() {
     for from_a_member in [false, true] {
         let mut sim = Simulation::new(13);
         let nodes = start_cluster(&mut sim, 5, &Config { patience: 0, ..config() });

@@ -26,7 +26,7 @@ fn converged_pair(seed: u64, mode: Mode) -> (Simulation, [NodeIndex; 2]) {
 }
 
 /// Runs until `is_done`, plus a moment for replies to arrive, and returns the traffic during that time.
-fn traffic_until(sim: &mut Simulation, is_done: impl Fn(&Simulation) -> bool) -> TrafficCounts {
+fn measure_traffic_until(sim: &mut Simulation, is_done: impl Fn(&Simulation) -> bool) -> TrafficCounts {
     let counts_before = sim.counts();
     sim.run_until(MINUTE, is_done).expect("the updates arrive");
     sim.run(SECOND / 100);
@@ -46,7 +46,7 @@ fn each_mode_uses_its_expected_number_of_messages() {
             sim.set(bob, "shape", "round");
         }
         let repairs_before = [ann, bob].map(|node| sim.core(node).repair_count());
-        let traffic = traffic_until(&mut sim, |sim| {
+        let traffic = measure_traffic_until(&mut sim, |sim| {
             let was_pulled =
                 |viewer, owner, key| mode == Mode::Push || sim.value(viewer, owner, key).is_some();
             let was_pushed =
@@ -77,7 +77,7 @@ fn reordered_datagrams_of_one_reply_are_repaired_immediately() {
 }
 
 #[test]
-fn idle_round_takes_two_messages_or_one_push() {
+fn idle_round_takes_two_messages_or_one_in_push_mode() {
     for (mode, expected_messages) in [(Mode::PushPull, 2), (Mode::Push, 1), (Mode::Pull, 2)] {
         let (mut sim, _) = converged_pair(2, mode);
         let counts_before = sim.counts();
@@ -97,7 +97,7 @@ fn gap_revealed_by_a_push_is_repaired_by_a_pull() {
     assert!(sim.value(ann, bob, "color").is_none());
     let repairs_before = sim.core(ann).repair_count();
     sim.network.loss = PerMille(0);
-    let traffic = traffic_until(&mut sim, |sim| sim.value(ann, bob, "color").is_some());
+    let traffic = measure_traffic_until(&mut sim, |sim| sim.value(ann, bob, "color").is_some());
     assert_eq!((traffic.pushes, traffic.syns, traffic.acks, traffic.ack2s), (1, 1, 1, 0));
     assert_eq!(sim.core(ann).repair_count() - repairs_before, 1);
 }
@@ -174,8 +174,9 @@ fn every_mode_detects_a_crash_and_a_leave() {
     }
 }
 
-/// In push mode, a node that missed a write discovers it through the rotating digest windows, and does not
-/// report itself as converged until then.
+/// In push mode, each digest covers only a window of the members, and that window rotates. A node that missed
+/// a write discovers it when the window reaches the writer, and does not report itself as converged until
+/// then.
 #[test]
 fn push_mode_recovers_a_write_missed_long_ago() {
     for seed in 0..5 {

@@ -60,8 +60,8 @@ fn cluster_converges_after_a_restart_a_lost_disk_and_a_join() {
         .expect("the new node learns all");
 }
 
-/// The plausibility bound on generations does not go stale: a node that restarts after running for 400 days
-/// is accepted.
+/// A node that restarts after running for 400 days is accepted. Peers refuse generations that are implausibly
+/// far in the future, so that limit must advance with time.
 #[test]
 fn a_restart_after_more_than_a_year_is_accepted() {
     let mut sim = Simulation::new(2);
@@ -116,8 +116,8 @@ fn node_rejoins_after_starting_with_a_clock_ten_years_ahead() {
     }
 }
 
-/// As above, but one of the two peers is down. Eight refusals from the remaining peer are enough for the node
-/// to fall back.
+/// A node starts with its clock ten years ahead, and only one of its two peers is running. After that peer
+/// has refused the node's generation eight times, the node falls back to a plausible generation.
 #[test]
 fn node_with_a_wrong_clock_rejoins_when_only_one_peer_responds() {
     let mut sim = Simulation::new(11);
@@ -214,8 +214,8 @@ fn failing_disk_loses_writes_but_does_not_stop_gossip() {
     assert_eq!(value_text(&sim, nodes[0], nodes[3], "color").as_deref(), Some("blue"));
 }
 
-/// An owner that shrinks and grows at its size limit is never rejected as too large by replicas that lag
-/// behind. It can also still announce its leave at the limit.
+/// An owner deletes and adds keys while its state is at the size limit. Nodes whose replicas lag behind never
+/// reject that state as too large. The owner can also still announce that it is leaving.
 #[test]
 fn replicas_keep_up_with_an_owner_at_its_size_limit() {
     let mut sim = Simulation::new(8);
@@ -276,8 +276,9 @@ fn restart_during_an_exchange_does_not_mix_incarnations() {
     }
 }
 
-/// Owners write during every phase of every exchange. A replica whose highest version covers the latest write
-/// of a key must hold that write, so no delta may claim a version ahead of its entries.
+/// Owners write during every phase of every gossip exchange. If a replica's `max_version` is at or above the
+/// latest write of a key, the replica must hold that write. A delta must therefore never raise `max_version`
+/// past entries that it leaves out.
 #[test]
 fn replica_version_never_runs_ahead_of_its_entries() {
     let mut sim = Simulation::new(15);

@@ -1,4 +1,4 @@
-//! Seeds, and how they merge islands: groups of nodes that do not know of each other.
+//! Tests how seed nodes merge islands, which are groups of nodes that do not know of each other.
 
 use tidings_core::{Config, SeedRule};
 use tidings_sim::{NodeIndex, PerMille, Simulation};
@@ -7,7 +7,7 @@ use crate::{MINUTE, SECOND, config, live_count, member_state, see_each_other_liv
 
 /// Starts four seeds as two partitioned pairs, heals the partition once both pairs have joined, and returns
 /// whether they merge into one cluster.
-fn two_seed_pairs_merge(seed: u64, rule: SeedRule) -> bool {
+fn do_partitioned_seed_pairs_merge(seed: u64, rule: SeedRule) -> bool {
     let mut sim = Simulation::new(seed);
     let seed_nodes: Vec<_> = (0..4).map(NodeIndex).collect();
     sim.network.partition(&seed_nodes[..2], &seed_nodes[2..]);
@@ -26,14 +26,14 @@ fn two_seed_pairs_merge(seed: u64, rule: SeedRule) -> bool {
 #[test]
 fn islands_merge_when_nodes_with_few_live_peers_contact_seeds() {
     for seed in 0..50 {
-        assert!(two_seed_pairs_merge(seed, SeedRule::NoSeedOrFewLive), "seed {seed}");
+        assert!(do_partitioned_seed_pairs_merge(seed, SeedRule::NoSeedOrFewLive), "seed {seed}");
     }
 }
 
 #[test]
-fn islands_stay_apart_without_the_few_live_peers_rule() {
+fn islands_stay_apart_if_nodes_with_few_live_peers_do_not_contact_seeds() {
     for seed in 0..50 {
-        assert!(!two_seed_pairs_merge(seed, SeedRule::NoSeed), "seed {seed}");
+        assert!(!do_partitioned_seed_pairs_merge(seed, SeedRule::NoSeed), "seed {seed}");
     }
 }
 

@@ -6,8 +6,8 @@ use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, StreamFault};
 
 use crate::{MINUTE, SECOND, config, live_count};
 
-/// At this size a full digest would not fit in a datagram, which has made nodes of other systems stop
-/// responding.
+/// With three thousand nodes, a full digest does not fit in a datagram. In other gossip systems, that has
+/// made nodes stop responding. Here, a join and a write must still reach every node.
 #[test]
 fn join_and_write_reach_three_thousand_nodes() {
     let mut sim = Simulation::new(3_000);
@@ -40,8 +40,9 @@ fn join_and_write_reach_three_thousand_nodes() {
     );
 }
 
-/// A new node that cannot open a stream to its seed would learn the cluster by datagrams, a few members at a
-/// time. It joins quickly anyway, because any peer that opens a stream to it reveals which state it lacks.
+/// A new node cannot open a stream to its seed, and datagrams from the seed carry only a few members at a
+/// time. The node still joins quickly, because it also learns which state it lacks from any peer that opens a
+/// stream to it.
 #[test]
 fn new_node_fetches_state_from_other_peers_when_its_seed_refuses_streams() {
     let mut sim = Simulation::new(600);

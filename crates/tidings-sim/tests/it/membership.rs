@@ -21,7 +21,7 @@ fn lan_cluster(seed: u64, node_count: usize, config: &Config) -> (Simulation, Ve
 }
 
 /// Returns how many times, since `since`, any node has marked a node outside `faulty` as unreachable.
-fn count_convictions_except(sim: &Simulation, faulty: &[NodeIndex], since: Moment) -> usize {
+fn count_healthy_nodes_marked_unreachable(sim: &Simulation, faulty: &[NodeIndex], since: Moment) -> usize {
     let faulty_names: Vec<_> = faulty.iter().map(|&node| sim.name(node)).collect();
     let convictions_at = |node: NodeIndex| {
         let events = sim.events(node).iter().filter(|(event_at, _)| *event_at >= since);
@@ -78,8 +78,8 @@ fn all_nodes_detect_a_crash_at_nearly_the_same_time() {
     }
 }
 
-/// Two halves that were partitioned for sixty intervals converge within five rounds of healing, or within
-/// three rounds at a fan-out of three.
+/// Two halves of a cluster are partitioned for sixty intervals. After healing, they converge within five
+/// rounds, or within three rounds at a fan-out of three.
 #[test]
 fn partitioned_halves_converge_within_a_few_rounds() {
     for (fanout, max_intervals) in [(1, 5.0), (3, 3.0)] {
@@ -106,8 +106,8 @@ fn partitioned_halves_converge_within_a_few_rounds() {
     }
 }
 
-/// When a node that all others marked as unreachable returns, they all see it as live within twice the time
-/// that a write needs to spread.
+/// A node returns after all others have marked it as unreachable. They all see it as live again within twice
+/// the time that a write needs to spread.
 #[test]
 fn return_of_an_unreachable_node_spreads_quickly() {
     for (seed, node_count) in [(0, 250), (1, 250), (2, 1_000)] {
@@ -129,8 +129,8 @@ fn return_of_an_unreachable_node_spreads_quickly() {
     }
 }
 
-/// A node that joins a large cluster marks no member as unreachable, although heartbeats are old in a cluster
-/// of that size.
+/// A node that joins a large cluster marks no member as unreachable, although relayed heartbeats are already
+/// old on arrival in a cluster of that size.
 #[test]
 fn new_node_in_a_large_cluster_marks_no_member_unreachable() {
     let (mut sim, nodes) = lan_cluster(3, 600, &config());
@@ -139,7 +139,7 @@ fn new_node_in_a_large_cluster_marks_no_member_unreachable() {
     sim.run_until(20 * SECOND, |sim| sim.core(new_node).member_counts()[0] == (MemberState::Live, 601))
         .expect("the new node sees all members");
     sim.run(10 * SECOND);
-    assert_eq!(count_convictions_except(&sim, &[], Moment::default()), 0);
+    assert_eq!(count_healthy_nodes_marked_unreachable(&sim, &[], Moment::default()), 0);
 }
 
 /// Two hundred nodes that start at the same time with one seed see each other as live within fifteen
@@ -152,7 +152,7 @@ fn nodes_started_together_discover_each_other_within_fifteen_intervals() {
     let sees_all_live = |core: &Gossiper| core.member_counts()[0] == (MemberState::Live, 200);
     let arrival_times = sim.run_until_each(&nodes, 15 * SECOND, sees_all_live);
     assert_eq!(arrival_times.len(), 200);
-    assert_eq!(count_convictions_except(&sim, &[], Moment::default()), 0);
+    assert_eq!(count_healthy_nodes_marked_unreachable(&sim, &[], Moment::default()), 0);
 }
 
 /// Four nodes run for only a twentieth of each second. Neither they nor the other nodes mark a healthy node
@@ -171,7 +171,7 @@ fn cpu_starved_nodes_do_not_get_healthy_nodes_marked_unreachable() {
         }
         sim.run(SECOND / 20);
     }
-    assert_eq!(count_convictions_except(&sim, &nodes[..4], started_at), 0);
+    assert_eq!(count_healthy_nodes_marked_unreachable(&sim, &nodes[..4], started_at), 0);
 }
 
 /// One node loses 80 % of the messages that it sends. No other node is marked as unreachable as a result.
@@ -182,11 +182,12 @@ fn lossy_node_does_not_get_healthy_nodes_marked_unreachable() {
     let links = Links::from_to([nodes[0]], nodes.iter().copied());
     sim.network.add_rule(Rule { links, trouble: LinkFault::Loss(PerMille(800)) });
     sim.run(300 * SECOND);
-    assert_eq!(count_convictions_except(&sim, &nodes[..1], started_at), 0);
+    assert_eq!(count_healthy_nodes_marked_unreachable(&sim, &nodes[..1], started_at), 0);
 }
 
-/// Five nodes receive nothing for twenty seconds out of every forty, but can always send. Healthy nodes never
-/// mark each other as unreachable, and mark each of the five at most once on average.
+/// Five nodes receive nothing for twenty seconds out of every forty, but can always send. The healthy nodes
+/// never mark each other as unreachable. On average, they mark each of the five faulty nodes as unreachable
+/// at most once.
 #[test]
 fn intermittent_inbound_loss_does_not_cause_flapping() {
     let (mut sim, nodes) = lan_cluster(11, 50, &config());

@@ -11,13 +11,13 @@ use tidings_core::{
 };
 use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore};
 
-/// A search over one incarnation with five versions. It covers deletes, garbage collection, resets and
-/// truncated deltas.
+/// The result of model checking one incarnation that writes up to five versions. It covers deletes, garbage
+/// collection, truncated deltas and resets (deltas that replace a whole replica).
 static ONE_INCARNATION_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 5, ..Bounds::default() }));
 
-/// The same search, except that `gc_version` may stay below the latest version. See
-/// [`partial_garbage_collection_can_hide_a_key_temporarily`].
+/// The result of model checking an owner that may raise `gc_version` to any version, instead of only to its
+/// latest one. See [`partial_garbage_collection_can_hide_a_key_temporarily`].
 static PARTIAL_GC_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { may_hide: true, ..PARTIAL_GC_BOUNDS }));
 const PARTIAL_GC_BOUNDS: Bounds = Bounds {
@@ -30,25 +30,26 @@ const PARTIAL_GC_BOUNDS: Bounds = Bounds {
     may_hide: false,
 };
 
-/// A search in which the owner restarts, with or without its saved state.
+/// The result of model checking an owner that restarts once, with or without its saved state.
 static TWO_INCARNATIONS_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 4, lives: 2, ..Bounds::default() }));
 static THREE_INCARNATIONS_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 3, lives: 3, ..Bounds::default() }));
 
-/// A search in which a delta is delayed, and so meets a different replica than it was built for.
+/// The result of model checking with one delayed delta. The replica that receives it may have changed since
+/// the delta was built.
 static ONE_DELAYED_DELTA_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 3, lives: 2, delayed: 1, ..Bounds::default() }));
 static TWO_DELAYED_DELTAS_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 2, lives: 2, delayed: 2, ..Bounds::default() }));
 
-/// A search with values that expire independently on each node.
+/// The result of model checking with values that expire independently on each node.
 static EXPIRY_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 3, expiry: true, ..Bounds::default() }));
 static DELAYED_EXPIRY_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { versions: 2, delayed: 1, expiry: true, ..Bounds::default() }));
 
-/// A search with four nodes instead of three.
+/// The result of model checking with four nodes instead of the default three.
 static FOUR_NODES_SEARCH: LazyLock<SearchResult> =
     LazyLock::new(|| explore(Bounds { others: 3, versions: 4, ..Bounds::default() }));
 
@@ -75,7 +76,7 @@ fn delta_for_another_incarnation_loses_no_data() {
 }
 
 #[test]
-fn reset_replica_gets_no_deleted_key_from_an_older_replica() {
+fn outdated_peer_does_not_resurrect_a_deleted_key_after_a_replica_reset() {
     for search in [&ONE_INCARNATION_SEARCH, &PARTIAL_GC_SEARCH, &FOUR_NODES_SEARCH] {
         assert_invariants_hold(search);
         let stats = &search.tally;
@@ -92,8 +93,8 @@ fn replica_catches_up_after_missing_collected_tombstones() {
     }
 }
 
-/// An expired entry can be a tombstone on one node while another still holds the value at the same version
-/// (rule E2). That difference is harmless.
+/// Each node expires values on its own, so an entry can be a tombstone on one node while another node still
+/// holds the value at the same version. That difference is harmless.
 #[test]
 fn independent_expiry_on_each_node_violates_no_invariant() {
     for search in [&EXPIRY_SEARCH, &DELAYED_EXPIRY_SEARCH] {
@@ -149,7 +150,7 @@ fn no_combination_of_gc_and_max_versions_panics() {
                     for max_bytes in (0..80).step_by(7) {
                         let _ = updated.build_delta(
                             NodeId(7),
-                            &introduction(),
+                            &sample_node_introduction(),
                             peer_revision,
                             Moment::default(),
                             max_bytes,
@@ -209,9 +210,11 @@ fn search_is_deterministic() {
     assert_eq!(explore(bounds), explore(bounds));
 }
 
-/// Shows why an owner raises `gc_version` only to its latest version. Otherwise, a node can learn of a
-/// `gc_version` while it still lacks a rewritten key, and its reset then removes that key from a replica that
-/// had it.
+/// Shows why an owner that collects tombstones always raises `gc_version` to its latest version.
+///
+/// With a lower `gc_version`, a node can learn of the collection while it still lacks the new value of a
+/// rewritten key. When that node then replaces another node's replica with its own (a reset), the key
+/// disappears from a replica that had it.
 #[test]
 fn partial_garbage_collection_can_hide_a_key_temporarily() {
     let counterexample = explore(PARTIAL_GC_BOUNDS).broken.expect("the search finds a hidden key");
@@ -231,7 +234,7 @@ fn version_combinations(max_counter: u64) -> impl Iterator<Item = (u64, u64, u64
     })
 }
 
-fn introduction() -> Introduction {
+fn sample_node_introduction() -> Introduction {
     let name = NodeName::new("ann").unwrap();
     Introduction {
         name,
@@ -242,8 +245,8 @@ fn introduction() -> Introduction {
     }
 }
 
-/// Returns a value at `max_version` and a tombstone at the version before, as far as those versions are above
-/// zero.
+/// Returns two entries: a value at `max_version`, and a tombstone at the version before. An entry is left out
+/// if its version would be zero.
 fn sample_entries(max_version: u64) -> Vec<(Key, Entry)> {
     let entry = |key: &str, value, version| (Key::new(key).unwrap(), Entry::new(value, version));
     let value = (max_version > 0).then(|| entry("a", Some(Value::from("v")), Version(max_version)));
@@ -265,7 +268,7 @@ fn sample_delta(generation: u64, after_version: Option<u64>, through: u64, gc_ve
     Delta {
         owner: NodeId(7),
         generation: Generation(generation),
-        introduction: Some(introduction()),
+        introduction: Some(sample_node_introduction()),
         span,
         through: Version(through),
         gc: Version(gc_version),
@@ -330,7 +333,7 @@ mod planted {
     }
 
     #[test]
-    fn detects_an_applied_stale_reset() {
+    fn detects_that_a_replica_applied_a_stale_reset() {
         assert_detected_within(
             Bounds { versions: 5, ..Bounds::default() },
             PlantedFault::AppliesStaleReset,
@@ -344,7 +347,7 @@ mod planted {
     }
 
     #[test]
-    fn detects_changes_without_events() {
+    fn detects_replica_changes_that_emit_no_event() {
         assert_detected(PlantedFault::OmitsResetEvents, Invariant::Told);
     }
 }

@@ -34,7 +34,7 @@ fn star_topology(count: usize) -> AdjacencyList {
 }
 
 /// Starts a cluster with tracing enabled, so that [`assert_traffic_matches_links`] can check its datagrams.
-fn start_traced(seed: u64, links: &AdjacencyList) -> (Simulation, Vec<NodeIndex>) {
+fn start_topology_with_tracing(seed: u64, links: &AdjacencyList) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.enable_trace();
     start_topology(sim, links, &config())
@@ -74,7 +74,7 @@ fn assert_traffic_matches_links(sim: &Simulation, links: &AdjacencyList) {
 
 /// Asserts that no node has marked another as unreachable after `since`, and that every node reports itself
 /// as converged.
-fn assert_converged_without_convictions(sim: &Simulation, nodes: &[NodeIndex], since: Duration) {
+fn assert_converged_without_false_positives(sim: &Simulation, nodes: &[NodeIndex], since: Duration) {
     for &node in nodes {
         let is_recent = |event_at: &Moment| event_at.since(Moment::default()) > since;
         let convictions = sim.events(node).iter().filter(|(event_at, event)| {
@@ -95,7 +95,7 @@ fn long_line_topology_has_no_false_positives() {
     sim.run(10 * MINUTE);
     let started_at = sim.now();
     sim.run(60 * MINUTE);
-    assert_converged_without_convictions(&sim, &nodes, started_at);
+    assert_converged_without_false_positives(&sim, &nodes, started_at);
 }
 
 /// A line, a ring and a star converge from a cold start, have no false positives for an hour, and send
@@ -105,7 +105,7 @@ fn line_ring_and_star_converge_without_false_positives() {
     for (seed, links) in
         [line_topology(NODE_COUNT), ring_topology(), star_topology(NODE_COUNT)].into_iter().enumerate()
     {
-        let (mut sim, nodes) = start_traced(seed as u64, &links);
+        let (mut sim, nodes) = start_topology_with_tracing(seed as u64, &links);
         sim.run_until(10 * MINUTE, |sim| see_each_other_live(sim, &nodes))
             .expect("all nodes see each other as live");
         sim.run(2 * MINUTE);
@@ -115,12 +115,14 @@ fn line_ring_and_star_converge_without_false_positives() {
         }
         sim.run_until(MINUTE, Simulation::has_converged).expect("the cluster converges");
         sim.run(60 * MINUTE);
-        assert_converged_without_convictions(&sim, &nodes, started_at);
+        assert_converged_without_false_positives(&sim, &nodes, started_at);
         assert_traffic_matches_links(&sim, &links);
     }
 }
 
-/// A write crosses fifteen links in a line of sixteen nodes. Each link carries one exchange per interval on
+/// A write needs about one gossip round per hop.
+///
+/// In a line of sixteen nodes it crosses fifteen links. Each link carries one exchange per interval on
 /// average, because each end uses it in half of its rounds. A ring halves the distance. A star has two hops,
 /// and each leaf uses its link in every round.
 #[test]
@@ -151,7 +153,7 @@ fn write_takes_about_one_round_per_hop() {
 /// All nodes detect a crash and the later restart, including nodes that never gossiped with the crashed node.
 #[test]
 fn crash_is_detected_beyond_direct_neighbours() {
-    let (mut sim, nodes) = start_traced(7, &ring_topology());
+    let (mut sim, nodes) = start_topology_with_tracing(7, &ring_topology());
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
     sim.run_until(10 * MINUTE, |sim| see_each_other_live(sim, &nodes))
         .expect("all nodes see each other as live");
@@ -173,7 +175,7 @@ fn crash_is_detected_beyond_direct_neighbours() {
 /// neighbour.
 #[test]
 fn forged_sender_id_does_not_create_a_neighbour() {
-    let (mut sim, nodes) = start_traced(8, &line_topology(5));
+    let (mut sim, nodes) = start_topology_with_tracing(8, &line_topology(5));
     sim.run_until(10 * MINUTE, |sim| see_each_other_live(sim, &nodes))
         .expect("all nodes see each other as live");
     let id = sim.name(nodes[4]).id();
@@ -191,8 +193,9 @@ fn forged_sender_id_does_not_create_a_neighbour() {
     assert_traffic_matches_links(&sim, &line_topology(5));
 }
 
-/// A hub replies to its leaves in a fixed order, with eight heartbeats per reply. No leaf may receive the
-/// same eight forever. With 48 leaves, a heartbeat can arrive about thirty rounds late.
+/// In a star topology, the hub replies to its leaves in a fixed order, with eight heartbeats per reply. The
+/// hub must vary them, so that every leaf eventually receives every heartbeat. With 48 leaves, a heartbeat
+/// can arrive about thirty rounds late.
 #[test]
 fn star_hub_relays_all_heartbeats_to_each_leaf() {
     for (seed, (count, fanout)) in [(13, 3), (17, 1), (25, 1), (49, 1)].into_iter().enumerate() {
@@ -224,6 +227,6 @@ fn star_leaves_have_no_false_positives_in_push_mode() {
         let config = Config { mode: Mode::Push, ..config() };
         let (mut sim, nodes) = start_with_config(seed, &star_topology(13), &config);
         sim.run(20 * MINUTE);
-        assert_converged_without_convictions(&sim, &nodes, Duration::ZERO);
+        assert_converged_without_false_positives(&sim, &nodes, Duration::ZERO);
     }
 }

@@ -35,8 +35,8 @@ fn leave_and_stop(sim: &mut Simulation, nodes: &[NodeIndex]) {
     assert!(nodes.iter().all(|&node| !sim.is_up(node)), "all have left within six seconds");
 }
 
-/// Returns, for each pair of a viewer and a different subject, how often the viewer marked the subject as
-/// unreachable or live after `since`.
+/// Counts how often each of `viewers` has marked each of `subjects` as unreachable or live after `since`.
+/// Returns one count per pair of distinct nodes.
 fn state_change_counts(
     sim: &Simulation,
     viewers: &[NodeIndex],
@@ -196,10 +196,10 @@ fn partitioned_pairs_mark_each_other_unreachable_within_twelve_intervals() {
     }
 }
 
-/// A node without contact to any peer reports that after three intervals. It reaches no verdict for eight
-/// intervals, and has marked all peers as unreachable after twelve.
+/// A node that loses contact with all peers reports after three intervals that it is alone. It marks no peer
+/// as unreachable for eight intervals, and has marked them all after twelve.
 #[test]
-fn isolated_node_reports_being_alone_and_delays_its_verdicts() {
+fn isolated_node_reports_being_alone_before_marking_peers_unreachable() {
     for (seed, node_count) in [(0, 3), (1, 5), (2, 12), (3, 40)] {
         let (mut sim, nodes) = lan_cluster(seed, node_count, &config());
         let isolated = &nodes[..1];
@@ -232,10 +232,10 @@ fn isolated_node_reports_being_alone_and_delays_its_verdicts() {
     }
 }
 
-/// Ten of twelve nodes crash. The two survivors report all ten as silent or unreachable after about three
-/// intervals.
+/// Ten of twelve nodes crash. After about three intervals, the two survivors list all ten as unresponsive
+/// (not answering probes) or unreachable.
 #[test]
-fn crashed_nodes_are_reported_as_silent_before_the_verdict() {
+fn crashed_nodes_are_listed_as_unresponsive_before_being_marked_unreachable() {
     let mut detection_times = Vec::new();
     for seed in 0..40 {
         let (mut sim, nodes) = lan_cluster(seed, 12, &config());
@@ -259,8 +259,8 @@ fn crashed_nodes_are_reported_as_silent_before_the_verdict() {
     );
 }
 
-/// Once a crashed node has been reported as silent or unreachable, it never appears responsive again, even if
-/// it stalled and recovered shortly before the crash.
+/// Once a crashed node has been listed as unresponsive or unreachable, it never appears responsive again.
+/// This holds even if it stalled and recovered shortly before the crash.
 #[test]
 fn crashed_node_never_appears_responsive_again() {
     for (seed, node_count) in (0..60).zip([2, 3, 3, 5, 8, 12].into_iter().cycle()) {
@@ -297,7 +297,7 @@ fn crashed_node_never_appears_responsive_again() {
             }
         }
         let is_soon = |reported_at: &Option<Duration>| {
-            reported_at.is_some_and(|event_at| event_at <= started_at + 12 * SECOND)
+            reported_at.is_some_and(|reported_at| reported_at <= started_at + 12 * SECOND)
         };
         assert!(
             first_reported.iter().all(is_soon),
@@ -306,9 +306,9 @@ fn crashed_node_never_appears_responsive_again() {
     }
 }
 
-/// No running node is reported as silent during up to an hour of 25 % loss.
+/// No running node is listed as unresponsive during up to an hour of 25 % packet loss.
 #[test]
-fn running_nodes_are_not_reported_as_silent_under_25_percent_loss() {
+fn running_nodes_are_not_listed_as_unresponsive_under_25_percent_loss() {
     for (seed, node_count, minutes) in [(0, 2, 60), (1, 3, 60), (2, 12, 60), (3, 40, 20), (4, 300, 2)] {
         let (mut sim, nodes) = lan_cluster(seed, node_count, &config());
         sim.network.loss = PerMille(250);
@@ -322,8 +322,9 @@ fn running_nodes_are_not_reported_as_silent_under_25_percent_loss() {
     }
 }
 
-/// Five of a hundred nodes cannot send, or cannot receive, for twenty seconds out of every forty. Verdicts by
-/// or about those five are allowed, but the other nodes must keep seeing each other as live.
+/// Five of a hundred nodes cannot send, or cannot receive, for twenty seconds out of every forty. Those five
+/// may mark others as unreachable, and be marked themselves. The other nodes must keep seeing each other as
+/// live.
 #[test]
 fn flapping_one_way_links_do_not_affect_healthy_nodes() {
     for is_inbound_cut in [true, false] {
@@ -350,8 +351,8 @@ fn flapping_one_way_links_do_not_affect_healthy_nodes() {
     }
 }
 
-/// The verdicts of nodes that were partitioned reflect only their own links, so they must not spread after
-/// healing. Soon all nodes see each other as live again.
+/// During a partition, each side marks the other as unreachable. That reflects only the cut links, so it must
+/// not spread to other nodes after healing. Soon all nodes see each other as live again.
 #[test]
 fn healing_a_partition_causes_no_false_positives() {
     for (seed, seconds) in [(0, 3), (1, 6), (2, 10), (3, 20), (4, 60), (54, 60)] {
@@ -443,10 +444,10 @@ fn probe_timeout_adapts_to_high_latency() {
     }
 }
 
-/// Repeated partitions of up to thirty intervals change a node's reported state at most twice, and the node
-/// is live again after each.
+/// A node is partitioned repeatedly, for up to thirty intervals each time. Its reported member state changes
+/// at most twice, and it is live again after each partition.
 #[test]
-fn flapping_is_damped() {
+fn member_state_flapping_is_damped() {
     for (seed, phase_secs) in [(12, 12), (20, 15), (30, 30)].into_iter().enumerate() {
         let (mut sim, nodes) = lan_cluster(seed as u64, 20, &config());
         let (flapping, others) = nodes.split_at(1);
@@ -485,8 +486,8 @@ fn short_interval_detects_a_crash_within_half_a_second() {
     }
 }
 
-/// A suspended machine accounts for the time that passed: its expired keys are gone when it resumes, and it
-/// marks no peer as unreachable for the silence.
+/// When a suspended machine resumes, its node accounts for the time that passed. Keys that expired meanwhile
+/// are gone, and the node marks no peer as unreachable for not having heard from it.
 #[test]
 fn ttl_expires_while_a_machine_is_suspended() {
     let (mut sim, nodes) = lan_cluster(9, 5, &config());

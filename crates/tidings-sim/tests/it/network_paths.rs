@@ -74,7 +74,8 @@ fn ipv4_and_ipv6_nodes_see_each_other_through_a_dual_stack_node() {
     }
 }
 
-/// A reduced path MTU is remembered for ten minutes. After that, it has to be discovered again.
+/// Values keep arriving over a path with a low MTU, even though a node remembers the reduced MTU for only ten
+/// minutes and must then discover it again.
 #[test]
 fn long_and_short_values_keep_arriving_over_a_low_mtu_path() {
     for (mtu, value_len) in [(1_100, 20_000), (600, 700)] {
@@ -94,9 +95,10 @@ fn long_and_short_values_keep_arriving_over_a_low_mtu_path() {
     }
 }
 
-/// NAT sends a node's datagrams from another port, and for a while nothing arrives at the advertised address.
+/// NAT rewrites the source port of a node's datagrams, and for a while the node's advertised address receives
+/// nothing. Peers switch back to the advertised address once it works again.
 #[test]
-fn peers_return_to_the_advertised_address_once_it_responds() {
+fn peers_switch_back_to_a_nodes_advertised_address_once_it_works() {
     let mut sim = Simulation::new(5);
     let nodes = start_cluster(&mut sim, 2, &config());
     let translated = sim.address(nodes[1]);

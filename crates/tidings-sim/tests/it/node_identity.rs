@@ -24,8 +24,8 @@ fn restart_count(sim: &Simulation, viewer: NodeIndex, name: &str) -> usize {
         .count()
 }
 
-/// A new node checks whether its name is in use before it joins. If so, it reports the holder's address, and
-/// no member sees a restart.
+/// Before a new node joins, it checks whether its name is in use. If so, it reports the address of the node
+/// that has the name, and no member mistakes the newcomer for a restart of that node.
 #[test]
 fn new_node_with_a_duplicate_name_does_not_join() {
     for seed in 0..10 {
@@ -46,8 +46,9 @@ fn new_node_with_a_duplicate_name_does_not_join() {
     }
 }
 
-/// Two processes with one name miss each other at startup, because the seed is unreachable. Once they can
-/// communicate, exactly one of them stops, and the member does not flap between them.
+/// Two processes with the same node name do not notice each other at startup, because the seed is
+/// unreachable. Once they can communicate, exactly one of them stops, and other nodes do not keep switching
+/// between the two.
 #[test]
 fn name_conflict_is_resolved_when_the_seed_was_down_at_startup() {
     for seed in 0..10 {
@@ -90,7 +91,7 @@ fn name_conflict_is_resolved_when_the_seed_was_down_at_startup() {
 
 /// The way in which a node is unavailable while another process replaces it.
 #[derive(Debug, Clone, Copy)]
-enum Outage {
+enum NodeOutage {
     /// The node is paused, and its datagrams are either queued or lost.
     Paused(PausedDelivery),
     /// The node is partitioned from all others.
@@ -99,19 +100,19 @@ enum Outage {
     IsolatedWithPeer,
 }
 
-/// Makes node-3 unavailable after `uptime`, starts a replacement ten seconds later, and ends the outage when
-/// the replacement has run for `replacement_age`.
+/// Makes node-3 unavailable after `uptime`, starts a replacement with the same name ten seconds later, and
+/// ends the outage when the replacement has run for `replacement_age`.
 ///
-/// Returns whether only the old process yields, and the other nodes hold the replacement's keys half a minute
-/// later.
-fn replacement_keeps_name(seed: u64, outage: Outage, uptime: Duration, replacement_age: Duration) -> bool {
+/// Returns `true` if only the old process gives up the name, and the other nodes hold the replacement's keys
+/// half a minute later.
+fn does_replacement_keep_its_name(seed: u64, outage: NodeOutage, uptime: Duration, replacement_age: Duration) -> bool {
     let mut sim = Simulation::new(seed);
     let nodes = start_cluster(&mut sim, 6, &config());
     sim.run(uptime);
     sim.set(nodes[3], "who", "old");
     sim.run(5 * SECOND);
-    let isolated = if let Outage::IsolatedWithPeer = outage { &nodes[3..5] } else { &nodes[3..4] };
-    if let Outage::Paused(paused_delivery) = outage {
+    let isolated = if let NodeOutage::IsolatedWithPeer = outage { &nodes[3..5] } else { &nodes[3..4] };
+    if let NodeOutage::Paused(paused_delivery) = outage {
         sim.pause(nodes[3], paused_delivery);
     } else {
         let others = nodes.iter().copied().chain([NodeIndex(6)]).filter(|node| !isolated.contains(node));
@@ -123,7 +124,7 @@ fn replacement_keeps_name(seed: u64, outage: Outage, uptime: Duration, replaceme
     sim.set(replacement, "who", "new");
     sim.run(replacement_age);
     sim.network.heal();
-    if matches!(outage, Outage::Paused(_)) {
+    if matches!(outage, NodeOutage::Paused(_)) {
         sim.resume(nodes[3]);
     }
     let has_conflict = |sim: &Simulation, node| sim.core(node).name_conflict().is_some();
@@ -143,10 +144,10 @@ fn replacement_keeps_name(seed: u64, outage: Outage, uptime: Duration, replaceme
 #[test]
 fn returning_node_yields_its_name_to_its_replacement() {
     let outages = [
-        Outage::Paused(PausedDelivery::Wait),
-        Outage::Paused(PausedDelivery::AreLost),
-        Outage::Isolated,
-        Outage::IsolatedWithPeer,
+        NodeOutage::Paused(PausedDelivery::Wait),
+        NodeOutage::Paused(PausedDelivery::AreLost),
+        NodeOutage::Isolated,
+        NodeOutage::IsolatedWithPeer,
     ];
     let mut seed = 800;
     for outage in outages {
@@ -154,20 +155,20 @@ fn returning_node_yields_its_name_to_its_replacement() {
             for replacement_age in [Duration::ZERO, SECOND, 20 * SECOND, 2 * MINUTE] {
                 seed += 1;
                 assert!(
-                    replacement_keeps_name(seed, outage, uptime, replacement_age),
+                    does_replacement_keep_its_name(seed, outage, uptime, replacement_age),
                     "{outage:?}, {uptime:?}, {replacement_age:?}"
                 );
             }
         }
         plant(Some(PlantedFault::YieldsNameToReplacedProcess));
-        let keeps_name = replacement_keeps_name(seed, outage, MINUTE, SECOND);
+        let keeps_name = does_replacement_keep_its_name(seed, outage, MINUTE, SECOND);
         plant(None);
         assert!(!keeps_name, "the planted fault must change the result");
     }
 }
 
-/// A process started from a copy of another node's disk has the same saved generation and versions, but could
-/// write different values.
+/// A process that starts from a copy of another node's disk must report a name conflict. It has the same
+/// saved generation and versions as the original, but could write different values.
 #[test]
 fn node_started_from_a_cloned_disk_reports_a_name_conflict() {
     let mut sim = Simulation::new(10);
@@ -181,8 +182,8 @@ fn node_started_from_a_cloned_disk_reports_a_name_conflict() {
     assert!(nodes.iter().all(|&node| value_text(&sim, node, nodes[2], "color").as_deref() == Some("green")));
 }
 
-/// A node restarts at a new address, as containers do. Nothing responds at the old address, so the name check
-/// passes.
+/// A node restarts at a new address, as containers do. Nothing responds at the old address, so the startup
+/// check for duplicate names passes.
 #[test]
 fn node_can_restart_at_a_new_address() {
     let mut sim = Simulation::new(11);
@@ -203,7 +204,7 @@ fn node_can_restart_at_a_new_address() {
 
 /// A node that restarts twenty times appears once in every member list.
 #[test]
-fn twenty_restarts_leave_one_member() {
+fn node_that_restarts_twenty_times_is_listed_once() {
     let mut sim = Simulation::new(12);
     let nodes = start_cluster(&mut sim, 5, &config());
     for turn in 0..20 {
@@ -313,8 +314,9 @@ fn wrong_advertised_address_is_replaced_by_the_observed_one() {
     assert!(nodes[..3].iter().all(|&node| member_state(&sim, node, nodes[3]) == Some(MemberState::Live)));
 }
 
-/// A new node with a duplicate name yields even if one seed knows no members, replies are late or lost, or
-/// the node is paused during its name check. The running node is never stopped.
+/// A new node with a duplicate name gives way to the running node, which is never stopped. This holds even if
+/// one seed knows no members, replies are late or lost, or the new node is paused while it checks whether the
+/// name is in use.
 #[test]
 fn duplicate_node_yields_despite_late_or_lost_replies() {
     let mut incumbents_stopped = 0;
@@ -342,8 +344,8 @@ fn duplicate_node_yields_despite_late_or_lost_replies() {
     assert_eq!(incumbents_stopped, 0, "a running node was stopped");
 }
 
-/// An unknown sender that uses a node's name with the maximum generation does not stop that node. Repeated
-/// forged name checks do not make the node drop a seed either.
+/// An unknown sender that uses a node's name with the maximum generation does not stop that node. Nor does
+/// the node drop a seed because of repeated forged messages from the duplicate-name check.
 #[test]
 fn forged_name_conflicts_do_not_stop_a_node() {
     let mut sim = Simulation::new(600);
@@ -380,8 +382,8 @@ fn forged_name_conflicts_do_not_stop_a_node() {
     sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("all nodes are live");
 }
 
-/// A steady stream of messages forged in a node's name does not keep that node from refuting a claim about
-/// its generation.
+/// A peer falsely attributes a higher generation to a node. The node still refutes that, even while it
+/// receives a steady stream of messages forged in its own name.
 #[test]
 fn repeated_impersonation_does_not_block_refutation() {
     let mut sim = Simulation::new(700);

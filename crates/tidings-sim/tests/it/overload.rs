@@ -6,7 +6,8 @@ use tidings_sim::{Host, HostId, NodeIndex, Simulation};
 
 use crate::{SECOND, config, member_state, see_each_other_live};
 
-/// Puts `nodes` on one new host, which has `cpu_factor` times the CPU time that they need when idle.
+/// Puts `nodes` on one new simulated host. The host's CPU capacity is `cpu_factor` times what these nodes
+/// need when idle.
 fn place_on_shared_host(sim: &mut Simulation, nodes: &[NodeIndex], cpu_factor: f64) -> HostId {
     let host = sim.add_host(Host { processors: 1, ..Host::default() });
     let idle_cpu = Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() * f64::from(u32::try_from(nodes.len()).unwrap());
@@ -97,8 +98,8 @@ fn crash_of_a_third_of_the_nodes_is_detected_on_busy_hosts() {
     assert_eq!(survivors.iter().find(missed_a_crash), None, "the unreachable nodes are the crashed ones");
 }
 
-/// A node that is scheduled too late counts its late rounds, and the count falls again once it has enough CPU
-/// time.
+/// A node that is starved of CPU counts the gossip rounds that it starts late. The count falls again once the
+/// node has enough CPU time.
 #[test]
 fn node_reports_late_rounds_only_while_overloaded() {
     let mut sim = Simulation::new(13);
@@ -151,8 +152,8 @@ fn death_of_a_third_of_the_nodes_is_detected_with_little_traffic() {
     assert!(messages_sent <= 1_500, "{messages_sent} messages for each that is left");
 }
 
-/// Probe reports and evidence get lost when CPU time is scarce. Every survivor still detects every crash
-/// eventually.
+/// When CPU time is scarce, messages that report failed probes get lost. Every survivor still detects every
+/// crash eventually.
 #[test]
 fn every_crash_is_eventually_detected_when_cpu_is_scarce() {
     let mut sim = Simulation::new(156);

@@ -108,7 +108,7 @@ fn a_node_that_cannot_send_does_not_keep_a_failed_instance_live() {
 }
 
 #[test]
-fn failed_instance_of_a_node_that_cannot_receive_is_not_live_for_new_nodes() {
+fn new_nodes_do_not_list_a_failed_instance_whose_owner_cannot_receive() {
     for (seed, first_cut_off) in (0..20).zip([4, 5].into_iter().cycle()) {
         let (mut sim, nodes) = settled_cluster(seed);
         cut_one_way(&mut sim, &nodes[..first_cut_off], &nodes[first_cut_off..]);
@@ -132,7 +132,7 @@ fn failed_instance_of_a_node_that_cannot_receive_is_not_live_for_new_nodes() {
 }
 
 #[test]
-fn a_failed_instance_stays_doubtful_while_the_missed_updates_are_fetched() {
+fn failed_instance_is_not_shown_as_live_while_missed_updates_are_fetched() {
     for seed in 0..10 {
         let (mut sim, nodes) = settled_cluster(seed);
         cut_one_way(&mut sim, &nodes[..5], &nodes[5..]);
@@ -162,8 +162,9 @@ fn an_instance_stays_live_if_its_updates_arrive_through_other_nodes() {
     }
 }
 
-/// A node that recently came back is not marked as unreachable again for sixty intervals, so its crash leaves
-/// it suspected but nominally live.
+/// Flap damping keeps a node that recently came back from being marked as unreachable for sixty intervals. If
+/// it crashes in that time, it is only suspected. A new node must still not report its service instances as
+/// live.
 #[test]
 fn new_node_does_not_report_instances_of_a_suspected_node_as_live() {
     for seed in 0..10 {

@@ -11,7 +11,8 @@ use tidings_sim::swarm::generate_scenario;
 /// The number of random seeds to try before a fault counts as undetected.
 const MAX_SEEDS: u64 = 1_500;
 
-/// A guard that keeps a fault planted in all code that this thread runs, until the guard is dropped.
+/// A guard that enables a planted fault (a deliberate bug for mutation testing) on the current thread, until
+/// the guard is dropped.
 struct PlantedFaultGuard;
 
 impl PlantedFaultGuard {
@@ -27,7 +28,8 @@ impl Drop for PlantedFaultGuard {
     }
 }
 
-/// Asserts that with `fault` planted, some seed's first violation is of `promise`.
+/// Enables the deliberate bug `fault`, and asserts that it makes the scenario of some random seed violate
+/// `promise` before any other promise.
 ///
 /// `known_seed` has exposed the fault before, so it is tried first. The other seeds are a fallback for when a
 /// protocol change has altered that run.
@@ -118,8 +120,8 @@ fault_detection_tests! {
     b5_detects_node_that_leaks_exchanges: LeaksExchanges violates B5 with seed 0;
 }
 
-/// Five of a hundred nodes receive nothing for twenty seconds out of every forty. Their reports about other
-/// nodes must not count as evidence.
+/// Five of a hundred nodes receive nothing for twenty seconds out of every forty, so all their probes fail.
+/// The checker must notice if other nodes trust those failed probes.
 #[test]
 fn f2_detects_trusting_reports_from_nodes_that_receive_nothing() {
     let (cut_off, healthy): (Vec<_>, Vec<_>) = (0..100).partition(|node| *node < 5);
@@ -134,7 +136,8 @@ fn f2_detects_trusting_reports_from_nodes_that_receive_nothing() {
     assert_eq!(violated_promise(), Some(Promise::F2));
 }
 
-/// Three hundred nodes share one host, and get only 1.5 % of its CPU time for twenty seconds.
+/// The checker must notice if nodes stay overloaded after the cause is gone. Three hundred nodes share one
+/// host, and get only 1.5 % of its CPU time for twenty seconds.
 #[test]
 fn l6_detects_overload_that_outlasts_its_cause() {
     let scenario_toml = "name = \"overload\"\nnodes = 300\nchaos = \"40s\"\n\
@@ -146,8 +149,8 @@ fn l6_detects_overload_that_outlasts_its_cause() {
     assert_eq!(violated_promise(), Some(Promise::L6));
 }
 
-/// With more nodes than `max_nodes`, the cluster cannot merge (which violates L2), but no node may exceed the
-/// limit (B1).
+/// The checker must notice if a node knows more nodes than `max_nodes` (promise B1). The scenario has more
+/// nodes than that limit, so its cluster also fails to merge (promise L2).
 #[test]
 fn b1_detects_exceeding_the_node_limit() {
     let scenario =

@@ -1,7 +1,7 @@
 //! Regression tests for protocol bugs that `tidings sim fuzz` found.
 //!
-//! Each file in `regressions/` is the smallest scenario that violated a promise before the bug was fixed, and
-//! describes what went wrong.
+//! Each file in `regressions/` is the smallest scenario that violated one of the protocol's invariants before
+//! the bug was fixed. The file also describes what went wrong.
 
 use tidings_sim::scenario::{Scenario, run};
 

@@ -61,7 +61,7 @@ fn join_event_count(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex) -> 
 }
 
 #[test]
-fn removal_spreads_at_once_and_reports_what_it_removed() {
+fn node_removal_spreads_immediately_and_returns_the_removed_node() {
     let mut sim = Simulation::new(1);
     sim.enable_checker();
     let nodes = start_cluster(&mut sim, 16, &config());
@@ -83,7 +83,7 @@ fn removal_spreads_at_once_and_reports_what_it_removed() {
 }
 
 #[test]
-fn removal_rejects_the_local_node_live_nodes_and_unknown_nodes() {
+fn removing_the_local_node_a_live_node_or_an_unknown_node_fails() {
     let mut sim = Simulation::new(2);
     let nodes = start_cluster(&mut sim, 3, &config());
     let outsider = sim.start("stranger", Config::new("another"), &[]);
@@ -131,8 +131,9 @@ fn running_node_refutes_its_removal() {
     }
 }
 
-/// A node is removed while a peer is partitioned, in some runs for longer than death certificates last. The
-/// peer does not resurrect the node when the partition heals (CASSANDRA-2371, 2961, 5216).
+/// A node is removed while a peer is partitioned away. In some runs, the partition outlasts the death
+/// certificates. The peer does not resurrect the node when the partition heals, which was a bug in Cassandra
+/// (CASSANDRA-2371, CASSANDRA-2961 and CASSANDRA-5216).
 #[test]
 fn node_removed_during_a_partition_never_reappears() {
     for (seed, partition_duration) in
@@ -177,7 +178,7 @@ fn node_removed_during_a_partition_never_reappears() {
 }
 
 /// Two hundred nodes join and then crash or leave. All are forgotten, none is resurrected, and the member
-/// table returns to its original size (piko 314, chitchat 155).
+/// table returns to its original size.
 #[test]
 fn member_table_shrinks_back_after_two_hundred_transient_nodes() {
     let mut sim = Simulation::new(20);
@@ -247,7 +248,8 @@ fn churn_keeps_only_live_and_recently_departed_nodes_in_memory() {
     }
 }
 
-/// Departed nodes are eventually purged, and idle traffic returns to its earlier level (memberlist 254).
+/// Departed nodes are eventually purged from memory, and idle traffic returns to its level from before they
+/// joined.
 #[test]
 fn departed_nodes_are_purged() {
     let mut sim = Simulation::new(28);
@@ -283,8 +285,8 @@ fn departed_nodes_are_purged() {
     );
 }
 
-/// Pauses a node for longer than death certificates last, and returns whether it then reintroduces a node
-/// that crashed during the pause.
+/// Pauses a node until all death certificates have expired. Returns whether the resumed node then
+/// reintroduces another node that crashed during the pause.
 fn resumed_node_resurrects_dead_node() -> bool {
     let mut sim = Simulation::new(30);
     let nodes = start_cluster(&mut sim, 5, &short_forget_config());
@@ -308,7 +310,7 @@ fn resumed_node_resurrects_dead_node() -> bool {
 }
 
 #[test]
-fn pause_longer_than_death_certificates_last_resurrects_no_node() {
+fn node_paused_beyond_the_death_certificate_ttl_resurrects_no_dead_node() {
     assert!(!resumed_node_resurrects_dead_node());
     plant(Some(PlantedFault::AcceptsExpiredIntroduction));
     let is_resurrected = resumed_node_resurrects_dead_node();
@@ -337,8 +339,8 @@ fn node_paused_during_a_partition_forgets_no_running_node() {
     assert!(!sim.events(*paused).iter().any(is_forgotten_event));
 }
 
-/// A restart starts a new incarnation of the same member and never adds a member, even under 20 % loss (foca
-/// 31, 15).
+/// A restart starts a new incarnation of the same member and never adds a member, even under 20 % packet
+/// loss.
 #[test]
 fn restarts_do_not_inflate_the_member_count() {
     let mut sim = Simulation::new(29);
@@ -363,8 +365,9 @@ fn restarts_do_not_inflate_the_member_count() {
     assert!(nodes.iter().all(|&node| sim.core(node).bookkeeping_stats(sim.moment()).certificates == 0));
 }
 
-/// A node that all others had marked as unreachable, or had forgotten, restarts. They all see it as live
-/// within twice the time that a write needs to spread, plus two intervals (CASSANDRA-14001).
+/// A node restarts after all others have marked it as unreachable or have forgotten it. They all see it as
+/// live within twice the time that a write needs to spread, plus two intervals. Cassandra has had a similar
+/// problem (CASSANDRA-14001).
 #[test]
 fn restart_of_an_unreachable_or_removed_node_spreads_quickly() {
     for is_removed in [false, true] {
@@ -442,8 +445,8 @@ fn inject_forged_deltas(sim: &mut Simulation, receiver: NodeIndex, deltas: Vec<D
     sim.inject(receiver, NodeIndex(200).address(), &MessageCodec::new("test").encode(&message));
 }
 
-/// An unknown sender forges a death certificate for a running node. Peers in contact with that node keep it,
-/// and the others learn of it again once it has refuted the certificate.
+/// An unknown sender forges a death certificate for a running node. Peers that are in contact with that node
+/// keep it as a member. The other peers add it again once it has refuted the death certificate.
 #[test]
 fn forged_death_certificate_does_not_evict_a_running_node() {
     let mut sim = Simulation::new(40);

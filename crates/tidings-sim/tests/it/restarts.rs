@@ -19,7 +19,7 @@ const DAY_MILLIS: i64 = 24 * HOUR_MILLIS;
 const YEAR_MILLIS: i64 = 365 * DAY_MILLIS;
 
 /// Returns a simulation that checks the protocol's invariants at every step.
-fn checked_simulation(seed: u64) -> Simulation {
+fn simulation_with_invariant_checks(seed: u64) -> Simulation {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
     sim
@@ -86,7 +86,7 @@ fn node_rejoins_through_seeds_that_disagree_about_its_leave() {
             .into_iter()
             .enumerate()
     {
-        let mut sim = checked_simulation(800 + seed as u64);
+        let mut sim = simulation_with_invariant_checks(800 + seed as u64);
         let mut nodes = start_cluster(&mut sim, 5, &durable_config());
         let restarted = sim.start("returns", durable_config(), &nodes[..2]);
         nodes.push(restarted);
@@ -115,7 +115,7 @@ fn node_rejoins_through_seeds_that_disagree_about_its_leave() {
 #[test]
 fn delayed_leave_does_not_affect_the_next_incarnation() {
     for seed in 0..10 {
-        let mut sim = checked_simulation(900 + seed);
+        let mut sim = simulation_with_invariant_checks(900 + seed);
         let nodes = start_cluster(&mut sim, 6, &durable_config());
         run_until_converged(&mut sim, &nodes, MINUTE);
         let restarted = nodes[5];
@@ -148,11 +148,11 @@ fn delayed_leave_does_not_affect_the_next_incarnation() {
     }
 }
 
-/// Two processes with one name run apart, each with a shared key and a key of its own. When they meet, the
-/// more recently started one yields within a few rounds.
+/// Two processes with the same node name run without knowing of each other. Both write one common key and one
+/// key of their own. When they meet, the more recently started one gives up the name within a few rounds.
 ///
-/// Until then, each may raise its generation above the other's once or twice (rule G2). An observer therefore
-/// sees the shared value change at most four times.
+/// Until then, each may raise its generation above the other's once or twice. An observer therefore sees the
+/// value of the common key change at most four times.
 #[test]
 fn values_stop_flapping_after_a_name_conflict() {
     let mut slowest = Duration::ZERO;
@@ -192,7 +192,8 @@ fn values_stop_flapping_after_a_name_conflict() {
     println!("one of two gave way after {:.1} intervals at most", slowest.as_secs_f64());
 }
 
-/// Two processes with one name know no peers, until a third node starts with both as its seeds.
+/// Two processes with the same node name know no peers, until a third node starts with both as its seeds. The
+/// older process keeps the name.
 #[test]
 fn older_process_wins_a_name_conflict_revealed_by_a_third_node() {
     for seed in 0..200 {
@@ -214,7 +215,7 @@ fn older_process_wins_a_name_conflict_revealed_by_a_third_node() {
 #[test]
 fn delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
     for seed in 0..10 {
-        let mut sim = checked_simulation(1_100 + seed);
+        let mut sim = simulation_with_invariant_checks(1_100 + seed);
         let nodes = start_cluster(&mut sim, 5, &config());
         sim.set(nodes[3], "mine", "old");
         run_until_converged(&mut sim, &nodes, MINUTE);
@@ -256,7 +257,7 @@ fn delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
 #[test]
 fn wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
     for (seed, at_new_address) in [false, true, false, true].into_iter().enumerate() {
-        let mut sim = checked_simulation(1_300 + seed as u64);
+        let mut sim = simulation_with_invariant_checks(1_300 + seed as u64);
         let mut nodes = start_cluster(&mut sim, 5, &durable_config());
         sim.set_many(nodes[4], &[("kept", "1"), ("again", "1")]);
         run_until_converged(&mut sim, &nodes, MINUTE);
@@ -285,7 +286,7 @@ fn wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
 #[test]
 fn replies_to_an_earlier_incarnation_do_not_affect_the_next() {
     for seed in 0..10 {
-        let mut sim = checked_simulation(3_500 + seed);
+        let mut sim = simulation_with_invariant_checks(3_500 + seed);
         let mut nodes = start_cluster(&mut sim, 5, &durable_config());
         let delay_rule = delay_links(&mut sim, &nodes, &[NodeIndex(5)], 8 * SECOND);
         let restarted = sim.start("late", durable_config(), &nodes[..2]);
@@ -313,7 +314,7 @@ fn crash_during_startup_does_not_block_the_next_node_at_that_address() {
     let mut undiscovered_count = 0;
     let mut discovered_count = 0;
     for step in 0..250 {
-        let mut sim = checked_simulation(4_200 + step);
+        let mut sim = simulation_with_invariant_checks(4_200 + step);
         let mut nodes = sim.start_warm(5, &durable_config());
         let orphan = sim.start("orphan", durable_config(), &nodes[..2]);
         // Messages take one millisecond, and saving two.
@@ -342,14 +343,14 @@ fn crash_during_startup_does_not_block_the_next_node_at_that_address() {
 }
 
 /// A node restarts from a stale copy of its disk, with its clock either correct or set back. It continues
-/// with the copy's keys, in a generation above all that it has used.
+/// with the keys in the copy, in a generation higher than any that it has used before.
 ///
-/// Its writes since the copy disappear on all nodes, and other nodes' writes are untouched. The checker
-/// verifies that no version stands for two different writes.
+/// The writes that it made after the copy was taken disappear on all nodes, and other nodes' writes are
+/// untouched. The invariant checker verifies that no version stands for two different writes.
 #[test]
 fn node_restored_from_a_stale_disk_uses_a_higher_generation() {
     for (seed, skew_millis) in [0, 0, -HOUR_MILLIS, -HOUR_MILLIS].into_iter().enumerate() {
-        let mut sim = checked_simulation(5_000 + seed as u64);
+        let mut sim = simulation_with_invariant_checks(5_000 + seed as u64);
         let nodes = start_cluster(&mut sim, 5, &durable_config());
         let restarted = nodes[4];
         for turn in 0..12 {
@@ -383,7 +384,7 @@ fn node_restored_from_a_stale_disk_uses_a_higher_generation() {
 fn node_recovers_from_a_generation_saved_with_a_clock_ten_years_ahead() {
     let mut slowest = Duration::ZERO;
     for seed in 0..20 {
-        let mut sim = checked_simulation(200 + seed);
+        let mut sim = simulation_with_invariant_checks(200 + seed);
         let nodes = start_cluster(&mut sim, 8, &durable_config());
         let restarted = nodes[7];
         let others = &nodes[..7];
@@ -428,7 +429,7 @@ fn node_recovers_from_a_generation_saved_with_a_clock_ten_years_ahead() {
 /// refused.
 #[test]
 fn rolling_restart_after_four_hundred_days_rejects_no_node() {
-    let mut sim = checked_simulation(300);
+    let mut sim = simulation_with_invariant_checks(300);
     let nodes = start_cluster(&mut sim, 9, &durable_config());
     for &node in &nodes {
         sim.set(node, "kept", "1");
@@ -455,8 +456,8 @@ fn rolling_restart_after_four_hundred_days_rejects_no_node() {
 }
 
 /// Restarts all `count` nodes within ten seconds, in random order and without their disks. Returns the time
-/// from the last restart until every node sees the current incarnation of every other as live.
-fn restart_storm(count: usize, seed: u64) -> Duration {
+/// from the last restart until all nodes see each other's new incarnations as live.
+fn measure_restart_storm_recovery(count: usize, seed: u64) -> Duration {
     let mut sim = Simulation::new(seed);
     sim.network.latency = (SECOND / 1_000, SECOND / 50);
     sim.network.loss = PerMille(10);
@@ -489,21 +490,21 @@ fn restart_storm(count: usize, seed: u64) -> Duration {
     sim.now() - started_at
 }
 
-/// A smaller version of the next test, fast enough to run every time.
+/// A smaller version of [`restart_storm_of_4500_nodes_converges`], fast enough for every test run.
 #[test]
 fn restart_storm_of_300_nodes_converges() {
-    let elapsed = restart_storm(300, 400);
+    let elapsed = measure_restart_storm_recovery(300, 400);
     println!("each saw each {:.1} intervals after the last restart", elapsed.as_secs_f64());
 }
 
-/// 4,500 nodes restart within ten seconds, in random order. They all see each other 5 intervals after the
-/// last restart, against a limit of 61 (three times `expected_spread_time`).
+/// 4,500 nodes restart within ten seconds, in random order. They must all see each other within 61 intervals
+/// of the last restart (three times `expected_spread_time`), and in practice need 5.
 ///
 /// The test takes seventeen minutes of CPU time and eleven gigabytes of memory. Both grow with the square of
 /// the number of nodes.
 #[test]
 #[ignore = "takes a quarter of an hour and eleven gigabytes"]
 fn restart_storm_of_4500_nodes_converges() {
-    let elapsed = restart_storm(4_500, 450);
+    let elapsed = measure_restart_storm_recovery(4_500, 450);
     println!("each saw each {:.1} intervals after the last restart", elapsed.as_secs_f64());
 }

@@ -1,7 +1,7 @@
 //! Rumor mongering, which spreads an update immediately instead of waiting for the next gossip round.
 //!
-//! The tests put bounds on latency and message counts, for the default strategy and for the random ones of
-//! Demers et al.
+//! The tests put bounds on latency and message counts. They cover the default strategy and the randomised
+//! strategies from Demers et al., "Epidemic Algorithms for Replicated Database Maintenance".
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn lan_cluster(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<Nod
 
 /// Writes a 64-byte value on `writer`. Returns the time until the last of `nodes` has it, and the traffic
 /// until then.
-fn measure_write(sim: &mut Simulation, nodes: &[NodeIndex], writer: NodeIndex) -> (Duration, TrafficCounts) {
+fn measure_write_spread(sim: &mut Simulation, nodes: &[NodeIndex], writer: NodeIndex) -> (Duration, TrafficCounts) {
     let owner = sim.name(writer).clone();
     let counts_before = sim.counts();
     sim.set(writer, "key", &"v".repeat(64));
@@ -49,7 +49,7 @@ fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
         for seed in 0..runs {
             let (mut sim, nodes) = lan_cluster(seed, count, &config());
             let (last_arrival, traffic) =
-                measure_write(&mut sim, &nodes, nodes[usize::try_from(seed).unwrap() * 7 % count]);
+                measure_write_spread(&mut sim, &nodes, nodes[usize::try_from(seed).unwrap() * 7 % count]);
             assert!(last_arrival < limit_millis * MILLISECOND, "seed {seed}: {last_arrival:?}");
             copies += traffic.entries;
             rumor_count += traffic.rumors;
@@ -65,8 +65,8 @@ fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
     }
 }
 
-/// Under 25 % loss, a write reaches all nodes within 200 ms in the median run and within 1.2 seconds in all
-/// runs but one. It arrives eventually in every run.
+/// Under 25 % loss, a write reaches all nodes within 200 ms in the median run. At most one run takes longer
+/// than 1.2 seconds, and the write eventually arrives in every run.
 #[test]
 fn write_reaches_all_nodes_despite_25_percent_loss() {
     let mut arrival_times = Vec::new();
@@ -74,7 +74,7 @@ fn write_reaches_all_nodes_despite_25_percent_loss() {
         let (mut sim, nodes) = lan_cluster(seed, 128, &config());
         sim.network.loss = PerMille(250);
         sim.run(10 * SECOND);
-        arrival_times.push(measure_write(&mut sim, &nodes, nodes[0]).0);
+        arrival_times.push(measure_write_spread(&mut sim, &nodes, nodes[0]).0);
     }
     arrival_times.sort_unstable();
     println!("{:?} {:?}", arrival_times[20], arrival_times[39]);
@@ -103,7 +103,7 @@ fn rumors_stay_within_their_budget_under_load() {
     sim.run_until(MINUTE, Simulation::has_converged).expect("nothing is lost");
 }
 
-/// Updates that one node writes within a short time are offered together, in one datagram.
+/// Updates that one node writes within a short time share one rumor, and so one datagram.
 #[test]
 fn writes_in_quick_succession_share_a_rumor() {
     let (mut sim, nodes) = lan_cluster(2, 32, &config());
@@ -160,9 +160,10 @@ fn joins_and_leaves_spread_as_rumors() {
     assert!(arrival_times[59] < 100 * MILLISECOND, "{:?}", arrival_times[59]);
 }
 
-/// A value that is larger than a datagram is offered like any other, and then fetched over a stream.
+/// A rumor advertises the version of a value that is larger than a datagram, as for any other value.
+/// Receivers then fetch the value over a stream.
 #[test]
-fn a_large_value_is_offered_and_fetched() {
+fn large_value_is_advertised_by_rumor_and_then_fetched() {
     let (mut sim, nodes) = lan_cluster(5, 16, &config());
     let owner = sim.name(nodes[2]).clone();
     let counts_before = sim.counts();
@@ -176,7 +177,7 @@ fn a_large_value_is_offered_and_fetched() {
 /// When a pushed delta builds on a missing version, the receiver requests that version from the sender, which
 /// takes one round trip.
 #[test]
-fn a_gap_is_repaired_from_its_sender_in_one_round_trip() {
+fn missing_version_is_fetched_from_the_rumor_sender_in_one_round_trip() {
     let mut sim = Simulation::new(6);
     let nodes = start_cluster(&mut sim, 2, &config_with_rumors("ring+1"));
     sim.run(10 * SECOND);
@@ -195,9 +196,10 @@ fn a_gap_is_repaired_from_its_sender_in_one_round_trip() {
     assert_eq!(value_text(&sim, nodes[1], nodes[0], "second").as_deref(), Some("2"));
 }
 
-/// The random rumors of Demers et al. die out before they reach every node. Gossip rounds reach the rest.
+/// Rumors that go to random peers (Demers et al.) die out before they reach every node. Regular gossip rounds
+/// reach the remaining nodes.
 #[test]
-fn random_rumors_reach_most_and_rounds_the_rest() {
+fn random_rumors_reach_most_nodes_and_gossip_rounds_reach_the_rest() {
     for (strategy, min_reached_share, max_copies_per_node) in [
         ("blind-counter-3", 0.9, 3.2),
         ("blind-coin-3", 0.85, 3.6),
@@ -223,10 +225,10 @@ fn random_rumors_reach_most_and_rounds_the_rest() {
     }
 }
 
-/// An ASK whose exchange number matches no offer does not validate its sender's address, so the amplification
-/// limit applies to the reply.
+/// An ASK message requests the updates that a rumor advertised. If it matches no rumor that the node sent,
+/// its source address is not validated, so the reply may be at most three times as large.
 #[test]
-fn unsolicited_ask_gets_at_most_three_times_its_size() {
+fn reply_to_an_unsolicited_ask_message_respects_the_amplification_limit() {
     let mut sim = Simulation::new(7);
     let nodes = start_cluster(&mut sim, 2, &config());
     sim.set(nodes[0], "key", &"v".repeat(900));
@@ -242,10 +244,10 @@ fn unsolicited_ask_gets_at_most_three_times_its_size() {
     assert!(traffic.bytes <= 3 * bytes.len() as u64, "{traffic:?}");
 }
 
-/// An offer of a version that does not exist, from an unvalidated address, is requested once and then
-/// dropped.
+/// A forged rumor from an unvalidated address advertises a version that does not exist. The receiver requests
+/// that version once, and then gives up.
 #[test]
-fn a_forged_offer_costs_one_request() {
+fn version_advertised_by_a_forged_rumor_is_requested_only_once() {
     let mut sim = Simulation::new(8);
     let nodes = start_cluster(&mut sim, 2, &config());
     let codec = MessageCodec::new("test");
@@ -273,16 +275,16 @@ fn a_forged_offer_costs_one_request() {
 #[test]
 fn writes_spread_by_rounds_when_rumors_are_off() {
     let (mut sim, nodes) = lan_cluster(9, 30, &config_with_rumors("off"));
-    let (last_arrival, traffic) = measure_write(&mut sim, &nodes, nodes[0]);
+    let (last_arrival, traffic) = measure_write_spread(&mut sim, &nodes, nodes[0]);
     assert!(last_arrival > SECOND && traffic.rumors + traffic.asks == 0, "{last_arrival:?} {traffic:?}");
     assert_eq!("off".parse(), Ok(RumorSpread::Off));
 }
 
-/// Gossip Glomers, challenges 3d and 3e (fly.io/dist-sys): 25 nodes, 100 ms latency, and 100 operations per
-/// second, half of them writes.
+/// Runs the "efficient broadcast" challenges 3d and 3e of Gossip Glomers (fly.io/dist-sys): 25 nodes, 100 ms
+/// latency, and 100 operations per second, half of them writes.
 ///
-/// One configuration meets the targets of both: fewer than 20 messages per operation, a median latency below
-/// 400 ms, and a maximum below 600 ms.
+/// One configuration meets the targets of both challenges: fewer than 20 messages per operation, a median
+/// latency below 400 ms, and a maximum below 600 ms.
 #[test]
 fn one_configuration_passes_both_gossip_glomers_broadcast_challenges() {
     let hold = 80 * MILLISECOND;

@@ -13,12 +13,12 @@ use tidings_sim::{NodeIndex, Simulation};
 
 use crate::{MINUTE, SECOND, config, start_cluster};
 
-fn web_label() -> Label {
+fn web_service_name() -> Label {
     Label::new("web").expect("a label")
 }
 
 fn register_web_instance(sim: &mut Simulation, node: NodeIndex, health: Health) {
-    let key = Registration::key(&web_label(), &web_label());
+    let key = Registration::key(&web_service_name(), &web_service_name());
     let mut registration = Registration::new(8080);
     registration.health = health;
     let value = registration.to_value();
@@ -48,7 +48,7 @@ fn lookup_nodes(
     client_kind: ClientKind,
 ) -> Result<BTreeSet<NodeName>, LookupError> {
     let directory = build_directory(sim, viewer, &[]);
-    let instances = directory.lookup(client_kind, Some(&web_label()), |_| true)?;
+    let instances = directory.lookup(client_kind, Some(&web_service_name()), |_| true)?;
     Ok(instances.into_iter().map(|instance| instance.node.clone()).collect())
 }
 
@@ -56,7 +56,8 @@ fn node_names(sim: &Simulation, nodes: &[NodeIndex]) -> BTreeSet<NodeName> {
     nodes.iter().map(|node| sim.name(*node).clone()).collect()
 }
 
-/// A lookup returns nothing only if no instance could possibly respond.
+/// A service lookup falls back to instances on unreachable nodes, because those may still respond. It never
+/// returns instances on nodes that have left.
 #[test]
 fn lookup_falls_back_to_unreachable_instances_but_not_departed_ones() {
     let mut sim = Simulation::new(40);
@@ -142,8 +143,8 @@ fn partitioned_node_keeps_returning_known_instances() {
     }
 }
 
-/// Each of twelve nodes in three zones runs an instance and sends ten requests per second. Then one zone
-/// crashes.
+/// Each of twelve nodes in three zones runs an instance and sends ten requests per second. Requests stay
+/// within their zone, and avoid a zone whose nodes crash.
 #[test]
 fn requests_stay_in_their_zone_and_avoid_a_failed_zone() {
     let mut sim = Simulation::new(42);
@@ -171,7 +172,7 @@ fn requests_stay_in_their_zone_and_avoid_a_failed_zone() {
             for caller in callers {
                 let directory = build_directory(sim, *caller, &zones);
                 let shares = directory
-                    .traffic_shares(&web_label(), &ZonePreference::Near, |_| true)
+                    .traffic_shares(&web_service_name(), &ZonePreference::Near, |_| true)
                     .expect("there are instances");
                 let picker = &mut pickers[caller.0];
                 picker.update(&shares, sim.moment());

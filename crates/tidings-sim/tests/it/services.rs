@@ -68,9 +68,9 @@ fn instances_of_crashed_and_departed_nodes_stop_being_live() {
     }
 }
 
-/// Runs for `duration`, and counts how often one of `viewers` leaves a `healthy` node out of its lookups,
-/// sampling ten times per second.
-fn count_omissions(
+/// Runs for `duration`, and counts how often a service lookup at one of `viewers` omits a `healthy` node.
+/// Samples ten times per second.
+fn count_healthy_nodes_missing_from_lookups(
     sim: &mut Simulation,
     healthy: &[NodeIndex],
     viewers: &[NodeIndex],
@@ -88,8 +88,8 @@ fn count_omissions(
     omissions
 }
 
-/// Healthy nodes pause in turn for nine tenths of the `patience` setting, while datagrams are lost and two
-/// other nodes crash.
+/// Healthy nodes pause in turn for 90 % of the tolerated stall time (the `patience` setting), while datagrams
+/// are lost and two other nodes crash. Their service instances stay live.
 #[test]
 fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others() {
     for (count, patience, loss) in
@@ -110,11 +110,11 @@ fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others()
             for &node in crashing {
                 sim.crash(node);
             }
-            let mut omissions = count_omissions(&mut sim, healthy, &viewers, SECOND);
+            let mut omissions = count_healthy_nodes_missing_from_lookups(&mut sim, healthy, &viewers, SECOND);
             sim.pause(paused, PausedDelivery::Wait);
-            omissions += count_omissions(&mut sim, healthy, &viewers, patience * SECOND * 9 / 10);
+            omissions += count_healthy_nodes_missing_from_lookups(&mut sim, healthy, &viewers, patience * SECOND * 9 / 10);
             sim.resume(paused);
-            omissions += count_omissions(&mut sim, healthy, &viewers, 5 * SECOND);
+            omissions += count_healthy_nodes_missing_from_lookups(&mut sim, healthy, &viewers, 5 * SECOND);
             assert_eq!(omissions, 0, "{count} nodes, patience {patience}, loss {loss}, turn {turn}");
             for &node in crashing {
                 sim.restart(node, DiskAfterCrash::Lost);
@@ -123,8 +123,8 @@ fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others()
     }
 }
 
-/// Nodes with the same member list assign each key to the same nodes. When a node crashes, only its own
-/// assignments move.
+/// Nodes with the same member list assign each key to the same nodes. When a node crashes, only the keys that
+/// were assigned to that node move.
 #[test]
 fn nodes_agree_on_key_assignment_before_and_after_a_crash() {
     let mut sim = Simulation::new(8);

@@ -10,7 +10,7 @@ use crate::{MINUTE, SECOND};
 
 /// Returns the mean number of intervals until a write reaches the last of 100 nodes, and the mean number of
 /// copies sent for each node.
-fn mean_spread(fanout: usize, runs: u64) -> (f64, f64) {
+fn mean_spread_time_and_copies(fanout: usize, runs: u64) -> (f64, f64) {
     let mut total_secs = 0.0;
     let mut copies = 0.0;
     for seed in 0..runs {
@@ -31,20 +31,22 @@ fn mean_spread(fanout: usize, runs: u64) -> (f64, f64) {
     (total_secs / runs as f64, copies / runs as f64)
 }
 
-/// Theory predicts 5.2 intervals, and 1.12 copies for each node.
+/// With a fan-out of one, epidemic theory predicts that a write reaches a hundred nodes in 5.2 gossip
+/// intervals, and that 1.12 copies are sent per node.
 #[test]
 fn fanout_one_reaches_a_hundred_nodes_in_about_five_intervals() {
-    let (intervals, copies) = mean_spread(1, 100);
+    let (intervals, copies) = mean_spread_time_and_copies(1, 100);
     println!("fan-out 1: {intervals:.2} T, {copies:.2} copies");
     assert!(intervals <= 1.15 * 5.2, "{intervals:.2} T");
     assert!(copies <= 1.05 * 1.12, "{copies:.2} copies");
 }
 
-/// Theory predicts 2.24 intervals and 1.33 copies for each node, if the three exchanges are staggered over
-/// the interval.
+/// With a fan-out of three, epidemic theory predicts that a write reaches a hundred nodes in 2.24 gossip
+/// intervals, and that 1.33 copies are sent per node. This assumes that a node staggers its three exchanges
+/// over the interval.
 #[test]
 fn fanout_three_reaches_a_hundred_nodes_in_about_two_intervals() {
-    let (intervals, copies) = mean_spread(3, 100);
+    let (intervals, copies) = mean_spread_time_and_copies(3, 100);
     println!("fan-out 3: {intervals:.2} T, {copies:.2} copies");
     assert!(intervals <= 1.15 * 2.24, "{intervals:.2} T");
     assert!(copies <= 1.05 * 1.33, "{copies:.2} copies");

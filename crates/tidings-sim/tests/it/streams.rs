@@ -58,7 +58,7 @@ fn value_larger_than_a_datagram_arrives_despite_stream_faults() {
 
 /// A 64 KiB value arrives in pieces under 25 % loss, while its owner keeps writing other keys.
 #[test]
-fn pieces_arrive_despite_packet_loss() {
+fn large_value_sent_in_datagram_pieces_arrives_despite_packet_loss() {
     let mut sim = Simulation::new(5);
     let nodes = start_cluster(&mut sim, 4, &config());
     sim.network.streams = StreamFault::Refused;
@@ -75,8 +75,8 @@ fn pieces_arrive_despite_packet_loss() {
     assert!(sim.counts().largest <= 1_200);
 }
 
-/// The pieces of a delta are built once and reused for all nodes that request it. A node that fetches them
-/// late must still get the TTL that remains at that time.
+/// When a delta is split into datagram-sized pieces, the pieces are built once and reused for all nodes that
+/// request the delta. A node that fetches them late must still get only the TTL that remains at that time.
 #[test]
 fn transfer_in_pieces_does_not_extend_a_ttl() {
     let mut sim = Simulation::new(9);
@@ -101,8 +101,8 @@ fn transfer_in_pieces_does_not_extend_a_ttl() {
     assert_eq!(sim.first_violation(), None);
 }
 
-/// Each node fetches a value once, from a node that offered it. No copy goes to a node that already has the
-/// value or has requested it elsewhere.
+/// Each node fetches a large value once, from a node that advertised it. No copy goes to a node that already
+/// has the value or has requested it elsewhere.
 #[test]
 fn each_node_fetches_a_large_value_once() {
     let mut sim = Simulation::new(6);
@@ -181,8 +181,8 @@ fn a_write_larger_than_a_datagram_arrives_whole() {
     .expect("they arrive");
 }
 
-/// A stream whose other end is partitioned away only delays the value. The cluster converges after healing,
-/// and again after the owner restarts without its disk.
+/// A partition that interrupts a stream only delays the value in transit. The cluster converges after
+/// healing, and again after the value's owner restarts without its disk.
 #[test]
 fn cluster_converges_after_a_stream_is_interrupted() {
     let mut sim = Simulation::new(8);
@@ -222,7 +222,7 @@ fn a_node_serves_a_bounded_number_of_streams() {
 
 /// A single write of four million bytes arrives in pieces, over a link with a round-trip time of 100 ms.
 #[test]
-fn four_million_bytes_arrive_in_pieces() {
+fn four_megabyte_write_arrives_in_datagram_pieces() {
     let mut sim = Simulation::new(10);
     sim.network.streams = StreamFault::Refused;
     sim.network.latency = (SECOND / 20, SECOND / 20);
@@ -237,8 +237,8 @@ fn four_million_bytes_arrive_in_pieces() {
     assert!(elapsed.is_some(), "{:?}", sim.counts());
 }
 
-/// A node with lower limits than its peers rejects an owner that is too large for it, and does not keep
-/// fetching that owner's state.
+/// A node with lower size limits than its peers rejects the state of an owner that exceeds those limits, and
+/// does not keep fetching that state.
 #[test]
 fn rejected_state_is_not_fetched_repeatedly() {
     for mode in [Mode::PushPull, Mode::Push, Mode::Pull] {
@@ -264,10 +264,10 @@ fn rejected_state_is_not_fetched_repeatedly() {
     }
 }
 
-/// Once an owner has collected a tombstone, a new node needs its state as one reset message, which takes 84
-/// seconds at 200 kbit/s.
+/// Once an owner has garbage-collected a tombstone, a new node must receive the owner's whole state in one
+/// message. That takes 84 seconds at 200 kbit/s, and the message must be sent only once.
 #[test]
-fn a_reset_arrives_over_a_slow_link_and_is_sent_once() {
+fn full_state_crosses_a_slow_link_in_a_single_transfer() {
     for fault in [StreamFault::None, StreamFault::Refused] {
         let mut sim = Simulation::new(12);
         let owner = sim.start("hq", Config { grace: SECOND, ..config() }, &[]);
@@ -291,7 +291,7 @@ fn a_reset_arrives_over_a_slow_link_and_is_sent_once() {
 }
 
 #[test]
-fn an_owner_that_crashed_while_its_state_crossed_a_slow_link_does_not_arrive_as_live() {
+fn owner_that_crashes_during_a_slow_state_transfer_is_not_reported_as_live() {
     let mut sim = Simulation::new(13);
     let relay = sim.start("relay", config(), &[]);
     let owner = sim.start("owner", Config { grace: SECOND, ..config() }, &[relay]);

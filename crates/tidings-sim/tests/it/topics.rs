@@ -15,7 +15,7 @@ fn config_with_retention(retention: Duration) -> Config {
 }
 
 /// Returns a cluster of `count` nodes with the invariant checker enabled.
-fn checked_cluster(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+fn cluster_with_invariant_checks(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
     let nodes = start_cluster(&mut sim, count, config);
@@ -34,7 +34,7 @@ fn received_texts(sim: &Simulation, subscriber: SubscriberId) -> Vec<String> {
     sim.deliveries(subscriber).iter().map(format_delivery).collect()
 }
 
-fn number_texts(start: usize, end: usize) -> Vec<String> {
+fn number_range_as_strings(start: usize, end: usize) -> Vec<String> {
     (start..end).map(|number| number.to_string()).collect()
 }
 
@@ -46,31 +46,31 @@ fn publish_numbers(sim: &mut Simulation, publisher: NodeIndex, start: usize, end
     }
 }
 
-fn assert_settles(sim: &mut Simulation) {
+fn assert_cluster_settles(sim: &mut Simulation) {
     sim.run(10 * SECOND);
     assert_eq!(sim.first_violation(), None);
 }
 
 #[test]
-fn reusing_slots_loses_no_message() {
+fn publisher_that_reuses_its_message_keys_loses_no_message() {
     let few_slots_config = Config { topic_keys: 20, ..config_with_retention(5 * SECOND) };
-    let (mut sim, nodes) = checked_cluster(1, 4, &few_slots_config);
+    let (mut sim, nodes) = cluster_with_invariant_checks(1, 4, &few_slots_config);
     let subscribers =
         [sim.subscribe(nodes[1], "news", Duration::ZERO), sim.subscribe(nodes[0], "news", SECOND)];
     publish_numbers(&mut sim, nodes[0], 0, 200, SECOND * 2 / 5);
     let own_replica = sim.core(nodes[0]).replica(sim.name(nodes[0]).id()).unwrap();
     assert!(own_replica.entries().len() <= 20, "{} entries", own_replica.entries().len());
     for subscriber in subscribers {
-        assert_eq!(received_texts(&sim, subscriber), number_texts(0, 200));
+        assert_eq!(received_texts(&sim, subscriber), number_range_as_strings(0, 200));
     }
-    assert_settles(&mut sim);
+    assert_cluster_settles(&mut sim);
 }
 
-/// A new node's initial state arrives over a stream, ordered by key. That differs from the order of
-/// publication.
+/// A new node receives earlier topic messages in the order of publication, although its initial state arrives
+/// over a stream in key order.
 #[test]
 fn new_node_receives_a_long_backlog_in_publication_order() {
-    let (mut sim, nodes) = checked_cluster(2, 3, &config());
+    let (mut sim, nodes) = cluster_with_invariant_checks(2, 3, &config());
     for number in 0..300 {
         sim.publish(nodes[0], "news", &format!("{number} {}", "-".repeat(100)));
         sim.publish(nodes[0], "other", "nobody reads this");
@@ -85,12 +85,12 @@ fn new_node_receives_a_long_backlog_in_publication_order() {
         .iter()
         .map(|text| text.split(' ').next().unwrap().to_owned())
         .collect();
-    assert_eq!(received_numbers, number_texts(0, 300));
-    assert_settles(&mut sim);
+    assert_eq!(received_numbers, number_range_as_strings(0, 300));
+    assert_cluster_settles(&mut sim);
 }
 
-/// A restart after a graceful leave, with the disk intact, leaves no gap. A crash or a lost disk does, even
-/// if nothing is published afterwards.
+/// Subscribers see no gap if the publisher leaves gracefully and restarts with its disk intact. They are told
+/// of a gap if it crashes or loses its disk, even if it publishes nothing afterwards.
 #[test]
 fn gap_is_reported_after_a_crash_but_not_after_a_clean_restart() {
     for (seed, disk, leaves_gracefully, expected_gap) in [
@@ -99,7 +99,7 @@ fn gap_is_reported_after_a_crash_but_not_after_a_clean_restart() {
         (5, DiskAfterCrash::Lost, false, Some("-?")),
         (6, DiskAfterCrash::Lost, true, Some("-?")),
     ] {
-        let (mut sim, nodes) = checked_cluster(seed, 4, &durable_config());
+        let (mut sim, nodes) = cluster_with_invariant_checks(seed, 4, &durable_config());
         let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
         publish_numbers(&mut sim, nodes[3], 0, 3, SECOND);
         sim.publish(nodes[3], "news", "3");
@@ -113,13 +113,13 @@ fn gap_is_reported_after_a_crash_but_not_after_a_clean_restart() {
         // It takes twelve rounds to tell an incarnation without state from one whose state has not arrived
         // yet.
         sim.run(20 * SECOND);
-        let mut expected = number_texts(0, if leaves_gracefully { 4 } else { 3 });
+        let mut expected = number_range_as_strings(0, if leaves_gracefully { 4 } else { 3 });
         expected.extend(expected_gap.map(str::to_owned));
         assert_eq!(received_texts(&sim, subscriber), expected, "{disk:?}, {leaves_gracefully}");
         publish_numbers(&mut sim, nodes[3], 4, 6, SECOND);
-        expected.extend(number_texts(4, 6));
+        expected.extend(number_range_as_strings(4, 6));
         assert_eq!(received_texts(&sim, subscriber), expected, "{disk:?}, {leaves_gracefully}");
-        assert_settles(&mut sim);
+        assert_cluster_settles(&mut sim);
     }
 }
 
@@ -127,7 +127,7 @@ fn gap_is_reported_after_a_crash_but_not_after_a_clean_restart() {
 /// message is delivered twice.
 #[test]
 fn restoring_a_stale_disk_redelivers_no_message() {
-    let (mut sim, nodes) = checked_cluster(7, 4, &durable_config());
+    let (mut sim, nodes) = cluster_with_invariant_checks(7, 4, &durable_config());
     let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
     for number in 0..20 {
         publish_numbers(&mut sim, nodes[2], number, number + 1, SECOND / 4);
@@ -143,14 +143,14 @@ fn restoring_a_stale_disk_redelivers_no_message() {
     let received = received_texts(&sim, subscriber);
     assert_eq!(received.iter().filter(|text| *text == "-?").count(), 1, "{received:?}");
     let messages: Vec<_> = received.into_iter().filter(|text| text != "-?").collect();
-    assert_eq!(messages, number_texts(0, 30));
-    assert_settles(&mut sim);
+    assert_eq!(messages, number_range_as_strings(0, 30));
+    assert_cluster_settles(&mut sim);
 }
 
 #[test]
 fn all_subscribers_get_the_last_message_of_a_leaving_node() {
     for seed in 10..20 {
-        let (mut sim, nodes) = checked_cluster(seed, 20, &config());
+        let (mut sim, nodes) = cluster_with_invariant_checks(seed, 20, &config());
         let subscribers: Vec<_> =
             nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
         publish_numbers(&mut sim, nodes[7], 0, 20, Duration::ZERO);
@@ -159,17 +159,17 @@ fn all_subscribers_get_the_last_message_of_a_leaving_node() {
         sim.crash(nodes[7]);
         sim.run(10 * SECOND);
         for (node, subscriber) in nodes.iter().zip(subscribers) {
-            assert_eq!(received_texts(&sim, subscriber), number_texts(0, 20), "{node:?}");
+            assert_eq!(received_texts(&sim, subscriber), number_range_as_strings(0, 20), "{node:?}");
         }
-        assert_settles(&mut sim);
+        assert_cluster_settles(&mut sim);
     }
 }
 
-/// A publisher leaves while it is partitioned, so neither its leave nor its last message arrives. The gap is
-/// reported when the publisher is forgotten.
+/// A publisher leaves while it is partitioned, so subscribers receive neither its last message nor the news
+/// that it left. They are told of the gap when their node forgets the publisher.
 #[test]
 fn gap_is_reported_for_a_publisher_that_left_while_partitioned() {
-    let (mut sim, nodes) = checked_cluster(23, 4, &Config { forget_after: MINUTE, ..config() });
+    let (mut sim, nodes) = cluster_with_invariant_checks(23, 4, &Config { forget_after: MINUTE, ..config() });
     let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
     publish_numbers(&mut sim, nodes[3], 0, 3, SECOND);
     sim.network.partition(&nodes[..3], &nodes[3..]);
@@ -178,18 +178,18 @@ fn gap_is_reported_for_a_publisher_that_left_while_partitioned() {
     sim.run_until(MINUTE, |sim| sim.core(nodes[3]).has_left()).unwrap();
     sim.crash(nodes[3]);
     sim.run(30 * SECOND);
-    assert_eq!(received_texts(&sim, subscriber), number_texts(0, 3));
+    assert_eq!(received_texts(&sim, subscriber), number_range_as_strings(0, 3));
     sim.run(MINUTE);
     assert_eq!(received_texts(&sim, subscriber), ["0", "1", "2", "-?"]);
-    assert_settles(&mut sim);
+    assert_cluster_settles(&mut sim);
 }
 
-/// A subscriber whose node is partitioned for less than the retention misses nothing. After a longer
-/// partition, it learns how many messages it missed.
+/// A subscriber misses nothing if its node is partitioned for less than the topic's retention period. After a
+/// longer partition, the subscriber learns how many messages it missed.
 #[test]
 fn partition_causes_a_gap_only_if_it_outlasts_the_retention() {
     for (seed, partition_secs, exceeds_retention) in [(20, 10, false), (21, 17, false), (22, 60, true)] {
-        let (mut sim, nodes) = checked_cluster(seed, 6, &config_with_retention(20 * SECOND));
+        let (mut sim, nodes) = cluster_with_invariant_checks(seed, 6, &config_with_retention(20 * SECOND));
         let subscriber = sim.subscribe(nodes[5], "news", Duration::ZERO);
         publish_numbers(&mut sim, nodes[0], 0, 10, SECOND / 2);
         sim.network.partition(&nodes[..5], &nodes[5..]);
@@ -205,27 +205,27 @@ fn partition_causes_a_gap_only_if_it_outlasts_the_retention() {
             "{received:?}"
         );
         assert_eq!(!gaps.is_empty(), exceeds_retention, "{partition_secs} s: {received:?}");
-        assert_settles(&mut sim);
+        assert_cluster_settles(&mut sim);
     }
 }
 
 #[test]
 fn a_lossy_network_loses_no_message() {
-    let (mut sim, nodes) = checked_cluster(30, 30, &config());
+    let (mut sim, nodes) = cluster_with_invariant_checks(30, 30, &config());
     sim.network.loss = PerMille(250);
     let subscribers: Vec<_> = nodes.iter().map(|&node| sim.subscribe(node, "news", Duration::ZERO)).collect();
     publish_numbers(&mut sim, nodes[3], 0, 100, SECOND / 20);
     sim.run(20 * SECOND);
     for subscriber in subscribers {
-        assert_eq!(received_texts(&sim, subscriber), number_texts(0, 100));
+        assert_eq!(received_texts(&sim, subscriber), number_range_as_strings(0, 100));
     }
-    assert_settles(&mut sim);
+    assert_cluster_settles(&mut sim);
 }
 
 /// A subscriber moves from node to node, including away from a crashed one, and receives every message once.
 #[test]
 fn subscriber_misses_nothing_when_it_moves_between_nodes() {
-    let (mut sim, nodes) = checked_cluster(31, 5, &config());
+    let (mut sim, nodes) = cluster_with_invariant_checks(31, 5, &config());
     let subscriber = sim.subscribe(nodes[1], "news", Duration::ZERO);
     for number in 0..50 {
         publish_numbers(&mut sim, nodes[number % 2 * 4], number, number + 1, SECOND / 10);
@@ -237,8 +237,8 @@ fn subscriber_misses_nothing_when_it_moves_between_nodes() {
     publish_numbers(&mut sim, nodes[0], 50, 55, SECOND / 10);
     sim.resubscribe(subscriber, nodes[3]);
     sim.run(SECOND);
-    assert_eq!(received_texts(&sim, subscriber), number_texts(0, 55));
-    assert_settles(&mut sim);
+    assert_eq!(received_texts(&sim, subscriber), number_range_as_strings(0, 55));
+    assert_cluster_settles(&mut sim);
 }
 
 /// Returns a converged cluster with the given one-way `latency` that has run for five seconds.
@@ -257,7 +257,7 @@ fn converged_cluster(
 
 /// Without loss, each node quickly receives one copy of a single message, at the cost of a few datagrams.
 #[test]
-fn single_message_is_sent_to_each_node_once() {
+fn single_published_message_is_sent_to_each_node_once() {
     let mut copies = 0;
     let mut datagram_count = 0;
     let mut max_latency = Duration::ZERO;
@@ -285,8 +285,8 @@ fn single_message_is_sent_to_each_node_once() {
     assert!(max_latency <= 60 * MILLISECOND, "{max_latency:?}");
 }
 
-/// Measures three latencies while other nodes publish `rate` messages per second: the time until all nodes
-/// have a write, until all detect a crash, and until all see the crashed node return.
+/// Measures three latencies while other nodes publish `rate` topic messages per second. They are the times
+/// until all nodes have received a write, have detected a crash, and have seen the crashed node return.
 fn measure_latencies_under_topic_load(seed: u64, rate: u32) -> [Duration; 3] {
     let (mut sim, nodes) = converged_cluster(seed, 30, &config_with_retention(10 * SECOND), MILLISECOND);
     let (publishers, others) = nodes.split_at(25);
@@ -323,7 +323,8 @@ fn measure_latencies_under_topic_load(seed: u64, rate: u32) -> [Duration; 3] {
     [write_time, detection_time, return_time]
 }
 
-/// A busy topic does not delay the writes, crash detection or return of other nodes.
+/// Heavy traffic on a topic does not slow down ordinary writes, crash detection, or the rejoining of a
+/// crashed node.
 #[test]
 fn busy_topic_does_not_delay_writes_or_membership_changes() {
     const SEED_COUNT: u32 = 4;
@@ -395,7 +396,8 @@ fn a_busy_topic_is_fast_and_sends_one_copy_to_each_node() {
     assert!(traffic.published <= u64::from(message_count) * 25 * 105 / 100, "{} copies", traffic.published);
 }
 
-/// Prints the measurements from which the topic budgets and the relay delays were chosen.
+/// Prints the latency and traffic of busy topics. These measurements were used to choose the rate limits and
+/// relay delays for topic messages.
 #[test]
 #[ignore = "prints measurements and asserts nothing"]
 fn print_cost_of_a_busy_topic() {

@@ -1,5 +1,5 @@
-//! Checks the two halves of `tidings trace` against the simulator: the arrival times that a traced write
-//! reports, and the model that predicts them.
+//! Tests `tidings trace`, which measures how a write spreads, against the simulator. Covers both the arrival
+//! times that the command reports and the model that predicts them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,9 +46,10 @@ fn reported_arrivals(sim: &mut Simulation, node: NodeIndex) -> BTreeMap<NodeName
     arrivals.collect()
 }
 
-/// A trace is accurate for values that travel in datagrams and over streams, on links with varying latency.
+/// The arrival times reported for a traced write are accurate, whether the value travels in datagrams or over
+/// streams, on links with varying latency.
 #[test]
-fn trace_reports_the_actual_arrival_times() {
+fn traced_write_reports_its_actual_arrival_times() {
     for (seed, value_len, expected_path) in
         [(1, 20, ArrivalPath::Rumor), (2, 60_000, ArrivalPath::Stream), (3, 900, ArrivalPath::Rumor)]
     {
@@ -74,8 +75,8 @@ fn trace_reports_the_actual_arrival_times() {
     }
 }
 
-/// Compares the model with the median of many runs, for the time until half of the nodes have a write and the
-/// time until all have it.
+/// Compares the spread times that `SpreadModel` predicts with the median of many simulated runs. It does so
+/// for the time until half of the nodes have a write, and the time until all have it.
 #[test]
 fn predicted_spread_matches_simulated_times() {
     for (strategy, count, runs) in [

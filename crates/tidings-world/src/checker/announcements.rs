@@ -1,8 +1,8 @@
-//! Checks S13: announcements and ephemeral values become visible promptly, even if the node's disk fails or
-//! hangs.
+//! Checks promise S13: announcements and ephemeral values become visible promptly, even if the node's disk
+//! fails or hangs.
 //!
-//! These writes describe a node's current condition, such as the health of a service, so they must not wait
-//! for a save.
+//! An announcement is a write that describes a node's current condition, such as the health of a service.
+//! Such writes must not wait until they are saved.
 
 use std::time::Duration;
 
@@ -12,14 +12,16 @@ use super::oracle::IncarnationHistory;
 use super::{Checker, Promise, WriteBatch};
 use crate::node::NodeIndex;
 
-/// The longest allowed delay before an announcement becomes visible: the time after which the disk counts as
-/// slow, plus a margin for clock drift.
+/// The longest time that may pass before an announcement (a write that does not wait for a slow disk) becomes
+/// visible. It is the time after which the disk counts as slow, plus a margin for clock drift.
 const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(300);
 
 impl IncarnationHistory {
-    /// Returns whether a write may become visible before it is saved. That is the case if it is an
-    /// announcement, or if every key that it changes is ephemeral both before and after the write. It must
-    /// still wait if an earlier write to one of its keys is waiting for the disk.
+    /// Returns whether a write may become visible before it is saved.
+    ///
+    /// That is allowed if `is_announced` is set, or if every key that the write changes is ephemeral both
+    /// before and after the write. The write must still wait if an earlier write to one of its keys is
+    /// waiting for the disk.
     pub(super) fn can_bypass_disk(&self, (changes, lifetime): &WriteBatch, is_announced: bool) -> bool {
         let has_write_waiting_for_disk = |key: &Key| {
             self.staged_writes.iter().any(|staged| {

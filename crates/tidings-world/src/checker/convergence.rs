@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidings_core::{Entry, Generation, MemberState, Mode, Moment, NodeId, SeedRule, Value, Version};
 
-use super::bounds::ExchangeLimits;
+use super::resource_bounds::ExchangeLimits;
 use super::{Checker, Promise};
 use crate::hosts::HostId;
 use crate::node::NodeIndex;
@@ -25,44 +25,50 @@ pub(crate) struct HeavyWriteLoad {
     pub light_writers: BTreeSet<NodeId>,
 }
 
-/// A light writer's write that must reach the remaining receivers by `deadline`.
+/// The deadline for one write to reach the nodes that still lack it. It is used to check that a node that
+/// writes heavily does not starve the other writers.
 #[derive(Debug)]
 pub(super) struct PropagationDeadline {
     deadline: Moment,
     pending_receivers: BTreeSet<NodeIndex>,
 }
 
-/// The number of intervals for which the convergence phase continues after the last membership change, so
-/// that temporary state can expire. Evidence is kept for ten intervals after the last probe, and a change
-/// stays in the list of recent changes for twice as long as the update counts as fresh.
+/// The number of gossip intervals that a scenario keeps running after the last membership change, so that
+/// temporary state can expire.
+///
+/// Records of failed probes are kept for ten intervals after the last probe. An update stays in a node's list
+/// of recent changes for twice as long as it counts as fresh.
 const SETTLE_INTERVALS: u32 = 60;
-/// The maximum number of intervals to wait for stable membership while nodes keep convicting and forgetting
-/// each other.
+/// The maximum number of intervals to wait for stable membership, while nodes keep marking each other as
+/// unreachable or forgetting each other.
 const MAX_SETTLE_INTERVALS: u32 = 10 * SETTLE_INTERVALS;
-/// The extra convergence time allowed if streams were used. A stream from the fault phase may stall for ten
-/// seconds before it is closed (T1), and a fetch that brought nothing is not retried for another ten (T3).
-const STREAM_ALLOWANCE: Duration = Duration::from_secs(20);
-/// The extra convergence time allowed if a node received claims of a later generation of itself. After
-/// refuting two such claims, a node may wait this long before it refutes another (G2).
-const REFUTATION_ALLOWANCE: Duration = Duration::from_secs(40);
+/// The extra convergence time allowed if streams were used. A stream that was opened during a fault may stall
+/// for ten seconds before it is closed. A fetch that brought nothing is then not retried for another ten
+/// seconds.
+const EXTRA_TIME_FOR_STREAMS: Duration = Duration::from_secs(20);
+/// The extra convergence time allowed if peers told a node that it has a later generation than it really has.
+/// After refuting that twice, a node may wait this long before it refutes it again.
+const EXTRA_TIME_FOR_REFUTATIONS: Duration = Duration::from_secs(40);
 /// The number of intervals within which nodes must recover after an overload ends.
 const OVERLOAD_RECOVERY_INTERVALS: u32 = 10;
 /// The number of intervals over which CPU usage is measured after recovery from an overload.
 const CPU_SAMPLE_INTERVALS: u32 = 3;
-/// The number of intervals within which a running node refutes the evidence against it.
-const REFUTATION_INTERVALS: u32 = 12;
-/// The number of suspects that a node may have at any moment if the network delays some replies very long.
+/// The number of intervals within which a running node must refute reports that probes to it have failed.
+const MAX_INTERVALS_TO_REFUTE_SUSPICION: u32 = 12;
+/// The number of running peers that a node may wrongly suspect at any moment, if the network delays some
+/// replies for a very long time.
 const MAX_TRANSIENT_SUSPECTS: usize = 2;
 /// The number of intervals within which a node re-evaluates every peer that it considers live.
 const LIVENESS_RECHECK_INTERVALS: u32 = 12;
-/// The maximum number of intervals before silence alone, without failed probes, convicts a node.
-const MAX_SILENCE_INTERVALS: u32 = 1_500;
+/// The maximum number of intervals until a node marks a crashed peer as unreachable because of missing
+/// heartbeats alone, without any failed probe.
+const MAX_INTERVALS_TO_DETECT_WITHOUT_PROBES: u32 = 1_500;
 /// The extra convergence intervals allowed if a node is still starting when the fault phase ends. A starting
 /// node first checks whether another process uses its name.
-const STARTUP_ALLOWANCE_INTERVALS: u32 = 12;
+const EXTRA_INTERVALS_FOR_STARTUP: u32 = 12;
 
-/// Returns R(n), the number of intervals within which a cluster of `node_count` running nodes must converge.
-/// R(n) is three times the expected duration of an epidemic, which is log2 n + ln n rounds.
+/// Returns the number of gossip intervals within which a cluster of n = `node_count` running nodes must
+/// converge. That is three times the expected duration of an epidemic, which is log2 n + ln n rounds.
 pub(crate) fn max_convergence_rounds(node_count: usize) -> u32 {
     let cluster_size = f64::from(u32::try_from(node_count.max(2)).unwrap_or(u32::MAX));
     // The logarithms are computed by repeated multiplication, so that every platform gets the same result.
@@ -92,8 +98,8 @@ impl Checker {
         self.heavy_write_load = load;
     }
 
-    /// Sets the deadline by which a new write must reach all receivers, if `owner` is a light writer under L4
-    /// (no starvation).
+    /// Sets the deadline by which a new write must reach all receivers, to check that a heavy writer does not
+    /// starve `owner` (promise L4). Does nothing unless `owner` is one of the light writers.
     pub(super) fn set_propagation_deadline(&mut self, now: Moment, owner: NodeId, version: Version) {
         if let Some(load) = self.heavy_write_load.as_ref().filter(|load| load.light_writers.contains(&owner))
         {
@@ -150,26 +156,26 @@ impl Simulation {
         let Some(&first_running) = running.first() else { return };
         let config = &self.nodes[first_running.0].config;
         let interval = config.interval;
-        self.check_all_event_views();
-        let stream_allowance = whole_intervals(STREAM_ALLOWANCE, interval);
-        let refutation_allowance = whole_intervals(REFUTATION_ALLOWANCE, interval);
+        self.check_events_match_snapshots_on_all_nodes();
+        let stream_allowance = whole_intervals(EXTRA_TIME_FOR_STREAMS, interval);
+        let refutation_allowance = whole_intervals(EXTRA_TIME_FOR_REFUTATIONS, interval);
         let startup_allowance = if running.iter().all(|&node_index| self.core(node_index).has_started()) {
             0
         } else {
-            STARTUP_ALLOWANCE_INTERVALS
+            EXTRA_INTERVALS_FOR_STARTUP
         };
         let slowdown_factor = slowdown_factor * self.push_slowdown_factor(&running);
         let base_limit = max_convergence_rounds(running.len()) * slowdown_factor + 4 + startup_allowance;
-        let base_limit = base_limit + self.backlog_datagrams() * slowdown_factor;
+        let base_limit = base_limit + self.estimate_backlog_datagram_count() * slowdown_factor;
         let mut elapsed_intervals = 0;
-        while let Some((promise, node_index, description)) = self.first_unmet_promise() {
+        while let Some((promise, node_index, description)) = self.first_unmet_convergence_promise() {
             // Convergence takes longer if state is transferred by stream or in pieces, or if a node must
             // refute a claim.
             let mut max_intervals = base_limit;
-            if self.counts.streams + self.counts.pieces > 0 {
+            if self.traffic_counts.streams + self.traffic_counts.pieces > 0 {
                 max_intervals += stream_allowance;
             }
-            if self.checker.as_ref().is_some_and(|checker| checker.has_generation_claims()) {
+            if self.checker.as_ref().is_some_and(|checker| checker.has_any_peer_claimed_newer_state()) {
                 max_intervals += refutation_allowance;
             }
             if elapsed_intervals >= max_intervals {
@@ -184,7 +190,7 @@ impl Simulation {
         let mut stable_intervals = self.run_until_membership_stable(down_nodes, interval);
         // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
         // a while.
-        for _ in 0..2 * REFUTATION_INTERVALS {
+        for _ in 0..2 * MAX_INTERVALS_TO_REFUTE_SUSPICION {
             let has_recent_suspicion = |&node_index: &NodeIndex| {
                 let stats =
                     self.core(node_index).bookkeeping_stats(self.nodes[node_index.0].local_moment(self.now));
@@ -199,9 +205,9 @@ impl Simulation {
         self.check_final_state(stable_intervals);
     }
 
-    /// Returns the factor by which push-only gossip is slowed by pushes to nodes that are down: the number of
-    /// nodes considered live per running node. Pushes get no reply, so a sender cannot tell which peers are
-    /// down.
+    /// Returns the factor by which push-only gossip is slower because some pushes go to nodes that are down.
+    /// It is the number of nodes that are considered live, divided by the number that are running. Pushes get
+    /// no reply, so a sender cannot tell which peers are down.
     fn push_slowdown_factor(&self, running: &[NodeIndex]) -> u32 {
         let is_push_only = |node_index: &&NodeIndex| self.nodes[node_index.0].config.mode == Mode::Push;
         let max_live_count = running
@@ -245,16 +251,16 @@ impl Simulation {
         }
     }
 
-    /// Runs the simulation until no node considers any of `down_nodes` live. This can take long in modes
-    /// without replies, because only silence can convict a node there.
+    /// Runs the simulation until no node considers any of `down_nodes` live. This can take long in push-only
+    /// gossip, where no probe can fail and only missing heartbeats reveal a crash.
     fn run_until_crashes_detected(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
-        for _ in 0..MAX_SILENCE_INTERVALS {
+        for _ in 0..MAX_INTERVALS_TO_DETECT_WITHOUT_PROBES {
             if !self.running_nodes().iter().any(|&node_index| self.considers_any_live(node_index, down_nodes))
             {
                 return;
             }
             self.run_fault_free_interval(interval);
-            self.check_crashed_nodes_convicted(down_nodes, interval);
+            self.check_crashed_nodes_marked_unreachable(down_nodes, interval);
         }
         self.record_violation(Promise::F1, None, format_args!("somebody takes for live who is down"));
     }
@@ -262,10 +268,10 @@ impl Simulation {
     /// Runs fault-free intervals until membership has been stable long enough for all temporary state to
     /// expire. Returns the number of intervals since the last membership change.
     ///
-    /// Nodes may still convict peers that have been silent long enough, and forget peers that have been gone
-    /// for long. Each such change restarts the count.
+    /// Nodes may still mark peers as unreachable whose heartbeats stopped long ago, and forget peers that
+    /// have been gone for long. Each such change restarts the count.
     fn run_until_membership_stable(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) -> u32 {
-        let required_intervals = SETTLE_INTERVALS.max(whole_intervals(STREAM_ALLOWANCE, interval) + 1);
+        let required_intervals = SETTLE_INTERVALS.max(whole_intervals(EXTRA_TIME_FOR_STREAMS, interval) + 1);
         let mut stable_intervals = 0;
         // With short intervals, `required_intervals` is large, and each late membership change restarts the
         // count.
@@ -276,7 +282,7 @@ impl Simulation {
                 checker.reset_exchange_counts();
             }
             self.run_fault_free_interval(interval);
-            self.check_crashed_nodes_convicted(down_nodes, interval);
+            self.check_crashed_nodes_marked_unreachable(down_nodes, interval);
             stable_intervals =
                 if self.has_membership_changed_within(interval) { 0 } else { stable_intervals + 1 };
             if stable_intervals == required_intervals {
@@ -301,11 +307,12 @@ impl Simulation {
         self.run(interval);
         self.stop_exited_nodes();
         self.check_detection_time();
-        self.observe(|observer, sim| observer.traffic.on_fault_free_interval(sim));
+        self.observe(|observer, sim| observer.traffic_meter.on_fault_free_interval(sim));
     }
 
-    /// Returns the groups of nodes that must converge. All running nodes form one group, unless the seed rule
-    /// is off, in which case the protocol does not promise that islands merge.
+    /// Returns the groups of nodes that must converge. Normally, all running nodes form one group. With
+    /// `SeedRule::NoSeed`, groups that do not know each other are not guaranteed to merge, so each is
+    /// returned separately.
     fn converging_groups(&self) -> Vec<Vec<NodeIndex>> {
         let has_seed_rule = self.nodes.iter().any(|node| node.config.seed_rule == SeedRule::NoSeedOrFewLive);
         if has_seed_rule { vec![self.running_nodes()] } else { self.islands() }
@@ -338,7 +345,7 @@ impl Simulation {
     /// Returns the first convergence promise that is not met yet, with the offending node and a description.
     /// All running nodes must know each other (L2), consider each other live (L3), and hold each other's
     /// complete state (L1).
-    fn first_unmet_promise(&self) -> Option<(Promise, NodeIndex, String)> {
+    fn first_unmet_convergence_promise(&self) -> Option<(Promise, NodeIndex, String)> {
         self.converging_groups().iter().find_map(|group| self.first_unmet_promise_among(group))
     }
 
@@ -377,7 +384,7 @@ impl Simulation {
 
     /// Estimates how many datagrams are needed to catch up the node that is furthest behind, in push-only or
     /// pull-only mode. Returns zero in push-pull mode, which has other ways to transfer a backlog.
-    fn backlog_datagrams(&self) -> u32 {
+    fn estimate_backlog_datagram_count(&self) -> u32 {
         let running = self.running_nodes();
         let missing_bytes = |node_index: NodeIndex, owner: NodeIndex| {
             let held_revision = self
@@ -414,13 +421,13 @@ impl Simulation {
         Some((replica.generation(), replica.max_version()))
     }
 
-    /// Checks F1 (completeness): no node still considers one of `down_nodes` live well after its silence
-    /// deadline.
+    /// Checks that no node still considers one of `down_nodes` live long after its missing heartbeats should
+    /// have revealed the crash (promise F1).
     ///
-    /// Each conviction shortens the expected heartbeat spacing of the remaining nodes, which a node applies
-    /// only when it next evaluates them. The check is therefore skipped until membership has been stable for
-    /// a while.
-    fn check_crashed_nodes_convicted(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
+    /// The check is skipped until membership has been stable for a while. Each node that is marked as
+    /// unreachable shortens the expected time between the heartbeats of the remaining nodes. A node applies
+    /// that change only when it next evaluates them.
+    fn check_crashed_nodes_marked_unreachable(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) {
         if self.has_membership_changed_within(LIVENESS_RECHECK_INTERVALS * interval) {
             return;
         }
@@ -455,8 +462,9 @@ impl Simulation {
         down_nodes.iter().any(|&id| self.core(node_index).member_state(id) == Some(MemberState::Live))
     }
 
-    /// Checks S11 (true events) at every running node: its events must add up to its current snapshot.
-    fn check_all_event_views(&mut self) {
+    /// Checks at every running node that replaying its events gives the same state as its current snapshot
+    /// (promise S11).
+    fn check_events_match_snapshots_on_all_nodes(&mut self) {
         let now = self.now;
         let running = self.running_nodes();
         let Some(checker) = &mut self.checker else { return };
@@ -469,7 +477,7 @@ impl Simulation {
     }
 
     fn check_final_state(&mut self, stable_intervals: u32) {
-        if let Some((promise, node_index, description)) = self.first_unmet_promise() {
+        if let Some((promise, node_index, description)) = self.first_unmet_convergence_promise() {
             self.record_violation(promise, node_index, format_args!("{description} at the end of the calm"));
         }
         let running = self.running_nodes();

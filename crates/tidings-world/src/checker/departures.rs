@@ -10,11 +10,12 @@ use crate::node::NodeIndex;
 use crate::simulation::Simulation;
 
 impl Checker {
-    /// Checks F6 once, when a node has finished leaving.
+    /// Checks that other nodes know of a graceful leave (promise F6). Runs once, when the node has finished
+    /// leaving.
     ///
-    /// If the departure was confirmed, another node must know of it, and of every departure that the leaving
-    /// node knew of. An unconfirmed departure is a violation if a healthy peer remains and no fault could
-    /// have blocked the message.
+    /// If a peer confirmed the leave, another node must know of it, and of every departure that the leaving
+    /// node knew of. An unconfirmed leave is a violation if a healthy peer remains and no fault could have
+    /// blocked the message.
     pub(super) fn check_departure(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper) {
         let Some(own_id) = self.node_record_mut(node_index).node_id.filter(|_| core.has_left()) else {
             return;
@@ -47,7 +48,7 @@ impl Checker {
             let crashed_recently = |peer: &NodeIndex| {
                 let record = &self.node_records[peer.0];
                 let history = record.node_id.and_then(|id| self.owner_histories.get(&id));
-                let crash_cutoff = now - 2 * record.interval;
+                let crash_cutoff = now - 2 * record.gossip_interval;
                 !record.has_left
                     && history.is_some_and(|history| {
                         history.running_processes.is_empty()
@@ -82,7 +83,7 @@ impl Checker {
                 && is_considered_live
                 && record
                     .node_id
-                    .is_some_and(|id| self.has_run_undisturbed_for(now, id, 12 * record.interval))
+                    .is_some_and(|id| self.has_run_undisturbed_for(now, id, 12 * record.gossip_interval))
         };
         if self.assumptions.is_heard
             && let Some(peer) = staying_nodes.iter().find(could_confirm)

@@ -1,8 +1,9 @@
-//! Checks the part of S6 (self-authority) that covers a node's own heartbeat and generation.
+//! Checks that a node changes its own heartbeat and generation only for a valid reason (part of promise S6).
 //!
-//! The heartbeat may rise only with gossip rounds, or to overtake a heartbeat that a peer claims. The
-//! generation may change only in response to a peer's claim or refusal. This module therefore records what
-//! incoming messages claim about their receiver.
+//! The heartbeat may rise only with gossip rounds, or to overtake a higher heartbeat that a peer attributes
+//! to the node. The generation may change only if a peer attributes newer state to the node (a claim), or
+//! refuses its generation as implausible. This module therefore records what incoming messages say about
+//! their receiver.
 
 use std::time::Duration;
 
@@ -14,16 +15,16 @@ use tidings_core::{
 use super::{Checker, Promise};
 use crate::node::NodeIndex;
 
-/// The claims that peers have made about one node's generation and heartbeat, and the baseline from which
-/// that node's gossip rounds are counted.
+/// What peers' messages have said about one node's generation and heartbeat. Also holds the reference point
+/// (a time and a heartbeat) for checking how fast that node's heartbeat rises.
 #[derive(Debug, Default)]
-pub(super) struct GenerationClaims {
-    /// The highest generation that a peer has claimed for the node. A claim counts only if it has a later
-    /// generation or a higher version than the node itself has.
+pub(super) struct PeerClaimsAboutNode {
+    /// The highest generation that a peer has attributed to the node. A message counts only if it shows a
+    /// later generation or a higher version than the node really has.
     highest_claimed_generation: Option<Generation>,
     /// Whether a peer has refused the node's generation as implausible.
-    was_refused: bool,
-    baseline_at: Moment,
+    was_generation_refused: bool,
+    baseline_heartbeat_at: Moment,
     baseline_heartbeat: Heartbeat,
 }
 
@@ -32,15 +33,15 @@ pub(super) struct GenerationClaims {
 /// change.
 const HEARTBEAT_SLACK: u64 = 4;
 
-impl GenerationClaims {
+impl PeerClaimsAboutNode {
     pub(super) fn new(now: Moment) -> Self {
-        Self { baseline_at: now, ..Self::default() }
+        Self { baseline_heartbeat_at: now, ..Self::default() }
     }
 
     /// Returns the highest heartbeat that one round per `interval` can have reached by `now`, if the node's
     /// clock is 10% fast.
     fn max_plausible_heartbeat(&self, now: Moment, interval: Duration) -> Heartbeat {
-        let rounds = 11 * now.since(self.baseline_at).as_micros() / (10 * interval.as_micros().max(1));
+        let rounds = 11 * now.since(self.baseline_heartbeat_at).as_micros() / (10 * interval.as_micros().max(1));
         Heartbeat(
             self.baseline_heartbeat
                 .0
@@ -51,12 +52,14 @@ impl GenerationClaims {
 }
 
 impl Checker {
-    /// Returns whether any node has received a claim of a later generation or a higher version than its own.
-    pub(super) fn has_generation_claims(&self) -> bool {
-        self.node_records.iter().any(|record| record.claims.highest_claimed_generation.is_some())
+    /// Returns whether any node has received a message that attributes to it a later generation or a higher
+    /// version than it really has.
+    pub(super) fn has_any_peer_claimed_newer_state(&self) -> bool {
+        self.node_records.iter().any(|record| record.generation_claims.highest_claimed_generation.is_some())
     }
 
-    /// Records the claims that `message` makes about its receiver, just before the message is delivered.
+    /// Records the generation, heartbeat and version that `message` attributes to its receiver, just before
+    /// the message is delivered.
     pub(super) fn record_claims_about_receiver(
         &mut self,
         now: Moment,
@@ -69,9 +72,9 @@ impl Checker {
         else {
             return;
         };
-        record.claims.was_refused |= matches!(message.body, Body::Refusal(_));
-        for_each_claim(message, own_id, &mut |generation, heartbeat, version| {
-            let claims = &mut record.claims;
+        record.generation_claims.was_generation_refused |= matches!(message.body, Body::Refusal(_));
+        for_each_mention_of_node(message, own_id, &mut |generation, heartbeat, version| {
+            let claims = &mut record.generation_claims;
             if generation > own_heartbeat.generation
                 || generation == own_heartbeat.generation && version > own_max_version
             {
@@ -79,14 +82,15 @@ impl Checker {
             }
             // A node raises its heartbeat above any heartbeat that a peer claims for it (G2).
             if generation == own_heartbeat.generation && heartbeat > own_heartbeat.heartbeat {
-                claims.baseline_at = now;
+                claims.baseline_heartbeat_at = now;
                 claims.baseline_heartbeat = claims.baseline_heartbeat.max(heartbeat);
             }
         });
     }
 
-    /// Checks S6 (self-authority): a node's heartbeat rises once per round and never falls, and its
-    /// generation changes only in response to a claim or a refusal.
+    /// Checks that a node's heartbeat rises once per round and never falls (promise S6). Also checks that its
+    /// generation changes only after a peer has attributed newer state to the node, or has refused its
+    /// generation.
     pub(super) fn check_heartbeat_and_generation(
         &mut self,
         now: Moment,
@@ -96,7 +100,7 @@ impl Checker {
     ) {
         let record = self.node_record_mut(node_index);
         if current.generation == previous.generation {
-            let max_heartbeat = record.claims.max_plausible_heartbeat(now, record.interval);
+            let max_heartbeat = record.generation_claims.max_plausible_heartbeat(now, record.gossip_interval);
             if current.heartbeat < previous.heartbeat || current.heartbeat > max_heartbeat {
                 let old_heartbeat = previous.heartbeat;
                 let new_heartbeat = current.heartbeat;
@@ -108,10 +112,10 @@ impl Checker {
             return;
         }
         let is_increase = current.generation > previous.generation;
-        let is_claimed = record.claims.highest_claimed_generation >= Some(previous.generation);
-        let is_justified = if is_increase { is_claimed } else { record.claims.was_refused };
-        record.claims.baseline_at = now;
-        record.claims.baseline_heartbeat = Heartbeat(0);
+        let is_claimed = record.generation_claims.highest_claimed_generation >= Some(previous.generation);
+        let is_justified = if is_increase { is_claimed } else { record.generation_claims.was_generation_refused };
+        record.generation_claims.baseline_heartbeat_at = now;
+        record.generation_claims.baseline_heartbeat = Heartbeat(0);
         if !is_justified {
             let old_generation = previous.generation;
             let new_generation = current.generation;
@@ -123,9 +127,9 @@ impl Checker {
     }
 }
 
-/// Calls `visit` with the generation, heartbeat and version of every claim that `message` makes about node
+/// Calls `visit` with a generation, heartbeat and version for every place in `message` that mentions node
 /// `id`.
-fn for_each_claim(message: &Message, id: NodeId, visit: &mut dyn FnMut(Generation, Heartbeat, Version)) {
+fn for_each_mention_of_node(message: &Message, id: NodeId, visit: &mut dyn FnMut(Generation, Heartbeat, Version)) {
     let (heartbeats, evidence, digest_entries, deltas): (
         &[HeartbeatEntry],
         &[Evidence],
@@ -162,11 +166,11 @@ fn for_each_claim(message: &Message, id: NodeId, visit: &mut dyn FnMut(Generatio
     let window_entries = window.into_iter().flat_map(|window_entries| &window_entries.lines);
     let all_digest_entries = digest_entries.iter().chain(large_owner_entries).chain(window_entries);
     for digest_entry in all_digest_entries.filter(|digest_entry| digest_entry.id == id) {
-        visit_digest_entry_claim(digest_entry, visit);
+        visit_digest_entry_counters(digest_entry, visit);
     }
     for delta in deltas.iter().filter(|delta| delta.owner == id) {
         if delta.digest_entry().certificate_heartbeat().is_some() {
-            visit_digest_entry_claim(&delta.digest_entry(), visit);
+            visit_digest_entry_counters(&delta.digest_entry(), visit);
             continue;
         }
         let heartbeat =
@@ -175,9 +179,10 @@ fn for_each_claim(message: &Message, id: NodeId, visit: &mut dyn FnMut(Generatio
     }
 }
 
-/// Calls `visit` with the claim in a digest entry. A death certificate counts as a claim of the next
-/// heartbeat, because the forgotten node must exceed the certificate's heartbeat to return.
-fn visit_digest_entry_claim(
+/// Calls `visit` with the generation, heartbeat and version that a digest entry attributes to its node. For a
+/// death certificate, the heartbeat is one higher than the recorded one, because the forgotten node must
+/// exceed that heartbeat to return.
+fn visit_digest_entry_counters(
     digest_entry: &DigestEntry,
     visit: &mut dyn FnMut(Generation, Heartbeat, Version),
 ) {

@@ -1,8 +1,8 @@
-//! Checks the part of S11 (true events) that covers joining.
+//! Checks that a node does not report too early that it has joined (part of promise S11).
 //!
-//! A node may report that it has joined only once it holds everything that a joined node held when replying
-//! to it. The exceptions are a node without seeds, and a node that bootstraps a new cluster after finding no
-//! joined node.
+//! A new node must first receive a reply from a node that has already joined, and fetch all state that this
+//! peer held at that time. The exceptions are a node without seeds, and a node that bootstraps a new cluster
+//! after finding no joined node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,18 +26,19 @@ type OwnerRevisions = Vec<(NodeId, (Generation, Version))>;
 pub(super) struct JoinAttempt {
     has_joined: bool,
     started_at: Option<Moment>,
-    /// The revisions that each joined node held when it first replied, keyed by that node's index and boot
-    /// count.
-    offered_digests: BTreeMap<(NodeIndex, u32), OwnerRevisions>,
-    /// The numbers of this node's exchanges that a joined node has replied to.
+    /// The state that each already joined peer held when it first replied to this node, as a generation and
+    /// version per owner. Keyed by the peer's index and boot count.
+    revisions_held_by_repliers: BTreeMap<(NodeIndex, u32), OwnerRevisions>,
+    /// The ids of the gossip exchanges that this node started and that an already joined peer replied to.
     exchanges_acked_by_members: Vec<u32>,
     /// When an ACK from a joined node last arrived, or `None` if none has arrived.
     last_member_ack_at: Option<Moment>,
 }
 
 impl Checker {
-    /// Records a SYN sent by a node that has not joined. For a joined node's ACK to such a SYN, records the
-    /// revisions that the joined node holds.
+    /// Records the outgoing messages that matter for joining. For a SYN from a node that has not joined, it
+    /// records the sender. For a joined node's ACK to such a SYN, it records which state the joined node
+    /// holds.
     pub(crate) fn record_join_message_sent(
         &mut self,
         node_index: NodeIndex,
@@ -46,15 +47,15 @@ impl Checker {
     ) {
         let Some(core) = &node.core else { return };
         if matches!(message.body, Body::Syn(_)) && !core.has_joined() {
-            self.join_requests.insert(message.exchange, node_index);
+            self.joining_syn_senders.insert(message.exchange, node_index);
         } else if matches!(message.body, Body::Ack(_))
             && core.has_joined()
-            && let Some(&joining_node) = self.join_requests.get(&message.exchange)
+            && let Some(&joining_node) = self.joining_syn_senders.get(&message.exchange)
         {
             let attempt = &mut self.node_record_mut(joining_node).join_attempt;
             attempt.exchanges_acked_by_members.push(message.exchange);
             attempt
-                .offered_digests
+                .revisions_held_by_repliers
                 .entry((node_index, node.boot_count))
                 .or_insert_with(|| owner_revisions(core));
         }
@@ -74,14 +75,14 @@ impl Checker {
     }
 
     /// Checks that a node is entitled to report that it has joined, in the step in which it first does so.
-    pub(super) fn check_join(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode, core: &Gossiper) {
+    pub(super) fn check_join_is_justified(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode, core: &Gossiper) {
         let are_claims_plausible = self.assumptions.is_believed;
         let attempt = &mut self.node_record_mut(node_index).join_attempt;
         let started_at = *attempt.started_at.get_or_insert(now);
         if attempt.has_joined || !core.has_joined() {
             return;
         }
-        let JoinAttempt { offered_digests, last_member_ack_at, .. } =
+        let JoinAttempt { revisions_held_by_repliers: offered_digests, last_member_ack_at, .. } =
             std::mem::replace(attempt, JoinAttempt { has_joined: true, ..JoinAttempt::default() });
         let has_no_seeds =
             node.neighbours.as_ref().unwrap_or(&node.seeds).iter().all(|seed| *seed == node_index)
@@ -92,7 +93,7 @@ impl Checker {
                 now.since(acked_at) >= node.config.interval * BOOTSTRAP_HOLDOFF_INTERVALS * 9 / 10
             });
         let has_fetched_state =
-            offered_digests.values().any(|digest| covers_digest(core, node.local_moment(now), digest));
+            offered_digests.values().any(|digest| holds_all_revisions(core, node.local_moment(now), digest));
         if are_claims_plausible && !(has_no_seeds || is_cold_start || has_fetched_state) {
             let description = format_args!(
                 "has joined without the state of any of {} informed nodes",
@@ -111,9 +112,9 @@ fn replica_revision(core: &Gossiper, id: NodeId) -> Option<(Generation, Version)
     core.replica(id).map(|replica| (replica.generation(), replica.max_version()))
 }
 
-/// Returns whether `core` holds every revision in `digest`, ignoring its own state and the owners that it
-/// rejects or has forgotten.
-fn covers_digest(core: &Gossiper, now: Moment, digest: &OwnerRevisions) -> bool {
+/// Returns whether `core` has caught up with every owner's generation and version in `digest`. Ignores the
+/// node's own state, and owners that it rejects as too large or has forgotten.
+fn holds_all_revisions(core: &Gossiper, now: Moment, digest: &OwnerRevisions) -> bool {
     let mut exempt_owners: Vec<NodeId> =
         core.forgotten_nodes(now).iter().map(|forgotten| forgotten.name.id()).collect();
     exempt_owners.extend(core.rejected_owners().iter().map(|rejected| rejected.name.id()));

@@ -14,7 +14,7 @@ use crate::node::NodeIndex;
 /// An injected fault on a set of links, with the time at which it ended, if it has.
 #[derive(Debug)]
 pub(super) struct LinkFaultRecord {
-    rule: RuleId,
+    network_rule: RuleId,
     links: Links,
     ended_at: Option<Moment>,
 }
@@ -32,22 +32,22 @@ impl LinkFaultRecord {
 impl Checker {
     /// Records that network rule `rule` has started to affect `links`.
     pub(crate) fn on_link_fault_started(&mut self, rule: RuleId, links: Links) {
-        self.link_faults.push(LinkFaultRecord { rule, links, ended_at: None });
+        self.link_faults.push(LinkFaultRecord { network_rule: rule, links, ended_at: None });
     }
 
     /// Records that the fault of `rule` has ended, or that all link faults have ended if `rule` is `None`.
     pub(crate) fn on_link_fault_ended(&mut self, now: Moment, rule: Option<RuleId>) {
         for fault in &mut self.link_faults {
-            if rule.is_none_or(|rule| fault.rule == rule) {
+            if rule.is_none_or(|rule| fault.network_rule == rule) {
                 fault.ended_at.get_or_insert(now);
             }
         }
     }
 
     /// Returns whether the node at `node_index` and node `id` have both run for `duration` without any fault
-    /// on the links between them. Faults on either node's other links are ignored as long as they affect
-    /// fewer than a quarter of all running nodes.
-    pub(super) fn are_both_undisturbed(
+    /// on the links between them. Faults on their links to other nodes are ignored, unless those links lead
+    /// to at least a quarter of all running nodes.
+    pub(super) fn have_both_run_without_link_faults(
         &self,
         now: Moment,
         node_index: NodeIndex,

@@ -1,8 +1,8 @@
 //! Checks each membership event that a node emits against what really happened in the simulation.
 //!
-//! Departed and forgotten nodes must not return without cause (S5), events must not repeat (S11), and the
-//! failure detector must be accurate (F2), tolerate local pauses (F3), avoid flapping (F4) and revive nodes
-//! only on new evidence (F5).
+//! Departed and forgotten nodes must not return without cause (promise S5), and events must not repeat (S11).
+//! The failure detector must be accurate (F2), tolerate local pauses (F3), avoid flapping (F4), and mark a
+//! node as live again only after a new sign of life (F5).
 
 use std::time::Duration;
 
@@ -11,15 +11,16 @@ use tidings_core::{
     Message, Moment, NodeId,
 };
 
-use super::{Checker, NodeRecord, Promise};
+use super::{Checker, NodeObservations, Promise};
 use crate::node::{NodeIndex, SimNode};
 
-/// The minimum number of intervals between two convictions of the same incarnation by the same node.
-const MIN_RECONVICTION_INTERVALS: u32 = 45;
+/// The minimum number of intervals before a node may mark the same incarnation of a peer as unreachable a
+/// second time.
+const MIN_INTERVALS_BETWEEN_UNREACHABLE_EVENTS: u32 = 45;
 /// The maximum time that a starting node spends checking for another process with its name before it gossips.
-const MAX_NAME_CHECK_TIME: Duration = Duration::from_secs(2);
-/// The number of intervals after a node's start, pause or slowdown during which convicting that node is not a
-/// violation.
+const MAX_DUPLICATE_NAME_CHECK_TIME: Duration = Duration::from_secs(2);
+/// The number of intervals after a node's start, pause or slowdown during which peers may legitimately mark
+/// that node as unreachable.
 const STARTUP_GRACE_INTERVALS: u32 = 12;
 
 impl Checker {
@@ -30,7 +31,7 @@ impl Checker {
         record.dirty_replicas.push(id);
         let is_own = record.node_id == Some(id);
         if let Some(description) =
-            record.observed_members.entry(id).or_default().event_view.apply_event(event, is_own)
+            record.observed_members.entry(id).or_default().state_from_events.apply_event(event, is_own)
         {
             let name = self.display_name(id);
             self.record_violation(
@@ -69,7 +70,7 @@ impl Checker {
             EventKind::Departed => {
                 self.count_coverage("departures seen");
                 let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
-                let previous_state = observed.event_view.member_state.replace(MemberState::Departed);
+                let previous_state = observed.state_from_events.member_state.replace(MemberState::Departed);
                 let is_duplicate = previous_state == Some(MemberState::Departed)
                     && observed.departed_generation >= Some(event.generation);
                 observed.departed_generation = observed.departed_generation.max(Some(event.generation));
@@ -81,7 +82,8 @@ impl Checker {
         }
     }
 
-    /// Handles the event that a node has forgotten `id`, and keeps its death certificate until `expires_at`.
+    /// Handles the event in which a node reports that it has forgotten `id`. That node keeps a death
+    /// certificate for `id` until `expires_at`.
     fn on_forgotten_event(
         &mut self,
         now: Moment,
@@ -95,15 +97,15 @@ impl Checker {
             self.count_coverage("forgotten nodes that ran");
         }
         let forgotten_nodes = core.forgotten_nodes(Moment::default());
-        let certificate = forgotten_nodes.iter().find(|forgotten| forgotten.name.id() == id);
-        let certificate_heartbeat = certificate.map(|certificate| HeartbeatState {
-            generation: certificate.generation,
-            heartbeat: certificate.heartbeat.unwrap_or(Heartbeat(u64::MAX)),
+        let forgotten_node = forgotten_nodes.iter().find(|forgotten| forgotten.name.id() == id);
+        let certificate_heartbeat = forgotten_node.map(|forgotten| HeartbeatState {
+            generation: forgotten.generation,
+            heartbeat: forgotten.heartbeat.unwrap_or(Heartbeat(u64::MAX)),
         });
-        self.longest_certificate_ttl = self.longest_certificate_ttl.max(expires_at.since(now));
-        let earliest_created_at = expires_at - self.longest_certificate_ttl;
+        self.longest_death_certificate_ttl = self.longest_death_certificate_ttl.max(expires_at.since(now));
+        let earliest_created_at = expires_at - self.longest_death_certificate_ttl;
         let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
-        let was_live = observed.event_view.member_state == Some(MemberState::Live);
+        let was_live = observed.state_from_events.member_state == Some(MemberState::Live);
         // The death certificate may have come from another node, which created it earlier.
         *observed = observed.to_forgotten(
             certificate_heartbeat.unwrap_or_default(),
@@ -111,16 +113,16 @@ impl Checker {
             expires_at,
         );
         self.node_record_mut(node_index).forgotten_nodes.push(id);
-        self.topics.on_publisher_forgotten(node_index, id);
+        self.topic_oracle.on_publisher_forgotten(node_index, id);
         if was_live {
             let description = format!("forgets {}, which it takes for live", self.display_name(id));
             self.record_violation(Promise::F2, now, node_index, format_args!("{description}"));
         }
     }
 
-    /// Updates the recorded expiry times of a node's death certificates. A certificate may expire sooner than
-    /// its event announced, because another node created it earlier.
-    pub(super) fn refresh_certificate_expiries(
+    /// Updates the recorded expiry times of a node's death certificates. A death certificate may expire
+    /// sooner than the node first reported, if another node created it earlier.
+    pub(super) fn refresh_death_certificate_expiries(
         &mut self,
         now: Moment,
         node_index: NodeIndex,
@@ -129,7 +131,7 @@ impl Checker {
     ) {
         let record = self.node_record_mut(node_index);
         let local_now = node.local_moment(now);
-        let NodeRecord { forgotten_nodes, observed_members, .. } = record;
+        let NodeObservations { forgotten_nodes, observed_members, .. } = record;
         forgotten_nodes.retain(|id| {
             let Some(observed) =
                 observed_members.get_mut(id).filter(|observed| observed.death_certificate.is_some())
@@ -147,8 +149,9 @@ impl Checker {
         });
     }
 
-    /// Checks S5 (no node returns from the dead): a forgotten node may reappear only in a later incarnation,
-    /// or with a higher heartbeat than its death certificate if it has run since it was forgotten.
+    /// Checks that a forgotten node does not return from the dead (promise S5). It may reappear in a later
+    /// incarnation. It may also reappear with a higher heartbeat than its death certificate records, provided
+    /// that it has really run since it was forgotten.
     fn check_no_resurrection(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper, id: NodeId) {
         let certificate =
             self.node_record_mut(node_index).observed_members.entry(id).or_default().death_certificate.take();
@@ -161,7 +164,7 @@ impl Checker {
         let heartbeat = core.heartbeat_state(id).unwrap_or_default();
         // A message may have been in flight when the node was forgotten, or may have waited for a paused
         // receiver.
-        let max_message_delay = 3 * self.node_record_mut(node_index).interval + self.longest_pause;
+        let max_message_delay = 3 * self.node_record_mut(node_index).gossip_interval + self.longest_pause;
         let has_run = self.owner_history(id).is_none_or(|history| {
             !history.running_processes.is_empty()
                 || history
@@ -189,19 +192,19 @@ impl Checker {
     ) {
         let heartbeat = core.heartbeat_state(id).unwrap_or_default();
         let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
-        let previous_state = observed.event_view.member_state.replace(MemberState::Live);
+        let previous_state = observed.state_from_events.member_state.replace(MemberState::Live);
         let is_back_after_departure = observed
             .departed_generation
             .is_some_and(|departed_generation| departed_generation >= event.generation);
-        let heartbeat_at_conviction = observed.heartbeat_at_conviction.take();
-        let unanswered_since = observed.last_conviction.and_then(|(_, _, unanswered_since)| unanswered_since);
-        let is_unfounded = !observed.had_contact_since_conviction
+        let heartbeat_at_conviction = observed.heartbeat_when_marked_unreachable.take();
+        let unanswered_since = observed.last_marked_unreachable.and_then(|(_, _, unanswered_since)| unanswered_since);
+        let is_unfounded = !observed.had_contact_since_marked_unreachable
             && heartbeat_at_conviction
                 .is_some_and(|heartbeat_at_conviction| heartbeat <= heartbeat_at_conviction);
-        observed.had_contact_since_conviction = false;
+        observed.had_contact_since_marked_unreachable = false;
         observed.live_since = Some(now);
         if previous_state.is_none() {
-            self.check_new_member_not_convicted(now, node_index, id, event.generation);
+            self.check_known_dead_node_not_added_as_live(now, node_index, id, event.generation);
         }
         if previous_state == Some(MemberState::Unreachable) {
             self.count_coverage("revivals");
@@ -234,7 +237,7 @@ impl Checker {
 
     /// Returns whether node `id` is down, and went down clearly before `moment`.
     fn went_down_before(&mut self, node_index: NodeIndex, id: NodeId, moment: Moment) -> bool {
-        let slack = self.node_record_mut(node_index).interval / 4;
+        let slack = self.node_record_mut(node_index).gossip_interval / 4;
         let history = self.owner_history(id).filter(|history| history.running_processes.is_empty());
         self.assumptions.is_prompt
             && history
@@ -257,14 +260,14 @@ impl Checker {
         let heartbeat = core.heartbeat_state(id).unwrap_or_default().min(max_in_generation);
         let assumptions = self.assumptions;
         let record = self.node_record_mut(node_index);
-        let is_just_resumed = record.no_convictions_until.is_some_and(|holdoff_end| now < holdoff_end);
-        let interval = record.interval;
+        let is_just_resumed = record.pause_grace_until.is_some_and(|holdoff_end| now < holdoff_end);
+        let interval = record.gossip_interval;
         let observed = record.observed_members.entry(id).or_default();
-        let previous_state = observed.event_view.member_state.replace(MemberState::Unreachable);
-        observed.heartbeat_at_conviction = Some(heartbeat);
-        observed.had_contact_since_conviction = false;
+        let previous_state = observed.state_from_events.member_state.replace(MemberState::Unreachable);
+        observed.heartbeat_when_marked_unreachable = Some(heartbeat);
+        observed.had_contact_since_marked_unreachable = false;
         let previous_conviction =
-            observed.last_conviction.replace((now, event.generation, core.unanswered_since(id)));
+            observed.last_marked_unreachable.replace((now, event.generation, core.unanswered_since(id)));
         let time_since_conviction = previous_conviction
             .filter(|(_, generation, _)| *generation == event.generation)
             .map(|(convicted_at, ..)| now.since(convicted_at));
@@ -304,13 +307,13 @@ impl Checker {
         } else if was_live
             && assumptions.is_close
             && self.is_running_generation(id, event.generation)
-            && self.are_both_undisturbed(now, node_index, id, STARTUP_GRACE_INTERVALS * interval)
+            && self.have_both_run_without_link_faults(now, node_index, id, STARTUP_GRACE_INTERVALS * interval)
         {
             let description = format_args!("convicts {name}, which is as well as itself: {kind:?}");
             self.record_violation(Promise::F2, now, node_index, description);
         } else if was_live
             && let Some(elapsed) = time_since_conviction
-            && elapsed < MIN_RECONVICTION_INTERVALS * interval
+            && elapsed < MIN_INTERVALS_BETWEEN_UNREACHABLE_EVENTS * interval
         {
             let description = format_args!("convicts {name} again after {elapsed:?}: {kind:?}");
             self.record_violation(Promise::F4, now, node_index, description);
@@ -328,7 +331,7 @@ impl Checker {
         let history = self.owner_history(id).filter(|history| !history.running_processes.is_empty());
         let history = history.filter(|history| !history.running_processes.iter().any(is_paused));
         history.is_some_and(|history| {
-            now.since(history.up_since) >= duration + MAX_NAME_CHECK_TIME
+            now.since(history.up_since) >= duration + MAX_DUPLICATE_NAME_CHECK_TIME
                 && history
                     .last_unavailable_at
                     .is_none_or(|unavailable_at| now.since(unavailable_at) >= duration)
@@ -347,8 +350,8 @@ impl Checker {
         self.owner_history(id).is_some_and(|history| history.running_processes.iter().any(runs_generation))
     }
 
-    /// Checks F5 (evidence): no heartbeat in `message` is higher than the heartbeat that its owner really
-    /// reached.
+    /// Checks that no heartbeat in `message` is higher than the heartbeat that its owner really reached
+    /// (promise F5).
     pub(super) fn check_sent_heartbeats(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
         let heartbeats: &[HeartbeatEntry] = match &message.body {
             Body::Syn(syn) => &syn.heads,

@@ -1,21 +1,21 @@
-//! Checks S14 (replacements stay): when two processes have the same node name, the one that replaced the
-//! other keeps it.
+//! Checks promise S14: when two processes have the same node name, the one that replaced the other keeps the
+//! name.
 //!
-//! A process is a replacement if, during its startup name check, peers reported the previous holder as gone
-//! and none reported it as live.
+//! At startup, a process asks its peers whether its name is in use. It is a replacement if peers reported the
+//! previous holder of the name as gone, and none reported that holder as live.
 
 use tidings_core::{Body, Generation, Gossiper, Message, Moment, NameHolder};
 
 use super::{Checker, Promise};
 use crate::node::NodeIndex;
 
-/// The replies that a starting process received about the previous holder of its name, and the outcome for
-/// that process.
+/// What peers told a starting process about the previous process with the same node name, and whether the
+/// starting process kept the name.
 #[derive(Debug, Default)]
 pub(super) struct NameTakeover {
     predecessor_was_live: bool,
     predecessor_was_gone: bool,
-    /// Whether the process has finished its name check and started to gossip.
+    /// Whether the process has finished checking that its node name is free, and has started to gossip.
     has_started: bool,
     has_yielded_name: bool,
 }
@@ -27,8 +27,8 @@ impl NameTakeover {
 }
 
 impl Checker {
-    /// Records a reply to a starting node's name check, just before `message` is delivered. Ignores other
-    /// messages.
+    /// Records `message` if it replies to a starting node's question whether its name is in use. Called just
+    /// before `message` is delivered.
     pub(super) fn record_name_check_reply(&mut self, node_index: NodeIndex, message: &Message) {
         let Body::Namesake(name_holder) = &message.body else { return };
         let takeover = &mut self.node_record_mut(node_index).name_takeover;
@@ -38,8 +38,8 @@ impl Checker {
         }
     }
 
-    /// Checks S14 (replacements stay): a process that replaced one that was gone never yields its name to an
-    /// earlier incarnation.
+    /// Checks promise S14: if a process took over the name of a node that was gone, it never gives that name
+    /// up to an earlier incarnation.
     pub(super) fn check_replacement_keeps_name(
         &mut self,
         now: Moment,

@@ -2,9 +2,9 @@
 //! owner was running.
 //!
 //! The simulator reports boots, crashes, pauses and writes here, and the other checks compare replicas with
-//! this history. This module also checks each node's own state: every version identifies one write (S3), the
-//! state holds only the node's own writes (S6), and generations and acknowledged writes survive a restart
-//! (S9).
+//! this history. This module also checks each node's own state: every version identifies one write (promise
+//! S3), the state holds only the node's own writes (S6), and generations and acknowledged writes survive a
+//! restart (S9).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,9 +14,9 @@ use tidings_core::{
     Value, Version,
 };
 
-use super::generation_claims::GenerationClaims;
-use super::requests::{ACK_KEY_PREFIX, RequestedChange};
-use super::{Checker, NodeRecord, Promise, WriteBatch};
+use super::generation_claims::PeerClaimsAboutNode;
+use super::change_requests::{ACK_KEY_PREFIX, RequestedChange};
+use super::{Checker, NodeObservations, Promise, WriteBatch};
 use crate::node::{NodeIndex, SimNode};
 
 /// The true history of one node name, across all processes and incarnations that have used the name.
@@ -51,7 +51,7 @@ pub(super) struct IncarnationHistory {
     pub max_version: Version,
     /// The version up to which the checker has scanned the owner's state for writes that the simulator did
     /// not report.
-    scanned_version: Version,
+    scanned_up_to_version: Version,
     /// The highest heartbeat that this incarnation reached.
     pub max_heartbeat: Heartbeat,
     /// The writes whose values are ephemeral or have a time to live.
@@ -60,8 +60,9 @@ pub(super) struct IncarnationHistory {
     has_departed: bool,
     /// The writes that the owner has accepted but not made visible yet, in version order.
     pub(super) staged_writes: VecDeque<StagedWrite>,
-    /// The versions of the writes that become visible before they are saved, if they are saved at all.
-    announced_versions: BTreeSet<Version>,
+    /// The versions of the writes that other nodes may see before the owner has saved them. Some of these
+    /// writes are never saved.
+    versions_visible_before_save: BTreeSet<Version>,
 }
 
 /// A write that the owner has accepted but not made visible yet.
@@ -103,7 +104,7 @@ impl IncarnationHistory {
     /// is the same instant on the owner's clock.
     fn from_replica(replica: &Replica, now: Moment, local_now: Moment) -> Self {
         let max_version = replica.max_version();
-        let mut incarnation = Self { max_version, scanned_version: max_version, ..Self::default() };
+        let mut incarnation = Self { max_version, scanned_up_to_version: max_version, ..Self::default() };
         for (key, Entry { value, version, expires, is_ephemeral }) in replica.entries() {
             let ttl = (*expires != Moment::NEVER).then(|| expires.since(local_now));
             incarnation.record_write(*version, key.clone(), value.clone());
@@ -124,8 +125,8 @@ impl IncarnationHistory {
         }
     }
 
-    /// Returns whether the value written to `key` at `version` may have expired, or was ephemeral and ended
-    /// with the owner's departure.
+    /// Returns whether the value written to `key` at `version` may be gone by now: either its TTL may have
+    /// run out, or it was ephemeral and its owner has left.
     pub(super) fn may_have_expired(&self, now: Moment, version: Version, key: &Key) -> bool {
         self.expiring_values.get(&(version, key.clone())).is_some_and(|expiring| {
             now + expiring.expiry_tolerance >= expiring.expires_at
@@ -158,9 +159,9 @@ impl IncarnationHistory {
             || entry.value.is_none() && self.may_have_expired(now, entry.version, key)
     }
 
-    /// Returns whether a replica that has applied the newest write of `key` may still lack an entry for it,
-    /// because tombstones were collected up to `gc_version`.
-    pub(super) fn may_be_collected(&self, now: Moment, key: &Key, gc_version: Version) -> bool {
+    /// Returns whether an up-to-date replica may have no entry for `key`, because the key's tombstone may
+    /// have been garbage collected. Tombstones were collected up to `gc_version`.
+    pub(super) fn may_be_garbage_collected(&self, now: Moment, key: &Key, gc_version: Version) -> bool {
         self.latest_writes.get(key).is_none_or(|(version, value)| {
             *version <= gc_version && (value.is_none() || self.may_have_expired(now, *version, key))
         })
@@ -181,16 +182,19 @@ impl IncarnationHistory {
         versions.len() as u64 == to.0.saturating_sub(from.0)
     }
 
-    /// Returns whether a write to `key` at `version` is still unknown to the checker: it is neither recorded
-    /// nor staged, and is newer than the last scan.
+    /// Returns whether the checker does not know yet about a write to `key` at `version`. Such a write is not
+    /// in the history, is not waiting to become visible, and is newer than the last scan of the owner's
+    /// state.
     pub(super) fn is_unreported_write(&self, version: Version, key: &Key) -> bool {
-        version > self.scanned_version
+        version > self.scanned_up_to_version
             && !self.writes.contains_key(&(version, key.clone()))
             && self.staged_writes.iter().all(|staged| staged.version != version)
     }
 
-    /// Returns whether any write already has `version`. Request outcomes are ignored, because an outcome
-    /// shares its version with the granted change, which may be the very change that was applied too often.
+    /// Returns whether any recorded write already has `version`.
+    ///
+    /// The entries that store the outcomes of change requests are ignored. An outcome shares its version with
+    /// the change that it grants, and that change may be the very one that was applied too often.
     fn is_version_used(&self, version: Version) -> bool {
         let uses_version = |(written_version, key): &(Version, Key)| {
             *written_version == version && !key.as_str().starts_with(ACK_KEY_PREFIX)
@@ -202,14 +206,15 @@ impl IncarnationHistory {
     /// keys are ignored, because some of them, such as the departure, are never saved.
     fn last_acknowledged_version(&self) -> Option<Version> {
         let durable_user_writes = self.latest_writes.iter().filter(|(key, (version, _))| {
-            let is_durable = !self.is_ephemeral(*version, key) && !self.announced_versions.contains(version);
+            let is_durable = !self.is_ephemeral(*version, key) && !self.versions_visible_before_save.contains(version);
             is_durable && !key.as_str().starts_with(Key::RESERVED_PREFIX)
         });
         durable_user_writes.map(|(_, (version, _))| *version).max()
     }
 
-    /// Accounts for the version that a tombstone collection consumes, if the owner ran one before reaching
-    /// `max_version`. The owner may have left afterwards, which consumes another version.
+    /// Accounts for the version number that garbage collection of tombstones uses up, if the owner collected
+    /// tombstones before reaching `max_version`. The owner may have left the cluster afterwards, which uses
+    /// up one more version.
     fn record_tombstone_gc(&mut self, max_version: Version, replica: &Replica) {
         if self.max_version > Version(0)
             && self.max_version < max_version
@@ -289,8 +294,9 @@ impl OwnerHistory {
         }
     }
 
-    /// Adds to the history of `generation` the legitimate writes in `replica` that the simulator did not
-    /// report, such as granted requests. `local_now` is the instant `now` on the owner's clock.
+    /// Adds the legitimate writes in `replica` to the history of `generation`, if the simulator has not
+    /// reported them. Examples are writes that other nodes requested. `local_now` is the instant `now` on the
+    /// owner's clock.
     fn record_unreported_writes(
         &mut self,
         generation: Generation,
@@ -299,7 +305,7 @@ impl OwnerHistory {
         local_now: Moment,
     ) {
         let Some(mut incarnation) = self.incarnations.remove(&generation) else { return };
-        let is_new = |(_, entry): &(&Key, &Entry)| entry.version > incarnation.scanned_version;
+        let is_new = |(_, entry): &(&Key, &Entry)| entry.version > incarnation.scanned_up_to_version;
         // A departure also ends the incarnation, so `check_own_state` records it instead. An earlier
         // incarnation may have ended with an identical write.
         let is_unreported = |(key, entry): &(&Key, &Entry)| {
@@ -307,7 +313,7 @@ impl OwnerHistory {
         };
         let unreported_entries: Vec<_> = replica.entries().filter(is_new).filter(is_unreported).collect();
         for (key, Entry { value, version, expires, is_ephemeral }) in unreported_entries {
-            if self.accept_if_legitimate(replica, *version, key, value.as_ref()) {
+            if self.accept_write_if_legitimate(replica, *version, key, value.as_ref()) {
                 incarnation.record_write(*version, key.clone(), value.clone());
                 let ttl = (*expires != Moment::NEVER).then(|| expires.since(local_now));
                 incarnation.record_lifetime(
@@ -322,7 +328,7 @@ impl OwnerHistory {
                 incarnation.max_version = incarnation.max_version.max(*version);
             }
         }
-        incarnation.scanned_version = incarnation.max_version;
+        incarnation.scanned_up_to_version = incarnation.max_version;
         self.incarnations.insert(generation, incarnation);
     }
 
@@ -339,10 +345,10 @@ impl OwnerHistory {
         self.incarnations.last_key_value().is_some_and(|(_, incarnation)| incarnation.has_departed)
     }
 
-    /// Accepts an unreported write found in `replica` if it is legitimate, and returns whether it is. A write
-    /// is legitimate if the owner accepted it earlier, another node requested it, or the protocol itself
-    /// wrote it.
-    fn accept_if_legitimate(
+    /// Returns whether a write that was found in `replica`, but never reported by the simulator, is
+    /// legitimate, and records it if so. A write is legitimate if the owner accepted it earlier, another node
+    /// requested it, or the protocol itself wrote it.
+    fn accept_write_if_legitimate(
         &mut self,
         replica: &Replica,
         version: Version,
@@ -361,8 +367,8 @@ impl OwnerHistory {
 
 /// The reserved key that an owner writes to announce its departure.
 const DEPARTED_KEY: &str = "tidings/departed";
-/// The prefixes of the keys that the protocol writes on an owner's behalf: requests, request outcomes,
-/// queries and publications. Queries and publications are not saved immediately.
+/// The prefixes of the reserved keys that the protocol writes on an owner's behalf: change requests, their
+/// outcomes, cluster-wide queries and topic messages. Queries and topic messages are not saved immediately.
 const PROTOCOL_KEY_PREFIXES: [&str; 6] =
     ["tidings/req/", ACK_KEY_PREFIX, "tidings/query/", "tidings/msg/", "tidings/topic/", "tidings/ended"];
 
@@ -379,12 +385,12 @@ impl Checker {
         let highest_sent = previous_record.highest_sent_generation;
         let previous_heartbeat = previous_record.own_heartbeat;
         let has_intact_disk = node.config.durable
-            && node.disk.is_some()
+            && node.state_on_disk.is_some()
             && !previous_record.has_lost_disk
             && previous_heartbeat.is_some();
-        let claims = GenerationClaims::new(now);
+        let claims = PeerClaimsAboutNode::new(now);
         *self.node_record_mut(node_index) =
-            NodeRecord { node_id: Some(id), interval: node.config.interval, claims, ..NodeRecord::default() };
+            NodeObservations { node_id: Some(id), gossip_interval: node.config.interval, generation_claims: claims, ..NodeObservations::default() };
         // A node whose disk lost data cannot know which generations it has sent.
         let highest_sent = if has_intact_disk { highest_sent } else { Generation(0) };
         self.node_record_mut(node_index).highest_sent_generation = highest_sent;
@@ -401,7 +407,7 @@ impl Checker {
                 id,
                 has_intact_disk,
                 has_left,
-                node.disk.is_some() && previous_record.has_lost_disk,
+                node.state_on_disk.is_some() && previous_record.has_lost_disk,
             );
         }
         let new_history = || OwnerHistory::new(core.name().clone(), node.config.cluster.clone(), now);
@@ -415,7 +421,7 @@ impl Checker {
             history.incarnations.get(&heartbeat.generation)?.last_acknowledged_version()
         });
         let unexplained_entry = replica.entries().find(|(key, entry)| {
-            !history.accept_if_legitimate(replica, entry.version, key, entry.value.as_ref())
+            !history.accept_write_if_legitimate(replica, entry.version, key, entry.value.as_ref())
         });
         let unexplained_key = unexplained_entry.map(|(key, _)| key.clone());
         history.up_since = now;
@@ -445,7 +451,7 @@ impl Checker {
             self.record_violation(Promise::S9, now, node_index, description);
         }
         self.node_record_mut(node_index).own_state_dirty = true;
-        self.init_own_event_view(node_index, replica);
+        self.init_own_state_from_events(node_index, replica);
     }
 
     pub(crate) fn on_crash(&mut self, now: Moment, node_index: NodeIndex) {
@@ -474,14 +480,14 @@ impl Checker {
         let record = self.node_record_mut(node_index);
         // A node need not notice a pause of less than two intervals, or one that ends within 100 ms after its
         // next round was due.
-        if pause_duration >= (2 * record.interval).max(record.interval + Duration::from_millis(100)) {
+        if pause_duration >= (2 * record.gossip_interval).max(record.gossip_interval + Duration::from_millis(100)) {
             // The margin allows for a clock that is 1% fast.
-            record.no_convictions_until = Some(now + 2 * record.interval * 98 / 100);
+            record.pause_grace_until = Some(now + 2 * record.gossip_interval * 98 / 100);
         }
         self.on_stall(now, node_index);
     }
 
-    /// Records that a node is paused or slowed down, so that peers may legitimately convict it.
+    /// Records that a node is paused or slowed down, so that peers may legitimately mark it as unreachable.
     pub(crate) fn on_stall(&mut self, now: Moment, node_index: NodeIndex) {
         let record = self.node_record_mut(node_index);
         record.last_stalled_at = Some(now);
@@ -522,7 +528,7 @@ impl Checker {
         if let Some(incarnation) = history.incarnations.get_mut(&own_heartbeat.generation) {
             let bypasses_disk = incarnation.can_bypass_disk(&write, is_announced);
             if is_announced || bypasses_disk {
-                incarnation.announced_versions.insert(version);
+                incarnation.versions_visible_before_save.insert(version);
             }
             let position = incarnation.staged_writes.partition_point(|staged| staged.version < version);
             incarnation
@@ -561,7 +567,7 @@ impl Checker {
 
     /// Records that a save failed, which discards the staged writes that were waiting for the disk.
     pub(crate) fn on_save_failed(&mut self, node_index: NodeIndex) {
-        self.topics.on_disk_failure(node_index);
+        self.topic_oracle.on_disk_failure(node_index);
         let record = self.node_record_mut(node_index);
         let (Some(own_id), Some(own_heartbeat)) = (record.node_id, record.own_heartbeat) else { return };
         if let Some(incarnation) = self
@@ -699,7 +705,7 @@ fn find_own_state_violation(
     let is_key_missing = incarnation
         .latest_writes
         .keys()
-        .any(|key| !is_held(key) && !incarnation.may_be_collected(now, key, gc_version));
+        .any(|key| !is_held(key) && !incarnation.may_be_garbage_collected(now, key, gc_version));
     let is_reused = mismatch.as_ref().is_some_and(|(_, version)| incarnation.is_version_used(*version));
     let expected_version = incarnation.max_version;
     if is_reused && let Some((key, version)) = mismatch {

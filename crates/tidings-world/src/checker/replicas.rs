@@ -11,7 +11,7 @@ use tidings_core::{
     Replica, Value, Version,
 };
 
-use super::event_view::EventView;
+use super::event_replay::StateFromEvents;
 use super::oracle::IncarnationHistory;
 use super::{Checker, Promise};
 use crate::node::NodeIndex;
@@ -23,20 +23,20 @@ pub(super) struct ObservedMember {
     /// The generation and highest version of the node's replica of the member at the last check.
     pub replica_revision: (Generation, Version),
     /// The member's state as rebuilt from the node's events.
-    pub event_view: EventView,
-    /// When the node last learned of a publication by the member.
+    pub state_from_events: StateFromEvents,
+    /// When the node last learned of a topic message that the member published.
     pub last_publication_at: Option<Moment>,
-    /// When the node last learned of a write by the member that was not a publication.
-    pub last_other_update_at: Option<Moment>,
-    /// The member's heartbeat when the node convicted it, or `None` if the member has been live since or was
-    /// never convicted.
-    pub heartbeat_at_conviction: Option<HeartbeatState>,
-    /// Whether, since the conviction, the node has received a message from the member or a report that it
-    /// replied.
-    pub had_contact_since_conviction: bool,
-    /// The last conviction: its time, the convicted generation, and the time since which probes had gone
-    /// unanswered.
-    pub last_conviction: Option<(Moment, Generation, Option<Moment>)>,
+    /// When the node last learned of a write by the member, not counting topic messages.
+    pub last_non_topic_write_at: Option<Moment>,
+    /// The member's heartbeat at the time when the node marked it as unreachable. `None` if that never
+    /// happened, or if the member has been live again since.
+    pub heartbeat_when_marked_unreachable: Option<HeartbeatState>,
+    /// Whether the node has heard from the member since marking it as unreachable, either directly or through
+    /// a peer's report that the member replied.
+    pub had_contact_since_marked_unreachable: bool,
+    /// The last time that the node marked the member as unreachable, as a tuple: when that happened, the
+    /// member's generation, and since when probes had gone unanswered.
+    pub last_marked_unreachable: Option<(Moment, Generation, Option<Moment>)>,
     /// When the node last reported the member as live or restarted.
     pub live_since: Option<Moment>,
     /// The latest generation in which the node reported the member as departed.
@@ -47,8 +47,8 @@ pub(super) struct ObservedMember {
 }
 
 impl ObservedMember {
-    /// Returns the record of this member once it is forgotten, which keeps only its departure and the new
-    /// death certificate.
+    /// Returns the record that remains after the node has forgotten this member. It keeps only the generation
+    /// in which the member departed, and the new death certificate.
     pub(super) fn to_forgotten(
         &self,
         heartbeat: HeartbeatState,
@@ -64,7 +64,8 @@ impl ObservedMember {
 }
 
 impl Checker {
-    /// Records what `message` may change at its receiver, just before the message is delivered.
+    /// Records which replicas and member states `message` may change at its receiver, so that they are
+    /// checked afterwards. Called just before the message is delivered.
     pub(crate) fn on_message_received(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
         self.record_claims_about_receiver(now, node_index, message);
         self.record_name_check_reply(node_index, message);
@@ -97,9 +98,9 @@ impl Checker {
             if let Some(observed) = record
                 .observed_members
                 .get_mut(&id)
-                .filter(|observed| observed.heartbeat_at_conviction.is_some())
+                .filter(|observed| observed.heartbeat_when_marked_unreachable.is_some())
             {
-                observed.had_contact_since_conviction = true;
+                observed.had_contact_since_marked_unreachable = true;
             }
         }
         record.dirty_replicas.extend(deltas.iter().map(|delta| delta.owner));
@@ -158,12 +159,12 @@ impl Checker {
         let observed = self.node_record_mut(node_index).observed_members.entry(id).or_default();
         let previous_revision = std::mem::replace(&mut observed.replica_revision, revision);
         if has_other_update {
-            observed.last_other_update_at = Some(now);
+            observed.last_non_topic_write_at = Some(now);
         } else if revision != previous_revision {
             observed.last_publication_at = Some(now);
         }
-        let mismatch = observed.event_view.find_mismatch(replica);
-        let reported_state = observed.event_view.member_state;
+        let mismatch = observed.state_from_events.find_mismatch(replica);
+        let reported_state = observed.state_from_events.member_state;
         let actual_state = core.member_state(id);
         let is_own = own_id == Some(id);
         if revision < previous_revision && !is_own {
@@ -190,9 +191,9 @@ impl Checker {
         }
     }
 
-    /// Checks S4 (no deleted key returns): a node does not show a value that expired long ago, or an
-    /// ephemeral value of a departed owner. The margin is generous because a paused node may receive a value
-    /// late and then pass it on.
+    /// Checks that a node shows no value that expired long ago, and no ephemeral value of an owner that has
+    /// left (promise S4). The allowed delay is generous, because a paused node may receive a value late and
+    /// then pass it on.
     pub(super) fn check_expired_values_hidden(
         &mut self,
         now: Moment,
@@ -200,7 +201,7 @@ impl Checker {
         core: &Gossiper,
         id: NodeId,
     ) {
-        let max_expiry_delay = 60 * self.node_record_mut(node_index).interval + Duration::from_secs(20);
+        let max_expiry_delay = 60 * self.node_record_mut(node_index).gossip_interval + Duration::from_secs(20);
         let Some(replica) = core.replica(id) else { return };
         let Some(incarnation) =
             self.owner_history(id).and_then(|history| history.incarnations.get(&replica.generation()))
@@ -220,7 +221,8 @@ impl Checker {
         }
     }
 
-    /// Checks an event that reports a set or deleted key of owner `id`, and applies it to the event view.
+    /// Checks an event that reports a set or deleted key of owner `id`, and applies it to the state that the
+    /// checker rebuilds from the node's events.
     pub(super) fn on_key_event(&mut self, now: Moment, node_index: NodeIndex, id: NodeId, event: &Event) {
         let (key, version, value) = match &event.kind {
             EventKind::Set { key, value, version } => (key, *version, Some(value)),
@@ -232,7 +234,7 @@ impl Checker {
         };
         let generation = event.generation;
         let view_entries =
-            &mut self.node_record_mut(node_index).observed_members.entry(id).or_default().event_view.entries;
+            &mut self.node_record_mut(node_index).observed_members.entry(id).or_default().state_from_events.entries;
         let previous_entry = match value {
             Some(value) => view_entries.insert(key.clone(), (generation, version, value.clone())),
             None => view_entries.remove(key),
@@ -262,7 +264,7 @@ impl Checker {
                     .as_ref()
                     .is_some_and(|(previous_generation, ..)| *previous_generation < generation);
                 incarnation.is_none_or(|incarnation| {
-                    may_be_absent(incarnation, now, key, version, is_new_incarnation)
+                    may_key_be_absent(incarnation, now, key, version, is_new_incarnation)
                 })
             });
         let name = self.display_name(id);
@@ -285,13 +287,13 @@ impl Checker {
         }
     }
 
-    /// Initialises a node's event view of itself from `replica`, because a node emits no events for the keys
-    /// that it boots with.
-    pub(super) fn init_own_event_view(&mut self, node_index: NodeIndex, replica: &Replica) {
+    /// Copies a node's own keys from `replica` into the state that the checker rebuilds from that node's
+    /// events. This is needed because a node emits no events for the keys that it boots with.
+    pub(super) fn init_own_state_from_events(&mut self, node_index: NodeIndex, replica: &Replica) {
         let Some(own_id) = self.node_record_mut(node_index).node_id else { return };
         let observed = self.node_record_mut(node_index).observed_members.entry(own_id).or_default();
         observed.replica_revision = (replica.generation(), replica.max_version());
-        observed.event_view = EventView::from_own_replica(replica);
+        observed.state_from_events = StateFromEvents::from_own_replica(replica);
     }
 }
 
@@ -300,7 +302,7 @@ impl Checker {
 ///
 /// A replica of a new incarnation starts with the first delta only, so a key with a later version may also be
 /// missing until the remaining deltas arrive.
-fn may_be_absent(
+fn may_key_be_absent(
     incarnation: &IncarnationHistory,
     now: Moment,
     key: &Key,
@@ -371,7 +373,7 @@ fn find_replica_violation(
         let mut entries_up_to_key =
             std::iter::from_fn(|| entries.next_if(|(entry_key, _)| *entry_key <= key));
         let entry = entries_up_to_key.find(|(entry_key, _)| *entry_key == key).map(|(_, entry)| entry);
-        let is_collected = entry.is_none() && incarnation.may_be_collected(now, key, replica.gc_version());
+        let is_collected = entry.is_none() && incarnation.may_be_garbage_collected(now, key, replica.gc_version());
         let is_exact = entry.is_some_and(|entry| entry.version == *version);
         if is_exact || is_collected {
             continue;

@@ -1,7 +1,8 @@
-//! Checks S12 (whole topics) by comparing what subscribers receive with what was really published.
+//! Checks the delivery guarantee of pub/sub topics (promise S12), by comparing what subscribers receive with
+//! what was really published.
 //!
-//! A subscriber must receive each publisher's messages at most once and in order. Every message that it
-//! misses must be covered by a reported gap, and every gap must have a legitimate cause.
+//! A subscriber must receive each publisher's messages at most once and in order. It must be told of every
+//! message that it misses (a gap), and every gap must have a legitimate cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,16 +19,17 @@ pub(super) struct TopicOracle {
     subscribers: Vec<SubscriberRecord>,
     /// The number of times that each publisher started a new incarnation without a complete record of its
     /// earlier publications.
-    unclean_restarts: BTreeMap<NodeId, u32>,
+    unclean_restart_counts: BTreeMap<NodeId, u32>,
     /// The number of times that each publisher has restarted.
-    restarts: BTreeMap<NodeId, u32>,
-    /// The publishers whose disk was rolled back to an older state, which hides their later publications.
+    restart_counts: BTreeMap<NodeId, u32>,
+    /// The publishers whose disk was rolled back to an older state. Such a publisher no longer knows of the
+    /// messages that it published after that state.
     rolled_back_publishers: BTreeSet<NodeId>,
     /// The nodes at which a save has failed.
-    failed_disks: BTreeSet<NodeIndex>,
+    nodes_with_failed_saves: BTreeSet<NodeIndex>,
     /// Whether any node's wall clock was changed. If so, a resuming subscriber may not know how long it was
     /// away.
-    was_clock_set: bool,
+    was_wall_clock_changed: bool,
 }
 
 /// One message that a node published to a topic.
@@ -59,36 +61,39 @@ struct SubscriberRecord {
 struct ReadProgress {
     /// The index of the first publication that the subscriber has neither received nor skipped.
     next_index: usize,
-    /// Whether the subscriber's node already knew this publisher of the topic when the subscription began.
+    /// Whether, when the subscription began, the subscriber's node already knew that this publisher publishes
+    /// on the topic.
     is_publisher_known: bool,
     /// Whether the subscriber has received any message from this publisher.
     has_received_message: bool,
-    /// The number of messages that gaps have reported as missed since the last received message.
-    reported_missed: usize,
-    /// When the last gap of known size was reported.
-    last_sized_gap_at: Moment,
-    /// When the last gap of unknown size was reported, or `None` if there was none.
-    last_unsized_gap_at: Option<Moment>,
-    /// The number of reported gaps of unknown size, except those reported while the publisher's replica was
-    /// empty.
-    unsized_gaps: u32,
+    /// The number of messages that the subscriber was told it has missed, since the last message that it
+    /// received.
+    reported_missed_count: usize,
+    /// When the subscriber was last told that it missed a known number of messages.
+    last_gap_of_known_size_at: Moment,
+    /// When the subscriber was last told that it missed an unknown number of messages, or `None` if that
+    /// never happened.
+    last_gap_of_unknown_size_at: Option<Moment>,
+    /// How often the subscriber was told that it missed an unknown number of messages. Does not count reports
+    /// made while its node held none of the publisher's state.
+    unknown_size_gap_count: u32,
     /// Whether the subscriber's node has forgotten the publisher since the last received message.
     is_publisher_forgotten: bool,
 }
 
 /// The tolerance for clock drift, as a divisor of the measured duration: 25 allows for 4%.
-const CLOCK_DRIFT_DIVISOR: u32 = 25;
+const CLOCK_DRIFT_TOLERANCE_DIVISOR: u32 = 25;
 
 impl TopicOracle {
     /// Records that publisher `id` has started a new incarnation without a complete record of its earlier
     /// publications.
     fn record_unclean_restart(&mut self, id: NodeId) {
-        *self.unclean_restarts.entry(id).or_default() += 1;
+        *self.unclean_restart_counts.entry(id).or_default() += 1;
     }
 
     /// Returns the incarnation of publisher `id` that has `generation` and the current restart count.
     fn publisher_incarnation(&self, id: NodeId, generation: Generation) -> PublisherIncarnation {
-        (generation, self.restarts.get(&id).copied().unwrap_or_default())
+        (generation, self.restart_counts.get(&id).copied().unwrap_or_default())
     }
 
     /// Records, for every subscriber at `node_index`, that the node has forgotten publisher `id`.
@@ -101,15 +106,16 @@ impl TopicOracle {
     }
 
     pub(super) fn on_disk_failure(&mut self, node_index: NodeIndex) {
-        self.failed_disks.insert(node_index);
+        self.nodes_with_failed_saves.insert(node_index);
     }
 
-    /// Checks the gaps reported for the messages of publisher `id` that `subscriber` skipped between its last
-    /// received message and `end_index`. Returns a description of the violation, if there is one.
+    /// Checks that `subscriber` was correctly told about the messages of publisher `id` that it missed,
+    /// between its last received message and `end_index`. Returns a description of the violation, if there is
+    /// one.
     ///
     /// `incarnation` is that of the message at `end_index`, or the publisher's current one. `is_remote` means
-    /// that the subscriber is not at the publisher's node. A remote node may take a generation below one that
-    /// it has already read for a stale copy, so it may skip such messages silently.
+    /// that the subscriber is not at the publisher's node. A remote subscriber may silently skip messages
+    /// from a lower generation than it has already read, because they look like stale copies.
     fn find_gap_violation(
         &self,
         subscriber: &SubscriberRecord,
@@ -161,7 +167,7 @@ impl TopicOracle {
             // A forgotten publisher's messages are covered by the gap that was reported when it was
             // forgotten.
             let is_covered_by_gap = progress.is_publisher_forgotten
-                || progress.last_unsized_gap_at.is_some_and(|gap_at| publication.published_at <= gap_at);
+                || progress.last_gap_of_unknown_size_at.is_some_and(|gap_at| publication.published_at <= gap_at);
             publication.published_at > subscriber.subscribed_at && is_known && !is_covered_by_gap
         };
         let expected_count = skipped.iter().copied().filter(must_be_reported).count();
@@ -170,25 +176,25 @@ impl TopicOracle {
             |gap_at| progress.next_index > 0 && publications[progress.next_index - 1].published_at > gap_at;
         let is_exact = progress.has_received_message
             && !progress.is_publisher_forgotten
-            && progress.last_unsized_gap_at.is_none_or(has_read_past);
-        let has_unreported_loss = expected_count > progress.reported_missed;
+            && progress.last_gap_of_unknown_size_at.is_none_or(has_read_past);
+        let has_unreported_loss = expected_count > progress.reported_missed_count;
         if has_unreported_loss
-            || progress.reported_missed > skipped.len()
-            || is_exact && progress.reported_missed != skipped.len()
+            || progress.reported_missed_count > skipped.len()
+            || is_exact && progress.reported_missed_count != skipped.len()
         {
-            let missed = progress.reported_missed;
+            let missed = progress.reported_missed_count;
             let skipped_count = skipped.len();
             return Some(format!(
                 "lacks {expected_count} to {skipped_count} messages, and was told of {missed}"
             ));
         }
-        let unclean_restarts = self.unclean_restarts.get(&id).copied().unwrap_or_default();
+        let unclean_restarts = self.unclean_restart_counts.get(&id).copied().unwrap_or_default();
         let is_retained = |publication: &PublicationRecord| {
-            progress.last_sized_gap_at.since(publication.published_at)
-                < subscriber.retention - subscriber.retention / CLOCK_DRIFT_DIVISOR
+            progress.last_gap_of_known_size_at.since(publication.published_at)
+                < subscriber.retention - subscriber.retention / CLOCK_DRIFT_TOLERANCE_DIVISOR
         };
         let retained =
-            skipped.iter().rev().take(progress.reported_missed).find(|publication| is_retained(publication));
+            skipped.iter().rev().take(progress.reported_missed_count).find(|publication| is_retained(publication));
         if is_exact
             && unclean_restarts == 0
             && let Some(retained) = retained
@@ -218,9 +224,9 @@ impl Checker {
             seq,
             value,
             published_at: now,
-            incarnation: self.topics.publisher_incarnation(own_id, own_heartbeat.generation),
+            incarnation: self.topic_oracle.publisher_incarnation(own_id, own_heartbeat.generation),
         };
-        self.topics.publications.entry((topic.clone(), own_id)).or_default().push(publication);
+        self.topic_oracle.publications.entry((topic.clone(), own_id)).or_default().push(publication);
     }
 
     /// Records a new subscriber to `topic` at a node, along with the publishers that the node already knows.
@@ -235,7 +241,7 @@ impl Checker {
         let progress = ReadProgress { is_publisher_known: true, ..ReadProgress::default() };
         let progress_by_publisher = known_publishers.map(|id| (id, progress)).collect();
         let retention = node.config.retention;
-        self.topics.subscribers.push(SubscriberRecord {
+        self.topic_oracle.subscribers.push(SubscriberRecord {
             topic,
             node_index: Some(node_index),
             subscribed_at: now,
@@ -244,26 +250,27 @@ impl Checker {
         });
     }
 
-    /// Records that a subscriber has resumed at `node_index`, or that its node has crashed if `node_index` is
-    /// `None`.
+    /// Records that a subscriber has resumed its subscription at the node `node_index`. `None` means that the
+    /// subscriber's node has crashed.
     pub(crate) fn on_resubscribe(&mut self, subscriber_index: usize, node_index: Option<NodeIndex>) {
-        self.topics.subscribers[subscriber_index].node_index = node_index;
+        self.topic_oracle.subscribers[subscriber_index].node_index = node_index;
     }
 
     /// Records that some node's wall clock was changed.
-    pub(crate) fn on_clock_set(&mut self) {
-        self.topics.was_clock_set = true;
+    pub(crate) fn on_wall_clock_changed(&mut self) {
+        self.topic_oracle.was_wall_clock_changed = true;
     }
 
-    /// Records that the running node `id` has changed its generation in response to its peers, which counts
-    /// as an unclean restart.
+    /// Records that the running node `id` has changed its generation because of its peers' messages.
+    /// Subscribers may then miss messages, just as after a crash.
     pub(super) fn on_generation_change(&mut self, id: NodeId) {
         self.count_coverage("generation changes");
-        self.topics.record_unclean_restart(id);
+        self.topic_oracle.record_unclean_restart(id);
     }
 
-    /// Records the restart of publisher `id`. The restart is unclean, so the node may not know all its
-    /// earlier publications, unless the previous incarnation left gracefully and its disk is intact.
+    /// Records the restart of publisher `id`. The restart is clean only if the previous incarnation left
+    /// gracefully and its disk is intact. Otherwise, the publisher may not know all the messages that it
+    /// published before.
     pub(super) fn on_publisher_restart(
         &mut self,
         node_index: NodeIndex,
@@ -272,12 +279,12 @@ impl Checker {
         has_left: bool,
         is_disk_rolled_back: bool,
     ) {
-        *self.topics.restarts.entry(id).or_default() += 1;
-        if !(has_intact_disk && has_left) || self.topics.failed_disks.contains(&node_index) {
-            self.topics.record_unclean_restart(id);
+        *self.topic_oracle.restart_counts.entry(id).or_default() += 1;
+        if !(has_intact_disk && has_left) || self.topic_oracle.nodes_with_failed_saves.contains(&node_index) {
+            self.topic_oracle.record_unclean_restart(id);
         }
         if is_disk_rolled_back {
-            self.topics.rolled_back_publishers.insert(id);
+            self.topic_oracle.rolled_back_publishers.insert(id);
         }
     }
 
@@ -290,14 +297,14 @@ impl Checker {
         publisher: NodeId,
         delivery: &Delivery,
     ) {
-        let subscriber = &self.topics.subscribers[subscriber_index];
+        let subscriber = &self.topic_oracle.subscribers[subscriber_index];
         let node_index = subscriber.node_index;
         let mut progress = subscriber.progress_by_publisher.get(&publisher).copied().unwrap_or_default();
         let violation = match delivery {
             Delivery::Message(message) => {
                 self.count_coverage("messages read");
-                let subscriber = &self.topics.subscribers[subscriber_index];
-                let publications = self.topics.publications.get(&(subscriber.topic.clone(), publisher));
+                let subscriber = &self.topic_oracle.subscribers[subscriber_index];
+                let publications = self.topic_oracle.publications.get(&(subscriber.topic.clone(), publisher));
                 let matches_message = |publication: &PublicationRecord| {
                     (publication.seq, &publication.value) == (message.seq, &message.value)
                 };
@@ -312,7 +319,7 @@ impl Checker {
                     Some(position) => {
                         let incarnation = publications
                             .map_or((Generation(0), 0), |publications| publications[position].incarnation);
-                        self.topics.find_gap_violation(
+                        self.topic_oracle.find_gap_violation(
                             subscriber,
                             (publisher, self.is_remote_publisher(node_index, publisher)),
                             position,
@@ -324,7 +331,7 @@ impl Checker {
                 progress = ReadProgress {
                     next_index,
                     has_received_message: true,
-                    reported_missed: 0,
+                    reported_missed_count: 0,
                     is_publisher_forgotten: false,
                     ..progress
                 };
@@ -333,25 +340,25 @@ impl Checker {
             Delivery::Gap(gap) => match gap.missed {
                 Some(missed) => {
                     self.count_coverage("gaps of a known number");
-                    progress.reported_missed += usize::try_from(missed).unwrap_or(usize::MAX / 2);
-                    progress.last_sized_gap_at = now;
+                    progress.reported_missed_count += usize::try_from(missed).unwrap_or(usize::MAX / 2);
+                    progress.last_gap_of_known_size_at = now;
                     None
                 }
                 None => {
                     self.count_coverage("gaps of an unknown number");
                     let is_replica_empty = self.has_empty_replica(node_index, publisher);
-                    progress.last_unsized_gap_at = Some(now);
-                    progress.unsized_gaps += u32::from(!is_replica_empty);
+                    progress.last_gap_of_unknown_size_at = Some(now);
+                    progress.unknown_size_gap_count += u32::from(!is_replica_empty);
                     let is_unjustified = !is_replica_empty
-                        && !self.is_unsized_gap_justified(now, subscriber_index, publisher, progress);
+                        && !self.is_gap_of_unknown_size_justified(now, subscriber_index, publisher, progress);
                     is_unjustified.then(|| "is told of a gap, and nothing was lost".to_owned())
                 }
             },
             _ => None,
         };
-        self.topics.subscribers[subscriber_index].progress_by_publisher.insert(publisher, progress);
+        self.topic_oracle.subscribers[subscriber_index].progress_by_publisher.insert(publisher, progress);
         if let Some(violation) = violation
-            && self.has_linear_history(publisher)
+            && self.was_never_duplicated_or_rolled_back(publisher)
         {
             let description =
                 format!("reader {subscriber_index} of {} {violation}", self.display_name(publisher));
@@ -366,8 +373,8 @@ impl Checker {
     }
 
     /// Returns whether node `id` has only ever had one process at a time, and its disk was never rolled back.
-    fn has_linear_history(&self, id: NodeId) -> bool {
-        !self.topics.rolled_back_publishers.contains(&id)
+    fn was_never_duplicated_or_rolled_back(&self, id: NodeId) -> bool {
+        !self.topic_oracle.rolled_back_publishers.contains(&id)
             && self.owner_history(id).is_some_and(|history| history.max_concurrent_processes == 1)
     }
 
@@ -379,42 +386,42 @@ impl Checker {
         observed.is_some_and(|observed| observed.replica_revision.1 == Version(0))
     }
 
-    /// Returns whether a gap of unknown size is justified, because no node can know how many messages of
-    /// `publisher` the subscriber missed.
-    fn is_unsized_gap_justified(
+    /// Returns whether it is legitimate to tell the subscriber that it missed an unknown number of
+    /// `publisher`'s messages. That is the case only if no node can know the number.
+    fn is_gap_of_unknown_size_justified(
         &self,
         now: Moment,
         subscriber_index: usize,
         publisher: NodeId,
         progress: ReadProgress,
     ) -> bool {
-        let subscriber = &self.topics.subscribers[subscriber_index];
-        let unclean_restarts = self.topics.unclean_restarts.get(&publisher).copied().unwrap_or_default();
+        let subscriber = &self.topic_oracle.subscribers[subscriber_index];
+        let unclean_restarts = self.topic_oracle.unclean_restart_counts.get(&publisher).copied().unwrap_or_default();
         let may_have_missed_expired = !progress.has_received_message
-            && (now.since(subscriber.subscribed_at) > subscriber.retention || self.topics.was_clock_set);
+            && (now.since(subscriber.subscribed_at) > subscriber.retention || self.topic_oracle.was_wall_clock_changed);
         let key = format!("tidings/topic/{}", subscriber.topic);
         let was_topic_dropped =
             self.owner_history(publisher).is_some_and(|history| history.has_deleted(&key));
-        progress.unsized_gaps <= 2 * unclean_restarts
+        progress.unknown_size_gap_count <= 2 * unclean_restarts
             || progress.is_publisher_forgotten
             || may_have_missed_expired
             || was_topic_dropped
     }
 
-    /// Checks S12 (whole topics) at the end of the convergence phase: every message that a subscriber at a
-    /// `running` node has not received is covered by a reported gap.
+    /// Checks at the end of a scenario that each subscriber at a `running` node has either received every
+    /// message or was told that it missed it (promise S12).
     ///
     /// Publishers that are down without a known departure are exempt. Their last messages may have reached no
     /// node, and that cannot be detected until they return.
     pub(super) fn check_subscribers_caught_up(&mut self, now: Moment, running: &[NodeIndex]) {
         let mut violation = None;
-        for (subscriber_index, subscriber) in self.topics.subscribers.iter().enumerate() {
+        for (subscriber_index, subscriber) in self.topic_oracle.subscribers.iter().enumerate() {
             let Some(node_index) = subscriber.node_index.filter(|node_index| running.contains(node_index))
             else {
                 continue;
             };
             for ((_, id), publications) in
-                self.topics.publications.iter().filter(|((topic, _), _)| *topic == subscriber.topic)
+                self.topic_oracle.publications.iter().filter(|((topic, _), _)| *topic == subscriber.topic)
             {
                 let history = self.owner_history(*id);
                 let latest_incarnation = history.and_then(|history| history.incarnations.last_key_value());
@@ -424,20 +431,20 @@ impl Checker {
                 // publisher as crashed.
                 let has_left =
                     self.node_records[node_index.0].observed_members.get(id).is_some_and(|observed| {
-                        (observed.event_view.generation, observed.event_view.member_state)
+                        (observed.state_from_events.generation, observed.state_from_events.member_state)
                             == (Some(generation), Some(MemberState::Departed))
                     });
                 let must_be_complete = is_running || has_left;
                 let publisher_and_remoteness = (*id, self.is_remote_publisher(Some(node_index), *id));
-                let problem = self.topics.find_gap_violation(
+                let problem = self.topic_oracle.find_gap_violation(
                     subscriber,
                     publisher_and_remoteness,
                     publications.len(),
-                    self.topics.publisher_incarnation(*id, generation),
+                    self.topic_oracle.publisher_incarnation(*id, generation),
                 );
                 if let Some(problem) = problem
                     && must_be_complete
-                    && self.has_linear_history(*id)
+                    && self.was_never_duplicated_or_rolled_back(*id)
                 {
                     violation = Some((
                         node_index,

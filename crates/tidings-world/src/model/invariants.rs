@@ -4,7 +4,7 @@
 //! The search runs these checks on every state and on every transition that changes a replica.
 
 use super::Invariant;
-use super::memoized_core::{CompactEntry, CompactReplica};
+use super::memoized_core::{CompactKeyEntry, CompactReplica};
 use super::owner::{KEYS, ModelIncarnation, ModelOwner};
 
 /// A violated invariant, with a description of the violation.
@@ -15,7 +15,8 @@ pub(super) struct InvariantViolation {
 }
 
 impl InvariantViolation {
-    /// Creates a violation for a failure of the core that shows without the owner's history, such as a panic.
+    /// Creates a violation that can be detected without comparing against the owner's write history, such as
+    /// a panic in the protocol core.
     pub(super) fn from_core_failure(invariant: Invariant) -> Self {
         let description = match invariant {
             Invariant::NoPanic => "the code panics",
@@ -69,11 +70,11 @@ fn check_entry_was_written(
 ) -> Result<(), &'static str> {
     let entry = replica.keys[key_index];
     match entry {
-        CompactEntry::Absent => Ok(()),
-        CompactEntry::Tombstone(version) if incarnation.keys[key_index].was_deleted_at(version) => Ok(()),
-        CompactEntry::Tombstone(version) if incarnation.keys[key_index].can_expire_at(version) => Ok(()),
-        CompactEntry::Tombstone(_) => Err("a tombstone of a delete that never was"),
-        CompactEntry::Write(version, tag) => {
+        CompactKeyEntry::Absent => Ok(()),
+        CompactKeyEntry::Tombstone(version) if incarnation.keys[key_index].was_deleted_at(version) => Ok(()),
+        CompactKeyEntry::Tombstone(version) if incarnation.keys[key_index].can_expire_at(version) => Ok(()),
+        CompactKeyEntry::Tombstone(_) => Err("a tombstone of a delete that never was"),
+        CompactKeyEntry::Write(version, tag) => {
             let matches_history = tag.origin_generation == incarnation.origin_generation
                 && tag.version == version
                 && usize::from(tag.key_index) == key_index
@@ -107,16 +108,16 @@ fn check_latest_write_visible(
     }
     let has_expired = history.can_expire_at(history.latest_version)
         && match entry {
-            CompactEntry::Absent => history.latest_version <= replica.gc_version,
-            CompactEntry::Tombstone(version) => version == history.latest_version,
-            CompactEntry::Write(..) => false,
+            CompactKeyEntry::Absent => history.latest_version <= replica.gc_version,
+            CompactKeyEntry::Tombstone(version) => version == history.latest_version,
+            CompactKeyEntry::Write(..) => false,
         };
     let is_correct = entry.visible_version() == Some(history.latest_version) || has_expired;
     if is_correct { Ok(()) } else { Err((Invariant::Kept, "is not its newest write, which is known")) }
 }
 
-/// Checks atomicity: if one key holds a write that changed both keys, the other key holds that write too,
-/// unless it was overwritten, deleted or has expired.
+/// Checks that a write to both keys is applied atomically. If one key holds that write, the other key must
+/// hold it too, unless the other value has since been overwritten, deleted or has expired.
 fn check_write_atomicity(
     incarnation: &ModelIncarnation,
     replica: &CompactReplica,
@@ -128,7 +129,7 @@ fn check_write_atomicity(
         let history = incarnation.keys[1 - key_index];
         let sibling_entry = replica.keys[1 - key_index];
         let may_be_absent = history.was_deleted_at(version) || history.can_expire_at(version);
-        let is_legitimately_absent = may_be_absent && sibling_entry == CompactEntry::Absent;
+        let is_legitimately_absent = may_be_absent && sibling_entry == CompactKeyEntry::Absent;
         if history.latest_version == version
             && sibling_entry.version() != Some(version)
             && !is_legitimately_absent
@@ -152,7 +153,7 @@ pub(super) fn check_replicas_agree(
     for (key_index, key_name) in KEYS.iter().enumerate() {
         let first_entry = first.keys[key_index];
         let second_entry = second.keys[key_index];
-        let can_expire = |entry: CompactEntry| matches!(entry, CompactEntry::Write(_, tag) if tag.can_expire);
+        let can_expire = |entry: CompactKeyEntry| matches!(entry, CompactKeyEntry::Write(_, tag) if tag.can_expire);
         let has_expired = first_entry.visible_version().is_none() && can_expire(second_entry)
             || second_entry.visible_version().is_none() && can_expire(first_entry);
         if first_entry.version().is_some()
@@ -167,8 +168,9 @@ pub(super) fn check_replicas_agree(
     Ok(())
 }
 
-/// Checks that no visible key disappears between the `old` and `new` state of a replica without a delete or
-/// expiry. If `may_hide` is true, a key may also disappear while its newer write has not arrived.
+/// Checks that no visible key disappears between the `old` and `new` state of a replica, unless it was
+/// deleted or has expired. If `may_hide` is true, an overwritten key may also disappear until its new value
+/// arrives.
 pub(super) fn check_no_key_lost(
     owner: &ModelOwner,
     old: &CompactReplica,
@@ -185,7 +187,7 @@ pub(super) fn check_no_key_lost(
         let is_hidden = may_hide && incarnation.keys[key_index].latest_version > new.max_version;
         if new_version.is_none()
             && !is_hidden
-            && !incarnation.keys[key_index].may_be_gone(old_version, new.max_version)
+            && !incarnation.keys[key_index].may_value_be_missing(old_version, new.max_version)
         {
             let description = format!("{key_name} was shown, and went without a delete");
             return Err(new_violation(Invariant::OnlyDeleted, description));

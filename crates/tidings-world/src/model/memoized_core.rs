@@ -41,12 +41,13 @@ pub(super) struct CompactReplica {
     pub generation: u8,
     pub max_version: u8,
     pub gc_version: u8,
-    pub keys: [CompactEntry; 2],
+    pub keys: [CompactKeyEntry; 2],
 }
 
-/// A replica's entry for one key: nothing, a tombstone with its version, or a value with its version and tag.
+/// A replica's entry for one key, packed for the model checker. It is absent, a tombstone, or a value. The
+/// `u8` is the entry's version, and the [`WriteTag`] identifies the write that produced the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(super) enum CompactEntry {
+pub(super) enum CompactKeyEntry {
     #[default]
     Absent,
     Tombstone(u8),
@@ -55,11 +56,12 @@ pub(super) enum CompactEntry {
 
 /// The result of applying a delta to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ApplyResult {
+pub(super) struct DeltaApplyResult {
     pub outcome: DeltaOutcome,
     /// The replica after the delta was handled.
     pub replica_after: ReplicaId,
-    /// The invariant that the core violated regardless of the owner's history, if any.
+    /// The invariant that the protocol core violated while applying the delta, if any. Covers only violations
+    /// that show without the owner's write history, such as a panic.
     pub violated_invariant: Option<Invariant>,
 }
 
@@ -67,23 +69,23 @@ pub(super) struct ApplyResult {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeltaOutcome {
     Ignored,
-    Gap,
+    VersionGap,
     Applied,
 }
 
 /// The interned replicas and deltas of a search, and the cached results of running the core on them.
 pub(super) struct MemoizedCore {
     bounds: Bounds,
-    seal: MessageCodec,
+    codec: MessageCodec,
     owner_introduction: Introduction,
     replicas: Vec<(Option<Replica>, CompactReplica)>,
     replica_ids: HashMap<CompactReplica, ReplicaId, DeterministicBuildHasher>,
     deltas: Vec<Delta>,
     delta_ids: HashMap<Vec<u8>, DeltaId, DeterministicBuildHasher>,
     sendable_deltas_cache: HashMap<ReplicaId, Rc<[DeltaId]>, DeterministicBuildHasher>,
-    apply_cache: HashMap<(ReplicaId, DeltaId), ApplyResult, DeterministicBuildHasher>,
-    sync_cache: HashMap<(ReplicaId, ReplicaId), Option<(DeltaId, ApplyResult)>, DeterministicBuildHasher>,
-    expiry_cache: HashMap<ReplicaId, ApplyResult, DeterministicBuildHasher>,
+    apply_delta_cache: HashMap<(ReplicaId, DeltaId), DeltaApplyResult, DeterministicBuildHasher>,
+    replica_sync_cache: HashMap<(ReplicaId, ReplicaId), Option<(DeltaId, DeltaApplyResult)>, DeterministicBuildHasher>,
+    expiry_cache: HashMap<ReplicaId, DeltaApplyResult, DeterministicBuildHasher>,
     /// The number of deltas that the decoder rejected.
     pub undecodable_deltas: u64,
 }
@@ -117,7 +119,7 @@ impl Hasher for MultiplyRotateHasher {
     }
 }
 
-impl CompactEntry {
+impl CompactKeyEntry {
     /// Returns the version of the visible value, or `None` if the key is absent or deleted.
     pub(super) fn visible_version(self) -> Option<u8> {
         match self {
@@ -138,7 +140,7 @@ impl CompactEntry {
 impl CompactReplica {
     fn from_replica(replica: &Replica) -> Self {
         let compact_entry =
-            |key: &str| replica.entry(key).map_or(CompactEntry::Absent, CompactEntry::from_entry);
+            |key: &str| replica.entry(key).map_or(CompactKeyEntry::Absent, CompactKeyEntry::from_entry);
         assert!(replica.entries().all(|(key, _)| KEYS.contains(&key.as_str())), "there are no other keys");
         Self {
             generation: narrow_to_u8(replica.generation().0),
@@ -149,7 +151,7 @@ impl CompactReplica {
     }
 }
 
-impl CompactEntry {
+impl CompactKeyEntry {
     pub(super) fn from_entry(entry: &Entry) -> Self {
         let version = narrow_to_u8(entry.version.0);
         match &entry.value {
@@ -160,13 +162,13 @@ impl CompactEntry {
 }
 
 impl MemoizedCore {
-    /// An upper bound on the size of any delta in the model, which has at most two entries and an
-    /// introduction.
+    /// An upper bound on the encoded size of any delta in the model. A delta has at most two entries, plus
+    /// the owner's name and address.
     const MAX_DELTA_BYTES: usize = 64;
     /// The time at which every expiring value expires. It is constant so that a value's remaining lifetime is
     /// the same in every delta.
     pub(super) const EXPIRY_TIME: Moment = Moment::from_micros(1_000);
-    const LIMITS: StateSize = StateSize { keys: 8, bytes: 1024 };
+    const STATE_SIZE_LIMITS: StateSize = StateSize { keys: 8, bytes: 1024 };
 
     pub(super) fn new(bounds: Bounds) -> Self {
         let introduction = Introduction {
@@ -178,15 +180,15 @@ impl MemoizedCore {
         };
         let mut core = Self {
             bounds,
-            seal: MessageCodec::new("model"),
+            codec: MessageCodec::new("model"),
             owner_introduction: introduction,
             replicas: Vec::new(),
             replica_ids: HashMap::default(),
             deltas: Vec::new(),
             delta_ids: HashMap::default(),
             sendable_deltas_cache: HashMap::default(),
-            apply_cache: HashMap::default(),
-            sync_cache: HashMap::default(),
+            apply_delta_cache: HashMap::default(),
+            replica_sync_cache: HashMap::default(),
             expiry_cache: HashMap::default(),
             undecodable_deltas: 0,
         };
@@ -239,8 +241,8 @@ impl MemoizedCore {
         (self.replicas.len(), self.deltas.len())
     }
 
-    /// Returns every delta that the replica `sender` can send: for every digest entry that a receiver could
-    /// claim, true or not, and truncated at every possible size.
+    /// Returns every delta that the replica `sender` can send. This covers every generation and version that
+    /// a receiver's digest could show, correct or not, and truncation at every possible size.
     pub(super) fn sendable_deltas(&mut self, sender: ReplicaId) -> Rc<[DeltaId]> {
         if let Some(cached) = self.sendable_deltas_cache.get(&sender) {
             return Rc::clone(cached);
@@ -285,11 +287,11 @@ impl MemoizedCore {
         let heartbeat = HeartbeatState { generation: delta.generation, heartbeat: Heartbeat(1) };
         let sender = Sender { id: delta.owner, head: heartbeat, max: delta.max };
         let body = Body::Ack2(DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() });
-        let bytes = self.seal.encode(&Message { sender, exchange: 0, body });
+        let bytes = self.codec.encode(&Message { sender, exchange: 0, body });
         if let Some(&id) = self.delta_ids.get(&bytes) {
             return Some(id);
         }
-        let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) = self.seal.decode(&bytes) else {
+        let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) = self.codec.decode(&bytes) else {
             self.undecodable_deltas += 1;
             return None;
         };
@@ -301,15 +303,15 @@ impl MemoizedCore {
     }
 
     /// Returns the result of applying `delta` to the replica `receiver`.
-    pub(super) fn apply_delta(&mut self, receiver: ReplicaId, delta: DeltaId) -> ApplyResult {
-        if let Some(&result) = self.apply_cache.get(&(receiver, delta)) {
+    pub(super) fn apply_delta(&mut self, receiver: ReplicaId, delta: DeltaId) -> DeltaApplyResult {
+        if let Some(&result) = self.apply_delta_cache.get(&(receiver, delta)) {
             return result;
         }
         let replica_before = self.replica(receiver).cloned();
         let apply = || apply_to_replica(replica_before.clone(), self.delta(delta));
         let result = match catch_unwind(AssertUnwindSafe(apply)) {
-            Err(_) => ApplyResult {
-                outcome: DeltaOutcome::Gap,
+            Err(_) => DeltaApplyResult {
+                outcome: DeltaOutcome::VersionGap,
                 replica_after: receiver,
                 violated_invariant: Some(Invariant::NoPanic),
             },
@@ -317,20 +319,20 @@ impl MemoizedCore {
                 let after_id =
                     replica_after.map_or(ReplicaId(0), |replica_after| self.intern_replica(replica_after));
                 let violated_invariant = self.find_violated_invariant(receiver, outcome, after_id, &changes);
-                ApplyResult { outcome, replica_after: after_id, violated_invariant }
+                DeltaApplyResult { outcome, replica_after: after_id, violated_invariant }
             }
         };
-        self.apply_cache.insert((receiver, delta), result);
+        self.apply_delta_cache.insert((receiver, delta), result);
         result
     }
 
     /// Returns the result of expiring all values in `replica` that can expire.
-    pub(super) fn expire_values(&mut self, replica: ReplicaId) -> ApplyResult {
+    pub(super) fn expire_values(&mut self, replica: ReplicaId) -> DeltaApplyResult {
         if let Some(&result) = self.expiry_cache.get(&replica) {
             return result;
         }
         let mut result =
-            ApplyResult { outcome: DeltaOutcome::Applied, replica_after: replica, violated_invariant: None };
+            DeltaApplyResult { outcome: DeltaOutcome::Applied, replica_after: replica, violated_invariant: None };
         if let Some(mut replica_after) = self.replica(replica).cloned() {
             let changes = replica_after.expire(Self::EXPIRY_TIME);
             result.replica_after = self.intern_replica(replica_after);
@@ -346,7 +348,7 @@ impl MemoizedCore {
         before_id: ReplicaId,
         outcome: DeltaOutcome,
         after_id: ReplicaId,
-        changes: &[ReportedChange],
+        changes: &[ReportedKeyChange],
     ) -> Option<Invariant> {
         let old = self.compact_replica(before_id);
         let new = self.compact_replica(after_id);
@@ -356,15 +358,15 @@ impl MemoizedCore {
         {
             return Some(Invariant::Growth);
         }
-        let version_decreased = |(old_entry, new_entry): (&CompactEntry, &CompactEntry)| {
+        let version_decreased = |(old_entry, new_entry): (&CompactKeyEntry, &CompactKeyEntry)| {
             new_entry.version().is_some_and(|new_version| Some(new_version) < old_entry.version())
         };
         if old.generation == new.generation && old.keys.iter().zip(&new.keys).any(version_decreased) {
             return Some(Invariant::Growth);
         }
-        let write_tag = |entry: &CompactEntry| match *entry {
-            CompactEntry::Absent | CompactEntry::Tombstone(_) => None,
-            CompactEntry::Write(_, tag) => Some(tag),
+        let write_tag = |entry: &CompactKeyEntry| match *entry {
+            CompactKeyEntry::Absent | CompactKeyEntry::Tombstone(_) => None,
+            CompactKeyEntry::Write(_, tag) => Some(tag),
         };
         let mut visible_tags = old.keys.each_ref().map(write_tag);
         for (key, value, _) in changes {
@@ -375,14 +377,14 @@ impl MemoizedCore {
         (visible_tags != new.keys.each_ref().map(write_tag)).then_some(Invariant::Told)
     }
 
-    /// Builds the complete delta that `receiver` lacks from `sender`, according to the receiver's true digest
-    /// entry, and applies it. Returns the delta and the result, or `None` if there is nothing to send.
+    /// Builds a delta with everything that the replica `receiver` lacks from the replica `sender`, and
+    /// applies it. Returns the delta and the result, or `None` if there is nothing to send.
     pub(super) fn sync_replica(
         &mut self,
         sender: ReplicaId,
         receiver: ReplicaId,
-    ) -> Option<(DeltaId, ApplyResult)> {
-        if let Some(&result) = self.sync_cache.get(&(sender, receiver)) {
+    ) -> Option<(DeltaId, DeltaApplyResult)> {
+        if let Some(&result) = self.replica_sync_cache.get(&(sender, receiver)) {
             return result;
         }
         let digest_entry =
@@ -399,7 +401,7 @@ impl MemoizedCore {
         });
         let delta_id = full_delta.and_then(|full_delta| self.encode_and_intern_delta(full_delta));
         let result = delta_id.map(|delta| (delta, self.apply_delta(receiver, delta)));
-        self.sync_cache.insert((sender, receiver), result);
+        self.replica_sync_cache.insert((sender, receiver), result);
         result
     }
 }
@@ -407,27 +409,27 @@ impl MemoizedCore {
 /// The fixed time at which all deltas are built and applied.
 const NOW: Moment = Moment::from_micros(0);
 
-type ReportedChange = (Key, Option<Value>, Version);
+type ReportedKeyChange = (Key, Option<Value>, Version);
 
 /// Applies `delta` as a node would, where `known_replica` is `None` if the node does not know the owner yet.
 /// Returns the new replica, the outcome and the reported changes.
 fn apply_to_replica(
     known_replica: Option<Replica>,
     delta: &Delta,
-) -> (Option<Replica>, DeltaOutcome, Vec<ReportedChange>) {
+) -> (Option<Replica>, DeltaOutcome, Vec<ReportedKeyChange>) {
     let is_known = known_replica.is_some();
     if !is_known && delta.introduction.is_none() {
-        return (None, DeltaOutcome::Gap, Vec::new());
+        return (None, DeltaOutcome::VersionGap, Vec::new());
     }
     let original = known_replica.clone();
     let mut replica = known_replica.unwrap_or_else(|| Replica::new(delta.generation));
-    match replica.apply(delta, NOW, MemoizedCore::LIMITS) {
+    match replica.apply(delta, NOW, MemoizedCore::STATE_SIZE_LIMITS) {
         ApplyOutcome::Taken(changes) => (Some(replica), DeltaOutcome::Applied, changes),
         ApplyOutcome::Ignored if !is_known && delta.through == Version(0) => {
             (Some(replica), DeltaOutcome::Applied, Vec::new())
         }
         ApplyOutcome::Ignored => (original.map(|_| replica), DeltaOutcome::Ignored, Vec::new()),
-        ApplyOutcome::Gap => (original.map(|_| replica), DeltaOutcome::Gap, Vec::new()),
+        ApplyOutcome::Gap => (original.map(|_| replica), DeltaOutcome::VersionGap, Vec::new()),
         ApplyOutcome::TooLarge => panic!("the model's state is always within the limits"),
     }
 }

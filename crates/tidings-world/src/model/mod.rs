@@ -32,19 +32,22 @@ pub struct Bounds {
     /// The number of nodes besides the owner, from 1 to 3.
     pub others: usize,
     /// The number of versions that the owner may use across all its incarnations, at most 15. Each write uses
-    /// one, and so does raising `gc_version`.
+    /// one version, and so does each garbage collection of tombstones.
     pub versions: u8,
     /// The number of incarnations that the owner may have, from 1 to 4.
     pub lives: u8,
-    /// The number of deltas that may be in flight at once, at most 2. Such deltas can arrive in any order, at
-    /// any node, any number of times or never. All other deltas arrive immediately or never.
+    /// The number of deltas that may be delayed in the network at once, at most 2. A delayed delta can arrive
+    /// at any node, in any order, and any number of times, including never. Every other delta either arrives
+    /// immediately or is lost.
     pub delayed: usize,
     /// The versions to which the owner may raise its `gc_version` when it collects tombstones.
     pub raises: GcRaisePolicy,
     /// Whether the owner may write values that expire. Such a value can expire at each node independently, at
     /// any later time.
     pub expiry: bool,
-    /// Whether a reset delta may temporarily hide a key that was overwritten, until the newer write arrives.
+    /// Whether the model checker tolerates an overwritten key that is temporarily missing from a replica.
+    /// That can happen after a reset (a delta that replaces the whole replica), until the key's new value
+    /// arrives.
     pub may_hide: bool,
 }
 
@@ -75,16 +78,17 @@ impl Default for Bounds {
 /// The result of [`explore`]: the size of the searched state space, and any counterexample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchResult {
-    /// The number of distinct states reached. States that differ only by a permutation of the other nodes
+    /// The number of distinct states reached. States that differ only in the order of the non-owner nodes
     /// count as one.
     pub states: usize,
     /// The number of transitions from the initial state to the most distant state.
     pub depth: usize,
     /// Counters of the situations that the search encountered.
     pub tally: SearchStats,
-    /// A shortest counterexample for the first violated invariant, or `None` if all invariants hold. A
-    /// violation ends the search, except for [`Invariant::Settles`], which is reported only if no other
-    /// invariant is violated.
+    /// A shortest counterexample for the first violated invariant, or `None` if all invariants hold.
+    ///
+    /// A violation normally ends the search. A failure to converge ([`Invariant::Settles`]) does not, and is
+    /// reported only if no other invariant is violated.
     pub broken: Option<Counterexample>,
 }
 
@@ -97,25 +101,25 @@ pub enum Invariant {
     /// A replica's (generation, `max_version`) never decreases, nor does the version of a key within an
     /// incarnation. A delta that is not applied changes nothing.
     Growth,
-    /// No two nodes hold different entries for the same version of the same incarnation, except for the tombstone of a
-    /// value that expired.
+    /// No two nodes hold different entries for the same version of the same incarnation. The one exception is
+    /// an expired value, which one node may already have turned into a tombstone.
     OneMeaning,
     /// If the newest write of a key is a delete and a replica has reached its version, the replica does not
     /// show the key.
     NoResurrection,
-    /// A replica that has reached the version of a key's newest write shows exactly that write, or nothing if
-    /// the value can expire.
+    /// A replica that has reached the version of a key's newest write shows exactly that write. If the value
+    /// can expire, the replica may show nothing instead.
     Kept,
-    /// A visible key disappears only through a delete, expiry, or the end of its incarnation.
+    /// A visible key disappears only if it is deleted or expires, or if its owner starts a new incarnation.
     OnlyDeleted,
     /// Keys that were written atomically become visible together, except those that have been overwritten
     /// since.
     Together,
-    /// Applying the changes that a replica reports to its previous visible state yields its new visible
-    /// state.
+    /// A replica reports every change to its visible keys: applying the reported changes to the old state
+    /// gives the new state.
     Told,
-    /// Repeated full exchanges between all nodes reach a fixed point, in which every node holds the owner's
-    /// state once all expiring values have expired.
+    /// The cluster converges. Repeated full exchanges between all nodes eventually change nothing more. At
+    /// that point, and once all expiring values have expired, every node holds the owner's state.
     Settles,
     /// The core never panics.
     NoPanic,

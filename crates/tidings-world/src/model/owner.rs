@@ -1,5 +1,5 @@
-//! The owner in the model checker: the actions that it can take, and the history of its writes in each
-//! incarnation.
+//! The model checker's owner, the one node that writes keys. Defines the actions that it can take, and the
+//! history of its writes in each incarnation.
 //!
 //! The history is the ground truth against which the invariants check all replicas.
 
@@ -21,10 +21,11 @@ pub(super) enum OwnerAction {
     Write([Option<KeyChange>; 2]),
     /// Expires all of the owner's values that can expire.
     ExpireValues,
-    /// Collects tombstones by raising `gc_version` to the given version, which uses a new version.
+    /// Collects tombstones by raising `gc_version` to the given version. The collection itself uses up one
+    /// new version.
     RaiseGcVersion(u8),
-    /// Starts a new incarnation with the current state, as after a restart from disk or a peer's claim of a
-    /// later generation.
+    /// Starts a new incarnation that keeps the current state. That happens after a restart from disk, or when
+    /// a peer attributes a later generation to the owner.
     RestartWithState,
     /// Starts a new incarnation with an empty state.
     RestartEmpty,
@@ -42,7 +43,8 @@ pub(super) enum KeyChange {
 /// The identity of a write. It is encoded as the written value, so no two writes have the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct WriteTag {
-    /// The generation in which the owner last started with an empty state, and thus began counting versions.
+    /// The most recent generation in which the owner started with an empty state. Version numbers start again
+    /// from zero in such a generation.
     pub origin_generation: u8,
     pub version: u8,
     pub key_index: u8,
@@ -67,7 +69,7 @@ pub(super) struct ModelIncarnation {
     pub max_version: u8,
     pub keys: [KeyHistory; 2],
     /// A bit set of the versions that changed both keys.
-    both_key_versions: u16,
+    versions_that_wrote_both_keys: u16,
 }
 
 /// The write history of one key within an incarnation.
@@ -118,8 +120,8 @@ impl ModelOwner {
         exists.then(|| &self.incarnations[usize::from(generation) - 1])
     }
 
-    /// Returns the owner with the history of unreferenced incarnations cleared, so that equivalent states
-    /// compare equal. Keeps the current incarnation, and those for which `is_referenced` returns true.
+    /// Returns the owner without the history of past incarnations for which `is_referenced` returns false, so
+    /// that equivalent model states compare equal. The current incarnation is always kept.
     pub(super) fn retain_incarnations(mut self, is_referenced: impl Fn(u8) -> bool) -> Self {
         for generation in 1..self.generation {
             if !is_referenced(generation) {
@@ -153,7 +155,7 @@ impl ModelOwner {
             };
             let gc_versions = min_gc_version..=own_replica.max_version;
             actions.extend(gc_versions.map(|gc_version| {
-                (OwnerAction::RaiseGcVersion(gc_version), self.after_gc_raise(core, gc_version))
+                (OwnerAction::RaiseGcVersion(gc_version), self.after_tombstone_collection(core, gc_version))
             }));
         }
         let replica = core.expire_values(self.replica).replica_after;
@@ -167,8 +169,8 @@ impl ModelOwner {
         actions
     }
 
-    /// Returns the owner after writing `changes` as one version, or `None` if they are empty or delete a key
-    /// that has no value.
+    /// Returns the owner's state after it writes `changes` as one version. Returns `None` if `changes` is
+    /// empty, or deletes a key that has no value.
     fn after_write(&self, core: &mut MemoizedCore, changes: [Option<KeyChange>; 2]) -> Option<Self> {
         let own_replica = core.replica(self.replica)?;
         let deletes_absent_key = |(key, change): (&str, Option<KeyChange>)| {
@@ -201,7 +203,7 @@ impl ModelOwner {
             entries.retain(|(existing_key, _)| *existing_key != key);
             entries.push((key, Entry { expires, ..Entry::new(value, Version(version.into())) }));
         }
-        incarnation.both_key_versions |= u16::from(changes.iter().all(Option::is_some)) << version;
+        incarnation.versions_that_wrote_both_keys |= u16::from(changes.iter().all(Option::is_some)) << version;
         let generation = own_replica.generation();
         let gc_version = own_replica.gc_version();
         next.replica =
@@ -209,7 +211,7 @@ impl ModelOwner {
         Some(next)
     }
 
-    fn after_gc_raise(&self, core: &mut MemoizedCore, gc_version: u8) -> Self {
+    fn after_tombstone_collection(&self, core: &mut MemoizedCore, gc_version: u8) -> Self {
         let mut next = *self;
         let version = Version(next.allocate_version().into());
         let own_replica = core.replica(self.replica).expect("the owner knows itself");
@@ -270,7 +272,7 @@ impl ModelOwner {
 impl ModelIncarnation {
     /// Returns whether the write at `version` changed both keys.
     pub(super) fn wrote_both_keys_at(&self, version: u8) -> bool {
-        self.both_key_versions >> version & 1 == 1
+        self.versions_that_wrote_both_keys >> version & 1 == 1
     }
 }
 
@@ -286,9 +288,9 @@ impl KeyHistory {
     }
 
     /// Returns whether the value written at `version` may be missing from a replica that has all versions up
-    /// to `through`. That is the case if the value can expire, or was since deleted or overwritten by a value
-    /// that can expire.
-    pub(super) fn may_be_gone(&self, version: u8, through: u8) -> bool {
+    /// to `through`. That is the case if the value can expire, was later deleted, or was later overwritten by
+    /// a value that can expire.
+    pub(super) fn may_value_be_missing(&self, version: u8, through: u8) -> bool {
         self.can_expire_at(version)
             || (version + 1..=through)
                 .any(|version| self.was_deleted_at(version) || self.can_expire_at(version))

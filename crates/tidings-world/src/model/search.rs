@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use super::invariants::{InvariantViolation, check_no_key_lost, check_replica, check_replicas_agree};
 use super::memoized_core::{
-    ApplyResult, DeltaId, DeltaOutcome, DeterministicBuildHasher, MemoizedCore, ReplicaId, index_to_u32,
+    DeltaApplyResult, DeltaId, DeltaOutcome, DeterministicBuildHasher, MemoizedCore, ReplicaId, index_to_u32,
 };
 use super::owner::{MAX_INCARNATIONS, ModelOwner, OwnerAction};
 use super::transition::{ModelNode, Transition};
@@ -29,11 +29,11 @@ pub fn explore(bounds: Bounds) -> SearchResult {
     );
     let mut search = BreadthFirstSearch::new(bounds);
     let counterexample = search.run();
-    let (replicas, deltas) = search.core.replica_and_delta_counts();
+    let (replica_count, delta_count) = search.core.replica_and_delta_counts();
     let undecodable_deltas = search.core.undecodable_deltas;
     let stats = SearchStats {
-        replicas: replicas as u64,
-        deltas: deltas as u64,
+        replicas: replica_count as u64,
+        deltas: delta_count as u64,
         unreadable: undecodable_deltas,
         ..search.stats
     };
@@ -46,13 +46,13 @@ pub(super) const MAX_OTHER_NODES: usize = 3;
 
 /// The id of an interned owner state, including its write history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct OwnerId(u32);
+struct OwnerStateId(u32);
 
-/// One state of the model. In canonical form, the other nodes' replicas and the delayed deltas are sorted,
-/// because their order makes no difference.
+/// One state of the model: the owner, the other nodes' replicas, and the deltas in flight. In canonical form,
+/// the replicas and the deltas are sorted, because their order makes no difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct SearchState {
-    owner: OwnerId,
+    owner: OwnerStateId,
     other_replicas: [ReplicaId; MAX_OTHER_NODES],
     delayed_deltas: [DeltaId; 2],
 }
@@ -68,14 +68,14 @@ struct BreadthFirstSearch {
     bounds: Bounds,
     core: MemoizedCore,
     owners: Vec<ModelOwner>,
-    owner_ids: HashMap<ModelOwner, OwnerId, DeterministicBuildHasher>,
-    owner_actions_cache: HashMap<OwnerId, Rc<[(OwnerAction, OwnerId)]>, DeterministicBuildHasher>,
-    pruned_owner_cache: HashMap<(OwnerId, u8), OwnerId, DeterministicBuildHasher>,
+    owner_ids: HashMap<ModelOwner, OwnerStateId, DeterministicBuildHasher>,
+    owner_actions_cache: HashMap<OwnerStateId, Rc<[(OwnerAction, OwnerStateId)]>, DeterministicBuildHasher>,
+    pruned_owner_cache: HashMap<(OwnerStateId, u8), OwnerStateId, DeterministicBuildHasher>,
     states: Vec<SearchState>,
     /// For each state, the index of the state from which it was first reached.
     parent_indices: Vec<u32>,
     visited_states: HashSet<SearchState, DeterministicBuildHasher>,
-    convergence_checked: HashSet<(ReplicaId, [ReplicaId; MAX_OTHER_NODES]), DeterministicBuildHasher>,
+    states_checked_for_convergence: HashSet<(ReplicaId, [ReplicaId; MAX_OTHER_NODES]), DeterministicBuildHasher>,
     /// The counterexample for the first state that fails to converge. It is reported only if no other
     /// invariant is violated.
     first_convergence_failure: Option<Counterexample>,
@@ -96,7 +96,7 @@ impl BreadthFirstSearch {
             states: Vec::new(),
             parent_indices: Vec::new(),
             visited_states: HashSet::default(),
-            convergence_checked: HashSet::default(),
+            states_checked_for_convergence: HashSet::default(),
             first_convergence_failure: None,
             stats: SearchStats::default(),
         };
@@ -119,7 +119,7 @@ impl BreadthFirstSearch {
             let state = self.states[state_index];
             self.collect_successors(state, &mut steps);
             for step in steps.drain(..) {
-                self.count_step(state, &step);
+                self.record_step_in_stats(state, &step);
                 if let Some(violation) = step.violation {
                     return Some(self.build_counterexample(state_index, vec![step.transition], violation));
                 }
@@ -164,7 +164,7 @@ impl BreadthFirstSearch {
                     let transition = Transition::DeliverImmediately { from, to, delta, result };
                     steps.push(self.replica_update_step(state, to, result, transition));
                 }
-                if state.can_delay_another(self.bounds.delayed) && !state.delayed_deltas.contains(&delta) {
+                if state.can_delay_another_delta(self.bounds.delayed) && !state.delayed_deltas.contains(&delta) {
                     let transition = Transition::SendDelayed { from, delta };
                     steps.push(SearchStep {
                         transition,
@@ -209,7 +209,7 @@ impl BreadthFirstSearch {
         &self,
         state: SearchState,
         to: usize,
-        result: ApplyResult,
+        result: DeltaApplyResult,
         transition: Transition,
     ) -> SearchStep {
         let violation = self.find_step_violation(self.owner(state.owner), state.other_replicas[to], result);
@@ -233,7 +233,7 @@ impl BreadthFirstSearch {
             }
         }
         if self.first_convergence_failure.is_some()
-            || !self.convergence_checked.insert((owner.replica, state.other_replicas))
+            || !self.states_checked_for_convergence.insert((owner.replica, state.other_replicas))
         {
             return Ok(());
         }
@@ -272,7 +272,7 @@ impl BreadthFirstSearch {
                         return Err(violation);
                     }
                     check_replica(owner, &self.core.compact_replica(result.replica_after))?;
-                    if result.outcome == DeltaOutcome::Gap {
+                    if result.outcome == DeltaOutcome::VersionGap {
                         return convergence_failure("one is told what is of no use to it");
                     }
                     has_changed |= result.replica_after != other_replicas[to];
@@ -296,7 +296,7 @@ impl BreadthFirstSearch {
         &self,
         owner: &ModelOwner,
         receiver: ReplicaId,
-        result: ApplyResult,
+        result: DeltaApplyResult,
     ) -> Option<InvariantViolation> {
         let old = self.core.compact_replica(receiver);
         let new = self.core.compact_replica(result.replica_after);
@@ -308,8 +308,8 @@ impl BreadthFirstSearch {
         (0..self.bounds.others).map(ModelNode::Other)
     }
 
-    /// Returns the canonical form of `state`, with nodes and delayed deltas sorted, and without the history
-    /// of incarnations that no replica or delta refers to.
+    /// Returns the canonical form of `state`, in which the nodes and the delayed deltas are sorted. It also
+    /// drops the history of any incarnation that no replica or delta refers to.
     fn canonicalize(&mut self, mut state: SearchState) -> SearchState {
         let mut generation_mask = 0_u8;
         for id in state.other_replicas {
@@ -324,9 +324,9 @@ impl BreadthFirstSearch {
         state
     }
 
-    /// Returns the id of `owner` with only the history of its current incarnation and of the generations
-    /// whose bits are set in `generation_mask`.
-    fn prune_owner_history(&mut self, owner: OwnerId, generation_mask: u8) -> OwnerId {
+    /// Drops the write history of `owner`'s past incarnations, except the generations whose bits are set in
+    /// `generation_mask`. Returns the id of the resulting owner state.
+    fn prune_owner_history(&mut self, owner: OwnerStateId, generation_mask: u8) -> OwnerStateId {
         if let Some(&cached) = self.pruned_owner_cache.get(&(owner, generation_mask)) {
             return cached;
         }
@@ -337,7 +337,7 @@ impl BreadthFirstSearch {
         pruned
     }
 
-    fn owner_actions(&mut self, owner: OwnerId) -> Rc<[(OwnerAction, OwnerId)]> {
+    fn owner_actions(&mut self, owner: OwnerStateId) -> Rc<[(OwnerAction, OwnerStateId)]> {
         if let Some(cached) = self.owner_actions_cache.get(&owner) {
             return Rc::clone(cached);
         }
@@ -348,8 +348,8 @@ impl BreadthFirstSearch {
         actions
     }
 
-    fn intern_owner(&mut self, owner: ModelOwner) -> OwnerId {
-        let next_id = OwnerId(index_to_u32(self.owners.len()));
+    fn intern_owner(&mut self, owner: ModelOwner) -> OwnerStateId {
+        let next_id = OwnerStateId(index_to_u32(self.owners.len()));
         let id = *self.owner_ids.entry(owner).or_insert(next_id);
         if id == next_id {
             self.owners.push(owner);
@@ -357,7 +357,7 @@ impl BreadthFirstSearch {
         id
     }
 
-    fn owner(&self, id: OwnerId) -> &ModelOwner {
+    fn owner(&self, id: OwnerStateId) -> &ModelOwner {
         &self.owners[id.0 as usize]
     }
 
@@ -405,7 +405,7 @@ impl BreadthFirstSearch {
         Counterexample { promise: invariant, what: description, story: descriptions }
     }
 
-    fn count_step(&mut self, state: SearchState, step: &SearchStep) {
+    fn record_step_in_stats(&mut self, state: SearchState, step: &SearchStep) {
         self.stats.steps += 1;
         let (delta, to, result, is_delayed) = match step.transition {
             Transition::OwnerAction(action) => {
@@ -435,7 +435,7 @@ impl SearchState {
     }
 
     /// Returns whether fewer than `max_delayed` deltas are in flight.
-    fn can_delay_another(&self, max_delayed: usize) -> bool {
+    fn can_delay_another_delta(&self, max_delayed: usize) -> bool {
         self.delayed_deltas.iter().filter(|delta| **delta != DeltaId(0)).count() < max_delayed
     }
 

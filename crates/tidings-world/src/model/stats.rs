@@ -3,7 +3,7 @@
 
 use tidings_core::{Delta, DeltaSpan};
 
-use super::memoized_core::{CompactEntry, CompactReplica, DeltaOutcome};
+use super::memoized_core::{CompactKeyEntry, CompactReplica, DeltaOutcome};
 use super::owner::{KeyChange, OwnerAction};
 
 /// Counters of the situations that one run of the model checker encountered.
@@ -17,15 +17,15 @@ pub struct SearchStats {
     pub deltas: u64,
     /// The number of times that a delta was applied.
     pub taken: u64,
-    /// The number of applied deltas that reset the replica.
+    /// The number of applied deltas that were resets, which replace the whole replica.
     pub resets: u64,
-    /// The number of resets within the same incarnation, which happen when a replica has fallen behind the
-    /// collected tombstones.
+    /// The number of times that a whole replica was replaced within the same incarnation. That happens when
+    /// the replica has missed tombstones that were since garbage collected.
     pub caught_up: u64,
-    /// The number of applied deltas of a later incarnation that end below the version known of the earlier
-    /// incarnation.
+    /// The number of times that a replica's highest version went down, because it applied a delta of a later
+    /// incarnation of the owner.
     pub fell_back: u64,
-    /// The number of applied deltas that were truncated before their sender's highest version.
+    /// The number of applied deltas that were truncated, and so did not reach their sender's highest version.
     pub cut: u64,
     /// The number of applied deltas that replaced a known incarnation with a later one.
     pub new_lives: u64,
@@ -78,7 +78,7 @@ impl SearchStats {
     ) {
         match outcome {
             DeltaOutcome::Applied => self.count_applied_delta(delta, is_delayed, old, new),
-            DeltaOutcome::Gap => self.gaps += 1,
+            DeltaOutcome::VersionGap => self.gaps += 1,
             DeltaOutcome::Ignored if is_delayed => {
                 let is_earlier_incarnation = delta.generation.0 < u64::from(old.generation);
                 if is_earlier_incarnation {
@@ -98,7 +98,7 @@ impl SearchStats {
         old: CompactReplica,
         new: CompactReplica,
     ) {
-        let visible_versions = |replica: CompactReplica| replica.keys.map(CompactEntry::visible_version);
+        let visible_versions = |replica: CompactReplica| replica.keys.map(CompactKeyEntry::visible_version);
         let has_disappeared = |(old_version, new_version): (Option<u8>, Option<u8>)| {
             old_version.is_some() && new_version.is_none()
         };

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use tidings_core::{Delta, DeltaSpan};
 
-use super::memoized_core::{ApplyResult, CompactEntry, DeltaId, DeltaOutcome, MemoizedCore};
+use super::memoized_core::{DeltaApplyResult, CompactKeyEntry, DeltaId, DeltaOutcome, MemoizedCore};
 use super::owner::{KEYS, KeyChange, OwnerAction};
 use super::search::MAX_OTHER_NODES;
 
@@ -14,16 +14,16 @@ pub(super) enum Transition {
     /// The owner writes, collects tombstones, expires values or restarts.
     OwnerAction(OwnerAction),
     /// A node sends a delta that another node receives immediately.
-    DeliverImmediately { from: ModelNode, to: usize, delta: DeltaId, result: ApplyResult },
+    DeliverImmediately { from: ModelNode, to: usize, delta: DeltaId, result: DeltaApplyResult },
     /// A node sends a delta that stays in flight.
     SendDelayed { from: ModelNode, delta: DeltaId },
     /// An in-flight delta arrives at a node, and stays in flight so that it can arrive again.
-    DeliverDelayed { to: usize, delta: DeltaId, result: ApplyResult },
+    DeliverDelayed { to: usize, delta: DeltaId, result: DeltaApplyResult },
     /// An in-flight delta is removed, because it is lost or has arrived for the last time.
     DropDelayed { delta: DeltaId },
-    /// All expiring values expire at one of the other nodes.
+    /// All values that can expire do so at one non-owner node.
     ExpireValues { node: usize },
-    /// One of the other nodes restarts without its replica of the owner.
+    /// A non-owner node restarts, and loses its replica of the owner's state.
     RestartEmpty { node: usize },
 }
 
@@ -90,7 +90,7 @@ impl DeltaOutcome {
     fn describe(self) -> &'static str {
         match self {
             Self::Ignored => "old news",
-            Self::Gap => "of no use there",
+            Self::VersionGap => "of no use there",
             Self::Applied => "taken",
         }
     }
@@ -108,13 +108,13 @@ fn describe_delta(delta: &Delta) -> String {
     text += " (";
     for (position, (key, entry)) in delta.entries.iter().enumerate() {
         let separator = if position > 0 { ", " } else { "" };
-        let _ = match CompactEntry::from_entry(entry) {
-            CompactEntry::Absent => Ok(()),
-            CompactEntry::Tombstone(version) => write!(text, "{separator}{version}: no {key}"),
-            CompactEntry::Write(version, tag) if tag.version == version => {
+        let _ = match CompactKeyEntry::from_entry(entry) {
+            CompactKeyEntry::Absent => Ok(()),
+            CompactKeyEntry::Tombstone(version) => write!(text, "{separator}{version}: no {key}"),
+            CompactKeyEntry::Write(version, tag) if tag.version == version => {
                 write!(text, "{separator}{version}: {key}")
             }
-            CompactEntry::Write(version, tag) => {
+            CompactKeyEntry::Write(version, tag) => {
                 write!(text, "{separator}{version}: {key} of {}", tag.version)
             }
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use super::{LinkEffects, PerMille, SentDatagram, StreamFault, sample_bernoulli, sample_uniform_duration};
+use super::{DatagramFaultEffects, PerMille, SentDatagram, StreamFault, sample_bernoulli, sample_uniform_duration};
 use crate::node::NodeIndex;
 
 /// The identifier of an active [`Rule`], which is needed to remove the rule.
@@ -36,9 +36,11 @@ pub enum Links {
     ToAny(BTreeSet<NodeIndex>),
     /// The links between a node in the first set and a node in the second one, in both directions.
     Between(BTreeSet<NodeIndex>, BTreeSet<NodeIndex>),
-    /// The links between nodes that are more than `reach` positions apart on a ring of `nodes` nodes. If
-    /// these links are cut and `reach` is at least a quarter of the ring, each node still reaches a majority,
-    /// but no two nodes reach the same majority.
+    /// The links between nodes that are more than `reach` positions apart, when the first `nodes` nodes are
+    /// arranged in a ring.
+    ///
+    /// Cutting these links creates overlapping partitions. If `reach` is at least a quarter of the ring, each
+    /// node still reaches a majority, but no two nodes reach the same majority.
     BeyondRing {
         /// The largest distance on the ring at which two nodes are unaffected.
         reach: usize,
@@ -152,7 +154,7 @@ impl ActiveRule {
         &mut self,
         rng: &mut Rng,
         datagram: SentDatagram,
-        effects: &mut LinkEffects,
+        effects: &mut DatagramFaultEffects,
     ) {
         let SentDatagram { sent_at, from, to, len } = datagram;
         match self.rule.trouble {
@@ -208,7 +210,7 @@ mod tests {
         let mut rng = Rng::new(1);
         let losses: Vec<bool> = (0..50_000)
             .map(|_| {
-                let mut effects = LinkEffects::default();
+                let mut effects = DatagramFaultEffects::default();
                 let datagram =
                     SentDatagram { sent_at: Duration::ZERO, from: NodeIndex(0), to: NodeIndex(1), len: 100 };
                 rule.apply_to_datagram(&mut rng, datagram, &mut effects);

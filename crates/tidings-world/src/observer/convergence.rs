@@ -1,4 +1,5 @@
-//! Measures the convergence time: how long after the latest disturbance all running nodes first agree.
+//! Measures the convergence time: how long after the latest disturbance (such as a write, a crash or the end
+//! of a fault) all running nodes first agree.
 //!
 //! Checking every node after every step would be slow, so the tracker watches one node that is known to be
 //! behind.
@@ -15,7 +16,8 @@ use crate::{NodeIndex, Simulation};
 pub(super) struct ConvergenceTracker {
     disturbance: Disturbance,
     disturbed_at: Duration,
-    /// A node that is behind. The cluster cannot converge until this node takes a step, so other steps need no check.
+    /// A node that has not converged yet. The cluster cannot converge until this node handles an event, so
+    /// convergence need not be checked after the events of other nodes.
     straggler: Option<NodeIndex>,
     pub(super) result: Option<Convergence>,
 }

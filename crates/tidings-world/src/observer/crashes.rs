@@ -16,7 +16,7 @@ pub(super) struct CrashTracker {
     crashes: Vec<(CrashDetection, BTreeSet<NodeIndex>)>,
     /// For each node that is still down, the index of its entry in `crashes`.
     crash_index_by_node: BTreeMap<NodeId, usize>,
-    pub(super) falsely_convicted: BTreeSet<NodeIndex>,
+    pub(super) falsely_marked_unreachable: BTreeSet<NodeIndex>,
 }
 
 impl CrashTracker {
@@ -56,7 +56,7 @@ impl CrashTracker {
         let is_convicted_process = |&candidate: &NodeIndex| {
             sim.id(candidate) == id && sim.core(candidate).generation() == event.generation
         };
-        self.falsely_convicted.extend(sim.running_nodes().into_iter().find(is_convicted_process));
+        self.falsely_marked_unreachable.extend(sim.running_nodes().into_iter().find(is_convicted_process));
     }
 
     pub(super) fn finish(self) -> Vec<CrashDetection> {

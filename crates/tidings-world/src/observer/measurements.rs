@@ -11,8 +11,8 @@ use crate::{NodeIndex, TrafficCounts};
 #[derive(Debug, Clone, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Measurements {
-    /// How long the cluster took to converge, or `None` if it did not converge or a violated promise ended
-    /// the run.
+    /// How long the cluster took to converge, or `None` if it did not converge or an invariant violation
+    /// ended the run.
     pub convergence: Option<Convergence>,
     /// The groups of running nodes that did not know each other at the end. Empty if there was only one group.
     pub islands: Vec<Vec<NodeIndex>>,
@@ -57,9 +57,9 @@ pub enum Disturbance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Convergence {
-    /// The last disturbance of the run.
+    /// The last event that the nodes had to converge after, such as a write or a crash.
     pub after: Disturbance,
-    /// The time from that disturbance until the nodes agreed.
+    /// The time from the last disturbance (the `after` field) until all nodes agreed.
     pub took: Duration,
 }
 
@@ -73,8 +73,8 @@ pub struct WriteSpread {
     pub key: String,
     /// When the write was made, measured from the start of the simulation.
     pub at: Duration,
-    /// The number of nodes that first received the write in a rumor, or by requesting it after a rumor
-    /// offered it.
+    /// The number of nodes that first received the write through a rumor, which either carried the write or
+    /// prompted the node to request it.
     pub by_rumor: usize,
     /// The number of nodes that first received the write in a gossip exchange or a transfer of large state.
     pub by_anti_entropy: usize,
@@ -88,7 +88,7 @@ pub struct WriteSpread {
     pub traffic: Option<Traffic>,
 }
 
-/// The result of one change request, in which a node asked another node to change one of its keys.
+/// The result of one change request, in which a node asked a key's owner to change that key.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct RequestResult {
@@ -102,7 +102,7 @@ pub struct RequestResult {
     pub answer: Option<Result<RequestOutcome, UnansweredReason>>,
 }
 
-/// The detection of one crash by the nodes that considered the crashed node live at the time.
+/// How quickly one crash was detected by the nodes that considered the crashed node live when it crashed.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct CrashDetection {
@@ -112,8 +112,8 @@ pub struct CrashDetection {
     pub at: Duration,
     /// The number of nodes that marked the crashed node as unreachable before it restarted.
     pub detected_by: usize,
-    /// The time from the crash until the last node detected it, or `None` unless all nodes that kept running
-    /// detected it.
+    /// The time from the crash until the last node detected it, or `None` if some node that kept running
+    /// never detected it.
     pub took: Option<Duration>,
 }
 
@@ -123,7 +123,7 @@ pub struct CrashDetection {
 pub struct Traffic {
     /// The number of messages of each type, and their total size.
     pub counts: TrafficCounts,
-    /// The number of PULLs among [`TrafficCounts::syns`].
+    /// The number of PULL messages. They are also included in [`TrafficCounts::syns`].
     pub pulls: u64,
     /// The number of gossip rounds, and how often they contacted a live node, an unreachable node or a seed.
     pub targets: RoundTargets,

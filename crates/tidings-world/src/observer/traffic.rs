@@ -10,24 +10,25 @@ use tidings_core::{Body, Message};
 use super::Traffic;
 use crate::{NodeIndex, Simulation};
 
-/// The number of intervals over which idle traffic is measured. The convergence phase ends with at least
-/// twice as many idle intervals.
+/// The number of gossip intervals over which idle traffic is measured. Every scenario ends with at least
+/// twice that many idle intervals.
 const IDLE_SAMPLE_INTERVALS: usize = 30;
 
 #[derive(Debug, Default)]
 pub(crate) struct TrafficMeter {
-    pulls: u64,
+    pull_message_count: u64,
     /// When each running node started.
     started_at: BTreeMap<NodeIndex, Duration>,
     /// The rounds and uptime of the processes that have stopped.
-    stopped_totals: Traffic,
-    /// The totals after each of the most recent intervals of the convergence phase, oldest first.
+    stopped_process_totals: Traffic,
+    /// Samples of the cumulative traffic, one for each of the latest fault-free intervals at the end of the
+    /// scenario, oldest first.
     samples: VecDeque<Traffic>,
 }
 
 impl TrafficMeter {
     pub(crate) fn on_send(&mut self, message: &Message) {
-        self.pulls += u64::from(matches!(&message.body, Body::Syn(syn) if syn.is_pull));
+        self.pull_message_count += u64::from(matches!(&message.body, Body::Syn(syn) if syn.is_pull));
     }
 
     pub(super) fn on_start(&mut self, sim: &Simulation, node_index: NodeIndex) {
@@ -36,7 +37,7 @@ impl TrafficMeter {
 
     pub(super) fn on_stop(&mut self, sim: &Simulation, node_index: NodeIndex) {
         if let Some(started_at) = self.started_at.remove(&node_index) {
-            add_rounds_and_uptime(&mut self.stopped_totals, sim, node_index, started_at);
+            add_rounds_and_uptime(&mut self.stopped_process_totals, sim, node_index, started_at);
         }
     }
 
@@ -49,7 +50,7 @@ impl TrafficMeter {
 
     /// Returns the traffic since the start of the simulation.
     pub(super) fn total(&self, sim: &Simulation) -> Traffic {
-        let mut total = Traffic { counts: sim.counts(), pulls: self.pulls, ..self.stopped_totals };
+        let mut total = Traffic { counts: sim.counts(), pulls: self.pull_message_count, ..self.stopped_process_totals };
         for (&node_index, &started_at) in &self.started_at {
             add_rounds_and_uptime(&mut total, sim, node_index, started_at);
         }

@@ -24,7 +24,7 @@ pub(crate) struct AcceptedWrite {
 struct TrackedWrite {
     owner: NodeId,
     generation: Generation,
-    accepted: AcceptedWrite,
+    accepted_write: AcceptedWrite,
     traffic_before: Traffic,
     spread: WriteSpread,
 }
@@ -58,7 +58,7 @@ impl WriteTracker {
         self.writes.push(TrackedWrite {
             owner,
             generation,
-            accepted: write,
+            accepted_write: write,
             traffic_before: meter.total(sim),
             spread,
         });
@@ -75,7 +75,7 @@ impl WriteTracker {
         let Some(missing_writes) = self.missing_writes_by_node.get_mut(&node_index) else { return };
         missing_writes.retain(|&write_index| {
             let write = &mut self.writes[write_index];
-            if !write.is_held_by(sim.core(node_index)) {
+            if !write.has_reached_node(sim.core(node_index)) {
                 return true;
             }
             write.spread.missing -= 1;
@@ -106,13 +106,13 @@ impl WriteTracker {
 }
 
 impl TrackedWrite {
-    fn is_held_by(&self, core: &Gossiper) -> bool {
+    fn has_reached_node(&self, core: &Gossiper) -> bool {
         let Some(replica) = core.replica(self.owner) else { return false };
         if replica.generation() == self.generation {
-            return replica.max_version() >= self.accepted.version;
+            return replica.max_version() >= self.accepted_write.version;
         }
         // The owner may have lost the write when it restarted, so versions prove nothing in a later generation.
-        let value = replica.entry(&self.accepted.key).and_then(|entry| entry.value.as_ref());
-        replica.generation() > self.generation && value == self.accepted.value.as_ref()
+        let value = replica.entry(&self.accepted_write.key).and_then(|entry| entry.value.as_ref());
+        replica.generation() > self.generation && value == self.accepted_write.value.as_ref()
     }
 }

@@ -86,15 +86,15 @@ impl ScenarioRunner<'_> {
             Action::JoinWithLimit { bytes } => self.start_new_node(bytes.get() as usize),
             Action::Bandwidth { bytes } => self.limit_bandwidth(*bytes, duration),
             Action::Wave { count, lifetime } => self.start_short_lived_nodes(*count, *lifetime),
-            Action::Successor { node } => self.start_successor(*node),
+            Action::Successor { node } => self.replace_with_new_node_at_same_address(*node),
             Action::Remove { node, by } => {
                 let node_index = self.unpaused_node(*by)?;
                 let subject = (*node < self.sim.nodes.len()).then_some(NodeIndex(*node))?;
                 self.sim.remove(node_index, subject).ok().map(drop)
             }
-            Action::Namesake { node } => self.start_conflicting_node(*node),
+            Action::Namesake { node } => self.start_node_with_duplicate_name(*node),
             Action::Swap { one, other } => self.swap_addresses(*one, *other),
-            Action::Stranger { node } => self.replace_with_foreign_node(*node),
+            Action::Stranger { node } => self.replace_with_node_of_other_cluster(*node),
             Action::Loss { .. } | Action::LossAt { .. } | Action::Bursts { .. } => Some(()),
             Action::Duplicates { .. } | Action::Streams { .. } => Some(()),
             Action::Hold { .. } | Action::Damage { .. } | Action::Largest { .. } => Some(()),
@@ -133,10 +133,10 @@ impl ScenarioRunner<'_> {
     /// its address.
     fn restartable_node(&self, node: usize) -> Option<NodeIndex> {
         let node_index = NodeIndex(node);
-        let is_address_taken = self.foreign_nodes.values().any(|&displaced| displaced == node_index)
+        let is_address_taken = self.nodes_of_other_clusters.values().any(|&displaced| displaced == node_index)
             || self.replaced_nodes.contains(&node_index);
         let is_down = node < self.sim.nodes.len() && !self.sim.is_up(node_index);
-        let is_foreign = self.foreign_nodes.contains_key(&node_index);
+        let is_foreign = self.nodes_of_other_clusters.contains_key(&node_index);
         (is_down && !is_address_taken && !is_foreign).then_some(node_index)
     }
 
@@ -229,7 +229,7 @@ impl ScenarioRunner<'_> {
     fn restart_all(&mut self, disk: DiskAfterCrash, restart_window: Duration) -> Option<()> {
         let running_nodes = (0..self.sim.nodes.len()).filter_map(|node| self.running_node(node));
         let mut running: Vec<_> =
-            running_nodes.filter(|node_index| !self.foreign_nodes.contains_key(node_index)).collect();
+            running_nodes.filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index)).collect();
         for &node_index in &running {
             self.sim.crash(node_index);
         }
@@ -261,9 +261,9 @@ impl ScenarioRunner<'_> {
         Some(())
     }
 
-    fn start_successor(&mut self, node: usize) -> Option<()> {
+    fn replace_with_new_node_at_same_address(&mut self, node: usize) -> Option<()> {
         let node_index =
-            self.running_node(node).filter(|node_index| !self.foreign_nodes.contains_key(node_index))?;
+            self.running_node(node).filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index))?;
         self.crash(node, true)?;
         self.replaced_nodes.insert(node_index);
         let name = format!("node-{}", self.sim.nodes.len());
@@ -278,7 +278,7 @@ impl ScenarioRunner<'_> {
         self.schedule_after(duration, ScheduledTask::EndBandwidthLimit)
     }
 
-    fn start_conflicting_node(&mut self, node: usize) -> Option<()> {
+    fn start_node_with_duplicate_name(&mut self, node: usize) -> Option<()> {
         let name = self.sim.name(self.running_node(node)?).to_string();
         let config = self.node_config();
         let seeds = self.seeds();
@@ -302,20 +302,20 @@ impl ScenarioRunner<'_> {
 
     /// Crashes a node, and starts a node of another cluster at its address. The new node uses this cluster's
     /// nodes as its seeds.
-    fn replace_with_foreign_node(&mut self, node: usize) -> Option<()> {
+    fn replace_with_node_of_other_cluster(&mut self, node: usize) -> Option<()> {
         let node_index = self.running_node(node)?;
         self.sim.crash(node_index);
         let config = Config { cluster: "another".to_owned(), ..self.node_config() };
         let seeds: Vec<_> = (0..self.scenario.nodes).map(NodeIndex).collect();
         let name = format!("stranger-{}", self.sim.nodes.len());
         let foreign_node = self.sim.start_at_address_of(node_index, &name, config, &seeds);
-        self.foreign_nodes.insert(foreign_node, node_index);
+        self.nodes_of_other_clusters.insert(foreign_node, node_index);
         Some(())
     }
 }
 
-/// Returns a value of `len` bytes, but at least one, that starts with `step_index` so that it differs from
-/// the values of other steps.
+/// Returns a value that is `len` bytes long, or one byte if `len` is zero. It starts with `step_index`, so
+/// that it differs from the values of other steps.
 fn unique_value(step_index: usize, len: usize) -> String {
     let mut text = format!("{step_index:x}-");
     while text.len() < len {

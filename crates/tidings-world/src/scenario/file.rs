@@ -1,4 +1,4 @@
-//! Parses scenario files, including the [`Setup`] keys that [`Scenario`] has no fields for.
+//! Parses scenario files. A file holds a [`Scenario`], plus a few extra settings that are kept in [`Setup`].
 
 use std::time::Duration;
 
@@ -17,14 +17,15 @@ pub struct ScenarioFile {
     pub setup: Setup,
 }
 
-/// The settings of a scenario file beyond those in [`Scenario`]. They are separate because adding fields to
-/// that struct would break its users.
+/// The extra settings that a scenario file can have besides those in [`Scenario`]. They are a separate struct
+/// because adding public fields to `Scenario` would be a breaking change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct Setup {
-    /// Whether a node contacts a seed whenever it sees fewer live nodes than there are seeds. Without this rule the
-    /// protocol does not promise that islands merge, so each island is checked on its own.
+    /// Whether a node contacts a seed whenever it sees fewer live nodes than there are seeds. Without this
+    /// rule, groups of nodes that do not know each other may never merge, so convergence is checked within
+    /// each group.
     pub seed_rule: bool,
     /// When the first node starts, measured from the start of the simulation. Faults that begin earlier are
     /// already in place when the nodes first meet.

@@ -1,7 +1,9 @@
-//! Runs a scenario through its fault, load and convergence phases, with the checker enabled.
+//! Runs a scenario with the invariant checker enabled: first its faults, then its fault-free writes, and
+//! finally a quiet phase in which the cluster must converge.
 //!
 //! The runner keeps a schedule of steps and of the tasks that end their faults. It also derives from the
-//! scenario which assumptions the checker may make, and reports a panic as a violation of S10 (totality).
+//! scenario which assumptions the checker may make, and reports a panic as a violation of promise S10
+//! (nothing panics).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,14 +20,14 @@ use crate::{Host, HostId, Simulation, TrafficCounts};
 /// The result of running a scenario.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
-    /// The first violated promise, which ended the run, or `None` if all promises were kept.
+    /// The first invariant violation, which ended the run, or `None` if there was none.
     pub broken: Option<Violation>,
     /// The counters of all network traffic during the run.
     pub counts: TrafficCounts,
     /// How often each action, fault and notable protocol event occurred, keyed by name.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// The indices of the steps that never had an effect, for example because their node was down, was
-    /// already running, or refused.
+    /// The indices of the scenario steps that never had an effect. For example, a step's node may have been
+    /// down for a write, already running for a restart, or may have refused the action.
     pub idle: Vec<usize>,
     /// The total simulated time of the run.
     pub simulated: Duration,
@@ -79,8 +81,8 @@ pub(super) struct ScenarioRunner<'a> {
     /// The nodes that are not restarted at the end of the fault phase.
     pub(super) permanently_down: BTreeSet<NodeIndex>,
     /// The nodes of other clusters, each mapped to the node whose address it has taken.
-    pub(super) foreign_nodes: BTreeMap<NodeIndex, NodeIndex>,
-    /// The nodes whose address a successor has taken, so that they can never restart.
+    pub(super) nodes_of_other_clusters: BTreeMap<NodeIndex, NodeIndex>,
+    /// The crashed nodes that can never restart, because a new node has taken their address.
     pub(super) replaced_nodes: BTreeSet<NodeIndex>,
     action_counts: BTreeMap<&'static str, u64>,
     /// The indices of the steps that had an effect at least once.
@@ -109,8 +111,8 @@ impl ScheduledTask {
     }
 }
 
-/// The largest clock skew that may remain after the fault phase, in milliseconds. It is half of the skew that
-/// peers accept as plausible.
+/// The largest clock skew that may remain after a scenario's faults have ended, in milliseconds. It is half
+/// of the skew at which peers refuse a node's generation as implausible.
 const MAX_PLAUSIBLE_SKEW_MS: u64 = 12 * 3_600_000;
 
 /// The period over which the starts of the initial nodes are spread.
@@ -121,7 +123,7 @@ impl<'a> ScenarioRunner<'a> {
         let mut sim = Simulation::new(scenario.seed);
         sim.network.latency = scenario.latency;
         sim.network.tail = scenario.tail;
-        sim.checker = Some(Box::new(Checker::new(derive_assumptions(scenario))));
+        sim.checker = Some(Box::new(Checker::new(derive_fault_assumptions(scenario))));
         // Only writes are allowed after the fault phase.
         let is_allowed = |step: &Step| step.at < scenario.chaos || step.action.is_write();
         let steps = scenario.steps.iter().enumerate().filter(|(_, step)| is_allowed(step));
@@ -139,7 +141,7 @@ impl<'a> ScenarioRunner<'a> {
             schedule: occurrences.collect(),
             shared_host: None,
             permanently_down: BTreeSet::new(),
-            foreign_nodes: BTreeMap::new(),
+            nodes_of_other_clusters: BTreeMap::new(),
             replaced_nodes: BTreeSet::new(),
             action_counts: BTreeMap::new(),
             effective_steps: BTreeSet::new(),
@@ -170,8 +172,8 @@ impl<'a> ScenarioRunner<'a> {
         (self.run(), self.sim.trace().to_owned())
     }
 
-    /// Returns the protocol configuration of every node, including the seed rule from the scenario's
-    /// [`Setup`].
+    /// Returns the protocol configuration of every node, including the rule for when to contact seeds, which
+    /// comes from the scenario's [`Setup`].
     pub(super) fn node_config(&self) -> Config {
         let seed_rule = if self.setup.seed_rule { SeedRule::NoSeedOrFewLive } else { SeedRule::NoSeed };
         Config { seed_rule, ..self.scenario.node_config() }
@@ -229,8 +231,8 @@ impl<'a> ScenarioRunner<'a> {
         Outcome { broken: violation, counts, coverage, idle: idle_steps, simulated, trace_hash }
     }
 
-    /// Returns the share of one processor that the shared host provides, which is four times what all nodes
-    /// need when idle.
+    /// Returns the CPU capacity that the nodes' shared host normally provides, as a share of one processor.
+    /// It is four times what all nodes need when idle.
     pub(super) fn provisioned_cpu_share(&self) -> f64 {
         let idle_cpu_per_node =
             Host::IDLE_CPU_PER_INTERVAL.as_secs_f64() / self.scenario.interval.as_secs_f64();
@@ -316,8 +318,10 @@ impl<'a> ScenarioRunner<'a> {
         self.sim.checker.as_ref().is_none_or(|checker| checker.first_violation().is_none())
     }
 
-    /// Schedules `task` to run after `delay`. Does nothing if `delay` is `None`, because the end of the fault
-    /// phase lifts every fault anyway. Always returns `Some`, so that actions can return the result.
+    /// Schedules `task`, which usually ends a fault, to run after `delay`. Does nothing if `delay` is `None`,
+    /// because all faults are lifted at the end of the fault phase anyway.
+    ///
+    /// Always returns `Some(())`, which a caller can return to signal that its step had an effect.
     pub(super) fn schedule_after(&mut self, delay: Option<Duration>, task: ScheduledTask) -> Option<()> {
         if let Some(delay) = delay {
             let sequence = self.scenario.steps.len() + self.schedule.len();
@@ -328,9 +332,10 @@ impl<'a> ScenarioRunner<'a> {
         Some(())
     }
 
-    /// Restarts the measurement of convergence after `step`, or records that its fault is open-ended. The
-    /// simulation itself records starts and crashes.
-    fn record_step(&mut self, step: &Step) {
+    /// Updates the convergence measurement for an executed `step`: it restarts the measurement, or notes that
+    /// the step's fault lasts until the fault phase ends. Node starts and crashes are not handled here,
+    /// because the simulation records them itself.
+    fn record_step_as_disturbance(&mut self, step: &Step) {
         let action = &step.action;
         if matches!(action, Action::Request { .. }) {
             self.sim.record_disturbance(Disturbance::Request);
@@ -351,7 +356,7 @@ impl<'a> ScenarioRunner<'a> {
                 if self.execute_step(step_index, step) {
                     *self.action_counts.entry(step.action.name()).or_default() += 1;
                     self.effective_steps.insert(step_index);
-                    self.record_step(step);
+                    self.record_step_as_disturbance(step);
                 } else {
                     self.no_op_steps.insert(step_index);
                 }
@@ -394,8 +399,8 @@ impl<'a> ScenarioRunner<'a> {
         self.record_link_fault_ended(None);
         self.sim.network.tail = Duration::ZERO;
         self.sim.network.bandwidth = None;
-        self.equalize_limits();
-        for (foreign_node, node_index) in std::mem::take(&mut self.foreign_nodes) {
+        self.reset_node_size_limits();
+        for (foreign_node, node_index) in std::mem::take(&mut self.nodes_of_other_clusters) {
             if self.sim.is_up(foreign_node) {
                 self.sim.crash(foreign_node);
             }
@@ -448,7 +453,7 @@ impl<'a> ScenarioRunner<'a> {
 
     /// Resets every node's `max_bytes` to the scenario's value, and crashes the nodes that had a different
     /// limit so that they restart with the new one.
-    fn equalize_limits(&mut self) {
+    fn reset_node_size_limits(&mut self) {
         for node_index in self.sim.node_indices() {
             let config = &mut self.sim.nodes[node_index.0].config;
             let previous_max_bytes = std::mem::replace(&mut config.max_bytes, self.scenario.max_bytes);
@@ -554,8 +559,10 @@ fn topology_slowdown_factor(scenario: &Scenario) -> u32 {
     u32::try_from(diameter.max(1)).unwrap_or(u32::MAX)
 }
 
-/// Returns whether the only faults are slow links, small path MTUs, stream faults and unequal limits, and the
-/// fault phase lasts long enough after the last write or join for all state to arrive despite them.
+/// Returns whether all state must reach every node even while the scenario's faults are active.
+///
+/// That requires two things. The only faults are slow links, small path MTUs, stream faults and unequal size
+/// limits. And the fault phase continues long enough after the last write or join.
 fn has_only_transfer_faults(scenario: &Scenario) -> bool {
     /// The time allowed for convergence, excluding the time that the data needs on a slow link.
     const MIN_CONVERGENCE_TIME: Duration = Duration::from_secs(120);
@@ -593,7 +600,7 @@ fn has_only_transfer_faults(scenario: &Scenario) -> bool {
 }
 
 /// Derives the assumptions that the checker may make from the faults in `scenario`.
-fn derive_assumptions(scenario: &Scenario) -> FaultAssumptions {
+fn derive_fault_assumptions(scenario: &Scenario) -> FaultAssumptions {
     let max_harmless_delay = scenario.interval / 5;
     let is_network_benign = scenario.tail.is_zero()
         && scenario.latency.1 <= max_harmless_delay
@@ -608,11 +615,11 @@ fn derive_assumptions(scenario: &Scenario) -> FaultAssumptions {
     };
     FaultAssumptions {
         no_false_conviction: is_network_benign
-            && actions.clone().all(|action| action.cannot_cause_false_conviction(max_harmless_delay)),
+            && actions.clone().all(|action| action.cannot_cause_false_positives(max_harmless_delay)),
         is_believed: !actions.clone().any(breaks_identity),
         is_heard: is_network_benign
             && actions.clone().all(|action| {
-                action.cannot_cause_false_conviction(max_harmless_delay)
+                action.cannot_cause_false_positives(max_harmless_delay)
                     && !matches!(action, Action::Streams { .. })
             }),
         is_close: is_network_benign && scenario.mode != Mode::Push && !actions.clone().any(breaks_identity),

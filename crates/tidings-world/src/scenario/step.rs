@@ -59,8 +59,8 @@ pub enum Action {
     Set { node: usize, key: String, value: Option<String>, bytes: Option<usize> },
     /// A node sets several keys atomically, under one version.
     SetMany { node: usize, keys: Vec<String>, bytes: Option<usize> },
-    /// A node sets a key to a value that expires after `ttl`, or with the node's incarnation if it is
-    /// `ephemeral`.
+    /// A node sets a key to a value that expires after `ttl`. If `ephemeral` is true, the value also
+    /// disappears when the node leaves or restarts.
     SetFor {
         node: usize,
         key: String,
@@ -71,8 +71,8 @@ pub enum Action {
     },
     /// A node deletes one of its keys.
     Delete { node: usize, key: String },
-    /// A node asks `owner` to set or delete a key, and waits up to `wait` for the outcome. `expected` is the
-    /// precondition on the key's current write.
+    /// A node asks `owner` to set or delete a key, and waits up to `wait` for the outcome. `expected` is a
+    /// compare-and-set precondition on the key.
     Request {
         node: usize,
         owner: usize,
@@ -90,15 +90,16 @@ pub enum Action {
     },
     /// A node publishes a message of `bytes` bytes to a topic.
     Publish { node: usize, topic: String, bytes: Option<usize> },
-    /// A new subscriber at a node receives future messages of a topic, and those published within the last
-    /// `since`. The subscriber stops when its node crashes, unless it is moved.
+    /// A new subscriber to `topic` starts at a node. It receives future messages, and past messages that are
+    /// at most `since` old. It stops when its node crashes, unless it is moved to another node.
     Subscribe {
         node: usize,
         topic: String,
         #[serde(default, with = "serde_optional_duration", skip_serializing_if = "Option::is_none")]
         since: Option<Duration>,
     },
-    /// All subscribers that are at `node`, or were when it crashed, resume at node `to`.
+    /// Moves all subscribers of `node` to node `to`, where they resume reading. This also works after `node`
+    /// has crashed.
     MoveSubscribers { node: usize, to: usize },
     /// A node leaves the cluster gracefully.
     Leave { node: usize },
@@ -110,7 +111,8 @@ pub enum Action {
     },
     /// A node that is down restarts, with its disk in the condition `disk`.
     Restart { node: usize, disk: DiskAfterCrash },
-    /// All nodes crash at once, and restart in random order over the period `within`.
+    /// All nodes crash at once, and restart in random order. The restarts are spread over the duration
+    /// `within`.
     MassRestart {
         disk: DiskAfterCrash,
         #[serde(with = "serde_duration")]
@@ -119,13 +121,13 @@ pub enum Action {
     /// A node is paused for the duration of the step. Its incoming datagrams are queued, or dropped if
     /// `lossy` is true.
     Pause { node: usize, lossy: bool },
-    /// A node needs the time `work` to handle each message.
+    /// A node becomes slow: handling each message takes the duration `work`.
     Slow {
         node: usize,
         #[serde(with = "serde_duration")]
         work: Duration,
     },
-    /// Other processes take over the CPU, and leave the nodes only the fraction `left` of their usual
+    /// Other processes take over the CPU, so that the nodes get only a fraction (`left`) of their usual
     /// capacity. All nodes share one host, which usually provides four times what they need when idle.
     Overload { left: f64 },
     /// A node's wall clock jumps by `by` seconds, backwards if the value is negative.
@@ -137,7 +139,8 @@ pub enum Action {
     /// A new node joins with `bytes` as its `max_bytes` limit. At the end of the fault phase, it restarts
     /// with the same limit as the other nodes.
     JoinWithLimit { bytes: NonZeroU32 },
-    /// Node `by` removes `node` from the cluster, provided that it does not consider `node` live.
+    /// An operator at node `by` removes `node` from the cluster. This has no effect if node `by` considers
+    /// `node` live.
     Remove { node: usize, by: usize },
     /// A second process starts at another address with the same name as `node`.
     Namesake { node: usize },
@@ -181,18 +184,18 @@ pub enum Action {
     /// Each link is limited to `bytes` bytes per second.
     Bandwidth { bytes: NonZeroU32 },
     /// The network is partitioned, so that nodes on different `sides` cannot reach each other. A node that is
-    /// on no side is a bridge, and reaches all nodes.
+    /// not listed in any side still reaches all nodes.
     Split { sides: Vec<Vec<usize>> },
     /// The links from the nodes in `from` to the nodes in `to` are cut. The reverse direction keeps working.
     OneWay { from: Vec<usize>, to: Vec<usize> },
-    /// Each node can reach only the nodes that are at most `reach` positions away on the ring of initial
-    /// nodes.
+    /// The initial nodes are arranged in a ring, and links are cut so that each reaches only the nodes at
+    /// most `reach` positions away.
     Ring { reach: usize },
     /// All streams suffer the given `fault`. Datagrams are unaffected.
     Streams { fault: StreamFaultKind },
 }
 
-/// The compare-and-set precondition of a change request: the write that the key must hold for the owner to
+/// The compare-and-set precondition of a change request: which revision the key must have for its owner to
 /// grant the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -200,10 +203,10 @@ pub enum WritePrecondition {
     /// There is no precondition.
     #[default]
     Any,
-    /// The key must hold the write that the requester currently sees. If the requester sees none, there is no
-    /// precondition.
+    /// The key must still have the revision that the requester currently sees. If the requester does not see
+    /// the key, there is no precondition.
     Seen,
-    /// The key must hold a write that never existed, so the request always conflicts.
+    /// The key must have a revision that never existed, so the request always conflicts.
     Never,
 }
 
@@ -452,7 +455,7 @@ impl Action {
     }
 
     /// Returns the number of nodes that the action adds to the simulation.
-    pub(super) fn added_nodes(&self) -> usize {
+    pub(super) fn added_node_count(&self) -> usize {
         if let Self::Wave { count, .. } = self {
             return *count;
         }
@@ -469,7 +472,7 @@ impl Action {
             matches!(self, Self::Restart { .. } | Self::MassRestart { .. } | Self::Clock { .. });
         let is_subscription = matches!(self, Self::Subscribe { .. } | Self::MoveSubscribers { .. });
         !(self.is_write()
-            || self.added_nodes() > 0
+            || self.added_node_count() > 0
             || stops_node
             || is_restart_or_clock_jump
             || is_subscription)
@@ -508,9 +511,9 @@ impl Action {
         is_set || matches!(self, Self::Delete { .. } | Self::Request { .. } | Self::Publish { .. })
     }
 
-    /// Returns whether the action is too mild to get a running node convicted. Losing up to 10% of datagrams,
-    /// or delaying them by up to `max_harmless_delay`, counts as mild.
-    pub(super) fn cannot_cause_false_conviction(&self, max_harmless_delay: Duration) -> bool {
+    /// Returns whether the action is too mild to get a running node marked as unreachable. Losing up to 10%
+    /// of datagrams, or delaying them by up to `max_harmless_delay`, counts as mild.
+    pub(super) fn cannot_cause_false_positives(&self, max_harmless_delay: Duration) -> bool {
         let loss_share = if let Self::Loss { share } = self { *share } else { 1.0 };
         let max_delay =
             if let Self::Hold { most: max_delay, .. } = self { *max_delay } else { Duration::MAX };

@@ -50,7 +50,7 @@ impl Scenario {
     pub fn drop_invalid_steps(&mut self) {
         let mut steps = std::mem::take(&mut self.steps);
         let node_count =
-            steps.iter().map(|step| step.action.added_nodes()).fold(self.nodes, usize::saturating_add);
+            steps.iter().map(|step| step.action.added_node_count()).fold(self.nodes, usize::saturating_add);
         steps.retain(|step| self.validate_step_for_node_count(step, node_count).is_ok());
         self.steps = steps;
     }
@@ -80,7 +80,7 @@ impl Scenario {
     }
 
     fn validate_step(&self, step: &Step) -> Result<(), InvalidValue> {
-        let added_nodes = self.steps.iter().map(|step| step.action.added_nodes());
+        let added_nodes = self.steps.iter().map(|step| step.action.added_node_count());
         self.validate_step_for_node_count(step, added_nodes.fold(self.nodes, usize::saturating_add))
     }
 
@@ -122,7 +122,7 @@ impl Scenario {
         if let Some(node) = action.referenced_nodes().into_iter().find(|node| *node >= node_count) {
             return invalid_value("node", &node, format!("there are {node_count}, numbered from 0"));
         }
-        validate_wave(action)?;
+        validate_short_lived_node_wave(action)?;
         validate_probabilities(action)?;
         validate_action_durations(action)?;
         validate_write(action)
@@ -162,7 +162,7 @@ fn validate_repeat_interval(
     }
 }
 
-fn validate_wave(action: &Action) -> Result<(), InvalidValue> {
+fn validate_short_lived_node_wave(action: &Action) -> Result<(), InvalidValue> {
     let Action::Wave { count, lifetime } = action else { return Ok(()) };
     if !(1..=1_000).contains(count) {
         return invalid_value("count", count, "it must be from 1 to 1000");

@@ -48,7 +48,7 @@ impl Builder {
     /// a DNS name for several machines and the others may still be starting.
     #[must_use]
     pub fn expect_others(mut self, expects_others: bool) -> Self {
-        self.expects_others = expects_others;
+        self.expects_other_nodes = expects_others;
         self
     }
 

@@ -82,7 +82,7 @@ impl Builder {
         keys: impl IntoIterator<Item = (K, V)>,
         lifetime: Lifetime,
     ) -> Self {
-        match parse_pairs(keys) {
+        match parse_key_value_pairs(keys) {
             Ok(keys) => self.initial_keys.push((keys, lifetime)),
             Err(error) => self.record_error(error.into()),
         }
@@ -109,7 +109,7 @@ impl Builder {
         keys: impl IntoIterator<Item = (K, V)>,
         lifetime: Lifetime,
     ) -> Result<Self, Error> {
-        self.initial_keys.push((parse_pairs(keys)?, lifetime));
+        self.initial_keys.push((parse_key_value_pairs(keys)?, lifetime));
         Ok(self)
     }
 
@@ -196,7 +196,7 @@ impl Builder {
 
     /// Stores `error` for `start` to return, unless an earlier error is already stored.
     fn record_error(&mut self, error: InitialStateError) {
-        self.first_error.get_or_insert(error);
+        self.first_setter_error.get_or_insert(error);
     }
 }
 
@@ -210,14 +210,17 @@ fn validate_instance(
     Ok((Label::new(service)?, Label::new(id)?))
 }
 
-fn parse_pairs<K: AsRef<str>, V: Into<Value>>(
+fn parse_key_value_pairs<K: AsRef<str>, V: Into<Value>>(
     keys: impl IntoIterator<Item = (K, V)>,
 ) -> Result<Vec<(Key, Value)>, KeyError> {
     keys.into_iter().map(|(key, value)| Ok((Key::new(key.as_ref())?, value.into()))).collect()
 }
 
-/// Writes the node's description and service instances, before the node first gossips. Returns the
-/// description as published, with an unspecified API address filled in.
+/// Writes the node's description (metadata such as its zone and API address) and its service instances,
+/// before the node first gossips.
+///
+/// Returns the published description, in which a wildcard API address has been replaced by the node's IP
+/// address.
 pub(super) fn write_initial_state(
     core: &mut Gossiper,
     now: Time,
@@ -244,13 +247,13 @@ pub(super) fn write_initial_state(
         if Registration::parse_key(key.as_str()).is_none() || configured_keys.contains(&key) {
             continue;
         }
-        let undrained = clear_drained(&saved.value);
-        let failed = mark_check_lost(undrained.as_ref().unwrap_or(&saved.value));
-        if let Some(failed) = failed.filter(|_| saved.lifetime == Lifetime::default()) {
+        let undrained_value = clear_drained(&saved.value);
+        let failing_value = mark_check_lost(undrained_value.as_ref().unwrap_or(&saved.value));
+        if let Some(failed) = failing_value.filter(|_| saved.lifetime == Lifetime::default()) {
             if failed != saved.value {
-                announce_failure(core, now, key, failed)?;
+                publish_failing_instance(core, now, key, failed)?;
             }
-        } else if let Some(undrained) = undrained {
+        } else if let Some(undrained) = undrained_value {
             // The remaining time to live may have dropped below the minimum that a write accepts.
             let ttl = saved.lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL));
             core.set_with_lifetime(now, [(key, undrained)], Lifetime { ttl, ..saved.lifetime })?;
@@ -265,9 +268,9 @@ pub(super) fn write_initial_state(
     Ok(description)
 }
 
-/// Publishes the registration of a failing instance. If the failure reason would exceed the node's state
-/// limits, it is left out.
-fn announce_failure(core: &mut Gossiper, now: Time, key: Key, value: Value) -> Result<(), Error> {
+/// Publishes the registration of a service instance that is failing its health check. The failure reason is
+/// left out if it would exceed the size limit of the node's state.
+fn publish_failing_instance(core: &mut Gossiper, now: Time, key: Key, value: Value) -> Result<(), Error> {
     let without_reason = Registration::from_value(&value).map(|mut without_reason| {
         without_reason.reason = None;
         without_reason.to_value()

@@ -1,4 +1,4 @@
-//! Turns a [`Builder`] into a running node, or into a diagnosis.
+//! Starts a node from a [`Builder`], or diagnoses why such a node cannot join its cluster.
 //!
 //! `start` opens the sockets and the data directory, creates the state machine, writes the initial state and
 //! spawns the driver task. It returns when the driver reports that the node has started.
@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::events;
 use crate::fault_injection::FaultInjector;
 use crate::node::Node;
-use crate::reservations::{self, Resource};
+use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, IsolationFlag, Seed};
 use crate::socket::{self, Sockets};
 use crate::status::Encryption;
@@ -65,14 +65,14 @@ impl Builder {
     /// last handle is dropped. It may have written to its data directory and contacted its seeds by then.
     pub async fn start(self) -> Result<Node, Error> {
         let name = NodeName::new(&self.name)?;
-        if let Some(error) = self.first_error.clone() {
+        if let Some(error) = self.first_setter_error.clone() {
             return Err(error.into());
         }
         let are_neighbours = !self.neighbours.is_empty();
         let seeds = self.parse_contact_points()?;
         let has_seeds = !seeds.is_empty();
-        let isolation = IsolationFlag::default();
-        let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation);
+        let isolation_flag = IsolationFlag::default();
+        let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation_flag);
         let (listen, sockets) = self.open_sockets(&mut resolved_seeds).await?;
         let bind_error = |source| Error::Bind { address: listen, source };
         let bound_address = sockets.0.local_addr().map_err(bind_error)?;
@@ -80,11 +80,11 @@ impl Builder {
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_disk(&name).await?;
-        let reach = seeds::socket_address_family(listen);
-        let mut config = Config { durable: self.data_dir.is_some(), reach, ..self.config };
+        let address_family = seeds::socket_address_family(listen);
+        let mut config = Config { durable: self.data_dir.is_some(), reach: address_family, ..self.config };
         let key_file = self.key_file.as_deref().filter(|_| self.encryption != Encryption::Off);
         let encryption = encryption::load_encryptor(key_file, &mut config).await?;
-        let RecoveredState { saved, peers, members, damage } = recovered;
+        let RecoveredState { saved_state: saved, peer_addresses: peers, member_names: members, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
@@ -98,7 +98,7 @@ impl Builder {
             core.handle_remembered_peers(peers);
         }
         let contact_points =
-            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), isolation };
+            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), isolation: isolation_flag };
         contact_points.apply_to_core(&mut core, clock.now(), seed_addresses);
         let description = write_initial_state(&mut core, clock.now(), &self.description, &self.services)?;
         for (keys, lifetime) in self.initial_keys {
@@ -122,7 +122,7 @@ impl Builder {
             startup_reply,
             name_conflict: Arc::clone(&name_conflict),
         });
-        let driver = driver.with_damage_report(damage).with_previous_members(members, self.expects_others);
+        let driver = driver.with_damage_report(damage).with_previous_members(members, self.expects_other_nodes);
         let driver = driver.with_fault_injector(fault_injector).with_local_address(local_address);
         let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
         driver.with_request_handler(self.request_handler).spawn();
@@ -219,7 +219,7 @@ impl Builder {
             };
         }
         let try_bind = || async move { bind_sockets(listen).await.map_err(bind_error) };
-        let sockets = reservations::retry_while_in_use(Resource::Port(listen.port()), try_bind).await?;
+        let sockets = resource_reservations::retry_while_in_use(ExclusiveResource::Port(listen.port()), try_bind).await?;
         Ok((listen, sockets))
     }
 
@@ -228,7 +228,7 @@ impl Builder {
         LocalAddress {
             is_auto_selected: self.listen.is_none(),
             advertise_candidates: self.advertise.clone(),
-            api_follows_address: self.description.api.is_some_and(|api| api.ip().is_unspecified()),
+            api_uses_node_ip: self.description.api.is_some_and(|api| api.ip().is_unspecified()),
             ..LocalAddress::new(address)
         }
     }
@@ -238,7 +238,7 @@ impl Builder {
         let former_name = self.renamed_from.as_deref().map(NodeName::new).transpose()?;
         let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
         let try_open = || std::future::ready(Disk::open(dir, name, former_name.as_ref()));
-        let (disk, recovered) = reservations::retry_while_in_use(Resource::directory(dir), try_open).await?;
+        let (disk, recovered) = resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
         recovered.damage.log();
         Ok((Some(disk), recovered))
     }

@@ -110,8 +110,9 @@ impl Builder {
     }
 
     /// Sets how updates are spread as rumors, which are sent at once instead of waiting for a gossip round.
-    /// By default, nodes offer rumors along the ring of node IDs. Nodes of one cluster may use different
-    /// settings.
+    ///
+    /// By default, the nodes form a ring ordered by node ID, and pass rumors along that ring. Nodes of one
+    /// cluster may use different settings.
     #[doc(alias = "mongering")]
     #[must_use]
     pub fn rumors(mut self, spread: RumorSpread) -> Self {
@@ -157,8 +158,8 @@ impl Builder {
     /// Limits the keys and bytes that this node's retained topic messages may use, in addition to its
     /// [`state_limits`](Self::state_limits).
     ///
-    /// The default is 4,096 keys and 2 MiB, and the limits are capped at half of the state limits. Each
-    /// message uses one key, and so does each topic.
+    /// Messages are stored as keys of the node's state: one key per message, plus one per topic. The default
+    /// is 4,096 keys and 2 MiB, and the limits are capped at half of the state limits.
     #[must_use]
     pub fn topic_limits(mut self, max_keys: usize, max_bytes: usize) -> Self {
         self.config.topic_keys = max_keys;

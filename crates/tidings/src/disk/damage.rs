@@ -6,20 +6,21 @@ use std::path::PathBuf;
 /// The damage that was found when the data directory was opened.
 #[derive(Debug, Default)]
 pub(crate) struct DamageReport {
-    /// The new paths of the damaged files that were moved aside and that no intact copy replaces.
+    /// The new paths of damaged files that were moved aside. Only files without an intact second copy are
+    /// listed.
     pub(crate) quarantined_files: Vec<PathBuf>,
     /// The damage that the node recovered from.
-    pub(crate) recoveries: Vec<Recovery>,
+    pub(crate) recovered_damage: Vec<RecoveredDamage>,
 }
 
 /// A kind of damage that still allowed the node to start with all or most of its saved state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Recovery {
+pub(crate) enum RecoveredDamage {
     #[error(
         "one of the two copies of the state was damaged, and the other one is used: after a crash nothing is missing; \
          otherwise check the disk, since the last writes may be lost"
     )]
-    DamagedSlot,
+    DamagedStateSlot,
     #[error(
         "the end of the journal was damaged: after a power cut nothing is missing; otherwise check the disk, since the \
          last writes may be lost"
@@ -29,9 +30,9 @@ pub(crate) enum Recovery {
         "the journal was damaged or cut short, and the last acknowledged writes before this start are lost: check the \
          disk, and repeat them"
     )]
-    LostRecords,
+    LostJournalRecords,
     #[error("the journal could only be read at the second attempt ({error}): check the disk")]
-    JournalReread { error: String },
+    JournalReadRetried { error: String },
     #[error(
         "the journal could not be read ({error}) and was set aside as {}, so acknowledged writes may be lost: check the \
          disk, and repeat the last writes",
@@ -46,29 +47,31 @@ pub(crate) enum Recovery {
 }
 
 impl DamageReport {
-    /// Logs each quarantined file as an error, and each recovery as a warning.
+    /// Logs an error for each file that was moved aside, and a warning for each kind of damage that the node
+    /// recovered from.
     pub(crate) fn log(&self) {
         for path in &self.quarantined_files {
             tracing::error!(path = %path.display(), "a damaged file was set aside, and is ignored");
         }
-        for recovery in &self.recoveries {
+        for recovery in &self.recovered_damage {
             tracing::warn!("{recovery}");
         }
     }
 
-    /// Returns a status warning for each recovery that may have lost acknowledged writes.
+    /// Returns status warnings for the damage that may have lost acknowledged writes, although the node
+    /// recovered from it.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.recoveries.iter().filter(|recovery| recovery.loses_writes()).map(ToString::to_string).collect()
+        self.recovered_damage.iter().filter(|recovery| recovery.may_have_lost_writes()).map(ToString::to_string).collect()
     }
 }
 
-impl Recovery {
-    fn loses_writes(&self) -> bool {
+impl RecoveredDamage {
+    fn may_have_lost_writes(&self) -> bool {
         match self {
-            Self::LostRecords | Self::UnreadableJournal { .. } => true,
-            Self::DamagedSlot
+            Self::LostJournalRecords | Self::UnreadableJournal { .. } => true,
+            Self::DamagedStateSlot
             | Self::DamagedJournalEnd
-            | Self::JournalReread { .. }
+            | Self::JournalReadRetried { .. }
             | Self::UnusableNodeList { .. } => false,
         }
     }

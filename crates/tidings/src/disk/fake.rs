@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::files::FileSystem;
+use super::file_system::FileSystem;
 
 /// The contents of all files on a disk, by file name.
 pub(super) type DiskImage = BTreeMap<String, Vec<u8>>;
@@ -78,9 +78,10 @@ impl FakeDisk {
         state.capacity = free_bytes.map(|free_bytes| state.used_bytes() + free_bytes);
     }
 
-    /// Returns the disk images that a power cut after the first `operation_count` operations could leave. An
-    /// unsynced write appears torn in each of the ways of [`torn_writes`]. Of the unsynced directory changes,
-    /// any prefix may have persisted.
+    /// Returns the disk images that a power cut could leave after the first `operation_count` operations.
+    ///
+    /// An unsynced write yields one image for each partial result from [`torn_writes`]. Unsynced directory
+    /// changes persist in order, up to an arbitrary point.
     pub(super) fn images_after_power_cut(&self, operation_count: usize) -> Vec<DiskImage> {
         let state = self.lock();
         let operations = &state.operations[..operation_count];
@@ -244,11 +245,13 @@ fn torn_writes_at(old: &[u8], offset: usize, new: &[u8]) -> Vec<Vec<u8>> {
     torn_tails.map(|tail| [prefix.as_slice(), &tail].concat()).collect()
 }
 
-/// Returns the contents that a power cut could leave while `new` is written over the start of `old`.
+/// Returns the file contents that a power cut could leave while `new` is written over the start of `old`.
 ///
-/// The write may stop at any of its first 150 or last 50 bytes, or at a sample of those in between, and be
-/// followed by old bytes or by NULs. Alternatively, with sectors of 512 or 4,096 bytes, all sectors but one
-/// are new, only one is new, or only the last ones are new.
+/// In the first group, the write stops early, and old bytes or NULs follow. It stops at each of the first 150
+/// and last 50 bytes, and at a sample of the bytes in between.
+///
+/// In the second group, only some sectors (of 512 or 4,096 bytes) are written: all but one, only one, or only
+/// the last ones.
 fn torn_writes(old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
     let mut before = old.to_vec();
     before.resize(old.len().max(new.len()), 0);

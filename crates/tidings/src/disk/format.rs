@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 use tidings_core::wire::{self, Reader, Writer};
 use tidings_core::{Generation, Key, Moment, NodeName, SavedChanges, SavedState, Version, WallClock};
 
-const MAGIC: &[u8; 8] = b"tidings\x01";
+const CHECKSUMMED_FILE_MAGIC: &[u8; 8] = b"tidings\x01";
 const SLOT_MAGIC: &[u8; 8] = b"tidings\x02";
 const RECORD_MAGIC: &[u8; 8] = b"tidings\x03";
 /// The size of a journal record's header and checksum, in bytes.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 28;
 
-/// Encodes a slot: magic number, sequence number, body length, `body` and checksum. In the file, leftover
-/// bytes of an earlier, longer state may follow.
+/// Encodes a slot (a file that holds the full state): magic number, sequence number, body length, `body` and
+/// checksum. In the file, leftover bytes of an earlier, longer state may follow.
 pub(crate) fn encode_slot(sequence: u64, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(body.len()).expect("an owner's state is far below 4 GiB");
     let mut bytes = [&SLOT_MAGIC[..], &sequence.to_be_bytes(), &len.to_be_bytes(), body].concat();
@@ -24,7 +24,8 @@ pub(crate) fn encode_slot(sequence: u64, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a slot into its sequence number and body. Returns `None` if the slot is damaged.
+/// Decodes a slot (a file that holds the full state) into its sequence number and body. Returns `None` if the
+/// slot is damaged.
 pub(crate) fn decode_slot(bytes: &[u8]) -> Option<(u64, &[u8])> {
     const HEADER_BYTES: usize = 20;
     let (sequence, rest) = bytes.strip_prefix(SLOT_MAGIC)?.split_first_chunk::<8>()?;
@@ -69,7 +70,7 @@ pub(crate) fn decode_record_header(bytes: &[u8]) -> Option<(u64, u32, u32)> {
 
 /// Wraps `body` in a magic number and a checksum, ready to be written as a file.
 pub(crate) fn add_checksum(body: &[u8]) -> Vec<u8> {
-    let mut bytes = MAGIC.to_vec();
+    let mut bytes = CHECKSUMMED_FILE_MAGIC.to_vec();
     bytes.extend_from_slice(body);
     let checksum = crc32fast::hash(&bytes);
     bytes.extend_from_slice(&checksum.to_be_bytes());
@@ -80,15 +81,15 @@ pub(crate) fn add_checksum(body: &[u8]) -> Vec<u8> {
 pub(crate) fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (content, checksum) = bytes.split_last_chunk::<4>()?;
     let is_intact = crc32fast::hash(content) == u32::from_be_bytes(*checksum);
-    if is_intact { content.strip_prefix(MAGIC) } else { None }
+    if is_intact { content.strip_prefix(CHECKSUMMED_FILE_MAGIC) } else { None }
 }
 
 /// Encodes the state that the node `name` keeps across restarts.
 pub(crate) fn encode_state(name: &NodeName, saved: &SavedState) -> Vec<u8> {
     let mut writer = Writer::default();
     writer.write_length_prefixed(name.as_str().as_bytes());
-    let numbers = [saved.generation.0, saved.accepted.0, saved.max.0, saved.gc.0, saved.entries.len() as u64];
-    for number in numbers {
+    let header_fields = [saved.generation.0, saved.accepted.0, saved.max.0, saved.gc.0, saved.entries.len() as u64];
+    for number in header_fields {
         writer.write_varint(number);
     }
     for (key, entry) in &saved.entries {
@@ -109,7 +110,7 @@ pub(crate) fn decode_state(bytes: &[u8]) -> Option<(NodeName, SavedState)> {
     let accepted_generation = Generation(reader.read_varint().ok()?);
     let max_version = Version(reader.read_varint().ok()?);
     let gc_version = Version(reader.read_varint().ok()?);
-    if max_version >= VERSION_LIMIT {
+    if max_version >= SAVED_VERSION_LIMIT {
         return None;
     }
     let entry_count = reader.read_item_count(4).ok()?;
@@ -156,7 +157,8 @@ pub(crate) fn decode_changes(bytes: &[u8]) -> Option<SavedChanges> {
         .then_some(SavedChanges { state: SavedState { wall: saved_at, ..state }, dropped: dropped_keys })
 }
 
-/// Encodes the number of journal records that extend the state with the number `sequence`.
+/// Encodes the number of journal records that were written since the state snapshot with the number
+/// `sequence`.
 pub(crate) fn encode_record_count(sequence: u64, record_count: u32) -> Vec<u8> {
     [&sequence.to_be_bytes()[..], &record_count.to_be_bytes()].concat()
 }
@@ -175,9 +177,9 @@ pub(crate) fn encode_peers(peers: &[SocketAddr]) -> Vec<u8> {
     writer.into_bytes()
 }
 
-/// The version at and above which a saved state is rejected as invalid. The protocol's own bound on versions
-/// is far lower.
-const VERSION_LIMIT: Version = Version(1 << 60);
+/// A saved state is rejected as invalid if it has a key version at or above this limit. The protocol's own
+/// bound on versions is far lower.
+const SAVED_VERSION_LIMIT: Version = Version(1 << 60);
 
 /// Decodes the output of [`encode_peers`]. Returns `None` for any other input, and never panics.
 pub(crate) fn decode_peers(bytes: &[u8]) -> Option<Vec<SocketAddr>> {

@@ -14,7 +14,7 @@ use std::io;
 
 use tidings_core::{SavedChanges, SavedState};
 
-use super::files::FileSystem;
+use super::file_system::FileSystem;
 use super::format;
 
 pub(super) const JOURNAL_FILE: &str = "journal";
@@ -25,10 +25,10 @@ const BLOCK_BYTES: usize = 4_096;
 /// The minimum size to which the journal file is preallocated, in bytes.
 const MIN_JOURNAL_BYTES: usize = if cfg!(test) { 4 * BLOCK_BYTES } else { 64 * BLOCK_BYTES };
 
-/// The write position in the journal that extends the most recently written state.
+/// The write position in the journal, which logs the changes since the latest snapshot of the state.
 #[derive(Debug)]
 pub(super) struct Journal {
-    /// The sequence number of the state that this journal extends.
+    /// The sequence number of the state snapshot to which this journal's changes apply.
     sequence: u64,
     record_count: u32,
     /// The file offset at which the next record starts.
@@ -37,7 +37,7 @@ pub(super) struct Journal {
     end_offset: usize,
 }
 
-/// The verdict of a replay on whether it recovered all changes.
+/// Whether replaying the journal recovered all changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum JournalIntegrity {
     Intact,
@@ -111,11 +111,11 @@ fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
     (counted_sequence == sequence).then_some(record_count)
 }
 
-/// Zeroes the journal file, whose contents are `bytes`, unless it extends the state with the number
-/// `sequence`.
+/// Zeroes the journal file, whose contents are `bytes`, unless its records belong to the state snapshot with
+/// the number `sequence`.
 ///
-/// Sequence numbers are reused after both slots were damaged or replaced by older copies. Leftover records
-/// could then be applied to a state that they do not belong to.
+/// Sequence numbers are reused after both state files were damaged or replaced by older copies. Leftover
+/// records could then be applied to the wrong snapshot.
 pub(super) fn clear_if_stale(files: &dyn FileSystem, bytes: &[u8], sequence: u64) -> io::Result<()> {
     let is_blank = bytes.chunks(BLOCK_BYTES).all(|block| *block == [0; BLOCK_BYTES][..block.len()]);
     if is_blank || format::decode_record(bytes, sequence, 0).is_some() {
@@ -124,8 +124,10 @@ pub(super) fn clear_if_stale(files: &dyn FileSystem, bytes: &[u8], sequence: u64
     files.write(JOURNAL_FILE, 0, &vec![0; bytes.len()])
 }
 
-/// Applies the changes in the journal, whose contents are `bytes`, to `state`, which has the number
-/// `sequence`. Stops at the first damaged record. Also returns whether any records appear to be lost.
+/// Applies the journal's changes to `state`, stopping at the first damaged record. Also returns whether any
+/// records appear to be lost.
+///
+/// `bytes` are the contents of the journal file, and `sequence` is the sequence number of `state`.
 pub(super) fn replay(
     files: &dyn FileSystem,
     bytes: &[u8],
@@ -167,9 +169,11 @@ pub(super) fn replay(
     (state.with_changes(changes), integrity)
 }
 
-/// Returns whether `bytes`, which replay could not decode, start with the header of record `index`, and that
-/// record fits in one block. Only a power cut or disk damage can break such a record, whereas `kill -9` can
-/// interrupt the write of a longer one.
+/// Returns whether the undecodable `bytes` start with the header of record `index`, and that record fits in
+/// one block.
+///
+/// Only a power cut or disk damage can break a single-block record. A longer record can also be broken by
+/// `kill -9` during the write.
 fn starts_with_damaged_single_block_record(bytes: &[u8], sequence: u64, index: u32) -> bool {
     format::decode_record_header(bytes).is_some_and(|(found_sequence, found_index, len)| {
         (found_sequence, found_index) == (sequence, index)

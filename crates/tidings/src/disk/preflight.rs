@@ -7,8 +7,8 @@ use std::sync::Mutex;
 
 use tidings_core::NodeName;
 
-use super::files::OsDirectory;
-use super::{Disk, JOURNAL_FILE, LOCK_FILE, SLOT_FILES};
+use super::file_system::OsDirectory;
+use super::{Disk, JOURNAL_FILE, LOCK_FILE, STATE_SLOT_FILES};
 use crate::error::Error;
 
 /// Returns the error that the node `name` would get from opening `dir`, if any. `former_name` is the node's
@@ -37,7 +37,7 @@ pub(crate) fn check_data_dir(
     check_writable(dir).map_err(data_dir_error(dir))?;
     for file in [LOCK_FILE, JOURNAL_FILE]
         .into_iter()
-        .chain(SLOT_FILES)
+        .chain(STATE_SLOT_FILES)
         .map(|file| dir.join(file))
         .filter(|file| file.exists())
     {
@@ -53,10 +53,10 @@ pub(crate) fn check_data_dir(
         dir: dir.to_owned(),
         files,
         node_name: name.clone(),
-        write_state: Mutex::default(),
+        write_position: Mutex::default(),
         _lock: None,
     };
-    match disk.scan_slots().map_err(data_dir_error(dir))?.newest.map(|newest| newest.owner) {
+    match disk.scan_slots().map_err(data_dir_error(dir))?.newest.map(|newest| newest.node_name) {
         Some(owner) if owner != *name && former_name != Some(&owner) => {
             Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() })
         }

@@ -47,7 +47,7 @@ fn reopening_recovers_the_saved_state_and_peers() {
     let peers = vec!["10.0.0.7:8434".parse().unwrap(), "[::1]:9".parse().unwrap()];
     {
         let (disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
-        assert!(recovered.saved.is_none() && recovered.peers.is_empty());
+        assert!(recovered.saved_state.is_none() && recovered.peer_addresses.is_empty());
         for saved in states_of_three_incarnations(20_000) {
             disk.save(&saved).unwrap();
         }
@@ -55,8 +55,8 @@ fn reopening_recovers_the_saved_state_and_peers() {
         assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
     }
     let (_disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
-    assert_eq!((recovered.saved, recovered.peers), (states_of_three_incarnations(0).pop(), peers));
-    assert!(recovered.damage.quarantined_files.is_empty() && recovered.damage.recoveries.is_empty());
+    assert_eq!((recovered.saved_state, recovered.peer_addresses), (states_of_three_incarnations(0).pop(), peers));
+    assert!(recovered.damage.quarantined_files.is_empty() && recovered.damage.recovered_damage.is_empty());
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn refuses_the_directory_of_another_node_unless_it_was_renamed() {
         matches!(Disk::open(dir.path(), &other_name, None), Err(Error::DataDirOfAnother { owner, .. }) if owner == "api-1")
     );
     let (disk, recovered) = Disk::open(dir.path(), &other_name, Some(&node_name())).unwrap();
-    assert_eq!(recovered.saved.as_ref().map(|saved| saved.generation), Some(saved_state().generation));
+    assert_eq!(recovered.saved_state.as_ref().map(|saved| saved.generation), Some(saved_state().generation));
     disk.save(&saved_state()).unwrap();
     drop(disk);
     assert!(Disk::open(dir.path(), &other_name, None).is_ok(), "it is its own from then on");
@@ -88,8 +88,8 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
         let first_operation = fake_disk.operation_count();
         let (mut disk, recovered) = open_fake_disk(&fake_disk);
         // Each entry is the operation count at which a state was acknowledged, and that state.
-        let mut acknowledged_states = vec![(first_operation, recovered.saved)];
-        let mut acknowledged_peers = vec![(first_operation, recovered.peers)];
+        let mut acknowledged_states = vec![(first_operation, recovered.saved_state)];
+        let mut acknowledged_peers = vec![(first_operation, recovered.peer_addresses)];
         for (step, saved) in (1..).zip(states_of_three_incarnations(large_value_len)) {
             if acknowledged_states
                 .last()
@@ -120,23 +120,23 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
                 let surviving_disk = FakeDisk::from_image(&image);
                 let (disk, recovered) = open_fake_disk(&surviving_disk);
                 assert!(
-                    allowed_states.contains(&&recovered.saved),
+                    allowed_states.contains(&&recovered.saved_state),
                     "{cut_point}: {:?} in the place of {allowed_states:?}",
-                    recovered.saved
+                    recovered.saved_state
                 );
                 assert!(
                     acknowledged_peers[last_peers_index..]
                         .iter()
                         .take(2)
-                        .any(|(_, peers)| *peers == recovered.peers),
+                        .any(|(_, peers)| *peers == recovered.peer_addresses),
                     "{cut_point}"
                 );
                 power_cut_count += 1;
-                damaged_slot_count += u32::from(recovered.damage.recoveries == [Recovery::DamagedSlot]);
+                damaged_slot_count += u32::from(recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]);
                 let next_state = sample_state(4_000_000_000_000, 7, 40);
                 disk.save(&next_state).unwrap();
                 assert_eq!(
-                    open_fake_disk(&surviving_disk).1.saved,
+                    open_fake_disk(&surviving_disk).1.saved_state,
                     Some(next_state),
                     "it goes on from there"
                 );
@@ -147,8 +147,8 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
     assert!(power_cut_count > 5_000 && damaged_slot_count > 2_000, "{power_cut_count}, {damaged_slot_count}");
 }
 
-/// Flips each bit of each slot in turn, and expects the state from the other slot. If both slots are damaged,
-/// both are quarantined.
+/// Flips each bit of each of the two state files (slots) in turn, and expects the state from the other slot.
+/// If both slots are damaged, both are moved aside.
 #[test]
 fn one_damaged_slot_loses_no_data() {
     let fake_disk = FakeDisk::default();
@@ -157,15 +157,15 @@ fn one_damaged_slot_loses_no_data() {
     for saved in &states {
         disk.save(saved).unwrap();
         let image = fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap();
-        for slot in SLOT_FILES {
+        for slot in STATE_SLOT_FILES {
             let slot_len = format::decode_slot(&image[slot]).map_or(0, |(_, body)| body.len() + 24);
             for bit in 0..8 * slot_len {
                 let mut image = image.clone();
                 image.get_mut(slot).unwrap()[bit / 8] ^= 1 << (bit % 8);
                 let (_, recovered) = open_fake_disk(&FakeDisk::from_image(&image));
-                let recovered_state = recovered.saved.expect("the other one is whole");
+                let recovered_state = recovered.saved_state.expect("the other one is whole");
                 assert!(
-                    recovered.damage.recoveries == [Recovery::DamagedSlot]
+                    recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]
                         && recovered.damage.quarantined_files.is_empty()
                 );
                 assert_eq!(&recovered_state, saved, "{slot}, bit {bit}");
@@ -176,20 +176,20 @@ fn one_damaged_slot_loses_no_data() {
         let surviving_disk = FakeDisk::from_image(&damaged_image);
         let (disk, recovered) = open_fake_disk(&surviving_disk);
         assert_eq!(
-            (recovered.saved, recovered.damage.quarantined_files.len(), recovered.damage.recoveries),
+            (recovered.saved_state, recovered.damage.quarantined_files.len(), recovered.damage.recovered_damage),
             (None, 2, vec![])
         );
         assert_eq!(
             surviving_disk.read(recovered.damage.quarantined_files[0].to_str().unwrap()).unwrap(),
-            Some(damaged_image[SLOT_FILES[0]].clone())
+            Some(damaged_image[STATE_SLOT_FILES[0]].clone())
         );
         disk.save(saved).unwrap();
-        assert_eq!(open_fake_disk(&surviving_disk).1.saved.as_ref(), Some(saved));
+        assert_eq!(open_fake_disk(&surviving_disk).1.saved_state.as_ref(), Some(saved));
     }
 }
 
-/// With one unreadable slot, the other slot is used. With two, the node refuses to start and quarantines
-/// nothing.
+/// If one of the two state files (slots) is unreadable, the other is used. If both are unreadable, the node
+/// refuses to start and moves no file aside.
 #[test]
 fn starts_with_one_unreadable_slot_but_not_with_two() {
     for slot in [0, 1] {
@@ -198,20 +198,20 @@ fn starts_with_one_unreadable_slot_but_not_with_two() {
         for saved in &states_of_three_incarnations(40)[..2] {
             disk.save(saved).unwrap();
         }
-        fake_disk.set_unreadable(SLOT_FILES[slot]);
+        fake_disk.set_unreadable(STATE_SLOT_FILES[slot]);
         let (_, recovered) = open_fake_disk(&fake_disk);
         assert!(
-            recovered.damage.recoveries == [Recovery::DamagedSlot]
-                && states_of_three_incarnations(40)[..2].contains(&recovered.saved.unwrap())
+            recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]
+                && states_of_three_incarnations(40)[..2].contains(&recovered.saved_state.unwrap())
         );
-        fake_disk.set_unreadable(SLOT_FILES[1 - slot]);
+        fake_disk.set_unreadable(STATE_SLOT_FILES[1 - slot]);
         let open_result = Disk::from_files(Box::new(fake_disk), Path::new(""), &node_name(), None, None);
         assert!(matches!(open_result, Err(Error::DataDir { .. })));
     }
 }
 
-/// Fills the disk at various bytes of a save. The save fails, the previous state survives, and the node can
-/// save again once there is free space.
+/// Lets the disk run out of space at various points during a save. The save fails, the previous state
+/// survives, and the node can save again once there is free space.
 #[test]
 fn a_save_on_a_full_disk_keeps_the_previous_state() {
     let states = states_of_three_incarnations(700);
@@ -223,7 +223,7 @@ fn a_save_on_a_full_disk_keeps_the_previous_state() {
         for saved in &states {
             let result = disk.save(saved);
             for image in fake_disk.images_after_power_cut(fake_disk.operation_count()) {
-                let recovered = open_fake_disk(&FakeDisk::from_image(&image)).1.saved;
+                let recovered = open_fake_disk(&FakeDisk::from_image(&image)).1.saved_state;
                 // A save that failed at its second slot may have written the first one.
                 assert!(
                     recovered == last_saved || recovered.as_ref() == Some(saved),
@@ -247,15 +247,15 @@ fn a_save_on_a_full_disk_keeps_the_previous_state() {
 
 /// A node can start and save on a full disk, as long as its state does not grow.
 #[test]
-fn starts_on_a_full_disk() {
+fn node_starts_on_a_full_disk() {
     let fake_disk = FakeDisk::default();
     open_fake_disk(&fake_disk).0.save(&states_of_three_incarnations(40)[1]).unwrap();
     fake_disk.set_free_space(Some(0));
     let (disk, recovered) = open_fake_disk(&fake_disk);
-    assert_eq!(recovered.saved.as_ref(), Some(&states_of_three_incarnations(40)[1]));
+    assert_eq!(recovered.saved_state.as_ref(), Some(&states_of_three_incarnations(40)[1]));
     let next_state = SavedState { generation: Generation(6), ..states_of_three_incarnations(40)[1].clone() };
     disk.save(&next_state).unwrap();
-    assert_eq!(open_fake_disk(&fake_disk).1.saved, Some(next_state));
+    assert_eq!(open_fake_disk(&fake_disk).1.saved_state, Some(next_state));
 }
 
 /// Returns changes that set `key` to a value of `value_len` bytes at `version`.
@@ -300,7 +300,7 @@ fn recovers_all_acknowledged_changes_after_a_power_cut() {
         for image in fake_disk.images_after_power_cut(cut_point) {
             let recovered = open_fake_disk(&FakeDisk::from_image(&image)).1;
             assert!(
-                allowed_states.iter().any(|(_, saved)| Some(saved) == recovered.saved.as_ref()),
+                allowed_states.iter().any(|(_, saved)| Some(saved) == recovered.saved_state.as_ref()),
                 "{cut_point}"
             );
             assert!(recovered.damage.warnings().is_empty(), "{cut_point}: {:?}", recovered.damage);
@@ -321,9 +321,9 @@ fn image_with_three_records() -> DiskImage {
 }
 
 /// Opens `image`, and returns the version of the recovered state and the damage that was recovered from.
-fn recover_version_and_damage(image: &DiskImage) -> (u64, Vec<Recovery>) {
+fn recover_version_and_damage(image: &DiskImage) -> (u64, Vec<RecoveredDamage>) {
     let recovered = open_fake_disk(&FakeDisk::from_image(image)).1;
-    (recovered.saved.unwrap().max.0, recovered.damage.recoveries)
+    (recovered.saved_state.unwrap().max.0, recovered.damage.recovered_damage)
 }
 
 #[test]
@@ -337,14 +337,15 @@ fn reports_damage_to_any_byte_of_a_journal_record() {
             image.get_mut(JOURNAL_FILE).unwrap()[byte] ^= 1;
             assert_eq!(
                 recover_version_and_damage(&image),
-                (1 + record as u64, vec![Recovery::LostRecords]),
+                (1 + record as u64, vec![RecoveredDamage::LostJournalRecords]),
                 "byte {byte}"
             );
         }
     }
 }
 
-/// The count can be missing, because earlier releases do not write it and a power cut can lose it.
+/// The file with the journal's record count can be missing, because earlier releases do not write it and a
+/// power cut can lose it.
 #[test]
 fn detects_journal_damage_without_a_record_count() {
     let mut image = image_with_three_records();
@@ -355,27 +356,28 @@ fn detects_journal_damage_without_a_record_count() {
         recover_version_and_damage(&image)
     };
     assert_eq!(recover_after(|_| {}), (4, vec![]));
-    assert_eq!(recover_after(|journal| journal[4_096 + 40] ^= 1), (2, vec![Recovery::LostRecords]));
-    assert_eq!(recover_after(|journal| journal[2 * 4_096 + 40] ^= 1), (3, vec![Recovery::DamagedJournalEnd]));
-    assert_eq!(recover_after(|journal| journal.truncate(4_096)), (2, vec![Recovery::DamagedJournalEnd]));
+    assert_eq!(recover_after(|journal| journal[4_096 + 40] ^= 1), (2, vec![RecoveredDamage::LostJournalRecords]));
+    assert_eq!(recover_after(|journal| journal[2 * 4_096 + 40] ^= 1), (3, vec![RecoveredDamage::DamagedJournalEnd]));
+    assert_eq!(recover_after(|journal| journal.truncate(4_096)), (2, vec![RecoveredDamage::DamagedJournalEnd]));
 }
 
 #[test]
 fn reports_no_damage_for_a_directory_without_a_journal() {
     let mut image = image_with_three_records();
-    image.retain(|file, _| SLOT_FILES.contains(&file.as_str()));
+    image.retain(|file, _| STATE_SLOT_FILES.contains(&file.as_str()));
     let fake_disk = FakeDisk::from_image(&image);
     // The second start finds the empty journal that the first one created.
     for _ in 0..2 {
-        assert_eq!(open_fake_disk(&fake_disk).1.damage.recoveries, []);
+        assert_eq!(open_fake_disk(&fake_disk).1.damage.recovered_damage, []);
     }
 }
 
-/// After a downgrade, the older release writes newer slots but leaves the old record count in place.
+/// After a downgrade, the older release writes newer state snapshots, but leaves the journal's outdated
+/// record count in place.
 #[test]
 fn ignores_the_record_count_of_an_earlier_state() {
     let mut image = image_with_three_records();
-    for slot in SLOT_FILES {
+    for slot in STATE_SLOT_FILES {
         image.insert(
             slot.to_owned(),
             format::encode_slot(2, &format::encode_state(&node_name(), &sample_state(6, 9, 9))),
@@ -407,7 +409,7 @@ fn reports_no_damage_for_a_journal_that_could_not_be_preallocated() {
     disk.save(&sample_state(6, 1, 9)).unwrap();
     disk.save_changes(&sample_changes("key", 2, 9)).unwrap();
     assert_eq!(disk.journal_capacity(), 0);
-    assert_eq!(open_fake_disk(&fake_disk).1.damage.recoveries, []);
+    assert_eq!(open_fake_disk(&fake_disk).1.damage.recovered_damage, []);
 }
 
 /// Starting without the journal would lose writes that a simple `chown` could recover.
@@ -415,10 +417,10 @@ fn reports_no_damage_for_a_journal_that_could_not_be_preallocated() {
 fn refuses_to_start_without_permission_to_read_the_journal() {
     let fake_disk = FakeDisk::from_image(&image_with_three_records());
     fake_disk.fail_reads(JOURNAL_FILE, io::ErrorKind::PermissionDenied);
-    let open_result =
+    let error =
         Disk::from_files(Box::new(fake_disk.clone()), Path::new("data"), &node_name(), None, None)
             .unwrap_err();
-    assert_eq!(open_result.to_string(), "cannot use the data directory data: journal: permission denied");
+    assert_eq!(error.to_string(), "cannot use the data directory data: journal: permission denied");
     assert_eq!(fake_disk.images_after_power_cut(fake_disk.operation_count()), [image_with_three_records()]);
 }
 
@@ -427,8 +429,8 @@ fn retries_a_failed_read_of_the_journal() {
     let fake_disk = FakeDisk::from_image(&image_with_three_records());
     fake_disk.fail_next_read(JOURNAL_FILE);
     let recovered = open_fake_disk(&fake_disk).1;
-    assert_eq!(recovered.saved.unwrap().max, Version(4));
-    assert!(matches!(recovered.damage.recoveries[..], [Recovery::JournalReread { .. }]));
+    assert_eq!(recovered.saved_state.unwrap().max, Version(4));
+    assert!(matches!(recovered.damage.recovered_damage[..], [RecoveredDamage::JournalReadRetried { .. }]));
 }
 
 #[test]
@@ -437,10 +439,10 @@ fn a_damaged_member_list_is_reported_once() {
     image.insert(MEMBERS_FILE.to_owned(), b"damage".to_vec());
     let fake_disk = FakeDisk::from_image(&image);
     assert!(matches!(
-        open_fake_disk(&fake_disk).1.damage.recoveries[..],
-        [Recovery::UnusableNodeList { file: MEMBERS_FILE, .. }]
+        open_fake_disk(&fake_disk).1.damage.recovered_damage[..],
+        [RecoveredDamage::UnusableNodeList { file: MEMBERS_FILE, .. }]
     ));
-    assert_eq!(open_fake_disk(&fake_disk).1.damage.recoveries, []);
+    assert_eq!(open_fake_disk(&fake_disk).1.damage.recovered_damage, []);
 }
 
 #[test]
@@ -448,10 +450,11 @@ fn the_records_of_an_earlier_state_are_not_replayed() {
     let fake_disk = FakeDisk::from_image(&image_with_three_records());
     open_fake_disk(&fake_disk).0.save(&sample_state(5, 9, 9)).unwrap();
     let recovered = open_fake_disk(&fake_disk).1;
-    assert_eq!((recovered.saved, recovered.damage.recoveries), (Some(sample_state(5, 9, 9)), vec![]));
+    assert_eq!((recovered.saved_state, recovered.damage.recovered_damage), (Some(sample_state(5, 9, 9)), vec![]));
 }
 
-/// This matters for a downgrade, because releases without a journal read only the slots.
+/// Compacting the journal matters for a downgrade, because releases without a journal read only the
+/// full-state files (slots).
 #[test]
 fn compaction_moves_all_changes_into_the_slots() {
     let fake_disk = FakeDisk::default();
@@ -460,7 +463,7 @@ fn compaction_moves_all_changes_into_the_slots() {
     disk.save_changes(&sample_changes("other", 2, 9)).unwrap();
     let full_state = sample_state(5, 1, 9).with_changes([sample_changes("other", 2, 9)]);
     disk.compact_journal().unwrap();
-    for slot in SLOT_FILES {
+    for slot in STATE_SLOT_FILES {
         let Ok(SlotContent::Intact(_, _, saved)) = disk.read_slot(slot) else {
             panic!("{slot} is not whole")
         };
@@ -478,11 +481,11 @@ fn saves_full_states_when_there_is_no_room_for_a_journal() {
     assert_eq!(disk.journal_capacity(), 0);
     assert!(disk.save_changes(&sample_changes("key", 2, 9)).is_err());
     disk.save(&sample_state(5, 2, 9)).unwrap();
-    assert_eq!(open_fake_disk(&fake_disk).1.saved, Some(sample_state(5, 2, 9)));
+    assert_eq!(open_fake_disk(&fake_disk).1.saved_state, Some(sample_state(5, 2, 9)));
 }
 
-/// Sequence numbers restart when no slot is intact, so old journal records could otherwise match a later
-/// state.
+/// The sequence numbers of state snapshots restart when both state files are damaged. Old journal records
+/// must not be applied to a later snapshot that reuses their number.
 #[test]
 fn does_not_replay_the_journal_of_a_lost_state() {
     let fake_disk = FakeDisk::default();
@@ -492,12 +495,12 @@ fn does_not_replay_the_journal_of_a_lost_state() {
         disk.save_changes(&sample_changes("lost", version, 9)).unwrap();
     }
     let mut image = fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap();
-    for slot in SLOT_FILES {
+    for slot in STATE_SLOT_FILES {
         image.get_mut(slot).unwrap().truncate(10);
     }
     let surviving_disk = FakeDisk::from_image(&image);
     let (disk, recovered) = open_fake_disk(&surviving_disk);
-    assert_eq!((recovered.saved, recovered.damage.quarantined_files.len()), (None, 2));
+    assert_eq!((recovered.saved_state, recovered.damage.quarantined_files.len()), (None, 2));
     disk.save(&sample_state(9, 1, 9)).unwrap();
-    assert_eq!(open_fake_disk(&surviving_disk).1.saved, Some(sample_state(9, 1, 9)));
+    assert_eq!(open_fake_disk(&surviving_disk).1.saved_state, Some(sample_state(9, 1, 9)));
 }

@@ -60,14 +60,16 @@ pub struct AddressDiagnosis {
     pub unsent: Option<String>,
     /// The result of opening a stream to the address.
     pub stream: StreamDiagnosis,
-    /// The size in bytes of the largest datagram that made the round trip. The reply is padded to the same
-    /// size, up to the largest that the other node sends. `None` if no size probe was answered, for example
-    /// because the other node runs an older release.
+    /// The size in bytes of the largest test datagram that reached the other node and was answered.
+    ///
+    /// The other node pads its reply to the same size, up to its own maximum datagram size. `None` if no test
+    /// datagram was answered, for example because the other node runs an older release.
     pub longest: Option<usize>,
-    /// The source address of the probe as the other node saw it, which reveals NAT. `None` if no size probe
-    /// was answered.
+    /// This machine's source address as the other node saw it, which reveals NAT. `None` if the other node
+    /// answered none of the datagrams that test the path's size limit.
     pub seen: Option<SocketAddr>,
-    /// The offset of the other node's clock from this machine's. `None` if no size probe was answered.
+    /// The offset of the other node's clock from this machine's clock. `None` if the other node answered none
+    /// of the datagrams that test the path's size limit.
     pub clock: Option<ClockDifference>,
     /// The fingerprint of the other node's encryption key, if the diagnosed node lacks that key.
     pub other_key: Option<String>,
@@ -100,7 +102,8 @@ pub struct ClockDifference {
 }
 
 impl ClockDifference {
-    /// The clock difference at which the node that is behind starts to ignore the other node's clock.
+    /// The largest tolerated difference between two nodes' clocks. From this difference on, the node whose
+    /// clock is behind ignores the other node's clock.
     pub const MAX_TOLERATED: Duration = Duration::from_secs(24 * 3_600);
 
     /// Returns the absolute difference between the two clocks.

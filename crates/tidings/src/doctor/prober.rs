@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::diagnosis::{ClockDifference, StreamDiagnosis};
-use super::target::{ProbeKind, ProbeTarget};
+use super::probe_target::{ProbeKind, ProbeTarget};
 use crate::clock::wall_clock_now;
 use crate::encryption::Encryptor;
 use crate::error::Error;
@@ -27,13 +27,14 @@ use crate::streams::{ENCRYPTED_MARKER, StreamEvent, Streams};
 
 /// The interval between two ticks. On each tick, unanswered probes are sent again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of ticks after which the prober gives up.
-const MAX_TICKS: u32 = 12;
+/// The number of retry intervals (ticks) after which the prober gives up.
+const MAX_RETRY_TICKS: u32 = 12;
 /// The number of ticks after which an unanswered stream is opened again, because its first packets may have
 /// been lost.
 const STREAM_RETRY_TICKS: u32 = 4;
-/// The maximum number of additional addresses to probe because a seed reports this node's name there.
-const MAX_CONFLICT_TARGETS: usize = 4;
+/// A seed may report that this node's name is in use at another address. This is the maximum number of such
+/// addresses that are probed.
+const MAX_NAME_CONFLICT_TARGETS: usize = 4;
 /// The maximum size of a message that is read from a stream, in bytes. The reply to the prober's empty
 /// request is short.
 const MAX_STREAM_MESSAGE_BYTES: usize = 64 << 10;
@@ -41,8 +42,8 @@ const MAX_STREAM_MESSAGE_BYTES: usize = 64 << 10;
 /// The state of one diagnosis run, which probes all targets and collects their replies.
 pub(super) struct Prober {
     local_id: NodeId,
-    /// A random sender id for probes that do not concern the node's name, so that no peer attributes them to
-    /// the real node.
+    /// A random sender ID, used for all probes except the check for a name conflict. It keeps peers from
+    /// attributing those probes to the real node.
     anonymous_id: NodeId,
     config: Config,
     /// The size of the largest datagram that the node sends, in bytes, including encryption.
@@ -56,7 +57,7 @@ pub(super) struct Prober {
     opened_streams: Vec<(usize, bool)>,
     stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
     started_at: Instant,
-    tick: u32,
+    retry_tick: u32,
     /// The probes sent so far, by exchange id: the index of the target, the kind of probe and the time of
     /// sending.
     sent_probes: BTreeMap<u32, (usize, ProbeKind, Instant)>,
@@ -96,7 +97,7 @@ impl Prober {
             opened_streams: Vec::new(),
             stream_events,
             started_at: Instant::now(),
-            tick: 0,
+            retry_tick: 0,
             sent_probes: BTreeMap::new(),
             targets: Vec::new(),
         })
@@ -113,8 +114,8 @@ impl Prober {
     /// Probes all targets from `socket` until all are done or three seconds have passed, and returns them
     /// with their results.
     ///
-    /// `own_address` is set if the node is not running. It is not probed when a seed reports the node's name
-    /// there.
+    /// `own_address` is the diagnosed node's address, and is set if that node is not running. A seed's report
+    /// that the node's name is in use at `own_address` is not followed up.
     pub(super) async fn probe_all(
         mut self,
         socket: &UdpSocket,
@@ -126,26 +127,26 @@ impl Prober {
         while !self
             .targets
             .iter()
-            .all(|target| target.is_done(self.tick, self.local_id, self.max_datagram_bytes))
+            .all(|target| target.is_done(self.retry_tick, self.local_id, self.max_datagram_bytes))
         {
             tokio::select! {
                 _ = ticker.tick() => {
-                    if self.tick == MAX_TICKS {
+                    if self.retry_tick == MAX_RETRY_TICKS {
                         break;
                     }
                     for target_index in 0..self.targets.len() {
                         self.probe_target(socket, target_index).await;
-                        if self.tick.is_multiple_of(STREAM_RETRY_TICKS) && self.targets[target_index].should_open_stream() {
+                        if self.retry_tick.is_multiple_of(STREAM_RETRY_TICKS) && self.targets[target_index].should_open_stream() {
                             self.open_stream(target_index, true);
                         }
                     }
-                    self.tick += 1;
+                    self.retry_tick += 1;
                 }
                 Ok((len, from)) = socket.recv_from(&mut buffer) => {
                     if let Some(target_index) = self.receive_datagram(buffer.get(..len).unwrap_or_default(), canonical_address(from), own_address) {
                         self.probe_target(socket, target_index).await;
                     }
-                    self.flush_encrypted(socket).await;
+                    self.flush_encrypted_datagrams(socket).await;
                 }
                 Some((stream, event)) = self.stream_events.recv() => self.on_stream_event(stream, &event),
             }
@@ -161,7 +162,7 @@ impl Prober {
         }
         let to = self.targets[target_index].address;
         for kind in self.targets[target_index].due_probes(
-            self.tick,
+            self.retry_tick,
             self.local_id,
             self.max_datagram_bytes,
             self.encryptor.is_some(),
@@ -174,7 +175,7 @@ impl Prober {
                 _ => self.send_datagram(socket, to, &self.codec.encode(&message)).await,
             }
         }
-        self.flush_encrypted(socket).await;
+        self.flush_encrypted_datagrams(socket).await;
     }
 
     fn build_probe(&mut self, target_index: usize, kind: ProbeKind) -> Message {
@@ -189,7 +190,7 @@ impl Prober {
             ProbeKind::NameConflict => (self.local_id, Body::Who(process_id)),
             ProbeKind::DatagramSize(_) => (self.anonymous_id, Body::Check(Padding(0))),
         };
-        let mut message = Message { sender: probe_sender(sender_id), exchange: exchange_id, body };
+        let mut message = Message { sender: probe_sender_header(sender_id), exchange: exchange_id, body };
         if let ProbeKind::DatagramSize(len) = kind {
             // The padding leaves room for the encryption overhead.
             let len = len.saturating_sub(self.max_datagram_bytes - self.config.datagram);
@@ -198,7 +199,7 @@ impl Prober {
         message
     }
 
-    async fn flush_encrypted(&mut self, socket: &UdpSocket) {
+    async fn flush_encrypted_datagrams(&mut self, socket: &UdpSocket) {
         while let Some((to, bytes)) = self.encryptor.as_mut().and_then(Encryptor::poll_datagram) {
             self.send_datagram(socket, to, &bytes).await;
         }
@@ -222,7 +223,7 @@ impl Prober {
         own_address: Option<SocketAddr>,
     ) -> Option<usize> {
         if let &[ENCRYPTED_MARKER, 3, byte_0, byte_1, byte_2, byte_3] = bytes {
-            self.on_key_hint(from, format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])));
+            self.on_unknown_encryption_key(from, format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])));
         }
         let is_plaintext = bytes.first() != Some(&ENCRYPTED_MARKER);
         let now = self.now();
@@ -249,10 +250,10 @@ impl Prober {
             (Body::Seen(response), ProbeKind::DatagramSize(len)) => {
                 target.max_answered_bytes = target.max_answered_bytes.max(len);
                 target.diagnostic_reply = Some(response);
-                let measured = clock_difference(&response, sent_at.elapsed());
+                let clock_offset = clock_difference(&response, sent_at.elapsed());
                 // The measurement with the smallest error is kept.
-                if target.clock_difference.is_none_or(|previous| measured.error < previous.error) {
-                    target.clock_difference = Some(measured);
+                if target.clock_difference.is_none_or(|previous| clock_offset.error < previous.error) {
+                    target.clock_difference = Some(clock_offset);
                 }
             }
             _ => return None,
@@ -271,8 +272,9 @@ impl Prober {
         is_first_reply.then_some(target_index)
     }
 
-    /// Records the fingerprint of the key that the node at `from` uses, if this node lacks that key.
-    fn on_key_hint(&mut self, from: SocketAddr, fingerprint: String) {
+    /// Records that the node at `from` uses an encryption key that this node lacks, identified by
+    /// `fingerprint`.
+    fn on_unknown_encryption_key(&mut self, from: SocketAddr, fingerprint: String) {
         let is_known_key =
             self.encryptor.as_ref().is_some_and(|encryptor| encryptor.fingerprints().contains(&fingerprint));
         if let Some(target) = self.targets.iter_mut().find(|target| target.address == from && !is_known_key) {
@@ -280,8 +282,10 @@ impl Prober {
         }
     }
 
-    /// Handles a report from `from` that this node's name is at `address`, which may be only its former
-    /// address. Adds the address as a target and returns its index, unless probing it would be pointless.
+    /// Handles a report from the node at `from` that this node's name is in use at `address`, which may just
+    /// be this node's former address.
+    ///
+    /// Adds `address` as a probe target and returns the target's index, unless probing it would be pointless.
     fn on_name_conflict(
         &mut self,
         from: SocketAddr,
@@ -294,7 +298,7 @@ impl Prober {
         if Some(address) == own_address
             || is_remote_loopback
             || is_known
-            || conflict_target_count >= MAX_CONFLICT_TARGETS
+            || conflict_target_count >= MAX_NAME_CONFLICT_TARGETS
         {
             return None;
         }
@@ -308,7 +312,7 @@ impl Prober {
         self.opened_streams.push((target_index, is_encrypted));
         self.streams.open(stream, self.targets[target_index].address, is_encrypted);
         let body = Body::Fetch(Fetch { lines: Vec::new(), window: None });
-        self.streams.send(stream, &Message { sender: probe_sender(self.anonymous_id), exchange: 0, body });
+        self.streams.send(stream, &Message { sender: probe_sender_header(self.anonymous_id), exchange: 0, body });
     }
 
     fn on_stream_event(&mut self, StreamId(stream): StreamId, event: &StreamEvent) {
@@ -339,7 +343,7 @@ impl Prober {
 
 /// Returns a sender header with the lowest generation, heartbeat and version, which every node accepts as
 /// plausible.
-fn probe_sender(sender_id: NodeId) -> Sender {
+fn probe_sender_header(sender_id: NodeId) -> Sender {
     let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
     Sender { id: sender_id, head: heartbeat_state, max: Version(0) }
 }

@@ -36,7 +36,7 @@ impl Driver {
             encryption: &mut self.encryption,
             description: &mut self.description,
             keyring_save_task: &mut self.keyring_save_task,
-            saved_fingerprints: &mut self.saved_fingerprints,
+            saved_key_fingerprints: &mut self.saved_key_fingerprints,
             streams: &mut self.streams,
             stats: &mut self.stats,
         }
@@ -45,7 +45,7 @@ impl Driver {
 
 /// Returns the current time for encrypting or decrypting a datagram. If the clock has jumped, the machine may
 /// have been cloned or restored from a snapshot, so the encryption session is renewed first.
-pub(super) fn now_for_encryption(clock: &mut Clock, encryption: &mut Option<Encryptor>) -> Moment {
+pub(super) fn read_clock_and_renew_session_if_jumped(clock: &mut Clock, encryption: &mut Option<Encryptor>) -> Moment {
     let now = clock.now().moment;
     let has_clock_jumped = clock.take_jump_flag();
     if has_clock_jumped && let Some(encryption) = encryption {
@@ -55,15 +55,16 @@ pub(super) fn now_for_encryption(clock: &mut Clock, encryption: &mut Option<Encr
     now
 }
 
-/// Publishes this node's description to the cluster, and logs a warning if that fails.
+/// Publishes this node's description (metadata such as its API address and key fingerprints) to the cluster,
+/// and logs a warning if that fails.
 pub(super) fn publish_description(core: &mut Gossiper, now: Time, description: &NodeDescription) {
     if let Err(error) = core.describe(now, description.to_value()) {
         tracing::warn!(%error, "the other nodes can't be informed of this node's encryption keys or address");
     }
 }
 
-/// The part of the driver that reloads, changes and saves the encryption keys, and applies other nodes'
-/// descriptions.
+/// The part of the driver that reloads, changes and saves the encryption keys. It also adopts the keyrings
+/// and address changes that other nodes publish in their metadata.
 pub(super) struct KeyManager<'a> {
     events: &'a broadcast::Sender<Arc<Event>>,
     core: &'a mut Gossiper,
@@ -71,7 +72,7 @@ pub(super) struct KeyManager<'a> {
     encryption: &'a mut Option<Encryptor>,
     description: &'a mut NodeDescription,
     keyring_save_task: &'a mut Option<JoinHandle<io::Result<()>>>,
-    saved_fingerprints: &'a mut BTreeMap<NodeName, Vec<String>>,
+    saved_key_fingerprints: &'a mut BTreeMap<NodeName, Vec<String>>,
     streams: &'a mut Streams,
     stats: &'a mut DriverStats,
 }
@@ -96,12 +97,12 @@ impl KeyManager<'_> {
         locked_out
     }
 
-    pub(super) fn begin_reload(&self) -> Option<KeyReload> {
+    pub(super) fn begin_key_file_reload(&self) -> Option<KeyReload> {
         self.encryption.as_ref().map(Encryptor::begin_reload)
     }
 
     /// Applies the keys that a reload read from the key file. Returns whether the keys changed.
-    pub(super) fn finish_reload(&mut self, keys: ReloadedKeys) -> bool {
+    pub(super) fn finish_key_file_reload(&mut self, keys: ReloadedKeys) -> bool {
         let has_changed = self.encryption.as_mut().is_some_and(|encryption| encryption.finish_reload(keys));
         if has_changed {
             self.apply_current_keys();
@@ -109,16 +110,16 @@ impl KeyManager<'_> {
         has_changed
     }
 
-    /// Passes the current keys on to new streams, and their fingerprints to the status and this node's
-    /// description.
+    /// Makes new streams use the current encryption keys. Also updates the key fingerprints in the status and
+    /// in this node's published metadata.
     pub(super) fn apply_current_keys(&mut self) {
         if let Some(encryption) = &self.encryption {
             self.streams.set_cipher_factory(encryption.cipher_factory());
             self.stats.key_fingerprints = encryption.fingerprints();
-            self.stats.unknown_peer_key = encryption.unknown_peer_key(self.clock.now().moment);
+            self.stats.unknown_peer_key_fingerprint = encryption.unknown_peer_key_fingerprint(self.clock.now().moment);
             self.description.keys.clone_from(&self.stats.key_fingerprints);
-            let (sealed_keyring, changed_at_ms) = encryption.sealed_keyring();
-            self.description.keyring = sealed_keyring;
+            let (encrypted_keyring, changed_at_ms) = encryption.encrypted_keyring();
+            self.description.keyring = encrypted_keyring;
             self.description.keys_since = changed_at_ms;
             publish_description(self.core, self.clock.now(), self.description);
         }
@@ -166,17 +167,18 @@ impl KeyManager<'_> {
             if member.standing != MemberState::Departed {
                 return descriptions
                     .get(&member.name)
-                    .is_some_and(|description| change.locks_out(&description.keys));
+                    .is_some_and(|description| change.would_lock_out_node(&description.keys));
             }
-            match self.saved_fingerprints.get(&member.name) {
-                Some(fingerprints) => change.locks_out(fingerprints),
+            match self.saved_key_fingerprints.get(&member.name) {
+                Some(fingerprints) => change.would_lock_out_node(fingerprints),
                 None => change.may_lock_out_unknown_node(&self.stats.key_fingerprints),
             }
         };
         self.core.members(now).into_iter().filter(is_locked_out).map(|member| member.name).collect()
     }
 
-    /// Applies changes in other nodes' descriptions: a new address of a node that moved, and a newer keyring.
+    /// Applies changes in the metadata that other nodes publish about themselves: the new address of a node
+    /// that moved, or a newer keyring.
     pub(super) fn apply_peer_descriptions(&mut self) {
         while let Some((node, description)) = self.core.poll_description() {
             if node == *self.core.name() {
@@ -189,7 +191,7 @@ impl KeyManager<'_> {
             }
             let Some(encryption) = &mut self.encryption else { continue };
             if !keys_unsaved {
-                self.saved_fingerprints.insert(node.clone(), keys);
+                self.saved_key_fingerprints.insert(node.clone(), keys);
             }
             if keyring.is_some_and(|keyring| encryption.adopt_keyring_if_newer(&keyring)) {
                 tracing::info!(by = %node, "the keys of the cluster were changed");
@@ -288,7 +290,7 @@ mod tests {
     ) -> Vec<&'static str> {
         let driver_address = driver.core.address();
         let peer_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let now = now_for_encryption(&mut driver.clock, &mut driver.encryption);
+        let now = read_clock_and_renew_session_if_jumped(&mut driver.clock, &mut driver.encryption);
         peer.send(now, driver_address, content.to_vec());
         while let Some((_, bytes)) = peer.poll_datagram() {
             driver.receive_datagram(&bytes, peer_address);
@@ -296,7 +298,7 @@ mod tests {
                 peer.receive(now, driver_address, &bytes).expect("the peer accepts the driver's datagram");
             }
         }
-        std::mem::take(&mut driver.stats.dropped).into_keys().collect()
+        std::mem::take(&mut driver.stats.drop_counts).into_keys().collect()
     }
 
     /// Bytes that are not a valid message, so a node that decrypts them drops them with a decoding error.

@@ -27,12 +27,13 @@ use tidings_services::NodeDescription;
 
 /// The minimum and maximum time between two checks that the machine still has the node's address. Within this
 /// range, the check runs whenever the driver's timer fires for another reason.
-const CHECK_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+const ADDRESS_CHECK_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
 /// The maximum number of remote addresses, per IP version, whose routes are looked up when choosing a new
 /// address.
 const MAX_ROUTE_LOOKUPS: usize = 32;
-/// How long a node that lost its address waits for another of the same IP version before it tries the other
-/// version. The wait matters because some peers may be reachable over the original version only.
+/// How long a node that lost its IP address waits for a new address of the same IP version, before it
+/// switches between IPv4 and IPv6. The wait matters because some peers may be reachable over the original
+/// version only.
 const IP_VERSION_SWITCH_DELAY: Duration = Duration::from_secs(5);
 
 /// The node's advertised address, which the driver updates and the `Node` handles read.
@@ -71,7 +72,7 @@ pub(crate) struct LocalAddress {
     pub(crate) advertise_candidates: Vec<SocketAddr>,
     /// Whether the HTTP API is served on the node's own IP, so that the advertised API address changes with
     /// that IP.
-    pub(crate) api_follows_address: bool,
+    pub(crate) api_uses_node_ip: bool,
     /// The advertised IP, if it has been seen on this machine. An IP that was never local, such as that of a
     /// NAT router, is not reported as lost.
     pub(crate) verified_local_ip: Option<IpAddr>,
@@ -86,21 +87,21 @@ impl LocalAddress {
             checked_at: Instant::now(),
             lost_at: None,
             advertise_candidates: Vec::new(),
-            api_follows_address: false,
+            api_uses_node_ip: false,
             verified_local_ip: None,
         }
     }
 
     /// Returns the latest time at which the next address check must run.
-    pub(super) fn check_deadline(&self) -> Instant {
-        self.checked_at + CHECK_INTERVAL_RANGE.1
+    pub(super) fn address_check_deadline(&self) -> Instant {
+        self.checked_at + ADDRESS_CHECK_INTERVAL_RANGE.1
     }
 }
 
 impl Driver {
-    /// Returns a [`Relocator`] that borrows the driver fields that an address change needs.
-    pub(super) fn relocator(&mut self) -> Relocator<'_> {
-        Relocator {
+    /// Returns a [`AddressUpdater`] that borrows the driver fields that an address change needs.
+    pub(super) fn address_updater(&mut self) -> AddressUpdater<'_> {
+        AddressUpdater {
             contact_points: &self.contact_points,
             core: &mut self.core,
             clock: &mut self.clock,
@@ -125,7 +126,7 @@ pub(crate) fn is_local_ip(ip: IpAddr) -> Option<bool> {
 
 /// The part of the driver that moves the node to a new address of its machine, and announces the move to the
 /// cluster.
-pub(super) struct Relocator<'a> {
+pub(super) struct AddressUpdater<'a> {
     contact_points: &'a ContactPoints,
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
@@ -137,11 +138,12 @@ pub(super) struct Relocator<'a> {
     stats: &'a mut DriverStats,
 }
 
-impl Relocator<'_> {
-    /// Checks that the machine still has the node's address, unless the last check was very recent. Moves the
-    /// node to a better address if it may, and updates the status warning.
+impl AddressUpdater<'_> {
+    /// Checks that the machine still has the node's IP address, unless the last check was very recent. If the
+    /// address was chosen automatically, moves the node to a better one when needed. Also updates the status
+    /// warning about a lost address.
     pub(super) async fn check_local_address(&mut self) {
-        if self.local_address.checked_at.elapsed() < CHECK_INTERVAL_RANGE.0 {
+        if self.local_address.checked_at.elapsed() < ADDRESS_CHECK_INTERVAL_RANGE.0 {
             return;
         }
         self.local_address.checked_at = Instant::now();
@@ -286,7 +288,7 @@ impl Relocator<'_> {
         // Send errors from the old address say nothing about the new one.
         self.stats.send_errors = SocketErrors::default();
         self.description.moved_to = Some(address);
-        if self.local_address.api_follows_address
+        if self.local_address.api_uses_node_ip
             && let Some(api_address) = &mut self.description.api
         {
             api_address.set_ip(address.ip());

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::WriteReplySender;
-use super::{Driver, SavedPeers, join_or_pending};
+use super::{Driver, SavedPeers, join_task_if_running};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::error::Error;
@@ -23,10 +23,11 @@ use tidings_core::Gossiper;
 use tidings_core::Version;
 use tokio::task::JoinHandle;
 
-/// How long a save may take before it counts as overdue. Announcements, which need no disk, wait no longer
-/// than this.
+/// How long a save may take before it counts as overdue. Writes that need not be durable wait behind a save
+/// for at most this long.
 const SLOW_SAVE_THRESHOLD: Duration = Duration::from_millis(250);
-/// How long a save may take before callers stop waiting for already visible writes to reach the disk.
+/// How long a save may take before it releases the callers that wait for already readable writes to reach the
+/// disk.
 const SAVE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a save may take before the status warns that the disk is not responding.
 const HUNG_DISK_THRESHOLD: Duration = Duration::from_secs(3);
@@ -38,26 +39,26 @@ const MAX_SAVED_PEERS: usize = 256;
 /// The most recently started save of the node's state, and the callers that wait for saves to finish.
 #[derive(Debug)]
 pub(super) struct PendingSave {
-    mark: PersistMark,
+    persist_mark: PersistMark,
     /// When the save started.
     started_at: Instant,
-    /// When the save is next reported to the core as overdue.
+    /// When the driver next tells the protocol core that this save is taking too long.
     overdue_at: Instant,
-    /// The waiting callers, each with the mark of the save that it waits for.
+    /// The waiting callers, each with the `PersistMark` that identifies the save it waits for.
     waiters: Vec<(PersistMark, oneshot::Sender<()>)>,
 }
 
 impl Default for PendingSave {
     fn default() -> Self {
         let now = Instant::now();
-        Self { mark: PersistMark(0), started_at: now, overdue_at: now, waiters: Vec::new() }
+        Self { persist_mark: PersistMark(0), started_at: now, overdue_at: now, waiters: Vec::new() }
     }
 }
 
 impl PendingSave {
     fn start(&mut self, mark: PersistMark) {
         let now = Instant::now();
-        self.mark = mark;
+        self.persist_mark = mark;
         self.started_at = now;
         self.overdue_at = now + SLOW_SAVE_THRESHOLD;
     }
@@ -67,7 +68,8 @@ impl PendingSave {
         sleep_until(self.overdue_at).await;
     }
 
-    /// Wakes the callers that wait for a save up to and including `mark`. Callers that have gone are ignored.
+    /// Wakes the callers that wait for the save identified by `mark`, or for an earlier save. Callers that
+    /// have stopped waiting are ignored.
     fn notify_waiters(&mut self, mark: PersistMark) {
         for (_, reply) in self.waiters.extract_if(.., |(awaited_mark, _)| *awaited_mark <= mark) {
             let _ = reply.send(());
@@ -76,9 +78,9 @@ impl PendingSave {
 }
 
 impl Driver {
-    /// Returns a [`Persistence`] that borrows the driver fields that saving needs.
-    pub(super) fn persistence(&mut self) -> Persistence<'_> {
-        Persistence {
+    /// Returns a [`StateSaver`] that borrows the driver fields that saving needs.
+    pub(super) fn state_saver(&mut self) -> StateSaver<'_> {
+        StateSaver {
             disk: &self.disk,
             core: &mut self.core,
             clock: &mut self.clock,
@@ -103,29 +105,29 @@ impl Driver {
 
     async fn finish_pending_saves(&mut self) {
         if self.state_save_task.is_some() {
-            let result = join_or_pending(&mut self.state_save_task).await;
-            self.persistence().on_state_saved(result);
+            let result = join_task_if_running(&mut self.state_save_task).await;
+            self.state_saver().on_state_saved(result);
             self.complete_pending_writes();
         }
         if self.keyring_save_task.is_some() {
-            let result = join_or_pending(&mut self.keyring_save_task).await;
+            let result = join_task_if_running(&mut self.keyring_save_task).await;
             self.key_manager().on_keys_saved(result);
         }
         // A caller that dropped the node may be about to delete its data directory, so no new save is started
         // then. Little is lost, because the peers are saved every few seconds anyway.
         if !self.commands.is_closed() {
-            self.persistence().save_peers();
-            self.persistence().compact_journal().await;
+            self.state_saver().save_peers();
+            self.state_saver().compact_journal().await;
         }
         if self.peers_save_task.is_some() {
-            let result = join_or_pending(&mut self.peers_save_task).await;
-            self.persistence().on_peers_saved(result);
+            let result = join_task_if_running(&mut self.peers_save_task).await;
+            self.state_saver().on_peers_saved(result);
         }
     }
 }
 
 /// The part of the driver that saves the node's state and its peers, and handles the results of those saves.
-pub(super) struct Persistence<'a> {
+pub(super) struct StateSaver<'a> {
     disk: &'a Option<Arc<Disk>>,
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
@@ -139,7 +141,7 @@ pub(super) struct Persistence<'a> {
     stats: &'a mut DriverStats,
 }
 
-impl Persistence<'_> {
+impl StateSaver<'_> {
     /// Starts the next save that the core requests, unless a save of the state is still running.
     pub(super) fn start_next_save(&mut self) {
         let (Some(disk), None) = (&self.disk, &self.state_save_task) else { return };
@@ -157,13 +159,13 @@ impl Persistence<'_> {
         }
     }
 
-    /// Handles a save that is overdue: lets writes that need no disk go ahead and, after longer delays,
-    /// releases waiting callers and reports the disk as hung.
+    /// Handles a save that is taking too long. At first, this lets writes that need not be durable go ahead.
+    /// After longer delays, it releases the waiting callers and reports the disk as hung.
     pub(super) fn on_save_overdue(&mut self) {
         let now = self.clock.now();
         let started_at = self.pending_save.started_at;
         self.pending_save.overdue_at = Instant::now() + SLOW_SAVE_THRESHOLD;
-        let reassigned_versions = self.core.handle_persist_late(now, self.pending_save.mark);
+        let reassigned_versions = self.core.handle_persist_late(now, self.pending_save.persist_mark);
         for (version, _) in self.pending_writes.iter_mut() {
             *version = reassigned_versions.get(version).copied().unwrap_or(*version);
         }
@@ -177,8 +179,8 @@ impl Persistence<'_> {
         }
     }
 
-    /// Replies once all currently visible writes are saved. Replies at once if the disk has failed or is too
-    /// slow.
+    /// Replies once all writes that can already be read are also saved to disk. Replies at once if the disk
+    /// has failed or is too slow.
     pub(super) fn reply_when_saved(&mut self, reply: oneshot::Sender<()>) {
         let is_slow =
             self.state_save_task.is_some() && self.pending_save.started_at.elapsed() >= SAVE_WAIT_TIMEOUT;

@@ -9,15 +9,16 @@ use std::net::SocketAddr;
 
 use crate::socket::DatagramSocket;
 
-/// How often a seed that led back to this node is retried immediately. After that, the core retries it on its
-/// normal schedule for such seeds.
+/// The maximum number of immediate retries for a seed whose address turned out to reach this node itself.
+/// After that, the core retries the seed on its normal schedule.
 const MAX_IMMEDIATE_RETRIES: u8 = 8;
 
-/// The socket on the ephemeral port, if one is bound, and how often each seed has led back to this node.
+/// An extra UDP socket on an ephemeral port, for contacting seeds behind a load balancer. Also counts how
+/// often each seed's address has reached this node itself.
 #[derive(Debug, Default)]
 pub(super) struct SeedSocket {
     socket: Option<DatagramSocket>,
-    loopbacks_by_seed: BTreeMap<SocketAddr, u8>,
+    self_contact_counts_by_seed: BTreeMap<SocketAddr, u8>,
 }
 
 impl SeedSocket {
@@ -25,7 +26,7 @@ impl SeedSocket {
     /// applies.
     pub(super) fn socket_for(&self, to: SocketAddr) -> Option<&DatagramSocket> {
         let socket = self.socket.as_ref()?;
-        self.loopbacks_by_seed.contains_key(&to).then_some(socket)
+        self.self_contact_counts_by_seed.contains_key(&to).then_some(socket)
     }
 
     pub(super) fn socket(&self) -> Option<&DatagramSocket> {
@@ -40,15 +41,15 @@ impl SeedSocket {
         }
     }
 
-    /// Binds a new ephemeral port on the IP of `main_socket`, because `seed` led back to this node. Returns
-    /// whether the seed should be retried immediately.
+    /// Binds a new ephemeral port on the IP of `main_socket`, because a datagram to `seed` reached this node
+    /// itself. Returns whether the seed should be retried immediately.
     pub(super) async fn rebind(
         &mut self,
         main_socket: &DatagramSocket,
         seed: SocketAddr,
     ) -> io::Result<bool> {
         self.socket = Some(main_socket.bind_ephemeral_port().await?);
-        let loopback_count = self.loopbacks_by_seed.entry(seed).or_default();
+        let loopback_count = self.self_contact_counts_by_seed.entry(seed).or_default();
         *loopback_count = loopback_count.saturating_add(1);
         Ok(*loopback_count <= MAX_IMMEDIATE_RETRIES)
     }

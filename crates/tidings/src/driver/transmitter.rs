@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use tidings_core::{Message, StreamEnd, StreamId};
 use tokio::time::Instant;
 
-use super::key_manager::now_for_encryption;
+use super::key_manager::read_clock_and_renew_session_if_jumped;
 use super::seed_socket::SeedSocket;
 use super::{Driver, to_socket_family};
 use crate::clock::Clock;
@@ -40,9 +40,9 @@ impl Driver {
         }
     }
 
-    /// Tells the core whether this node founds the cluster, in which case it may report itself as joined
-    /// before it has met another node.
-    pub(super) fn update_founder_flag(&mut self) {
+    /// Tells the core whether this node is the first node of a new cluster. Such a node may report itself as
+    /// joined before it has met another node.
+    pub(super) fn update_cluster_founder_flag(&mut self) {
         if !self.core.has_joined() {
             let view = DriverView {
                 core: &self.core,
@@ -50,7 +50,7 @@ impl Driver {
                 stats: &self.stats,
                 events: &self.events,
             };
-            let is_founder = view.is_founder();
+            let is_founder = view.is_first_node_of_cluster();
             self.core.set_founder(is_founder);
         }
     }
@@ -66,7 +66,7 @@ impl Driver {
     /// Returns the recent gossip exchanges. The call also turns on the exchange log, which stays on for a
     /// while.
     pub(super) fn recent_exchanges(&mut self) -> Vec<Exchange> {
-        self.exchange_log.get_or_insert_with(|| Box::new(ExchangeLog::new())).read()
+        self.exchange_log.get_or_insert_with(|| Box::new(ExchangeLog::new())).read_and_extend_recording()
     }
 }
 
@@ -94,28 +94,28 @@ impl Transmitter<'_> {
         if let Some(seeds) = &self.stats.seeds {
             self.stats.seed_attempts.on_message_sent(&seeds.borrow(), to, message);
         }
-        let now = now_for_encryption(self.clock, self.encryption);
+        let now = read_clock_and_renew_session_if_jumped(self.clock, self.encryption);
         if let Some(encryption) = &mut self.encryption {
             encryption.send(now, to, message);
-            self.flush_encrypted().await;
+            self.flush_encrypted_datagrams().await;
             return;
         }
         let bytes = self.codec.encode(message);
-        self.send_with_faults(to, bytes).await;
+        self.send_with_injected_faults(to, bytes).await;
     }
 
     /// Sends the encryptor's queued datagrams, including handshake messages. Also counts the messages that
     /// the encryptor dropped while it waited for a handshake.
-    pub(super) async fn flush_encrypted(&mut self) {
-        while let Some((reason, count)) = self.encryption.as_mut().and_then(Encryptor::poll_dropped) {
-            *self.stats.dropped.entry(reason).or_default() += count;
+    pub(super) async fn flush_encrypted_datagrams(&mut self) {
+        while let Some((reason, count)) = self.encryption.as_mut().and_then(Encryptor::poll_dropped_message_count) {
+            *self.stats.drop_counts.entry(reason).or_default() += count;
         }
         while let Some((to, bytes)) = self.encryption.as_mut().and_then(Encryptor::poll_datagram) {
-            self.send_with_faults(to, bytes).await;
+            self.send_with_injected_faults(to, bytes).await;
         }
     }
 
-    async fn send_with_faults(&mut self, to: SocketAddr, mut bytes: Vec<u8>) {
+    async fn send_with_injected_faults(&mut self, to: SocketAddr, mut bytes: Vec<u8>) {
         if let Some(fault_injector) = &mut self.fault_injector {
             let len = bytes.len();
             match fault_injector.apply(to, bytes) {
@@ -152,13 +152,13 @@ impl Transmitter<'_> {
             self.core.handle_stream_closed(now, stream, StreamEnd::Refused);
             return;
         }
-        let is_encrypted = self.encryption.as_ref().is_none_or(|encryption| encryption.is_encrypted_to(to));
+        let is_encrypted = self.encryption.as_ref().is_none_or(|encryption| encryption.should_encrypt_to(to));
         self.streams.open(stream, to, is_encrypted);
     }
 
     /// Sends the datagrams whose injected delay has elapsed.
-    pub(super) async fn send_delayed(&mut self) {
-        while let Some((to, bytes)) = self.fault_injector.as_deref_mut().and_then(FaultInjector::poll_delayed)
+    pub(super) async fn send_delayed_datagrams(&mut self) {
+        while let Some((to, bytes)) = self.fault_injector.as_deref_mut().and_then(FaultInjector::poll_delayed_datagram)
         {
             self.send_on_socket(to, &bytes).await;
         }

@@ -74,7 +74,7 @@ impl Encryptor {
         match self.0 {}
     }
 
-    pub(crate) fn sealed_keyring(&self) -> (Option<String>, u64) {
+    pub(crate) fn encrypted_keyring(&self) -> (Option<String>, u64) {
         match self.0 {}
     }
 
@@ -86,7 +86,7 @@ impl Encryptor {
         match self.0 {}
     }
 
-    pub(crate) fn is_encrypted_to(&self, _: SocketAddr) -> bool {
+    pub(crate) fn should_encrypt_to(&self, _: SocketAddr) -> bool {
         match self.0 {}
     }
 
@@ -102,7 +102,7 @@ impl Encryptor {
         match self.0 {}
     }
 
-    pub(crate) fn poll_dropped(&mut self) -> Option<(&'static str, u64)> {
+    pub(crate) fn poll_dropped_message_count(&mut self) -> Option<(&'static str, u64)> {
         match self.0 {}
     }
 
@@ -119,7 +119,7 @@ impl Encryptor {
         match self.0 {}
     }
 
-    pub(crate) fn unknown_peer_key(&self, _: Moment) -> Option<String> {
+    pub(crate) fn unknown_peer_key_fingerprint(&self, _: Moment) -> Option<String> {
         match self.0 {}
     }
 

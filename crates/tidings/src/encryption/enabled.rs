@@ -14,23 +14,23 @@ use tidings_encryption::{DatagramCipher, Keyring};
 
 use crate::error::Error;
 use crate::key_file::{self, KeyChange};
-use crate::recent_drops::WARNING_WINDOW;
+use crate::recent_message_drops::WARNING_WINDOW;
 
 /// How long a reload waits for the key file to be read.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+const KEY_FILE_RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node's encryption state: its keys, the cipher for its datagrams, and the factory for the ciphers of its
 /// streams.
 #[derive(Debug)]
 pub(crate) struct Encryptor {
     key_file: key_file::KeyFileReader,
-    datagrams: DatagramCipher,
+    datagram_cipher: DatagramCipher,
     cipher_factory: StreamCipherFactory,
     /// When the keys last changed, in milliseconds since the Unix epoch.
     keys_changed_at_ms: u64,
     /// The keyring from the latest key change command, encrypted for distribution to all nodes. `None` if the
     /// current keys came from the key file.
-    sealed_keyring: Option<String>,
+    encrypted_keyring: Option<String>,
 }
 
 /// A key file reload that has started but not yet read the file. The read runs outside the driver, because it
@@ -38,8 +38,9 @@ pub(crate) struct Encryptor {
 #[derive(Debug)]
 pub(crate) struct KeyReload {
     key_file: key_file::KeyFileReader,
-    /// The encryptor's `sealed_keyring` when the reload started, used to detect a key change during the read.
-    sealed_keyring_at_start: Option<String>,
+    /// The encryptor's `encrypted_keyring` when the reload started, used to detect a key change during the
+    /// read.
+    encrypted_keyring_at_start: Option<String>,
 }
 
 /// The keys that a [`KeyReload`] read from the key file.
@@ -47,16 +48,16 @@ pub(crate) struct KeyReload {
 pub(crate) struct ReloadedKeys {
     keys: Keyring,
     keys_changed_at_ms: u64,
-    sealed_keyring_at_start: Option<String>,
+    encrypted_keyring_at_start: Option<String>,
 }
 
 impl KeyReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
-        let (keys, changed_at_ms) = self.key_file.read(RELOAD_TIMEOUT).await?;
+        let (keys, changed_at_ms) = self.key_file.read(KEY_FILE_RELOAD_TIMEOUT).await?;
         Ok(ReloadedKeys {
             keys,
             keys_changed_at_ms: changed_at_ms,
-            sealed_keyring_at_start: self.sealed_keyring_at_start,
+            encrypted_keyring_at_start: self.encrypted_keyring_at_start,
         })
     }
 }
@@ -103,27 +104,27 @@ impl Encryptor {
         let cipher_factory = StreamCipherFactory { keys, cluster: cluster.to_owned() };
         Ok(Self {
             key_file,
-            datagrams: datagram_cipher,
+            datagram_cipher: datagram_cipher,
             cipher_factory,
             keys_changed_at_ms: changed_at_ms,
-            sealed_keyring: None,
+            encrypted_keyring: None,
         })
     }
 
     /// Starts a reload of the key file. Pass the keys that it reads to
     /// [`finish_reload`](Self::finish_reload).
     pub(crate) fn begin_reload(&self) -> KeyReload {
-        KeyReload { key_file: self.key_file.clone(), sealed_keyring_at_start: self.sealed_keyring.clone() }
+        KeyReload { key_file: self.key_file.clone(), encrypted_keyring_at_start: self.encrypted_keyring.clone() }
     }
 
     /// Switches to the reloaded keys, and returns whether the keys changed. The reloaded keys are ignored if
     /// a command changed the keys during the read, because that change is newer and overwrites the file.
     pub(crate) fn finish_reload(&mut self, reloaded: ReloadedKeys) -> bool {
         let is_outdated =
-            self.sealed_keyring.is_some() && self.sealed_keyring != reloaded.sealed_keyring_at_start;
+            self.encrypted_keyring.is_some() && self.encrypted_keyring != reloaded.encrypted_keyring_at_start;
         let has_changed = !is_outdated && reloaded.keys != self.cipher_factory.keys;
         if has_changed {
-            self.sealed_keyring = None;
+            self.encrypted_keyring = None;
             self.set_keys(reloaded.keys, reloaded.keys_changed_at_ms);
         }
         has_changed
@@ -167,7 +168,7 @@ impl Encryptor {
         // The addition saturates because another node may report any timestamp.
         let changed_at_ms = now_ms.max(latest_change_ms.saturating_add(1));
         // The previous primary key encrypts the new keyring, because it is the key that all nodes have.
-        self.sealed_keyring =
+        self.encrypted_keyring =
             Some(keys.seal(&current_keys.keys()[0], &self.cipher_factory.cluster, changed_at_ms));
         self.set_keys(keys, changed_at_ms);
         Ok(())
@@ -175,25 +176,25 @@ impl Encryptor {
 
     /// Adopts a keyring that another node published, if it can be decrypted and is newer than the local keys.
     /// Returns whether the keyring was adopted.
-    pub(crate) fn adopt_keyring_if_newer(&mut self, sealed_keyring: &str) -> bool {
-        if self.sealed_keyring.as_deref() == Some(sealed_keyring) {
+    pub(crate) fn adopt_keyring_if_newer(&mut self, encrypted_keyring: &str) -> bool {
+        if self.encrypted_keyring.as_deref() == Some(encrypted_keyring) {
             return false;
         }
         let Some((keys, changed_at_ms)) =
-            self.cipher_factory.keys.open(&self.cipher_factory.cluster, sealed_keyring)
+            self.cipher_factory.keys.open(&self.cipher_factory.cluster, encrypted_keyring)
         else {
             return false;
         };
         if changed_at_ms <= self.keys_changed_at_ms {
             return false;
         }
-        self.sealed_keyring = Some(sealed_keyring.to_owned());
+        self.encrypted_keyring = Some(encrypted_keyring.to_owned());
         self.set_keys(keys, changed_at_ms);
         true
     }
 
     fn set_keys(&mut self, keys: Keyring, changed_at_ms: u64) {
-        self.datagrams.change_keys(&keys);
+        self.datagram_cipher.change_keys(&keys);
         self.cipher_factory.keys = keys;
         self.keys_changed_at_ms = changed_at_ms;
     }
@@ -207,61 +208,60 @@ impl Encryptor {
 
     /// Returns the encrypted keyring from the latest key change command, if any, and the time at which the
     /// keys last changed, in milliseconds since the Unix epoch.
-    pub(crate) fn sealed_keyring(&self) -> (Option<String>, u64) {
-        (self.sealed_keyring.clone(), self.keys_changed_at_ms)
+    pub(crate) fn encrypted_keyring(&self) -> (Option<String>, u64) {
+        (self.encrypted_keyring.clone(), self.keys_changed_at_ms)
     }
 
     /// Encrypts `message` for the node at `to`, and queues it for [`poll_datagram`](Self::poll_datagram).
     pub(crate) fn send(&mut self, now: Moment, to: SocketAddr, message: &Message) {
-        self.datagrams.send(now, to, encode_bare(message));
+        self.datagram_cipher.send(now, to, encode_bare(message));
     }
 
     /// Starts a new session with fresh randomness. If this process was cloned, for example with its virtual
     /// machine, a datagram encrypted for one clone is then rejected by the others.
     pub(crate) fn renew_session(&mut self) {
-        self.datagrams.renew_session(random_bytes().expect(RNG_WORKED_AT_STARTUP));
+        self.datagram_cipher.renew_session(random_bytes().expect(RNG_EXPECT_MESSAGE));
     }
 
     /// Sets whether this node also exchanges unencrypted traffic.
     pub(crate) fn set_accept_plaintext(&mut self, accepts_plaintext: bool) {
-        self.datagrams.set_accept_plaintext(accepts_plaintext);
+        self.datagram_cipher.set_accept_plaintext(accepts_plaintext);
     }
 
     /// Returns whether a stream to the address `to` should be encrypted.
-    pub(crate) fn is_encrypted_to(&self, to: SocketAddr) -> bool {
-        self.datagrams.is_encrypted_to(to)
+    pub(crate) fn should_encrypt_to(&self, to: SocketAddr) -> bool {
+        self.datagram_cipher.is_encrypted_to(to)
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next.
     pub(crate) fn poll_timeout(&self) -> Moment {
-        self.datagrams.poll_timeout()
+        self.datagram_cipher.poll_timeout()
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Moment) {
-        self.datagrams.handle_timeout(now);
+        self.datagram_cipher.handle_timeout(now);
     }
 
     /// Returns the next queued datagram and its destination.
     pub(crate) fn poll_datagram(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
-        self.datagrams.poll_datagram()
+        self.datagram_cipher.poll_datagram()
     }
 
-    /// Returns a reason for which outgoing messages were dropped, and how many were dropped since it was last
-    /// returned.
-    pub(crate) fn poll_dropped(&mut self) -> Option<(&'static str, u64)> {
-        self.datagrams.poll_dropped()
+    /// Takes one count of dropped outgoing messages: the reason, and the number of messages dropped for that
+    /// reason since its count was last taken.
+    pub(crate) fn poll_dropped_message_count(&mut self) -> Option<(&'static str, u64)> {
+        self.datagram_cipher.poll_dropped()
     }
 
-    /// Decrypts a received datagram. Returns its message and the length in bytes that the datagram would have
-    /// unencrypted, or `None` if it carries no message, as in a handshake. An error is the reason for
-    /// dropping the datagram.
+    /// Decrypts a received datagram. Returns its message and its unencrypted length in bytes, or `None` for a
+    /// datagram without a message, such as a handshake. An error is the reason for dropping the datagram.
     pub(crate) fn decrypt_datagram(
         &mut self,
         now: Moment,
         from: SocketAddr,
         bytes: &[u8],
     ) -> Result<Option<(Message, usize)>, &'static str> {
-        let content = self.datagrams.receive(now, from, bytes).map_err(|error| error.reason())?;
+        let content = self.datagram_cipher.receive(now, from, bytes).map_err(|error| error.reason())?;
         let Some(content) = content else { return Ok(None) };
         let message = decode_bare(&content).map_err(|error| error.reason())?;
         Ok(Some((message, content.len() + BARE_SAVED_BYTES)))
@@ -274,8 +274,8 @@ impl Encryptor {
 
     /// Returns the fingerprint of a key that another node claims to use and this node lacks. The claim is
     /// unauthenticated, so it expires after the same time as other warnings.
-    pub(crate) fn unknown_peer_key(&self, now: Moment) -> Option<String> {
-        let hint = self.datagrams.key_hint().filter(|hint| now.since(hint.at) < WARNING_WINDOW)?;
+    pub(crate) fn unknown_peer_key_fingerprint(&self, now: Moment) -> Option<String> {
+        let hint = self.datagram_cipher.key_hint().filter(|hint| now.since(hint.at) < WARNING_WINDOW)?;
         Some(hint.key.to_string())
     }
 
@@ -292,12 +292,12 @@ impl StreamCipherFactory {
             &self.cluster,
             &self.keys,
             is_initiator,
-            random_bytes().expect(RNG_WORKED_AT_STARTUP),
+            random_bytes().expect(RNG_EXPECT_MESSAGE),
         )
     }
 }
 
-const RNG_WORKED_AT_STARTUP: &str = "the system had random bytes at the start";
+const RNG_EXPECT_MESSAGE: &str = "the system had random bytes at the start";
 
 fn random_bytes<const LEN: usize>() -> Result<[u8; LEN], getrandom::Error> {
     let mut bytes = [0; LEN];

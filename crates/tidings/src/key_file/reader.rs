@@ -18,7 +18,7 @@ use crate::error::Error;
 /// thread.
 const MAX_CONCURRENT_READS: usize = 8;
 
-type ReadResult = Result<(Keyring, u64), Error>;
+type KeyFileReadResult = Result<(Keyring, u64), Error>;
 
 /// A reader of one key file. Its clones share the limit on concurrent reads.
 #[derive(Debug, Clone)]
@@ -27,8 +27,9 @@ pub(crate) struct KeyFileReader {
     read_permits: Arc<Semaphore>,
 }
 
-/// A guard that wakes the blocking task that waits for a read, when the future of that read is dropped.
-struct CancelOnDrop(mpsc::Sender<Option<ReadResult>>);
+/// A guard held by the future of a key file read. If the future is dropped, the guard wakes the blocking task
+/// that is waiting for the read's result.
+struct CancelReadOnDrop(mpsc::Sender<Option<KeyFileReadResult>>);
 
 impl KeyFileReader {
     pub(crate) fn new(path: &Path) -> Self {
@@ -41,13 +42,13 @@ impl KeyFileReader {
 
     /// Returns the keys and the time of their last change, in milliseconds since the Unix epoch. Fails if the
     /// read takes longer than `timeout`.
-    pub(crate) async fn read(&self, timeout: Duration) -> ReadResult {
+    pub(crate) async fn read(&self, timeout: Duration) -> KeyFileReadResult {
         let key_error = |reason: String| Error::Keys { path: self.path.clone(), reason };
         let permit = Arc::clone(&self.read_permits).try_acquire_owned();
         let permit = permit
             .map_err(|_| key_error(format!("{MAX_CONCURRENT_READS} earlier reads of it still hang")))?;
         let (sender, receiver) = mpsc::channel();
-        let _cancel_guard = CancelOnDrop(sender.clone());
+        let _cancel_guard = CancelReadOnDrop(sender.clone());
         let path = self.path.clone();
         // A runtime that shuts down waits for its blocking tasks, so the read gets a detached thread.
         let read = move || {
@@ -69,7 +70,7 @@ impl KeyFileReader {
     }
 }
 
-impl Drop for CancelOnDrop {
+impl Drop for CancelReadOnDrop {
     fn drop(&mut self) {
         // Sending fails harmlessly in the usual case, in which the wait has already ended.
         let _ = self.0.send(None);

@@ -73,7 +73,7 @@ impl Node {
         patterns: impl IntoIterator<Item = S>,
     ) -> Result<(), Error> {
         let patterns = patterns.into_iter().map(Into::into).collect();
-        self.reconfigure(move |core| core.set_policy(RequestPolicy::Keys(patterns))).await
+        self.reconfigure_core(move |core| core.set_policy(RequestPolicy::Keys(patterns))).await
     }
 
     /// Sets for how many gossip intervals probes must fail before a node is marked as unreachable: see
@@ -86,7 +86,7 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn set_patience(&self, intervals: u32) -> Result<(), Error> {
-        self.reconfigure(move |core| core.set_patience(intervals)).await?.map_err(Error::from)
+        self.reconfigure_core(move |core| core.set_patience(intervals)).await?.map_err(Error::from)
     }
 
     /// Removes a node that no longer runs from the cluster, together with its keys.

@@ -26,7 +26,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn status(&self) -> Result<Status, Error> {
-        self.inspect(|view| view.status()).await
+        self.inspect_state(|view| view.status()).await
     }
 
     /// Adds the application's own `warnings` to the [status](Self::status), so that operators find all
@@ -66,7 +66,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn counters(&self) -> Result<Counters, Error> {
-        self.inspect(|view| Counters {
+        self.inspect_state(|view| Counters {
             sent: view.stats.sent,
             dropped: view.stats.total_drop_counts(view.core),
         })
@@ -82,7 +82,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn contacts(&self) -> Result<BTreeMap<NodeName, Contact>, Error> {
-        self.inspect(|view| view.contacts()).await
+        self.inspect_state(|view| view.contacts()).await
     }
 
     /// Returns this node's seeds, or its [neighbours](crate::Builder::neighbours), and when each last
@@ -94,7 +94,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn seeds(&self) -> Result<Vec<SeedContact>, Error> {
-        self.inspect(|view| view.seed_contacts()).await
+        self.inspect_state(|view| view.seed_contacts()).await
     }
 
     /// Returns the gossip exchanges that this node initiated recently, oldest first.
@@ -111,8 +111,10 @@ impl Node {
         self.call_driver(Command::ListExchanges).await
     }
 
-    /// Returns the node that reported contact with the node `name` when that recovered from being
-    /// unreachable. This is `name` itself if it responded directly, and `None` if it has not recovered
+    /// Returns which node's report showed that the node `name` was reachable again, after it had been
+    /// unreachable.
+    ///
+    /// The result is `name` itself if that node responded directly, and `None` if it has not recovered
     /// recently.
     ///
     /// # Errors
@@ -122,7 +124,7 @@ impl Node {
     /// This method is cancel safe, because it changes nothing.
     pub async fn recovery_reporter(&self, name: &str) -> Result<Option<NodeName>, Error> {
         let Ok(name) = NodeName::new(name) else { return Ok(None) };
-        self.inspect(move |view| view.core.recovery_reporter(&name)).await
+        self.inspect_state(move |view| view.core.recovery_reporter(&name)).await
     }
 
     /// Asks every node for its view of the cluster: which updates it lacks, and which nodes it does not
@@ -137,11 +139,11 @@ impl Node {
     /// ask again.
     pub async fn query_views(&self, timeout: Duration) -> Result<ClusterViews, Error> {
         let replies =
-            self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::QueryViews(timeout, reply)).await?;
-        let views = replies.collect_views().await;
+            self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::QueryViews(timeout, reply)).await?;
+        let views = replies.collect_membership_views().await;
         let responders = views.iter().map(|view| view.node.clone()).collect();
         let (silent, older) = self
-            .inspect(move |view| queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| queries::classify_non_responders(view.core, view.now, &responders))
             .await?;
         Ok(ClusterViews { views, silent, older })
     }
@@ -177,13 +179,13 @@ impl Node {
     /// trace is lost.
     pub async fn trace(&self, request: Request, timeout: Duration) -> Result<Trace, Error> {
         let build_command = |reply| Command::Trace(request.clone(), timeout, reply);
-        let (replies, write_result) = self.retry_while_busy(WRITE_RETRY_TIMEOUT, build_command).await?;
+        let (replies, write_result) = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
         let revision = write_result.await.map_err(|_| Error::Stopped)??;
-        let (arrivals, not_understood) = replies.collect_arrivals().await;
+        let (arrivals, not_understood) = replies.collect_trace_arrivals().await;
         let responders =
             arrivals.iter().map(|arrival| arrival.node.clone()).chain(not_understood.clone()).collect();
         let (silent, mut older) = self
-            .inspect(move |view| queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| queries::classify_non_responders(view.core, view.now, &responders))
             .await?;
         older.extend(not_understood);
         older.sort_unstable();

@@ -119,7 +119,7 @@ impl Node {
         let deadline = Instant::now() + timeout;
         loop {
             let descriptions = self.descriptions().await?;
-            let members = self.inspect(|view| view.core.members(view.now.moment)).await?;
+            let members = self.inspect_state(|view| view.core.members(view.now.moment)).await?;
             let own_description = descriptions
                 .get(self.name())
                 .filter(|own_description| !own_description.keys.is_empty())

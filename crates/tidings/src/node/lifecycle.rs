@@ -53,7 +53,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn generation(&self) -> Result<Generation, Error> {
-        self.inspect(|view| view.core.generation()).await
+        self.inspect_state(|view| view.core.generation()).await
     }
 
     /// Leaves the cluster gracefully, and stops this node.

@@ -1,6 +1,6 @@
 //! The methods of [`Node`] that write the node's own keys.
 //!
-//! Each write is one command to the driver, which replies once the write is visible. A write that flow
+//! Each write is one command to the driver, which replies once the write can be read. A write that flow
 //! control rejects is retried here, in the caller's task.
 
 use tidings_core::{Key, Lifetime, Request, Revision, Value, Version, WriteError};
@@ -83,7 +83,7 @@ impl Node {
     ) -> Result<Version, Error> {
         let parse_pair = |(key, value): (K, V)| Ok((Key::new(key.as_ref())?, value.into()));
         let pairs = pairs.into_iter().map(parse_pair).collect::<Result<Vec<_>, WriteError>>()?;
-        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Set(pairs.clone(), lifetime, reply))
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::Set(pairs.clone(), lifetime, reply))
             .await
             .map(|(_, version)| version)
     }
@@ -114,6 +114,6 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn change(&self, request: Request) -> Result<Revision, Error> {
-        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::ChangeKey(request.clone(), reply)).await
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::ChangeKey(request.clone(), reply)).await
     }
 }

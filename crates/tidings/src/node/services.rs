@@ -63,7 +63,7 @@ impl Node {
         if is_unchanged {
             return Ok(());
         }
-        self.announce(vec![(key, Some(value))]).await
+        self.write_and_gossip_before_saving(vec![(key, Some(value))]).await
     }
 
     /// Removes a service instance from this node, and returns whether it was registered. Gossip carries the
@@ -82,7 +82,7 @@ impl Node {
         let key = Registration::key(&service, &id);
         self.load_reports().remove(&load_report_key);
         let was_registered = self.get(self.name().as_str(), key.as_str()).await?.is_some();
-        match self.announce(vec![(load_report_key, None), (key, None)]).await {
+        match self.write_and_gossip_before_saving(vec![(load_report_key, None), (key, None)]).await {
             Ok(()) => Ok(was_registered),
             Err(Error::Write(WriteError::Absent { .. })) => Ok(false),
             Err(error) => Err(error),
@@ -153,7 +153,7 @@ impl Node {
         let key = Registration::key(&service, &id);
         // The registration's key is a prefix of the instance's load key, so this reads both.
         let state = self
-            .inspect(move |view| view.core.state_with_prefix(&name, key.as_str(), view.now.moment))
+            .inspect_state(move |view| view.core.state_with_prefix(&name, key.as_str(), view.now.moment))
             .await?;
         let own_instances = collect_instances(state.as_slice(), &UnresponsiveNodes::default());
         Ok(own_instances.into_iter().find(|instance| (&instance.service, &instance.id) == (&service, &id)))
@@ -295,7 +295,7 @@ impl Node {
     pub async fn ring(&self) -> Result<Ring<NodeName>, Error> {
         let descriptions = self.descriptions().await?;
         let (members, unresponsive) = self
-            .inspect(|view| {
+            .inspect_state(|view| {
                 (view.core.members(view.now.moment), view.core.unresponsive_nodes(view.now.moment))
             })
             .await?;
@@ -305,9 +305,10 @@ impl Node {
     /// Returns a limit of `per_second` requests per second, shared by all nodes that use the same `name`. See
     /// [`RateLimit`] for more.
     ///
-    /// In any one second, the cluster exceeds the limit by at most 5 % plus one request per node. A new limit
-    /// works at once: each node starts with the limit divided by the cluster size, and about a third of a
-    /// second later it also gets the shares of nodes that do not use the limit.
+    /// In any one second, the cluster exceeds the limit by at most 5 % plus one request per node.
+    ///
+    /// A new limit works at once, because each node starts with an equal share of the rate. About a third of
+    /// a second later, a node also gets the shares of the nodes that do not use the limit.
     ///
     /// Calling this again with the same name returns the same limit, and updates its rate. If nodes disagree
     /// on the rate, the lowest applies to all, and their [status](Self::status) has a warning.
@@ -336,10 +337,12 @@ impl Node {
         RateLimit::get_or_create(self, name, per_second).await
     }
 
-    /// Sets or deletes keys and gossips them without waiting for the disk, so that a failing disk cannot hide
-    /// a change in health. Returns once the write is saved, or the disk turns out to be failing or slow.
-    async fn announce(&self, pairs: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
-        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply)).await?;
+    /// Sets or deletes keys, and gossips the change before it is saved. A failing disk therefore cannot hide
+    /// a change in an instance's health.
+    ///
+    /// Returns once the write is saved, or once the disk turns out to be failing or slow.
+    async fn write_and_gossip_before_saving(&self, pairs: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply)).await?;
         self.call_driver(Command::WaitUntilSaved).await
     }
 }

@@ -52,7 +52,7 @@ impl Node {
     pub async fn publish(&self, topic: impl AsRef<str>, message: impl Into<Value>) -> Result<u64, Error> {
         let topic = Topic::new(topic.as_ref())?;
         let value = message.into();
-        self.retry_while_busy(WRITE_RETRY_TIMEOUT, |reply| {
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
             Command::Publish(topic.clone(), value.clone(), reply)
         })
         .await
@@ -116,7 +116,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn topics(&self) -> Result<Vec<PublisherSummary>, Error> {
-        self.inspect(|view| view.core.publisher_summaries()).await
+        self.inspect_state(|view| view.core.publisher_summaries()).await
     }
 
     /// Sends a question to every subscriber of `topic` that [answers queries](Subscription::answer_queries),
@@ -165,10 +165,10 @@ impl Node {
         let topic = Topic::new(topic.as_ref())?;
         let value = question.into();
         let build_command = |reply| Command::Query(topic.clone(), value.clone(), timeout, reply);
-        let replies = self.retry_while_busy(WRITE_RETRY_TIMEOUT, build_command).await?;
+        let replies = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
         let (answers, responders) = replies.collect_answers().await;
         let (silent, older) = self
-            .inspect(move |view| queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| queries::classify_non_responders(view.core, view.now, &responders))
             .await?;
         Ok(Answers { silent, older, ..answers })
     }

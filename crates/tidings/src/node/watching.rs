@@ -38,8 +38,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Stopped`] if the node has stopped. If the node's keys were read before, this may
-    /// instead return a watcher that reports no live nodes.
+    /// Returns [`Error::Stopped`] if the node has stopped. If this method or [`get`](Self::get) was called
+    /// before the node stopped, the result may instead be a watcher that reports no live nodes.
     ///
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
@@ -110,7 +110,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn event_position(&self) -> Result<u64, Error> {
-        self.inspect(|view| view.stats.emitted_event_count).await
+        self.inspect_state(|view| view.stats.emitted_event_count).await
     }
 
     /// Waits until a live node stops responding, and returns the

@@ -15,39 +15,41 @@ use tokio::time::{sleep, timeout};
 use crate::error::Error;
 use crate::events::Notice;
 use crate::node::{Node, WeakNode};
-use crate::rate_limit::confirmation::ClaimConfirmation;
-use crate::rate_limit::{LimitRegistry, LimitState, SharedLimit, SyncTaskSignal};
+use crate::rate_limit::share_confirmation::ShareConfirmationQuery;
+use crate::rate_limit::{RateLimitRegistry, RateLimitState, SharedRateLimit, SyncTaskSignal};
 use crate::watch::Watch;
 
 /// The interval between two updates of the limits while any of them is receiving requests.
 const BUSY_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between two updates of the limits while all of them are idle.
 const IDLE_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node waits to join its cluster before it assumes that it is alone. Strict limits wait
-/// indefinitely.
+/// How long a new rate limit waits for the node to join its cluster, before it assumes that the node is
+/// alone. A limit created with `RateLimit::strict` waits indefinitely.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The subject under which warnings about rate limits appear in the status.
-const WARNING_SUBJECT: &str = "limits";
+const STATUS_WARNING_SUBJECT: &str = "limits";
 
-/// The state of the task that synchronises the ledgers of this node's rate limits.
-struct LedgerSync {
+/// The state of the background task that exchanges rate limit shares with the other nodes.
+struct RateLimitSyncTask {
     node: WeakNode,
     local_name: NodeName,
-    watch: Watch,
+    ledger_key_watch: Watch,
     has_joined: bool,
-    /// The other nodes' ledgers, by limit name and then by node.
-    peer_ledgers: BTreeMap<String, BTreeMap<NodeName, PeerLedger>>,
+    /// The other nodes' ledgers (the published records of their rate limit shares), by limit name and then by
+    /// node.
+    peer_share_ledgers: BTreeMap<String, BTreeMap<NodeName, PeerLedger>>,
     /// The unreachable nodes, each with the time at which it became unreachable.
     unreachable_since: BTreeMap<NodeName, Moment>,
-    /// This node's ledgers that have yet to be written, by key. `None` means that the key must be deleted.
-    unpublished_ledgers: BTreeMap<String, Option<Value>>,
+    /// This node's ledgers (the records of its rate limit shares) that have yet to be published, by key.
+    /// `None` means that the key must be deleted.
+    unpublished_share_ledgers: BTreeMap<String, Option<Value>>,
     warnings: Vec<String>,
-    confirmation: Option<ClaimConfirmation>,
+    pending_share_confirmation: Option<ShareConfirmationQuery>,
 }
 
-/// The number of nodes among which a new limit is initially divided, if that is known.
+/// The result of counting the nodes among which a new rate limit is initially divided.
 #[derive(Clone, Copy)]
-enum ClusterSize {
+enum NodeCountOutcome {
     /// The nodes were not counted, because there is no new limit.
     NotCounted,
     /// This node has not yet fetched the state of all live nodes.
@@ -56,51 +58,51 @@ enum ClusterSize {
 }
 
 /// Synchronises the rate limits of `node` until the node stops, and then makes them refuse all requests.
-pub(super) async fn run(node: WeakNode, limits: LimitRegistry, signal: Arc<SyncTaskSignal>) {
+pub(super) async fn run(node: WeakNode, limits: RateLimitRegistry, signal: Arc<SyncTaskSignal>) {
     // The only error is that the node has stopped.
-    if let Ok(mut sync) = LedgerSync::new(node).await {
-        while sync.step(&limits, &signal).await.is_ok() {}
+    if let Ok(mut sync) = RateLimitSyncTask::new(node).await {
+        while sync.update_limits_and_wait(&limits, &signal).await.is_ok() {}
     }
     for limit in limits.lock().by_name.values().filter_map(Weak::upgrade) {
         limit.lock_state().quota = None;
     }
 }
 
-impl LedgerSync {
+impl RateLimitSyncTask {
     async fn new(node: WeakNode) -> Result<Self, Error> {
         let strong_node = node.upgrade().ok_or(Error::Stopped)?;
         let local_name = strong_node.name().clone();
         let watch = strong_node.watch(Ledger::PREFIX).await?;
-        let peer_ledgers = BTreeMap::new();
+        let peer_share_ledgers = BTreeMap::new();
         let unreachable_since = BTreeMap::new();
-        let unpublished_ledgers = BTreeMap::new();
+        let unpublished_share_ledgers = BTreeMap::new();
         Ok(Self {
             node,
             local_name,
-            watch,
+            ledger_key_watch: watch,
             has_joined: false,
-            peer_ledgers,
+            peer_share_ledgers,
             unreachable_since,
-            unpublished_ledgers,
+            unpublished_share_ledgers,
             warnings: Vec::new(),
-            confirmation: None,
+            pending_share_confirmation: None,
         })
     }
 
     /// Updates and publishes all limits once, and then waits for the next event or update interval.
-    async fn step(&mut self, limits: &LimitRegistry, signal: &SyncTaskSignal) -> Result<(), Error> {
+    async fn update_limits_and_wait(&mut self, limits: &RateLimitRegistry, signal: &SyncTaskSignal) -> Result<(), Error> {
         // This comes first, so that the ledgers read next are at least as new as the node count.
         let cluster_size = self.cluster_size_for_new_limits(limits).await?;
-        while let Ok(notice) = timeout(Duration::ZERO, self.watch.next()).await {
-            self.apply_notice(notice.ok_or(Error::Stopped)?, signal.now());
+        while let Ok(notice) = timeout(Duration::ZERO, self.ledger_key_watch.next()).await {
+            self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now());
         }
         let is_busy = self.update_limits(limits, cluster_size, signal.now()).await?;
-        self.publish_ledgers().await?;
-        self.request_confirmation(limits).await?;
+        self.publish_share_ledgers().await?;
+        self.request_share_confirmation(limits).await?;
         tokio::select! {
-            notice = self.watch.next() => self.apply_notice(notice.ok_or(Error::Stopped)?, signal.now()),
-            views = confirmation_views(&mut self.confirmation) => {
-                if let Some(confirmation) = self.confirmation.take() {
+            notice = self.ledger_key_watch.next() => self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now()),
+            views = wait_for_confirmation_answers(&mut self.pending_share_confirmation) => {
+                if let Some(confirmation) = self.pending_share_confirmation.take() {
                     confirmation.confirm_if_all_answered(&self.upgrade_node()?, views).await?;
                 }
             }
@@ -110,21 +112,22 @@ impl LedgerSync {
         Ok(())
     }
 
-    /// Counts the nodes in the cluster if there is a new limit. The size is unknown until this node has the
-    /// state of all live nodes, because the limit may already be in use at a node whose ledger has not
-    /// arrived.
-    async fn cluster_size_for_new_limits(&mut self, limits: &LimitRegistry) -> Result<ClusterSize, Error> {
+    /// Counts the nodes in the cluster, if a new rate limit has to be divided among them.
+    ///
+    /// The count is unknown until this node has fetched the state of all live nodes. Before that, another
+    /// node may already be using the limit without this node knowing.
+    async fn cluster_size_for_new_limits(&mut self, limits: &RateLimitRegistry) -> Result<NodeCountOutcome, Error> {
         if !self.has_joined {
             self.has_joined = self.upgrade_node()?.status().await?.joined;
         }
-        if !limits.active_limits().iter().any(|limit| limit.lock_state().is_new) {
-            return Ok(ClusterSize::NotCounted);
+        if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_first_update) {
+            return Ok(NodeCountOutcome::NotCounted);
         }
         if !self.has_joined {
-            return Ok(ClusterSize::Unknown);
+            return Ok(NodeCountOutcome::Unknown);
         }
         let node = self.upgrade_node()?;
-        node.inspect(|view| {
+        node.inspect_state(|view| {
             // Each node writes its description first, so a node without one has not been fetched.
             let descriptions = view.core.descriptions();
             let mut members = view.core.members(view.now.moment);
@@ -132,14 +135,15 @@ impl LedgerSync {
             let is_complete = members.iter().all(|member| {
                 member.standing != MemberState::Live || descriptions.contains_key(&member.name)
             });
-            if is_complete { ClusterSize::Known(members.len()) } else { ClusterSize::Unknown }
+            if is_complete { NodeCountOutcome::Known(members.len()) } else { NodeCountOutcome::Unknown }
         })
         .await
     }
 
-    /// Starts one query that asks the other nodes to confirm the published claims of all limits.
-    async fn request_confirmation(&mut self, limits: &LimitRegistry) -> Result<(), Error> {
-        if self.confirmation.is_some() || !self.unpublished_ledgers.is_empty() {
+    /// Starts one query that asks the other nodes to confirm that they have seen the rate limit shares that
+    /// this node has claimed.
+    async fn request_share_confirmation(&mut self, limits: &RateLimitRegistry) -> Result<(), Error> {
+        if self.pending_share_confirmation.is_some() || !self.unpublished_share_ledgers.is_empty() {
             return Ok(());
         }
         let mut claiming_limits = limits.active_limits();
@@ -148,8 +152,8 @@ impl LedgerSync {
         if claiming_limits.is_empty() {
             return Ok(());
         }
-        match ClaimConfirmation::begin(&self.upgrade_node()?, &claiming_limits).await {
-            Ok(confirmation) => self.confirmation = Some(confirmation),
+        match ShareConfirmationQuery::begin(&self.upgrade_node()?, &claiming_limits).await {
+            Ok(confirmation) => self.pending_share_confirmation = Some(confirmation),
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => tracing::debug!(%error, "the other nodes could not be asked to confirm a share"),
         }
@@ -160,10 +164,10 @@ impl LedgerSync {
         self.node.upgrade().ok_or(Error::Stopped)
     }
 
-    fn apply_notice(&mut self, notice: Notice, now: Moment) {
+    fn apply_watch_event(&mut self, notice: Notice, now: Moment) {
         let Notice::Event(Event { node, kind, .. }) = notice else {
             // After a gap, the watch delivers the full state again.
-            self.peer_ledgers.clear();
+            self.peer_share_ledgers.clear();
             self.unreachable_since.clear();
             return;
         };
@@ -173,7 +177,7 @@ impl LedgerSync {
         match kind {
             EventKind::Set { key, value, .. } => {
                 let Some(limit_name) = key.as_str().strip_prefix(Ledger::PREFIX) else { return };
-                let ledgers = self.peer_ledgers.entry(limit_name.to_owned()).or_default();
+                let ledgers = self.peer_share_ledgers.entry(limit_name.to_owned()).or_default();
                 match Ledger::from_value(&value) {
                     Some(ledger) => {
                         let unreachable_since = self.unreachable_since.get(&node).copied();
@@ -185,7 +189,7 @@ impl LedgerSync {
             }
             EventKind::Deleted { key, .. } => {
                 let limit_name = key.as_str().strip_prefix(Ledger::PREFIX);
-                if let Some(ledgers) = limit_name.and_then(|limit_name| self.peer_ledgers.get_mut(limit_name))
+                if let Some(ledgers) = limit_name.and_then(|limit_name| self.peer_share_ledgers.get_mut(limit_name))
                 {
                     ledgers.remove(&node);
                 }
@@ -194,22 +198,23 @@ impl LedgerSync {
             EventKind::Unreachable { .. } => self.set_unreachable_since(&node, Some(now)),
             EventKind::Restarted | EventKind::Departed | EventKind::Forgotten { .. } => {
                 self.set_unreachable_since(&node, None);
-                for ledgers in self.peer_ledgers.values_mut() {
+                for ledgers in self.peer_share_ledgers.values_mut() {
                     ledgers.remove(&node);
                 }
             }
             EventKind::Joined | EventKind::StreamFailed { .. } => {}
         }
-        self.peer_ledgers.retain(|_, ledgers| !ledgers.is_empty());
+        self.peer_share_ledgers.retain(|_, ledgers| !ledgers.is_empty());
     }
 
-    /// Records when `node` became unreachable, also in each of its ledgers. `None` clears that time.
+    /// Records when `node` became unreachable, both for the node and in the local copy of each rate limit
+    /// share that it published. `None` clears that time.
     fn set_unreachable_since(&mut self, node: &NodeName, unreachable_since: Option<Moment>) {
         match unreachable_since {
             Some(since) => drop(self.unreachable_since.insert(node.clone(), since)),
             None => drop(self.unreachable_since.remove(node)),
         }
-        for peer_ledger in self.peer_ledgers.values_mut().filter_map(|ledgers| ledgers.get_mut(node)) {
+        for peer_ledger in self.peer_share_ledgers.values_mut().filter_map(|ledgers| ledgers.get_mut(node)) {
             peer_ledger.lost = unreachable_since;
         }
     }
@@ -218,8 +223,8 @@ impl LedgerSync {
     /// another update soon.
     async fn update_limits(
         &mut self,
-        limits: &LimitRegistry,
-        cluster_size: ClusterSize,
+        limits: &RateLimitRegistry,
+        cluster_size: NodeCountOutcome,
         now: Moment,
     ) -> Result<bool, Error> {
         let mut is_busy = false;
@@ -229,14 +234,14 @@ impl LedgerSync {
             let key = format!("{}{limit_name}", Ledger::PREFIX);
             let Some(limit) = limit.upgrade() else {
                 limits.remove_if_unused(&limit_name);
-                self.unpublished_ledgers.insert(key, None);
+                self.unpublished_share_ledgers.insert(key, None);
                 continue;
             };
-            let peer_ledgers: Vec<_> =
-                self.peer_ledgers.get(&limit_name).into_iter().flat_map(BTreeMap::values).collect();
+            let peer_share_ledgers: Vec<_> =
+                self.peer_share_ledgers.get(&limit_name).into_iter().flat_map(BTreeMap::values).collect();
             warnings.extend(self.rate_mismatch_warning(&limit_name, &limit));
             let mut state = limit.lock_state();
-            let LimitState { unreachable_share_ttl, is_new, .. } = *state;
+            let RateLimitState { unreachable_share_ttl, needs_first_update: is_new, .. } = *state;
             let Some(quota) = &mut state.quota else { continue };
             if !self.has_joined
                 && (unreachable_share_ttl.is_none() || now.since(Moment::default()) < JOIN_TIMEOUT)
@@ -246,30 +251,30 @@ impl LedgerSync {
             }
             match cluster_size {
                 // The limit was created during this step, and has already woken the task for another step.
-                ClusterSize::NotCounted if is_new => continue,
-                ClusterSize::Known(node_count) if is_new => quota.enable_fast_start(node_count),
-                ClusterSize::NotCounted | ClusterSize::Unknown | ClusterSize::Known(_) => {}
+                NodeCountOutcome::NotCounted if is_new => continue,
+                NodeCountOutcome::Known(node_count) if is_new => quota.enable_fast_start(node_count),
+                NodeCountOutcome::NotCounted | NodeCountOutcome::Unknown | NodeCountOutcome::Known(_) => {}
             }
-            if let Some(ledger) = quota.update(&peer_ledgers, unreachable_share_ttl, now) {
-                self.unpublished_ledgers.insert(key, Some(ledger.to_value()));
+            if let Some(ledger) = quota.update(&peer_share_ledgers, unreachable_share_ttl, now) {
+                self.unpublished_share_ledgers.insert(key, Some(ledger.to_value()));
             }
             let is_idle = quota.is_idle(now);
-            state.is_new = false;
+            state.needs_first_update = false;
             state.is_idle = is_idle;
             is_busy = is_busy || !is_idle;
         }
         if warnings != self.warnings {
-            self.upgrade_node()?.set_warnings(WARNING_SUBJECT, warnings.clone()).await?;
+            self.upgrade_node()?.set_warnings(STATUS_WARNING_SUBJECT, warnings.clone()).await?;
             self.warnings = warnings;
         }
         Ok(is_busy)
     }
 
     /// Returns a warning if another node has configured a different rate for this limit.
-    fn rate_mismatch_warning(&self, limit_name: &str, limit: &SharedLimit) -> Option<String> {
+    fn rate_mismatch_warning(&self, limit_name: &str, limit: &SharedRateLimit) -> Option<String> {
         let local_rate = limit.lock_state().quota.as_ref()?.limit();
         let (node, peer_ledger) = self
-            .peer_ledgers
+            .peer_share_ledgers
             .get(limit_name)?
             .iter()
             .find(|(_, peer_ledger)| peer_ledger.ledger.limit.total_cmp(&local_rate).is_ne())?;
@@ -280,14 +285,15 @@ impl LedgerSync {
         ))
     }
 
-    /// Writes or deletes the unpublished ledgers. Those that fail stay queued for the next step.
-    async fn publish_ledgers(&mut self) -> Result<(), Error> {
-        if self.unpublished_ledgers.is_empty() {
+    /// Publishes the pending changes to this node's ledgers, the keys that record its rate limit shares. A
+    /// write that fails stays queued for the next update.
+    async fn publish_share_ledgers(&mut self) -> Result<(), Error> {
+        if self.unpublished_share_ledgers.is_empty() {
             return Ok(());
         }
         let node = self.upgrade_node()?;
         let keys_to_delete: Vec<_> = self
-            .unpublished_ledgers
+            .unpublished_share_ledgers
             .iter()
             .filter(|(_, value)| value.is_none())
             .map(|(key, _)| key.clone())
@@ -295,14 +301,14 @@ impl LedgerSync {
         for key in keys_to_delete {
             match node.delete(&key).await {
                 Ok(_) | Err(Error::Write(WriteError::Absent { .. })) => {
-                    drop(self.unpublished_ledgers.remove(&key));
+                    drop(self.unpublished_share_ledgers.remove(&key));
                 }
                 Err(Error::Stopped) => return Err(Error::Stopped),
                 Err(error) => tracing::debug!(%key, %error, "the end of a limit could not be told"),
             }
         }
         let ledgers_to_write: Vec<_> = self
-            .unpublished_ledgers
+            .unpublished_share_ledgers
             .iter()
             .filter_map(|(key, value)| Some((key.clone(), value.clone()?)))
             .collect();
@@ -311,7 +317,7 @@ impl LedgerSync {
         }
         // The ledgers are ephemeral, so that they do not outlive this incarnation of the node.
         match node.set_with_lifetime(ledgers_to_write, Lifetime::ephemeral()).await {
-            Ok(_) => self.unpublished_ledgers.retain(|_, value| value.is_none()),
+            Ok(_) => self.unpublished_share_ledgers.retain(|_, value| value.is_none()),
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => tracing::debug!(%error, "shares of limits could not be told"),
         }
@@ -320,9 +326,9 @@ impl LedgerSync {
 }
 
 /// Waits for the answers to the running `confirmation`. Never completes if there is none.
-async fn confirmation_views(confirmation: &mut Option<ClaimConfirmation>) -> Vec<NodeView> {
+async fn wait_for_confirmation_answers(confirmation: &mut Option<ShareConfirmationQuery>) -> Vec<NodeView> {
     match confirmation {
-        Some(confirmation) => confirmation.wait_for_views().await,
+        Some(confirmation) => confirmation.wait_for_answers().await,
         None => std::future::pending().await,
     }
 }

@@ -25,9 +25,10 @@ impl ResolverFiles {
     }
 }
 
-/// Parses `resolv.conf` as leniently as glibc does, skipping anything that it does not understand. The parser
-/// of the `domain` crate would drop the rest of the file at the first such word, so it is given one setting
-/// at a time.
+/// Parses `resolv.conf` as leniently as glibc does, skipping unknown words.
+///
+/// The parser of the `domain` crate drops the rest of its input at the first unknown word, so this function
+/// passes it one setting at a time.
 fn parse_resolv_conf(text: &str) -> ResolvConf {
     let mut conf = ResolvConf::new();
     let mut apply_setting = |keyword: &str, value: &str| {
@@ -57,7 +58,7 @@ fn parse_resolv_conf(text: &str) -> ResolvConf {
 }
 
 /// Returns the addresses that the text of a hosts file lists for `host`.
-pub(super) fn static_addresses(hosts_file: &str, host: &str) -> Vec<IpAddr> {
+pub(super) fn hosts_file_addresses(hosts_file: &str, host: &str) -> Vec<IpAddr> {
     let address_if_match = |line| {
         let words = words_before_comment(line, &['#']);
         let (address, names) = words.split_first()?;
@@ -128,7 +129,7 @@ mod tests {
     fn the_hosts_file_is_searched_by_name_and_alias() {
         let hosts_file = "10.0.0.7 node-1.example node-1 # node-2\nfd00::7\tNODE-1\n# 10.0.0.9 node-1\n";
         let expected: [IpAddr; 2] = ["10.0.0.7", "fd00::7"].map(|ip| ip.parse().unwrap());
-        assert_eq!(static_addresses(hosts_file, "node-1"), expected);
-        assert!(static_addresses(hosts_file, "node-2").is_empty());
+        assert_eq!(hosts_file_addresses(hosts_file, "node-1"), expected);
+        assert!(hosts_file_addresses(hosts_file, "node-2").is_empty());
     }
 }

@@ -13,7 +13,7 @@ use domain::rdata::Srv;
 use domain::resolv::StubResolver;
 use tokio::task::JoinSet;
 
-use super::resolver_files::{ResolverFiles, static_addresses};
+use super::resolver_files::{ResolverFiles, hosts_file_addresses};
 
 /// The maximum number of targets that are used from one SRV name. One live target is enough to join.
 const MAX_SRV_TARGETS: usize = 64;
@@ -29,7 +29,7 @@ pub(super) fn is_srv_name(name: &str) -> bool {
 pub(super) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     // The files are read for every lookup, because a machine's DNS servers can change.
     let files = tokio::task::spawn_blocking(ResolverFiles::read).await?;
-    resolve_with(&StubResolver::from_conf(files.resolv_conf), &files.hosts_file, resolve_host, name).await
+    resolve_with_resolver(&StubResolver::from_conf(files.resolv_conf), &files.hosts_file, resolve_host, name).await
 }
 
 async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
@@ -38,7 +38,7 @@ async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
 
 /// Looks up the SRV records of `name` with `resolver`. Each target is then resolved from `hosts_file`, or
 /// else with `resolve_host`.
-async fn resolve_with<R>(
+async fn resolve_with_resolver<R>(
     resolver: &StubResolver,
     hosts_file: &str,
     resolve_host: impl Fn(String, u16) -> R,
@@ -54,7 +54,7 @@ where
         // A target is an absolute name: without its final dot, the C library may try the search domains first. With the
         // dot, however, it recognizes neither IP addresses nor the names in the hosts file.
         let static_ips =
-            host.parse::<IpAddr>().map_or_else(|_| static_addresses(hosts_file, &host), |ip| vec![ip]);
+            host.parse::<IpAddr>().map_or_else(|_| hosts_file_addresses(hosts_file, &host), |ip| vec![ip]);
         if static_ips.is_empty() {
             lookups.spawn(resolve_host(format!("{host}."), port));
         }
@@ -172,7 +172,7 @@ mod tests {
     async fn resolves_srv_records_to_addresses_and_ports() {
         let resolver = resolver_with_records(&[("127.0.0.1", 7), ("localhost", 8)]).await;
         let resolve_name =
-            async |name| resolve_with(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await;
+            async |name| resolve_with_resolver(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await;
         let equivalent_names =
             ["_gossip._udp.east.example.org", "_Gossip._udp.East.example.org.", "_gossip._udp.east"];
         for name in equivalent_names {
@@ -191,7 +191,7 @@ mod tests {
     #[tokio::test]
     async fn does_not_apply_search_domains_to_srv_targets() {
         let resolver = resolver_with_records(&[("node-1.example.org", 7), ("gone.example.org", 8)]).await;
-        let resolved = resolve_with(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
+        let resolved = resolve_with_resolver(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
         assert_eq!(resolved, [SocketAddr::from(([127, 0, 0, 7], 7))]);
     }
 }

@@ -1,5 +1,5 @@
-//! Decides whether the node has joined or founded its cluster, and explains in warnings why seeds do not
-//! answer.
+//! Decides whether the node has joined a cluster or is the first node of a new one. Also builds the warnings
+//! that explain why seeds do not answer.
 //!
 //! The warnings appear in the status and, at most once an hour, in the log.
 
@@ -14,12 +14,12 @@ use crate::driver::local_address::is_local_ip;
 use crate::net::address_argument;
 use crate::status_report::{DriverView, ISOLATION_WARNING};
 
-/// The base number of gossip rounds within which every seed should have answered. Ten more are allowed per
-/// known node, because gossip is then spread over more peers.
-const SILENT_SEED_ROUNDS: u32 = 60;
-/// The number of gossip rounds within which every seed should have answered a node that is alone. It is lower
-/// because such a node contacts only its seeds.
-const SILENT_SEED_ROUNDS_WHEN_ALONE: u32 = 10;
+/// The base number of gossip rounds that a seed may go without answering before the status warns. Ten rounds
+/// are added per known node, because gossip is then spread over more peers.
+const SEED_ANSWER_TIMEOUT_ROUNDS: u32 = 60;
+/// The number of gossip rounds that a seed may go without answering before the status warns, while this node
+/// knows no other live node. The limit is lower then, because the node contacts only its seeds.
+const SEED_ANSWER_TIMEOUT_ROUNDS_WHEN_ALONE: u32 = 10;
 /// The interval at which the log repeats that seeds do not answer.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 
@@ -49,15 +49,17 @@ impl SeedWarningLog {
 impl DriverView<'_> {
     /// Returns whether this node has joined its cluster. See [`Status::joined`](crate::diagnostics::Status::joined).
     pub(crate) fn has_joined(&self) -> bool {
-        self.stats.seeds.is_none() || self.core.has_joined() || self.is_founder()
+        self.stats.seeds.is_none() || self.core.has_joined() || self.is_first_node_of_cluster()
     }
 
-    /// Returns whether this node starts a new cluster, so that new nodes may treat its state as complete. A
-    /// node that remembers other members is no founder, even without seeds, because it lacks their state
-    /// until it meets them again.
-    pub(crate) fn is_founder(&self) -> bool {
+    /// Returns whether this node is the first node of a new cluster, so that joining nodes may treat its
+    /// state as complete.
+    ///
+    /// This is false for a node that remembers other members from before a restart, even if it has no seeds.
+    /// Such a node lacks those members' state until it meets them again.
+    pub(crate) fn is_first_node_of_cluster(&self) -> bool {
         let is_first_node =
-            |seeds: &ResolvedSeeds| !self.stats.expects_others && self.is_the_only_seed(seeds);
+            |seeds: &ResolvedSeeds| !self.stats.expects_other_nodes && self.is_the_only_seed(seeds);
         self.stats.missing_previous_members.is_empty()
             && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
     }
@@ -98,7 +100,7 @@ impl DriverView<'_> {
         let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
         let seeds = self.stats.seeds.as_ref()?.borrow().clone();
         let grace_rounds =
-            if live_count > 1 { u64::from(SILENT_SEED_ROUNDS) + 10 * live_count as u64 } else { 3 };
+            if live_count > 1 { u64::from(SEED_ANSWER_TIMEOUT_ROUNDS) + 10 * live_count as u64 } else { 3 };
         if self.core.heartbeat().0 <= grace_rounds {
             return None;
         }
@@ -108,9 +110,9 @@ impl DriverView<'_> {
         }
         let node_count = u32::try_from(live_count + unreachable_count).unwrap_or(u32::MAX);
         let rounds = if live_count > 1 {
-            SILENT_SEED_ROUNDS.saturating_add(node_count.saturating_mul(10))
+            SEED_ANSWER_TIMEOUT_ROUNDS.saturating_add(node_count.saturating_mul(10))
         } else {
-            SILENT_SEED_ROUNDS_WHEN_ALONE
+            SEED_ANSWER_TIMEOUT_ROUNDS_WHEN_ALONE
         };
         let rounds =
             rounds.saturating_add(u32::try_from(seeds.seeds.len()).unwrap_or(u32::MAX).saturating_mul(4));
@@ -135,7 +137,7 @@ impl DriverView<'_> {
         // Seeds that are known members are left out, because other warnings cover them.
         let member_addresses: BTreeSet<_> =
             self.core.members(now).into_iter().map(|member| member.address).collect();
-        let contacted = |addresses: &[SocketAddr]| -> Vec<SocketAddr> {
+        let contactable_addresses = |addresses: &[SocketAddr]| -> Vec<SocketAddr> {
             let usable = addresses
                 .iter()
                 .filter(|usable| family.covers(**usable) && !self.core.is_self_seed(**usable));
@@ -147,15 +149,15 @@ impl DriverView<'_> {
                 && time_since_answer(to).is_none_or(|elapsed| elapsed >= silence_threshold)
         };
         let are_all_silent = |addresses: &[SocketAddr]| {
-            !contacted(addresses).is_empty() && contacted(addresses).iter().all(is_silent)
+            !contactable_addresses(addresses).is_empty() && contactable_addresses(addresses).iter().all(is_silent)
         };
         let has_answered =
-            |addresses: &[SocketAddr]| contacted(addresses).iter().any(|to| time_since_answer(to).is_some());
+            |addresses: &[SocketAddr]| contactable_addresses(addresses).iter().any(|to| time_since_answer(to).is_some());
         let hint = |answered_before: bool| {
             let address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
             let affected = address_lists
                 .filter(|addresses| are_all_silent(addresses) && has_answered(addresses) == answered_before);
-            loopback_hint(affected.flat_map(|addresses| contacted(addresses)))
+            loopback_hint(affected.flat_map(|addresses| contactable_addresses(addresses)))
         };
         let never_answered = seeds_where(&|addresses| are_all_silent(addresses) && !has_answered(addresses));
         let stopped_answering =
@@ -187,8 +189,9 @@ impl DriverView<'_> {
     }
 }
 
-/// Returns a hint about the most common reason why a running seed on another machine is silent: it listens on
-/// loopback only. The hint is empty if all `silent_addresses` are loopback addresses.
+/// Returns a hint that a seed on another machine may be listening on loopback only, which is the most common
+/// reason why a running seed does not answer. The hint is empty if all `silent_addresses` are loopback
+/// addresses.
 fn loopback_hint(silent_addresses: impl Iterator<Item = SocketAddr>) -> String {
     let remote_addresses: Vec<_> = silent_addresses.filter(|address| !address.ip().is_loopback()).collect();
     let argument = match remote_addresses[..] {

@@ -174,7 +174,7 @@ async fn a_new_node_fetches_a_large_state_over_a_stream() {
 }
 
 #[tokio::test]
-async fn a_duplicate_node_name_fails_with_the_address_of_its_holder() {
+async fn a_duplicate_name_error_gives_the_address_of_the_other_node() {
     let ann = node_builder("ann", &[]).start().await.unwrap();
     let bob = node_builder("bob", &[ann.address()]).start().await.unwrap();
     let mut events = ann.events();
@@ -206,7 +206,7 @@ async fn a_write_spreads_along_a_chain_of_neighbours() {
     assert!(matches!(conflicting_result, Err(Error::SeedsAndNeighbours)));
 }
 
-/// Also covers an advertised address that differs from the listen address.
+/// Nodes join over IPv6, also if a node's advertised address differs from its listen address.
 #[tokio::test]
 async fn nodes_join_over_ipv6_with_an_advertised_address() {
     let ann = node_builder("ann", &[]).listen((Ipv6Addr::UNSPECIFIED, 0)).advertise((Ipv6Addr::LOCALHOST, 0));
@@ -225,7 +225,8 @@ async fn nodes_join_over_ipv6_with_an_advertised_address() {
     assert!(members[0].address.to_string().starts_with("[::1]:"), "{}", members[0].address);
 }
 
-/// Also checks that addresses which other nodes cannot use are rejected.
+/// Peers learn the address that a running node starts to advertise. An address that peers could not use is
+/// rejected.
 #[tokio::test]
 async fn peers_learn_a_newly_advertised_address() {
     let ann = node_builder("ann", &[])
@@ -291,7 +292,7 @@ async fn spawn_load_balancer(backend: SocketAddr) -> SocketAddr {
 /// The only seed is a load balancer, which routes the node back to itself for as long as it uses the same
 /// source port.
 #[tokio::test]
-async fn retries_a_seed_that_loops_back_from_another_port() {
+async fn a_node_retries_from_another_port_when_its_seed_routes_back_to_it() {
     let ann = node_builder("ann", &[]).start().await.unwrap();
     let bob = node_builder("bob", &[spawn_load_balancer(ann.address()).await]).start().await.unwrap();
     let mut events = ann.events();

@@ -97,10 +97,10 @@ async fn does_not_start_on_a_failing_disk() {
     assert!(record.generation > previous_generation);
 }
 
-/// One intact slot is enough to recover. If both are damaged, the node starts empty with a higher generation,
-/// and warns about it.
+/// One intact state file out of the two is enough to recover. If both are damaged, the node starts empty with
+/// a higher generation, and warns about it.
 #[tokio::test]
-async fn starts_from_damaged_slots_and_reports_the_damage() {
+async fn a_node_starts_from_damaged_state_files_and_reports_the_damage() {
     let dir = tempfile::tempdir().unwrap();
     let start_node = async || node_builder("ann", &[]).data_dir(dir.path()).start().await.unwrap();
     let slots = ["state-0", "state-1"];
@@ -267,7 +267,8 @@ async fn a_dropped_node_writes_no_new_files_and_releases_its_directory() {
     assert!(!bob_dir.exists());
 }
 
-/// The holder of a lease can renew it with its last revision, however often the key's owner has restarted.
+/// A lease is stored as a key of one node. Its holder can renew it by compare-and-set with the last revision
+/// it saw, however often the storing node has restarted.
 #[tokio::test(start_paused = true)]
 async fn a_lease_survives_restarts_of_its_owner() {
     let dir = tempfile::tempdir().expect("a directory");

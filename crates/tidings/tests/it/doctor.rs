@@ -23,7 +23,7 @@ fn node_builder(name: &str, seeds: &[SocketAddr]) -> Builder {
 }
 
 /// Returns the findings for the only address of the only seed.
-fn only_address(diagnosis: &Diagnosis) -> &AddressDiagnosis {
+fn only_address_diagnosis(diagnosis: &Diagnosis) -> &AddressDiagnosis {
     let [seed] = diagnosis.seeds.as_slice() else { panic!("{diagnosis:?}") };
     let [address] = seed.addresses.as_slice() else { panic!("{diagnosis:?}") };
     address
@@ -33,7 +33,7 @@ fn only_address(diagnosis: &Diagnosis) -> &AddressDiagnosis {
 async fn a_healthy_seed_passes_all_checks() {
     let bob = node_builder("bob", &[]).start().await.unwrap();
     let diagnosis = node_builder("ann", &[bob.address()]).diagnose().await.unwrap();
-    let probed = only_address(&diagnosis);
+    let probed = only_address_diagnosis(&diagnosis);
     assert_eq!((probed.address, probed.answers, probed.is_self), (bob.address(), true, false));
     assert_eq!((probed.stream, probed.longest), (StreamDiagnosis::Answered, Some(1_200)));
     assert_eq!(probed.seen, Some(diagnosis.advertised));
@@ -68,11 +68,12 @@ async fn does_not_mistake_packet_loss_for_a_small_mtu() {
     let bob = node_builder("bob", &[]).packet_loss(0.3).rng_seed(7).start().await.unwrap();
     for _ in 0..10 {
         let diagnosis = node_builder("ann", &[bob.address()]).diagnose().await.unwrap();
-        assert_eq!(only_address(&diagnosis).longest, Some(1_200));
+        assert_eq!(only_address_diagnosis(&diagnosis).longest, Some(1_200));
     }
 }
 
-/// The running node must also not warn about a name conflict afterwards.
+/// Diagnosing a running node must not report that node as a name conflict. The running node must not warn
+/// about a conflict afterwards either.
 #[tokio::test]
 async fn does_not_report_the_running_node_as_a_name_conflict() {
     let bob = node_builder("bob", &[]).start().await.unwrap();
@@ -94,7 +95,7 @@ async fn reports_a_seed_whose_clock_is_days_ahead() {
     let seed_task = tokio::spawn(run_seed_with_clock_offset(socket, 2 * DAY_MS));
     let diagnosis = node_builder("ann", &[address]).diagnose().await.unwrap();
     seed_task.abort();
-    let probed = only_address(&diagnosis);
+    let probed = only_address_diagnosis(&diagnosis);
     let clock_difference = probed.clock.unwrap();
     assert!(
         clock_difference.magnitude() >= ClockDifference::MAX_TOLERATED && clock_difference.ahead > 0,

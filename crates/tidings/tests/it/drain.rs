@@ -68,8 +68,8 @@ async fn the_drain_report_lists_nodes_that_do_not_answer() {
     assert!(nodes[0].drain("web", "2", DRAIN_TIMEOUT).await.is_err(), "there is no such instance");
 }
 
-/// A departure needs confirmation from only one node, so without a drain the other nodes would learn of it
-/// later.
+/// A leaving node waits for only one other node to confirm its departure. Without a drain first, the
+/// remaining nodes would learn only later that its instances are gone.
 #[tokio::test(start_paused = true)]
 async fn leaving_drains_all_instances_before_it_returns() {
     let network = Network::new();

@@ -10,9 +10,9 @@ use tidings::diagnostics::{Encryption, StreamDiagnosis};
 use tidings::testing::Network;
 use tidings::{Builder, Error, EventKind, Node, Notice};
 
-mod departed;
+mod departed_nodes;
 #[cfg(unix)]
-mod hung_file;
+mod hung_key_file;
 
 /// A test key, in base64.
 const FIRST_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
@@ -310,9 +310,10 @@ async fn rotate_keys_resumes_once_an_unreachable_node_is_back() {
     nodes[1].rotate_keys(SECOND_KEY, SYNC_TIMEOUT).await.expect("nothing is left to do");
 }
 
-/// A diagnosis without the seed's key gets no answer, but learns the fingerprint of that key.
+/// A diagnosing node that lacks the seed's encryption key gets no answer, but learns the fingerprint of that
+/// key.
 #[tokio::test]
-async fn a_diagnosis_reports_which_side_lacks_the_key() {
+async fn a_diagnosis_reports_which_node_lacks_the_encryption_key() {
     let dir = tempfile::tempdir().expect("a directory");
     let [first_key_path, second_key_path] =
         [FIRST_KEY, SECOND_KEY].map(|key| write_key_file(dir.path(), &key[..4], &[key]));

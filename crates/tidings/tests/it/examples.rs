@@ -48,8 +48,8 @@ impl ExampleProcess {
         process
     }
 
-    fn signal(&self, signal: &str) {
-        let kill_status = Command::new("kill").args(["-s", signal, &self.child.id().to_string()]).status();
+    fn send_signal(&self, send_signal: &str) {
+        let kill_status = Command::new("kill").args(["-s", send_signal, &self.child.id().to_string()]).status();
         assert!(kill_status.expect("kill runs").success());
     }
 
@@ -66,7 +66,7 @@ impl Drop for ExampleProcess {
     }
 }
 
-fn assert_values_survive_signal(signal: &str) {
+fn assert_kv_values_survive_signal_to_one_node(signal: &str) {
     let first_node = ExampleProcess::start_kv("n0", &[]);
     let seed = first_node.gossip_address.clone();
     let mut processes = vec![first_node];
@@ -82,7 +82,7 @@ fn assert_values_survive_signal(signal: &str) {
             assert!(Instant::now() < deadline, "{index} is never kept");
         }
     }
-    processes[2].signal(signal);
+    processes[2].send_signal(signal);
     for index in 0..40 {
         let survivor = &processes[[0, 1, 3, 4][index % 4]];
         let started_at = Instant::now();
@@ -93,12 +93,12 @@ fn assert_values_survive_signal(signal: &str) {
 
 #[test]
 fn the_kv_example_keeps_all_values_when_a_node_is_killed() {
-    assert_values_survive_signal("KILL");
+    assert_kv_values_survive_signal_to_one_node("KILL");
 }
 
 #[test]
 fn the_kv_example_keeps_all_values_when_a_node_is_suspended() {
-    assert_values_survive_signal("STOP");
+    assert_kv_values_survive_signal_to_one_node("STOP");
 }
 
 /// Runs the example `name` to completion, and returns its standard output.

@@ -74,7 +74,7 @@ async fn live_nodes_track_writes_crashes_partitions_and_departures() {
     assert!(matches!(ann.get("ann", "x").await, Err(Error::Stopped)));
 }
 
-/// A waker that polls an event reader once each time it is woken, and records the notice if one is ready.
+/// A waker that polls an event reader once each time it is woken, and records the event if one is ready.
 struct EventReadingWaker(Mutex<(Events, Vec<Option<Notice>>)>);
 
 impl Wake for EventReadingWaker {
@@ -85,8 +85,8 @@ impl Wake for EventReadingWaker {
     }
 }
 
-/// The order matters because a balancer learns of a dead instance from the events, while its caller may learn
-/// of it from the live nodes.
+/// An event must be emitted before watchers of the live nodes wake. A balancer learns of a dead instance from
+/// the events, while its caller may learn of it from the live nodes.
 #[tokio::test(start_paused = true)]
 async fn the_event_is_emitted_before_live_node_watchers_are_woken() {
     let network = Network::new();

@@ -15,8 +15,8 @@ fn node_builder(name: &str, seeds: &[SocketAddr]) -> Builder {
         .interval(Duration::from_millis(100))
 }
 
-/// Answers the next query with `prefix` followed by the query's value, and then with a duplicate that must be
-/// ignored.
+/// Answers the next query with `prefix` followed by the query's value. Then sends a second answer, which must
+/// be ignored.
 async fn answer_next_query(mut subscription: Subscription, prefix: &str) {
     subscription.answer_queries();
     while let Some(delivery) = subscription.next().await {

@@ -49,9 +49,9 @@ async fn shares_move_to_the_node_with_the_most_demand() {
     let nodes = start_nodes_with_limit::<4>(&Network::new()).await;
     send_requests(&nodes, [100, 100, 100, 100], 5).await;
     for busy_index in 0..4 {
-        let demand = [0, 1, 2, 3].map(|index| if index == busy_index { 1_000 } else { 10 });
-        send_requests(&nodes, demand, 1).await;
-        let (admitted, peak_per_second) = send_requests(&nodes, demand, 4).await;
+        let request_rates = [0, 1, 2, 3].map(|index| if index == busy_index { 1_000 } else { 10 });
+        send_requests(&nodes, request_rates, 1).await;
+        let (admitted, peak_per_second) = send_requests(&nodes, request_rates, 4).await;
         let total_admitted: usize = admitted.iter().sum();
         assert!(total_admitted > 4 * 380, "{admitted:?} of 1600");
         assert!(peak_per_second <= 420 + 4, "{peak_per_second} in a second");
@@ -59,7 +59,7 @@ async fn shares_move_to_the_node_with_the_most_demand() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_keeps_the_limit_until_unreachable_shares_expire() {
+async fn a_partitioned_cluster_obeys_the_limit_until_shares_of_unreachable_nodes_expire() {
     let network = Network::new();
     let nodes = start_nodes_with_limit::<4>(&network).await;
     for (index, (_, limit)) in nodes.iter().enumerate() {
@@ -93,7 +93,7 @@ async fn a_partition_keeps_the_limit_until_unreachable_shares_expire() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leaving_or_dropping_the_limit_releases_the_share() {
+async fn a_node_releases_its_share_when_it_leaves_or_drops_the_limit() {
     let nodes = start_nodes_with_limit::<3>(&Network::new()).await;
     send_requests(&nodes, [300, 300, 300], 5).await;
     let [(ann, ann_limit), (bob, bob_limit), (cid, cid_limit)] = nodes;

@@ -132,7 +132,7 @@ async fn a_request_handler_may_panic_or_call_its_own_node() {
 }
 
 #[tokio::test]
-async fn allowed_requests_patience_and_seeds_can_change_at_runtime() {
+async fn request_policy_failure_timeout_and_seeds_can_change_at_runtime() {
     let (owner, requester_node) = start_owner_and_requester(node_builder("owner")).await;
     assert!(matches!(
         requester_node.request("owner", "a", Some("1".into()), None).await,

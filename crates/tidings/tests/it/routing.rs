@@ -1,5 +1,5 @@
-//! Tests of how a balancer routes requests: to the local zone first, away from busy instances, and to a
-//! doubtful instance rather than to none.
+//! Tests of how a balancer routes requests. It prefers the local zone, and avoids busy instances. If no
+//! instance is live, it falls back to one whose node is unreachable.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,7 @@ async fn least_load_prefers_the_instance_with_the_lowest_reported_load() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_instance_stays_doubtful_after_a_crash_but_not_after_a_departure() {
+async fn the_last_instance_remains_a_fallback_if_its_node_crashes_but_not_if_it_leaves() {
     let network = Network::new();
     let ann = Node::builder("ann").network(&network).start().await.unwrap();
     let balancer = ann.balancer("web", BalancingStrategy::default()).await.unwrap();

@@ -9,9 +9,9 @@ use tokio::time::{Instant, timeout};
 /// The gossip interval. It is long, so that a stopped node stays silent for several checks before it becomes
 /// unreachable.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(30);
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How much later than its check interval the node may run a check.
-const CHECK_TOLERANCE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How late the node may poll for unresponsive nodes, beyond the requested interval.
+const POLL_DELAY_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Starts two nodes, and waits until the first knows the second.
 async fn start_two_nodes(network: &Network) -> [Node; 2] {
@@ -28,13 +28,13 @@ async fn wait_until_any_node_is_silent(node: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_wait_ends_at_the_first_check_that_finds_a_silent_node() {
+async fn wait_for_silent_returns_at_the_first_poll_that_finds_an_unresponsive_node() {
     let [ann, bob] = start_two_nodes(&Network::new()).await;
-    let mut pending_wait = Box::pin(ann.wait_for_silent(CHECK_INTERVAL));
-    assert!(timeout(30 * CHECK_INTERVAL, &mut pending_wait).await.is_err(), "all answer");
+    let mut pending_wait = Box::pin(ann.wait_for_silent(POLL_INTERVAL));
+    assert!(timeout(30 * POLL_INTERVAL, &mut pending_wait).await.is_err(), "all answer");
     bob.stop().await;
     wait_until_any_node_is_silent(&ann).await;
-    let unresponsive = timeout(CHECK_INTERVAL + CHECK_TOLERANCE, pending_wait).await.unwrap().unwrap();
+    let unresponsive = timeout(POLL_INTERVAL + POLL_DELAY_TOLERANCE, pending_wait).await.unwrap().unwrap();
     assert_eq!(unresponsive.nodes.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["bob"]);
 }
 
@@ -49,19 +49,19 @@ async fn each_caller_has_its_own_check_interval() {
         started_at.elapsed()
     };
     let (long_wait, short_wait) =
-        tokio::join!(measure_wait(3 * CHECK_INTERVAL), measure_wait(CHECK_INTERVAL));
-    assert!((CHECK_INTERVAL..=CHECK_INTERVAL + CHECK_TOLERANCE).contains(&short_wait), "{short_wait:?}");
+        tokio::join!(measure_wait(3 * POLL_INTERVAL), measure_wait(POLL_INTERVAL));
+    assert!((POLL_INTERVAL..=POLL_INTERVAL + POLL_DELAY_TOLERANCE).contains(&short_wait), "{short_wait:?}");
     assert!(
-        (3 * CHECK_INTERVAL..=3 * CHECK_INTERVAL + CHECK_TOLERANCE).contains(&long_wait),
+        (3 * POLL_INTERVAL..=3 * POLL_INTERVAL + POLL_DELAY_TOLERANCE).contains(&long_wait),
         "{long_wait:?}"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_wait_fails_when_the_node_stops() {
+async fn wait_for_silent_fails_when_the_node_stops() {
     let [ann, _bob] = start_two_nodes(&Network::new()).await;
     let mut pending_wait = Box::pin(ann.wait_for_silent(Duration::MAX));
-    assert!(timeout(CHECK_INTERVAL, &mut pending_wait).await.is_err());
+    assert!(timeout(POLL_INTERVAL, &mut pending_wait).await.is_err());
     ann.clone().stop().await;
     assert!(matches!(pending_wait.await, Err(Error::Stopped)));
 }

@@ -160,7 +160,7 @@ enum FaultyOperation {
     Receiving,
 }
 
-/// A transport in which connecting always hangs, and sending can hang or receiving can fail as well.
+/// A transport whose `connect` always hangs. Optionally, `send` also hangs, or `receive` fails.
 struct FaultyTransport {
     inner: HubTransport,
     faulty_operation: FaultyOperation,
@@ -248,7 +248,7 @@ async fn the_transport_is_dropped_when_its_node_stops() {
 }
 
 #[tokio::test]
-async fn rejects_a_reused_transport_a_diagnosis_and_port_zero() {
+async fn a_custom_transport_cannot_be_reused_or_diagnosed_or_have_port_zero() {
     let hub = Arc::default();
     let builder = Node::builder("ann").transport(HubTransport::new(&hub, 1, false));
     let _ann = builder.clone().start().await.unwrap();

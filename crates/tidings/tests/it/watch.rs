@@ -17,7 +17,7 @@ fn node_builder(name: &str, seeds: &[SocketAddr]) -> tidings::Builder {
         .interval(Duration::from_millis(20))
 }
 
-/// Returns a one-line summary of the watch's next notice.
+/// Returns a one-line summary of the watch's next item: an event, or a report of missed events.
 async fn next_summary(watch: &mut Watch) -> String {
     match watch.next().await {
         Some(Notice::Event(event)) => summarise_event(&event),
@@ -26,10 +26,10 @@ async fn next_summary(watch: &mut Watch) -> String {
     }
 }
 
-/// Returns one-line summaries of the watch's next `count` notices.
-async fn next_summaries(watch: &mut Watch, index: usize) -> Vec<String> {
+/// Returns one-line summaries of the watch's next `count` items (events, or reports of missed events).
+async fn next_summaries(watch: &mut Watch, count: usize) -> Vec<String> {
     let mut summaries = Vec::new();
-    for _ in 0..index {
+    for _ in 0..count {
         summaries.push(next_summary(watch).await);
     }
     summaries
@@ -99,7 +99,7 @@ async fn a_watch_delivers_only_keys_with_its_prefix() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_gets_a_gap_and_then_the_full_state() {
+async fn a_slow_reader_is_told_of_missed_events_and_then_gets_the_full_state() {
     let ann = node_builder("ann", &[]).start().await.unwrap();
     let mut watch = ann.watch("").await.unwrap();
     let start_position = watch.position();
@@ -116,7 +116,7 @@ async fn a_slow_reader_gets_a_gap_and_then_the_full_state() {
 }
 
 #[tokio::test]
-async fn a_watch_at_the_event_position_of_the_node_has_all_changes() {
+async fn a_watch_has_delivered_all_changes_once_it_reaches_the_node_event_position() {
     let ann = node_builder("ann", &[]).start().await.unwrap();
     let mut watch = ann.watch("").await.unwrap();
     watch.take_state();
@@ -175,8 +175,8 @@ impl ReplayedState {
     }
 }
 
-/// A reader that discards its state at a gap, and applies the events that follow, ends up with the same state
-/// as a snapshot.
+/// A reader that misses events discards its state, and then applies the events that follow. It must end up
+/// with the same state as a snapshot.
 #[tokio::test]
 async fn replaying_events_after_a_gap_reproduces_the_snapshot() {
     let ann = node_builder("ann", &[]).start().await.unwrap();

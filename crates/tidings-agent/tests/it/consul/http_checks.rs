@@ -148,7 +148,7 @@ fn credentials_are_not_forwarded_on_a_redirect_to_another_server() {
 }
 
 #[test]
-fn only_checks_of_the_consul_api_follow_redirects() {
+fn only_health_checks_registered_through_the_consul_api_follow_redirects() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     let other_server = RecordingServer::start(|_| OK_RESPONSE.to_owned());
     let other_url = format!("http://{}/", other_server.address);
@@ -267,7 +267,8 @@ fn verifies_certificates_unless_tls_skip_verify_is_set() {
     assert!(output.contains("certificate"), "{output}");
 }
 
-/// The test holds back the redirect for the first check until the agent can open no more files.
+/// The test's HTTP server delays its redirect response to the first health check until the agent has run out
+/// of file descriptors.
 #[cfg(target_os = "linux")]
 #[test]
 fn running_out_of_file_descriptors_does_not_fail_a_check() {

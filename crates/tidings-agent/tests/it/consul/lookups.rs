@@ -1,5 +1,5 @@
 //! Tests lookups through the Consul API: case-insensitive names, filter expressions, and lookups whose result
-//! is not known yet. The expected matches are those of Consul itself.
+//! the agent does not know yet. The expected results are what Consul itself returns.
 
 use std::thread;
 
@@ -130,7 +130,7 @@ fn filter_expressions_select_the_same_items_as_in_consul() {
 
 #[cfg(feature = "cassandra")]
 #[test]
-fn cassandra_is_unknown_until_it_has_been_observed() {
+fn cassandra_lookups_fail_until_the_ring_has_been_observed() {
     use domain::base::iana::{Rcode, Rtype};
 
     // This stand-in for Cassandra accepts connections and never responds.

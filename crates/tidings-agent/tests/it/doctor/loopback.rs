@@ -1,5 +1,5 @@
-//! Tests the notice that other machines cannot join an agent that listens on loopback. The default listen
-//! address needs separate hosts, and is tested in `hosts/first_cluster.rs`.
+//! Tests the message that tells the user that other machines cannot join an agent that listens on loopback.
+//! Testing the default listen address needs separate hosts, and is done in `hosts/first_cluster.rs`.
 
 use serde_json::json;
 use tempfile::TempDir;
@@ -7,15 +7,15 @@ use tempfile::TempDir;
 use super::{parse_report, run_doctor};
 use crate::harness::{Agent, run, wait_for_log};
 
-const CANNOT_JOIN_NOTICE: &str = "so other machines cannot join: ";
+const CANNOT_JOIN_MESSAGE: &str = "so other machines cannot join: ";
 
 #[test]
-fn explicit_loopback_address_gives_a_notice_but_no_warning() {
+fn explicit_loopback_address_is_reported_without_a_warning() {
     let dir = TempDir::new().expect("a directory");
     let log_path = dir.path().join("log");
     let agent = Agent::start_with_log_file("ann", &[], &log_path);
-    let log = wait_for_log(&log_path, &[CANNOT_JOIN_NOTICE]);
-    let line = log.lines().find(|line| line.contains(CANNOT_JOIN_NOTICE)).expect("it was logged");
+    let log = wait_for_log(&log_path, &[CANNOT_JOIN_MESSAGE]);
+    let line = log.lines().find(|line| line.contains(CANNOT_JOIN_MESSAGE)).expect("it was logged");
     assert!(line.contains("INFO") && line.contains("listening on loopback only (flag --listen)"), "{line}");
 
     let status = agent.get_json("/v1/status");
@@ -27,14 +27,14 @@ fn explicit_loopback_address_gives_a_notice_but_no_warning() {
 }
 
 #[test]
-fn the_notice_names_the_file_that_chose_loopback() {
+fn loopback_message_names_the_config_file_that_sets_the_address() {
     let dir = TempDir::new().expect("a directory");
     let config_path = dir.path().join("tidings.toml").display().to_string();
     std::fs::write(&config_path, "api = \"127.0.0.1:0\"\nlisten = \"127.0.0.1:0\"\n")
         .expect("the file is written");
     let agent = Agent::start_with_config_file("exec \"$0\" \"$@\"", "ann", &config_path);
     let message = agent.get_json("/v1/status")["loopback"]["message"].to_string();
-    assert!(message.contains(&format!("(file {config_path}:2), {CANNOT_JOIN_NOTICE}")), "{message}");
+    assert!(message.contains(&format!("(file {config_path}:2), {CANNOT_JOIN_MESSAGE}")), "{message}");
 }
 
 #[test]

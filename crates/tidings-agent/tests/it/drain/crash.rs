@@ -1,11 +1,13 @@
-//! Tests drained instances whose process had already crashed, or that return at another address.
+//! Tests draining a service instance whose process has already crashed, and a drained instance that comes
+//! back at another address.
 
 use serde_json::json;
 
 use super::{DRAINED, IN_SERVICE, health_and_reason, listen_on, register_web, remote_address};
 use crate::harness::{Agent, reserve_address};
 
-/// systemd runs `ExecStop`, and therefore the drain, even if the process has already crashed.
+/// systemd runs a unit's `ExecStop` command, which drains the instance, even if the process has already
+/// crashed.
 #[cfg(target_os = "linux")]
 #[test]
 fn instance_that_crashed_before_the_drain_returns_once_it_listens_again() {
@@ -19,7 +21,7 @@ fn instance_that_crashed_before_the_drain_returns_once_it_listens_again() {
 }
 
 /// The agent cannot see the socket of an instance on another machine, so only the health check reveals the
-/// crash. In this test the check targets loopback.
+/// crash. In this test, the health check connects to a loopback address.
 #[test]
 fn one_refused_connection_proves_that_a_drained_process_has_exited() {
     let agent = Agent::start("a", &[]);

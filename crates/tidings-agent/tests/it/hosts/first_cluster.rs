@@ -54,7 +54,7 @@ fn restart_first_and_expect_a_cluster(machines: &mut Machines, flags: &str) {
 
 #[test]
 #[ignore = "needs root and ip"]
-fn the_first_agent_prints_the_flag_that_forms_the_cluster() {
+fn first_agent_prints_the_listen_flag_that_lets_others_join() {
     let mut machines = create_machines("first-flag");
     start_agent(&mut machines, FIRST_MACHINE, "");
     start_agent(&mut machines, SECOND_MACHINE, "--seed 10.0.0.7");
@@ -70,7 +70,7 @@ fn the_first_agent_prints_the_flag_that_forms_the_cluster() {
 
 #[test]
 #[ignore = "needs root and ip"]
-fn the_second_agent_prints_the_flag_for_its_seed_even_if_started_first() {
+fn joining_agent_prints_the_listen_flag_that_its_seed_needs_even_if_started_first() {
     let mut machines = create_machines("second-flag");
     start_agent(&mut machines, SECOND_MACHINE, "--seed 10.0.0.7");
     start_agent(&mut machines, FIRST_MACHINE, "");
@@ -101,7 +101,7 @@ fn the_printed_flag_works_with_ipv6_only() {
 
 #[test]
 #[ignore = "needs root and ip"]
-fn the_advice_follows_the_addresses_and_prefers_the_default_route() {
+fn advised_listen_address_tracks_address_changes_and_prefers_the_default_route() {
     let mut machines = create_machines("addresses");
     run_ok(&mut machines, FIRST_MACHINE, "ip addr flush dev eth0");
     start_agent(&mut machines, FIRST_MACHINE, "");

@@ -1,7 +1,7 @@
 //! Tests that a node that has not joined its cluster reports other nodes' services as unknown rather than
 //! absent.
 
-mod transfers;
+mod state_transfers;
 
 use serde_json::json;
 use tempfile::TempDir;
@@ -9,13 +9,13 @@ use tempfile::TempDir;
 use crate::harness::{Agent, wait_for_log};
 
 /// The flags that give an agent a seed at which nothing listens.
-pub(crate) const SILENT_SEED_FLAGS: [&str; 2] = ["--seed", "127.0.0.1:9"];
+pub(crate) const UNREACHABLE_SEED_FLAGS: [&str; 2] = ["--seed", "127.0.0.1:9"];
 
 #[test]
 fn lookups_return_503_instead_of_an_empty_result_before_joining() {
     let dir = TempDir::new().expect("a directory");
     let log_path = dir.path().join("log");
-    let args = [&SILENT_SEED_FLAGS[..], &["--ready-alone-after", "never"]].concat();
+    let args = [&UNREACHABLE_SEED_FLAGS[..], &["--ready-alone-after", "never"]].concat();
     let agent = Agent::start_with_log_file("a", &args, &log_path);
     for path in [
         "/v1/services",
@@ -44,8 +44,8 @@ fn lookups_return_503_instead_of_an_empty_result_before_joining() {
 }
 
 #[test]
-fn node_that_is_ready_alone_returns_its_own_instances_and_503_for_others() {
-    let args = [&SILENT_SEED_FLAGS[..], &["--ready-alone-after", "100ms"]].concat();
+fn node_that_is_ready_without_joining_returns_its_own_instances_and_503_for_others() {
+    let args = [&UNREACHABLE_SEED_FLAGS[..], &["--ready-alone-after", "100ms"]].concat();
     let agent = Agent::start("a", &args);
     agent.run_ok(&["service", "register", "web", "--address", "10.0.0.7:80"]);
     assert_eq!(agent.get_json("/v1/services/web")[0]["live"], true);
@@ -55,7 +55,8 @@ fn node_that_is_ready_alone_returns_its_own_instances_and_503_for_others() {
     }
 }
 
-/// Prometheus detects failed targets itself, so they must stay in its list.
+/// Prometheus detects failed targets itself, so a crashed node must stay in the target list that the agent
+/// gives to Prometheus.
 #[test]
 fn crashed_node_stays_a_prometheus_target_but_a_departed_node_does_not() {
     let agent = Agent::start("a", &[]);

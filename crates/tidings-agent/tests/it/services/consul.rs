@@ -47,7 +47,7 @@ fn wait_for_health(agent: &Agent, name: &str, health: &str) {
 }
 
 #[test]
-fn registering_again_with_a_status_keeps_the_result() {
+fn registering_again_with_an_initial_status_keeps_the_current_check_result() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     let failing_check = json!({"TCP": reserve_address().to_string(), "Interval": "1h", "Status": "passing"});
     register(&agent, "pay", &failing_check);
@@ -79,7 +79,7 @@ fn check_that_never_passed_reports_its_failure_reason() {
 }
 
 #[test]
-fn a_restart_neither_cancels_nor_revives_a_heartbeat() {
+fn restart_keeps_a_valid_ttl_heartbeat_and_does_not_revive_an_expired_one() {
     let data_dir = DataDir::new();
     let agent = data_dir.start_agent(&CONSUL_FLAGS);
     for (name, ttl) in [("long", "1h"), ("short", "2s")] {
@@ -147,7 +147,7 @@ fn instance_fails_if_its_check_is_lost_or_cannot_run() {
 }
 
 #[test]
-fn a_heartbeat_saved_by_an_earlier_release_still_passes() {
+fn ttl_heartbeat_saved_by_an_earlier_release_keeps_the_check_passing() {
     let data_dir = DataDir::new();
     let services_file = "{\n  \"format\": 1,\n  \"written\": 1798278321118404,\n  \"services\": []\n}";
     let journal = r#"1798278321118404
@@ -176,7 +176,7 @@ fn each_instance_with_a_shared_check_id_expires() {
 }
 
 #[test]
-fn maintenance_follows_an_id_to_another_service() {
+fn maintenance_mode_persists_when_an_instance_id_moves_to_another_service() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     let body = |name| json!({"Name": name, "ID": "x", "Port": 1}).to_string();
     consul_put(&agent, "agent/service/register", &body("old"));
@@ -190,7 +190,7 @@ fn maintenance_follows_an_id_to_another_service() {
 }
 
 #[test]
-fn instance_that_was_critical_before_the_drain_returns_when_it_passes() {
+fn instance_drained_while_critical_returns_to_service_when_its_check_passes() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     register(&agent, "web", &json!({"TTL": "1h"}));
     agent.run_ok(&["service", "drain", "web"]);

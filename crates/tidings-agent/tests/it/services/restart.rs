@@ -1,4 +1,5 @@
-//! Tests which registrations, checks and TTL heartbeats survive a crash, and damage to the data directory.
+//! Tests which registrations, health checks and TTL heartbeats survive an agent's crash or damage to its data
+//! directory.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -85,18 +86,18 @@ fn try_to_register(api: SocketAddr, id: usize) -> bool {
 }
 
 #[test]
-fn a_crash_never_separates_a_registration_from_its_check() {
-    const CLIENTS: usize = 4;
+fn crash_never_leaves_a_registration_without_its_health_check() {
+    const CLIENT_COUNT: usize = 4;
     for round in 1..=10 {
         let data_dir = DataDir::new();
         let agent = data_dir.start_agent(&[]);
         let api = agent.api_address;
         let (ack_sender, ack_receiver) = mpsc::channel();
         let mut acknowledged_ids: Vec<usize> = std::thread::scope(|scope| {
-            for client in 0..CLIENTS {
+            for client in 0..CLIENT_COUNT {
                 let ack_sender = ack_sender.clone();
                 scope.spawn(move || {
-                    for id in (client..).step_by(CLIENTS).take_while(|id| try_to_register(api, *id)) {
+                    for id in (client..).step_by(CLIENT_COUNT).take_while(|id| try_to_register(api, *id)) {
                         ack_sender.send(id).expect("the test still listens");
                     }
                 });
@@ -151,7 +152,7 @@ fn a_damaged_journal_line_fails_only_its_own_instance() {
 }
 
 #[test]
-fn empty_services_file_fails_checked_instances_and_keeps_maintenance() {
+fn empty_services_file_marks_checked_instances_as_failing_and_keeps_maintenance_mode() {
     let data_dir = DataDir::new();
     let mut agent = data_dir.start_agent(&[]);
     for (id, body) in
@@ -191,7 +192,7 @@ fn a_torn_journal_is_logged_and_its_last_instance_fails() {
 }
 
 #[test]
-fn damage_does_not_undo_later_changes_to_an_instance() {
+fn file_damage_does_not_undo_later_changes_to_an_instance() {
     let data_dir = DataDir::new();
     let agent = data_dir.start_agent(&[]);
     for port in 1..=3 {

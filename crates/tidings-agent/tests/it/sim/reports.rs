@@ -13,8 +13,8 @@ fn scenario_path(name: &str) -> String {
     dir.join(name).with_extension("toml").to_string_lossy().into_owned()
 }
 
-/// Runs a scenario from `scenarios/`, asserts that it violates none of the protocol's promises, and returns
-/// its JSON report.
+/// Runs a scenario from `scenarios/`, asserts that it violates none of the protocol's promises (invariants),
+/// and returns its JSON report.
 fn run_example(name: &str, seed: u64) -> Value {
     let output = run(&["sim", "run", &scenario_path(name), "--seed", &seed.to_string(), "-o", "json"]);
     assert_eq!(output.exit_code, Some(0), "{name}, seed {seed}: {}", output.stderr);
@@ -58,7 +58,7 @@ fn detection_time_matches_the_last_unreachable_event_in_the_trace() {
 }
 
 #[test]
-fn of_two_requests_based_on_one_version_only_one_is_granted() {
+fn only_one_of_two_change_requests_for_the_same_version_is_granted() {
     for seed in 1..=5 {
         let report = run_example("ownership", seed);
         let requests = report["measured"]["requests"].as_array().expect("requests");
@@ -107,7 +107,7 @@ fn each_gossip_mode_sends_only_its_own_message_kinds() {
 }
 
 #[test]
-fn rounds_target_live_unreachable_and_seed_nodes_during_a_partition() {
+fn gossip_rounds_contact_live_unreachable_and_seed_nodes_during_a_partition() {
     let measured = &run_example("targets", 1)["measured"];
     for target in ["live", "unreachable", "seed"] {
         assert!(as_count(&measured["traffic"]["targets"][target]) > 0, "{target}: {measured}");
@@ -119,7 +119,7 @@ fn rounds_target_live_unreachable_and_seed_nodes_during_a_partition() {
 }
 
 #[test]
-fn four_seeds_stay_two_islands_unless_the_seed_rule_is_on() {
+fn four_seeds_stay_split_in_two_groups_unless_nodes_keep_gossiping_with_seeds() {
     let read_scenario = |name| fs::read_to_string(scenario_path(name)).expect("the scenario exists");
     assert_eq!(
         read_scenario("islands").replace("seed-rule = false", "seed-rule = true"),
@@ -136,7 +136,7 @@ fn four_seeds_stay_two_islands_unless_the_seed_rule_is_on() {
 }
 
 #[test]
-fn islands_violate_convergence_when_the_seed_rule_is_on() {
+fn split_cluster_counts_as_a_violation_if_nodes_keep_gossiping_with_seeds() {
     // The only seed is gone for good before the other two nodes can meet through it.
     let output = run_scenario_text(
         r#"name = "no seed left"
@@ -197,7 +197,7 @@ fn rejects_invalid_scenario_settings() {
 }
 
 #[test]
-fn a_small_sample_of_spread_is_summarised_but_not_judged() {
+fn spread_experiment_with_few_runs_is_summarised_without_a_pass_or_fail_verdict() {
     let output = run(&["sim", "lab", "spread", "--nodes", "100,1000", "--runs", "5", "--no-report"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stdout);
     assert!(

@@ -96,8 +96,8 @@ fn dnsmasq_forwards_queries_to_the_agent() {
     machine.assert_resolves_services();
 }
 
-/// The DNSSEC trust anchor of the root zone. With it, and with the root servers out of reach, unbound rejects
-/// every name that is not configured as insecure.
+/// The DNSSEC trust anchor of the root zone. When unbound has this anchor but cannot reach the root servers,
+/// it rejects every name that is not configured as insecure.
 const ROOT_TRUST_ANCHOR: &str =
     ". IN DS 20326 8 2 E06D44B80B8F1D39A95C0B0D7C65D08458E880409BBC683457104237C7F8EC8D";
 
@@ -115,8 +115,8 @@ fn unbound_forwards_queries_to_the_agent() {
     machine.assert_resolves_services();
 }
 
-/// The package is unpacked rather than installed, because installing it would replace the host's resolver.
-/// systemd-resolved also needs its own user and a network link that is up.
+/// The test unpacks the systemd-resolved package instead of installing it, because installing it would
+/// replace the host's resolver. systemd-resolved also needs its own user and a network link that is up.
 #[test]
 #[ignore = "needs root and apt-get"]
 fn systemd_resolved_forwards_queries_to_the_agent() {

@@ -26,16 +26,16 @@ use super::{ServerProcess, write_temp_file};
 use crate::harness::{Agent, reserve_address};
 
 /// The number of service instances. Each has its own agent.
-const INSTANCES: usize = 12;
+const INSTANCE_COUNT: usize = 12;
 /// The total number of instance restarts in one deployment.
-const RESTARTS: usize = 100;
+const RESTART_COUNT: usize = 100;
 /// The time for which an instance is down during its restart.
 const RESTART_DOWNTIME: Duration = Duration::from_millis(300);
 /// The number of concurrent clients for each discovery method.
 const CLIENTS_PER_METHOD: usize = 8;
 /// The time that each client waits between two requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(30);
-const CLUSTER: &str = "restarts";
+const CLUSTER_NAME: &str = "restarts";
 
 /// The steps that take an instance out of service before it stops: `tidings` commands, followed by a pause.
 struct ShutdownProcedure {
@@ -65,7 +65,7 @@ const SHUTDOWN_PROCEDURES: [ShutdownProcedure; 4] = [
 enum DiscoveryMethod {
     HaProxy(SocketAddr),
     /// The client gets one instance from the `/pick` route of one of these agents.
-    Pick(Arc<[SocketAddr]>),
+    PickRoute(Arc<[SocketAddr]>),
     Balancer(Balancer),
 }
 
@@ -114,7 +114,7 @@ impl DiscoveryMethod {
     fn name(&self) -> &'static str {
         match self {
             Self::HaProxy(_) => "HAProxy",
-            Self::Pick(_) => "pick",
+            Self::PickRoute(_) => "pick",
             Self::Balancer(_) => "balancer",
         }
     }
@@ -123,11 +123,11 @@ impl DiscoveryMethod {
     async fn send_request(&self, request_index: usize) -> bool {
         match self {
             Self::HaProxy(address) => http_get(*address, "/").await.is_some(),
-            Self::Pick(agents) => {
+            Self::PickRoute(agents) => {
                 let picked = http_get(agents[request_index % agents.len()], "/v1/services/web/pick").await;
-                let body = picked.as_deref().and_then(|picked| picked.split_once("\r\n\r\n"));
+                let head_and_body = picked.as_deref().and_then(|picked| picked.split_once("\r\n\r\n"));
                 let Some(picked) =
-                    body.and_then(|(_, body)| serde_json::from_str::<serde_json::Value>(body).ok())
+                    head_and_body.and_then(|(_, body)| serde_json::from_str::<serde_json::Value>(body).ok())
                 else {
                     return false;
                 };
@@ -164,7 +164,7 @@ async fn run_command(agent: &Arc<Agent>, command: &'static [&'static str]) -> St
 }
 
 async fn wait_for_all_instances(agents: &[Arc<Agent>]) {
-    let condition = format!("web={INSTANCES}");
+    let condition = format!("web={INSTANCE_COUNT}");
     let agent = agents[0].clone();
     let wait = move || agent.run_ok(&["wait", "--service", &condition]);
     tokio::task::spawn_blocking(wait).await.expect("all instances are live");
@@ -177,7 +177,7 @@ async fn rolling_restart(
     procedure: &ShutdownProcedure,
 ) -> Duration {
     let started_at = Instant::now();
-    for index in (0..RESTARTS).map(|index| index % INSTANCES) {
+    for index in (0..RESTART_COUNT).map(|index| index % INSTANCE_COUNT) {
         for command in procedure.commands {
             run_command(&agents[index], command).await;
         }
@@ -208,11 +208,11 @@ fn start_haproxy(dns_address: SocketAddr) -> (ServerProcess, SocketAddr) {
 fn rolling_restart_with_drain_fails_no_requests() {
     let procedures =
         if env::var_os("COMPARE").is_some() { &SHUTDOWN_PROCEDURES[..] } else { &SHUTDOWN_PROCEDURES[..1] };
-    let seed = Agent::start("agent-0", &["--cluster", CLUSTER, "--dns", "127.0.0.1:0", "--interval", "1s"]);
+    let seed = Agent::start("agent-0", &["--cluster", CLUSTER_NAME, "--dns", "127.0.0.1:0", "--interval", "1s"]);
     let mut agents = vec![Arc::new(seed)];
-    for index in 1..INSTANCES {
+    for index in 1..INSTANCE_COUNT {
         let name = format!("agent-{index}");
-        agents.push(Arc::new(Agent::join(&name, &agents[0], &["--cluster", CLUSTER, "--interval", "1s"])));
+        agents.push(Arc::new(Agent::join(&name, &agents[0], &["--cluster", CLUSTER_NAME, "--interval", "1s"])));
     }
     let runtime = tokio::runtime::Runtime::new().expect("threads start");
     runtime.block_on(async {
@@ -223,20 +223,20 @@ fn rolling_restart_with_drain_fails_no_requests() {
             let agent = Arc::clone(agent);
             instances.insert(index, instance);
             let register = move || {
-                let check = format!("http://{address}/");
-                agent.run_ok(&["service", "register", "web", "--address", &address, "--check", &check])
+                let check_url = format!("http://{address}/");
+                agent.run_ok(&["service", "register", "web", "--address", &address, "--check", &check_url])
             };
             tokio::task::spawn_blocking(register).await.expect("it is registered");
         }
         wait_for_all_instances(&agents).await;
-        let builder = Node::builder("caller").cluster(CLUSTER).listen(([127, 0, 0, 1], 0));
+        let builder = Node::builder("caller").cluster(CLUSTER_NAME).listen(([127, 0, 0, 1], 0));
         let node = builder.seeds([agents[0].gossip_address.to_string()]).start().await.expect("it starts");
         let mut live_instances = node.live_service("web").await.expect("it runs");
-        live_instances.wait_for(|instances| instances.len() == INSTANCES).await.expect("it runs");
+        live_instances.wait_for(|instances| instances.len() == INSTANCE_COUNT).await.expect("it runs");
         let (_server, proxy_address) = start_haproxy(agents[0].dns_address.expect("it answers DNS"));
         let methods = [
             DiscoveryMethod::HaProxy(proxy_address),
-            DiscoveryMethod::Pick(agents.iter().map(|agent| agent.api_address).collect()),
+            DiscoveryMethod::PickRoute(agents.iter().map(|agent| agent.api_address).collect()),
             DiscoveryMethod::Balancer(
                 node.balancer("web", BalancingStrategy::default()).await.expect("it runs"),
             ),
@@ -260,7 +260,7 @@ fn rolling_restart_with_drain_fails_no_requests() {
                 .iter()
                 .map(|(method, (total, failed))| format!("{method}: {failed} of {total} failed"));
             println!(
-                "{}, {RESTARTS} restarts in {} s: {}",
+                "{}, {RESTART_COUNT} restarts in {} s: {}",
                 procedure.name,
                 duration.as_secs(),
                 summaries.collect::<Vec<_>>().join("; ")

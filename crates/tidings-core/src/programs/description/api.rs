@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::gossiper::Gossiper;
-use crate::gossiper::kernel::ProgramContext;
+use crate::gossiper::program_kernel::ProgramContext;
 use crate::programs::description::{DescriptionChanges, read_description};
 use crate::types::entry::{Entry, Key, Lifetime, Value, WriteError};
 use crate::types::name::NodeName;

@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use crate::gossiper::Gossiper;
-use crate::gossiper::kernel::{ProgramContext, ProgramKernel};
+use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
 use crate::programs::query::incoming_replies::QueryKind;
-use crate::programs::query::outgoing_replies::{ReceivedQuery, ReplyLink};
+use crate::programs::query::outgoing_replies::{ReceivedQuery, ReplyPathParams};
 use crate::programs::query::received_queries::{
     AnswerStatus, INITIAL_RECEIPT_TIMEOUT, MIN_RECEIPT_TIMEOUT, NewQuery,
 };
-use crate::programs::query::trace::TraceReport;
-use crate::programs::query::views::ViewBaseline;
+use crate::programs::query::write_tracing::TraceReport;
+use crate::programs::query::cluster_views::ClusterViewBaseline;
 use crate::programs::query::{QueriesState, Query, QueryEntry, QueryPayload, QueryReply};
 use crate::programs::request::Request;
 use crate::programs::topic::{PublishError, Topic};
@@ -63,10 +63,10 @@ impl Gossiper {
     /// in progress.
     pub fn query_views(&mut self, now: Time, timeout: Duration) -> Result<QueryId, PublishError> {
         self.run_program::<QueriesState, _>(now, |kernel| {
-            let baseline = ViewBaseline::from_cluster(kernel.context().cluster);
+            let baseline = ClusterViewBaseline::from_cluster(kernel.context().cluster);
             kernel.broadcast_query(
-                &QueryPayload::Views(baseline.clone()),
-                QueryKind::Views(baseline),
+                &QueryPayload::ClusterViews(baseline.clone()),
+                QueryKind::ClusterViews(baseline),
                 timeout,
             )
         })
@@ -93,7 +93,7 @@ impl Gossiper {
                 return Err(WriteError::Reserved { key }.into());
             }
             let (id, query_entry) =
-                kernel.open_query(&QueryPayload::Trace, QueryKind::Trace(Moment::NEVER), timeout)?;
+                kernel.open_query(&QueryPayload::WriteTrace, QueryKind::WriteTrace(Moment::NEVER), timeout)?;
             let result = kernel
                 .write_keys(vec![(key, Entry::new_unversioned(value, lifetime, now.moment)), query_entry]);
             if result.is_err() {
@@ -272,7 +272,7 @@ impl Gossiper {
 }
 
 impl ProgramKernel<'_, QueriesState> {
-    /// Handles a query that `requester` has added to or removed from `slot`.
+    /// Handles a query that `requester` has added to or removed from its query key with the number `slot`.
     pub(crate) fn on_query_entry_changed(&mut self, requester: NodeId, slot: u8) {
         let now = self.now.moment;
         let ProgramContext { cluster, rng, state: queries, .. } = self.context();
@@ -316,7 +316,7 @@ impl ProgramKernel<'_, QueriesState> {
             query.reply.back_off(now, receipt_timeout);
             return;
         };
-        let link = ReplyLink {
+        let link = ReplyPathParams {
             max_part_bytes: route.max_body_bytes - size::REPLY_PART_OVERHEAD,
             receipt_timeout,
             is_validated: route.is_validated,
@@ -363,8 +363,8 @@ impl ProgramKernel<'_, QueriesState> {
         self.end_answered_queries();
     }
 
-    /// Sends the report for each traced write whose counting period has ended, once the writer has
-    /// acknowledged a message from this node.
+    /// Sends this node's report on each traced write, once it has finished counting the copies of the write.
+    /// The writer must first have acknowledged the start of this node's reply.
     fn send_trace_reports(&mut self) {
         let now = self.now.moment;
         for id in self.context().state.received.queue_due_trace_reports(now) {
@@ -372,7 +372,7 @@ impl ProgramKernel<'_, QueriesState> {
         }
     }
 
-    /// Drops the received queries, and ends this node's own queries, that have timed out.
+    /// Cleans up the queries that have timed out: drops the received ones, and ends this node's own.
     pub(crate) fn expire_queries(&mut self) {
         let now = self.now.moment;
         self.context().state.received.expire(now);

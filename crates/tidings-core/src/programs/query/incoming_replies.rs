@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::views::ViewBaseline;
+use super::cluster_views::ClusterViewBaseline;
 use crate::types::entry::Value;
 use crate::types::name::NodeId;
 use crate::types::time::Moment;
@@ -27,7 +27,7 @@ pub(crate) struct PendingQuery {
     pub deadline: Moment,
     replies: BTreeMap<NodeId, IncomingReply>,
     /// The number of nodes whose reply is complete.
-    finished_nodes: usize,
+    finished_node_count: usize,
     /// The bytes charged so far against [`MAX_REPLY_BYTES_PER_QUERY`].
     received_bytes: usize,
 }
@@ -37,11 +37,12 @@ pub(crate) struct PendingQuery {
 pub(crate) enum QueryKind {
     /// A question to the subscribers of a topic.
     Topic,
-    /// A request for each node's view, with the baseline that was sent.
-    Views(ViewBaseline),
-    /// A write trace, with the time at which the write became visible here. That is [`Moment::NEVER`] until
-    /// it does.
-    Trace(Moment),
+    /// A request for each node's view of the cluster. Holds the digest entries that were sent for the nodes
+    /// to compare with.
+    ClusterViews(ClusterViewBaseline),
+    /// A request for each node to report how a write reached it. Holds the time at which the write became
+    /// visible on this node, or [`Moment::NEVER`] until then.
+    WriteTrace(Moment),
 }
 
 /// One decoded element of a node's reply stream.
@@ -76,7 +77,7 @@ struct IncomingReply {
 
 impl PendingQuery {
     pub(crate) fn new(slot: u8, kind: QueryKind, deadline: Moment) -> Self {
-        Self { slot, kind, deadline, replies: BTreeMap::new(), finished_nodes: 0, received_bytes: 0 }
+        Self { slot, kind, deadline, replies: BTreeMap::new(), finished_node_count: 0, received_bytes: 0 }
     }
 
     /// Adds `part` to the reply from `node`. Returns the offset to acknowledge and the newly decoded items,
@@ -106,7 +107,7 @@ impl PendingQuery {
         });
         self.received_bytes +=
             accepted_bytes + ITEM_OVERHEAD_BYTES * (usize::from(is_first_part) + items.len());
-        self.finished_nodes += usize::from(reply.is_done() && !was_done);
+        self.finished_node_count += usize::from(reply.is_done() && !was_done);
         // A closed reply is acknowledged in full, so that its sender stops retransmitting.
         let acked_offset = if reply.is_closed { u32::MAX } else { reply.received_bytes };
         Some((acked_offset, items))
@@ -120,7 +121,7 @@ impl PendingQuery {
     /// Returns whether the replies of this node and of all `live_ids` are complete.
     pub(crate) fn is_answered(&self, local_id: NodeId, live_ids: &[NodeId]) -> bool {
         let is_done = |id: &NodeId| self.replies.get(id).is_some_and(IncomingReply::is_done);
-        self.finished_nodes > live_ids.len() && live_ids.iter().chain([&local_id]).all(is_done)
+        self.finished_node_count > live_ids.len() && live_ids.iter().chain([&local_id]).all(is_done)
     }
 }
 

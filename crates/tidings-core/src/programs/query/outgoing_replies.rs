@@ -22,7 +22,7 @@ const MAX_UNVALIDATED_ATTEMPTS: u32 = 10;
 #[derive(Debug)]
 pub(crate) struct ReceivedQuery {
     pub requester: NodeId,
-    /// The query's slot in the requester's state.
+    /// The number of the requester's query key (`tidings/query/SLOT`) that holds the query.
     pub slot: u8,
     /// When the requester stops waiting for answers.
     pub deadline: Moment,
@@ -33,9 +33,10 @@ pub(crate) struct ReceivedQuery {
     pub reply: OutgoingReply,
 }
 
-/// The send buffer for this node's reply to one query, which is a byte stream.
+/// The send buffer for this node's reply to one query. The reply is a byte stream.
 ///
-/// Invariant: `unacked` starts at `acked_offset`, and `sent_offset` lies within it or at its end.
+/// Invariant: `unacked_bytes` starts at `acked_offset`, and `sent_offset` lies within that buffer or at its
+/// end.
 #[derive(Debug)]
 pub(crate) struct OutgoingReply {
     /// A random number that distinguishes this process's reply from that of another process with the same
@@ -43,7 +44,7 @@ pub(crate) struct OutgoingReply {
     pub responder_nonce: u32,
     /// The number of bytes that the requester has acknowledged.
     acked_offset: u32,
-    unacked: VecDeque<u8>,
+    unacked_bytes: VecDeque<u8>,
     /// The offset up to which bytes have been sent in the current attempt.
     sent_offset: u32,
     /// The length of the encoded subscriber count, which is the only part that may be sent to an unvalidated
@@ -51,29 +52,29 @@ pub(crate) struct OutgoingReply {
     header_bytes: u32,
     /// When to make the first or the next attempt. [`Moment::NEVER`] if there is nothing to send.
     next_send_at: Moment,
-    /// The time to wait for a receipt before the next attempt.
+    /// The time to wait for the requester's acknowledgement before the next attempt.
     retry_delay: Duration,
-    /// The number of attempts since the last receipt that acknowledged new bytes.
+    /// The number of attempts to send since the requester last acknowledged new bytes.
     attempts: u32,
     /// The earliest time at which anything is sent. It is random, so that nodes do not all reply at once.
     not_before: Moment,
     /// When the first part was sent, or `None` if none has been.
     first_sent_at: Option<Moment>,
-    /// When the first receipt arrived, or `None` if none has.
+    /// When the requester's first acknowledgement arrived, or `None` if none has.
     first_acked_at: Option<Moment>,
 }
 
-/// The time range in which the requester received the first part of this node's reply: between its sending
-/// and its receipt.
+/// The time range in which the first part of this node's reply reached the requester. It starts when the part
+/// was sent, and ends when the acknowledgement arrived.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FirstContactWindow {
+pub(crate) struct FirstPartArrivalWindow {
     pub earliest: Moment,
     pub latest: Moment,
 }
 
 /// The properties of the path to the requester that govern how a reply is sent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ReplyLink {
+pub(crate) struct ReplyPathParams {
     /// The maximum number of reply bytes in one part.
     pub max_part_bytes: usize,
     /// How long to wait for a receipt before retransmitting.
@@ -88,7 +89,7 @@ impl OutgoingReply {
         Self {
             responder_nonce,
             acked_offset: 0,
-            unacked: VecDeque::new(),
+            unacked_bytes: VecDeque::new(),
             sent_offset: 0,
             header_bytes: 0,
             next_send_at: Moment::NEVER,
@@ -100,8 +101,8 @@ impl OutgoingReply {
         }
     }
 
-    /// Cuts the remaining initial delay to a quarter. This is for a node without subscribers, whose whole
-    /// reply is one byte.
+    /// Cuts the remaining random delay before the first send to a quarter. This is for a node without
+    /// subscribers, whose whole reply is one byte.
     pub(crate) fn shorten_initial_delay(&mut self, now: Moment) {
         self.not_before = now + self.not_before.since(now) / 4;
     }
@@ -123,27 +124,27 @@ impl OutgoingReply {
     }
 
     fn push_bytes(&mut self, bytes: &[u8], now: Moment) {
-        if self.unacked.is_empty() {
+        if self.unacked_bytes.is_empty() {
             self.next_send_at = now.max(self.not_before);
             self.retry_delay = Duration::ZERO;
             self.attempts = 0;
         }
-        self.unacked.extend(bytes);
+        self.unacked_bytes.extend(bytes);
     }
 
     fn end_offset(&self) -> u32 {
-        self.acked_offset.saturating_add(u32::try_from(self.unacked.len()).unwrap_or(u32::MAX))
+        self.acked_offset.saturating_add(u32::try_from(self.unacked_bytes.len()).unwrap_or(u32::MAX))
     }
 
     /// Returns the number of bytes that the requester has not acknowledged.
     pub(crate) fn unacked_len(&self) -> usize {
-        self.unacked.len()
+        self.unacked_bytes.len()
     }
 
     /// Returns the time range in which the requester first got a part of this reply, or `None` if no receipt
     /// has arrived yet.
-    pub(crate) fn first_contact_window(&self) -> Option<FirstContactWindow> {
-        Some(FirstContactWindow { earliest: self.first_sent_at?, latest: self.first_acked_at? })
+    pub(crate) fn first_part_arrival_window(&self) -> Option<FirstPartArrivalWindow> {
+        Some(FirstPartArrivalWindow { earliest: self.first_sent_at?, latest: self.first_acked_at? })
     }
 
     /// Returns when the next attempt to send is due.
@@ -155,7 +156,7 @@ impl OutgoingReply {
     /// for replies to this node's own queries.
     pub(crate) fn take_unacked(&mut self, query_id: QueryId) -> ReplyPart {
         let offset = self.acked_offset;
-        let bytes = self.unacked.iter().copied().collect();
+        let bytes = self.unacked_bytes.iter().copied().collect();
         self.on_receipt(u32::MAX, Moment::default(), Duration::ZERO);
         ReplyPart { query: query_id, start: self.responder_nonce, offset, bytes }
     }
@@ -165,10 +166,10 @@ impl OutgoingReply {
     pub(crate) fn parts_to_send(
         &mut self,
         query_id: QueryId,
-        link: ReplyLink,
+        link: ReplyPathParams,
         now: Moment,
     ) -> Vec<ReplyPart> {
-        if self.unacked.is_empty() || now < self.not_before {
+        if self.unacked_bytes.is_empty() || now < self.not_before {
             return Vec::new();
         }
         let is_new_attempt = self.next_send_at <= now;
@@ -190,7 +191,7 @@ impl OutgoingReply {
             let buffer_offset = (self.sent_offset - self.acked_offset) as usize;
             let len =
                 ((send_limit.max(self.sent_offset) - self.sent_offset) as usize).min(link.max_part_bytes);
-            let bytes: Vec<u8> = self.unacked.range(buffer_offset..buffer_offset + len).copied().collect();
+            let bytes: Vec<u8> = self.unacked_bytes.range(buffer_offset..buffer_offset + len).copied().collect();
             parts.push(ReplyPart {
                 query: query_id,
                 start: self.responder_nonce,
@@ -214,7 +215,7 @@ impl OutgoingReply {
     /// Schedules the next attempt after 1.5 times the previous delay, and at least `min_delay`. A requester
     /// that has disappeared thus costs little, however long its query lasts.
     pub(crate) fn back_off(&mut self, now: Moment, min_delay: Duration) {
-        if !self.unacked.is_empty() {
+        if !self.unacked_bytes.is_empty() {
             self.retry_delay = (self.retry_delay * 3 / 2).max(min_delay);
             self.next_send_at = (now + self.retry_delay).max(self.not_before);
         }
@@ -228,11 +229,11 @@ impl OutgoingReply {
             return;
         }
         self.first_acked_at.get_or_insert(now);
-        self.unacked.drain(..(acked_offset - self.acked_offset) as usize);
+        self.unacked_bytes.drain(..(acked_offset - self.acked_offset) as usize);
         self.acked_offset = acked_offset;
         self.sent_offset = self.sent_offset.max(acked_offset);
         self.retry_delay = receipt_timeout;
         self.attempts = 0;
-        self.next_send_at = if self.unacked.is_empty() { Moment::NEVER } else { now + receipt_timeout };
+        self.next_send_at = if self.unacked_bytes.is_empty() { Moment::NEVER } else { now + receipt_timeout };
     }
 }

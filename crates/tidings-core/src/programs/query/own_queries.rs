@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::incoming_replies::{PendingQuery, QueryKind, ReplyItem};
-use super::trace::TraceReport;
+use super::write_tracing::TraceReport;
 use super::{MAX_OWN_QUERIES, NodeView, QueryEntry, QueryPayload, QueryReply};
 use crate::programs::topic::PublishError;
 use crate::state::cluster::Cluster;
@@ -73,10 +73,10 @@ impl OwnQueries {
         self.pending.remove(&id);
     }
 
-    /// Records that the write traced by query `id` became visible here at `visible_at`.
+    /// Records that the write traced by query `id` became visible on this node at `visible_at`.
     pub(crate) fn record_trace_start(&mut self, id: QueryId, visible_at: Moment) {
         if let Some(query) = self.pending.get_mut(&id) {
-            query.kind = QueryKind::Trace(visible_at);
+            query.kind = QueryKind::WriteTrace(visible_at);
         }
     }
 
@@ -157,13 +157,13 @@ pub(super) fn to_query_reply(
     let node = node.clone();
     let reply = match (item, kind) {
         (ReplyItem::SubscriberCount(count), QueryKind::Topic) => QueryReply::Subscribers { node, count },
-        (ReplyItem::SubscriberCount(_), QueryKind::Views(_) | QueryKind::Trace(_)) => return Ok(None),
+        (ReplyItem::SubscriberCount(_), QueryKind::ClusterViews(_) | QueryKind::WriteTrace(_)) => return Ok(None),
         (ReplyItem::NotUnderstood, _) => QueryReply::NotUnderstood { node },
         (ReplyItem::Answer(nth, value), QueryKind::Topic) => QueryReply::Answer { node, nth, value },
-        (ReplyItem::Answer(_, value), QueryKind::Views(baseline)) => QueryReply::View(
+        (ReplyItem::Answer(_, value), QueryKind::ClusterViews(baseline)) => QueryReply::View(
             NodeView::from_reply(node, &value, baseline, cluster).map_err(|error| error.reason())?,
         ),
-        (ReplyItem::Answer(_, value), QueryKind::Trace(visible_at)) => {
+        (ReplyItem::Answer(_, value), QueryKind::WriteTrace(visible_at)) => {
             let report = TraceReport::decode(&value).map_err(|error| error.reason())?;
             QueryReply::Arrival(report.into_arrival(node, first_reply_at.since(*visible_at)))
         }

@@ -1,14 +1,14 @@
 //! Tracks the queries that this node has received, including its own, and builds its replies.
 //!
-//! Topic queries are passed to the driver for its subscribers to answer. View and trace queries are answered
-//! here.
+//! Topic queries are passed to the driver for its subscribers to answer. This module itself answers the two
+//! diagnostic queries: for the node's view of the cluster, and for how a traced write arrived.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::outgoing_replies::{OutgoingReply, ReceivedQuery};
-use super::trace::{TraceReport, TracedWrite};
-use super::views::ViewReply;
+use super::write_tracing::{TraceReport, TracedWrite};
+use super::cluster_views::ClusterViewReply;
 use super::{ArrivalPath, Query, QueryEntry, QueryPayload};
 use crate::state::cluster::Cluster;
 use crate::types::delta::Delta;
@@ -26,11 +26,13 @@ const MAX_RECEIVED_QUERIES: usize = 1_024;
 const MAX_UNACKED_BYTES: usize = 16 << 20;
 /// The maximum random delay before a reply, per known node. The delay keeps all nodes from replying at once.
 const REPLY_JITTER_PER_NODE: Duration = Duration::from_millis(1);
-/// The minimum time to wait for a receipt before retransmitting a reply.
+/// The minimum time to wait for the requester's acknowledgement (a receipt) before retransmitting a reply.
 pub(super) const MIN_RECEIPT_TIMEOUT: Duration = Duration::from_millis(20);
-/// The receipt timeout to use until a round-trip time has been measured.
+/// The time to wait for the requester's acknowledgement of a reply, until a round-trip time has been
+/// measured.
 pub(super) const INITIAL_RECEIPT_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a node counts the copies of a traced write.
+/// How long a node counts the duplicate copies of a traced write that it receives, before it reports to the
+/// writer.
 const COPY_COUNT_DURATION: Duration = Duration::from_secs(1);
 
 /// The received queries that have not expired, with the state of this node's replies.
@@ -38,7 +40,7 @@ const COPY_COUNT_DURATION: Duration = Duration::from_secs(1);
 pub(crate) struct ReceivedQueries {
     pub(super) open_queries: BTreeMap<QueryId, ReceivedQuery>,
     /// The topic queries that the driver has not polled yet.
-    unpolled: VecDeque<QueryId>,
+    unpolled_topic_queries: VecDeque<QueryId>,
     /// The queries that this node itself sent during the current call.
     pub(super) new_own_queries: Vec<QueryId>,
     /// The traced writes whose copies are being counted, keyed by writer and query.
@@ -66,7 +68,7 @@ impl ReceivedQueries {
 
     /// Returns the number of topic queries that have not been polled yet.
     pub(crate) fn unpolled_count(&self) -> usize {
-        self.unpolled.len()
+        self.unpolled_topic_queries.len()
     }
 
     /// Returns when the next reply part or trace report is due, or the next query expires.
@@ -74,7 +76,7 @@ impl ReceivedQueries {
         let query_deadlines =
             self.open_queries.values().map(|query| query.reply.next_send_at().min(query.deadline));
         let has_receipt = |id: &QueryId| {
-            self.open_queries.get(id).is_some_and(|query| query.reply.first_contact_window().is_some())
+            self.open_queries.get(id).is_some_and(|query| query.reply.first_part_arrival_window().is_some())
         };
         let report_deadlines = self
             .traced_writes
@@ -93,7 +95,7 @@ impl ReceivedQueries {
     /// Returns the next topic query that has not been polled yet and is still open.
     pub(crate) fn poll_query(&mut self, cluster: &Cluster, now: Moment) -> Option<Query> {
         loop {
-            let id = self.unpolled.pop_front()?;
+            let id = self.unpolled_topic_queries.pop_front()?;
             let Some(query) = self.open_queries.get(&id) else { continue };
             let Some(endpoint) = cluster.endpoint(query.requester) else { continue };
             let entry = endpoint.replica().entry(QueryEntry::slot_key(query.slot).as_str());
@@ -148,8 +150,9 @@ impl ReceivedQueries {
         AnswerStatus::Queued
     }
 
-    /// Handles a change of `requester`'s query `slot`: closes the query that was there, and opens the new
-    /// one, if any. Returns the newly opened query, and the reason if a query was dropped.
+    /// Handles a change of `requester`'s query key with the number `slot`. Closes the query that the key
+    /// held, and opens the new one, if any. Returns the newly opened query and, if a query was dropped, the
+    /// reason.
     pub(crate) fn on_entry_changed(
         &mut self,
         cluster: &Cluster,
@@ -202,14 +205,14 @@ impl ReceivedQueries {
             reply,
         };
         self.open_queries.insert(id, query);
-        let is_trace = query_entry.payload == Some(QueryPayload::Trace);
+        let is_trace = query_entry.payload == Some(QueryPayload::WriteTrace);
         if is_trace && !is_own {
             let count_until = now + COPY_COUNT_DURATION.min(deadline.since(now) / 2);
             let traced = TracedWrite {
                 version: entry.version,
                 first_copy_at: now,
                 count_until,
-                first_path: None,
+                first_arrival_path: None,
                 copies: 0,
                 bytes: 0,
             };
@@ -218,8 +221,8 @@ impl ReceivedQueries {
         (Some(NewQuery { id, is_own, is_trace }), drop_reason)
     }
 
-    /// Appends to `reply` whatever can be answered immediately, and returns it. A topic query is queued for
-    /// the driver instead.
+    /// Appends whatever can be answered immediately to `reply`, and returns `reply`. A topic query is queued
+    /// for the driver instead.
     fn begin_reply(
         &mut self,
         cluster: &Cluster,
@@ -229,25 +232,25 @@ impl ReceivedQueries {
         now: Moment,
     ) -> OutgoingReply {
         match &query_entry.payload {
-            Some(QueryPayload::Views(baseline)) => {
+            Some(QueryPayload::ClusterViews(baseline)) => {
                 reply.push_subscriber_count(Some(1), now);
-                reply.push_answer(0, &ViewReply::from_cluster(cluster, baseline).encode(), now);
+                reply.push_answer(0, &ClusterViewReply::from_cluster(cluster, baseline).encode(), now);
             }
-            Some(QueryPayload::Trace) => reply.push_subscriber_count(Some(1), now),
+            Some(QueryPayload::WriteTrace) => reply.push_subscriber_count(Some(1), now),
             Some(QueryPayload::Topic(..)) => {
                 // Closed queries are removed, so that the queue stays bounded even if the driver never polls
                 // it.
-                self.unpolled.retain(|id| self.open_queries.contains_key(id));
-                self.unpolled.push_back(id);
+                self.unpolled_topic_queries.retain(|id| self.open_queries.contains_key(id));
+                self.unpolled_topic_queries.push_back(id);
             }
             None => reply.push_subscriber_count(None, now),
         }
         reply
     }
 
-    /// Makes space for a query with this `deadline` if the table is full, by evicting the query that ends
-    /// last, which may be the new one. Returns whether the new query fits, and the reason if a query was
-    /// dropped.
+    /// Makes space for a new query with this `deadline` if the table is full. Evicts the query with the
+    /// latest deadline, which may be the new query. Returns whether the new query fits and, if a query was
+    /// dropped, the reason.
     fn evict_if_full(&mut self, deadline: Moment) -> (bool, Option<&'static str>) {
         if self.open_queries.len() < MAX_RECEIVED_QUERIES {
             return (true, None);
@@ -262,7 +265,7 @@ impl ReceivedQueries {
         }
     }
 
-    /// Drops the queries that have timed out, and their traces.
+    /// Drops the queries that have timed out, and the traced writes that belong to them.
     pub(crate) fn expire(&mut self, now: Moment) {
         self.open_queries.retain(|_, query| query.deadline > now);
         self.traced_writes.retain(|(_, id), _| self.open_queries.contains_key(id));
@@ -291,8 +294,9 @@ impl ReceivedQueries {
         }
     }
 
-    /// Queues the report for each traced write whose counting period has ended, once the writer has
-    /// acknowledged a message from this node. Returns the ids of these queries.
+    /// Queues this node's report on each traced write, once it has finished counting the copies of the write.
+    /// The writer must first have acknowledged the start of this node's reply. Returns the ids of the queries
+    /// that got a report.
     pub(crate) fn queue_due_trace_reports(&mut self, now: Moment) -> Vec<QueryId> {
         let due_traces = self.traced_writes.iter().filter(|(_, traced)| traced.count_until <= now);
         let due_traces: Vec<_> = due_traces.map(|(key, _)| *key).collect();
@@ -302,7 +306,7 @@ impl ReceivedQueries {
                 self.traced_writes.remove(&(requester, id));
                 continue;
             };
-            let Some(first_contact) = query.reply.first_contact_window() else { continue };
+            let Some(first_contact) = query.reply.first_part_arrival_window() else { continue };
             let traced = self.traced_writes.remove(&(requester, id));
             if let Some(report) = traced.and_then(|traced| traced.to_report(first_contact)) {
                 self.queue_trace_report(id, report, now);

@@ -1,6 +1,8 @@
-//! The entry in which an owner reports the outcomes of one requester's requests, and its encoding.
+//! The entry in which an owner reports the outcomes of one requester's requests, and the encoding of that
+//! entry.
 //!
-//! The entry also holds a watermark, which ensures that no request is applied twice.
+//! The entry also holds a watermark (the highest answered request id), which ensures that no request is
+//! applied twice.
 
 use std::collections::BTreeMap;
 
@@ -38,13 +40,13 @@ const TAG_ABSENT: u8 = 5;
 impl Acknowledgement {
     /// Returns the reserved key of the acknowledgement for `requester`.
     pub(crate) fn key(requester: &NodeName) -> Key {
-        Key::new_reserved(&format!("{}{requester}", Key::ACK_PREFIX))
+        Key::new_reserved(&format!("{}{requester}", Key::CHANGE_RESPONSE_PREFIX))
     }
 
     /// Returns the acknowledgement for `requester` in `owner_replica`, or `None` if there is no valid one.
     pub(crate) fn find(owner_replica: &Replica, requester: &NodeName) -> Option<Self> {
         // Most owners have no acknowledgements at all, and this check avoids building the key.
-        owner_replica.entries_with_prefix(Key::ACK_PREFIX).next()?;
+        owner_replica.entries_with_prefix(Key::CHANGE_RESPONSE_PREFIX).next()?;
         let value = owner_replica.entry(Self::key(requester).as_str())?.value.as_ref()?;
         Self::decode(value).ok()
     }
@@ -59,7 +61,8 @@ impl Acknowledgement {
         self.outcomes.get(&id)
     }
 
-    /// Adds the outcome of request `id`, which must be the lowest unanswered one, and raises the watermark.
+    /// Adds the outcome of request `id`, which must be the lowest unanswered request, and raises `watermark`
+    /// to `id`.
     pub(crate) fn record_outcome(&mut self, id: RequestId, outcome: RequestOutcome) {
         self.watermark = self.watermark.max(id);
         self.outcomes.insert(id, outcome);
@@ -76,8 +79,8 @@ impl Acknowledgement {
         self.outcomes.len() < previous_len
     }
 
-    /// Returns the acknowledgement with its revisions of this `generation` updated according to
-    /// `renumbered_versions`.
+    /// Returns the acknowledgement with the versions in its outcomes replaced according to
+    /// `renumbered_versions`. Only versions of this `generation` are replaced.
     pub(crate) fn with_remapped_versions(
         mut self,
         generation: Generation,
@@ -234,8 +237,8 @@ mod tests {
         assert!(!acknowledgement.has_outcomes());
     }
 
-    /// Encodes an acknowledgement with this `watermark`, in which the requests `sequences` were refused for
-    /// `reason`.
+    /// Encodes an acknowledgement with this `watermark`, in which each request with a number in `sequences`
+    /// was refused for `reason`.
     fn encode_refusals(watermark: u64, sequences: &[u64], reason: &str) -> Value {
         let mut writer = Writer::default();
         request_id(9, watermark).encode(&mut writer);

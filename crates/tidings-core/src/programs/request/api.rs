@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use crate::gossiper::Gossiper;
-use crate::gossiper::kernel::{ProgramContext, ProgramKernel};
+use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
 use crate::programs::request::acknowledgement::Acknowledgement;
 use crate::programs::request::incoming::{
     IncomingRequests, outcome_from_error, requester_to_evict, requests_from,
@@ -132,7 +132,7 @@ impl ProgramKernel<'_, RequestsState> {
     pub(crate) fn answer_deferred_requests(&mut self) {
         let incoming = self.incoming_requests();
         let deferred = drain_ids(&mut incoming.deferred_requesters);
-        let last_served = incoming.last_served;
+        let last_served = incoming.last_served_requester;
         // Requesters take turns, so that none starves while flow control limits writes.
         let (served_recently, next_in_turn): (Vec<_>, Vec<_>) =
             deferred.into_iter().partition(|id| Some(*id) <= last_served);
@@ -142,8 +142,8 @@ impl ProgramKernel<'_, RequestsState> {
         }
     }
 
-    /// Answers the requests of `requester_id` in order, and defers the rest at the first that cannot be
-    /// answered now.
+    /// Answers the requests of `requester_id` in order. If one cannot be answered now, defers it and all
+    /// later ones.
     pub(super) fn answer_requests(&mut self, requester_id: NodeId) {
         let wall = self.now.wall;
         let ProgramContext { cluster, own_replica, state: requests, .. } = self.context();
@@ -154,14 +154,14 @@ impl ProgramKernel<'_, RequestsState> {
         let unanswered_range = (Bound::Excluded(watermark), Bound::Unbounded);
         let is_partially_synced = requests.incoming.is_partially_synced(cluster, requester_id);
         let is_still_pending =
-            |requester_id| is_partially_synced || pending_requests.contains_key(&requester_id);
+            |request_id| is_partially_synced || pending_requests.contains_key(&request_id);
         for (&request_id, value) in pending_requests.range(unanswered_range) {
             acknowledgement.retain_outcomes(is_still_pending);
             if !self.answer_request(&requester, request_id, value, &mut acknowledgement) {
                 self.incoming_requests().deferred_requesters.insert(requester_id);
                 break;
             }
-            self.incoming_requests().last_served = Some(requester_id);
+            self.incoming_requests().last_served_requester = Some(requester_id);
         }
         let incoming = self.incoming_requests();
         let is_decision_needed = incoming
@@ -176,7 +176,8 @@ impl ProgramKernel<'_, RequestsState> {
         }
     }
 
-    /// Drops the outcomes that the requester has seen, which are those of requests no longer in its state.
+    /// Drops the outcomes that the requester has seen. A requester shows that it has seen an outcome by
+    /// deleting the request from its state.
     fn drop_seen_outcomes(&mut self, requester_id: NodeId) {
         let wall = self.now.wall;
         let ProgramContext { cluster, own_replica, state: requests, .. } = self.context();
@@ -231,8 +232,8 @@ impl ProgramKernel<'_, RequestsState> {
         result.is_ok()
     }
 
-    /// Writes the outcome of a request, in the same version as the change if it is granted. A node that sees
-    /// one therefore sees the other, and the disk has both or neither.
+    /// Writes the outcome of a request. If the request is granted, the change is written in the same version.
+    /// Every node therefore sees both or neither, and so does the disk.
     fn write_outcome(
         &mut self,
         requester: &NodeName,
@@ -283,8 +284,8 @@ impl ProgramKernel<'_, RequestsState> {
 }
 
 impl ProgramKernel<'_, RequestsState> {
-    /// Handles a request that node `id` has added or removed. For a new request of this node, schedules an
-    /// immediate exchange with its owner.
+    /// Handles a request that node `id` has added or removed. If this node itself has added the request,
+    /// schedules an immediate exchange with the key's owner.
     pub(crate) fn on_request_entry_changed(&mut self, id: NodeId, value: Option<&Value>) {
         let ProgramContext { cluster, state: requests, .. } = self.context();
         if id != cluster.local_id() {
@@ -294,8 +295,9 @@ impl ProgramKernel<'_, RequestsState> {
         }
     }
 
-    /// Handles a change of the acknowledgement that owner `id` keeps for `requester`. For new outcomes of
-    /// this node, schedules an immediate exchange with the requester.
+    /// Handles a change of the acknowledgement (the record of outcomes) that owner `id` keeps for
+    /// `requester`. If this node is the owner and has written new outcomes, schedules an immediate exchange
+    /// with the requester.
     pub(crate) fn on_acknowledgement_changed(&mut self, id: NodeId, requester: &str, value: Option<&Value>) {
         let ProgramContext { cluster, state: requests, .. } = self.context();
         if id != cluster.local_id() {

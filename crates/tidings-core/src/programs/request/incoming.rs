@@ -17,7 +17,8 @@ use crate::types::time::WallClock;
 use crate::types::version::Version;
 use crate::types::{plausibility, state_size};
 
-/// An owner uses at most `max_bytes` divided by this number for its acknowledgements.
+/// An owner's records of request outcomes (acknowledgements) may use at most its `max_bytes` limit divided by
+/// this number.
 const ACKNOWLEDGEMENT_BYTES_DIVISOR: usize = 16;
 
 /// The owner's bookkeeping for requests from other nodes.
@@ -28,10 +29,10 @@ pub(super) struct IncomingRequests {
     /// The requesters to check again in the next round.
     pub(super) deferred_requesters: BTreeSet<NodeId>,
     /// The requester that was answered most recently, so that the others go first in the next round.
-    pub(super) last_served: Option<NodeId>,
+    pub(super) last_served_requester: Option<NodeId>,
     /// The new or restarted nodes whose state has not been fully replicated yet, each with its highest
     /// version at the time it was discovered.
-    partially_synced: BTreeMap<NodeId, Version>,
+    partially_synced_nodes: BTreeMap<NodeId, Version>,
     /// For each requester, the request that was passed to the application, and the decision (`None` until it
     /// is made).
     pub(super) decisions: BTreeMap<NodeId, (RequestId, Option<Result<(), String>>)>,
@@ -50,7 +51,7 @@ impl IncomingRequests {
     }
 
     /// Records that node `id` is new or has restarted, with state up to `target_version`. If this node holds
-    /// outcomes for it, it is checked in the next round, so that those it has already seen are dropped.
+    /// request outcomes for node `id`, the next round drops the outcomes that node `id` has already seen.
     pub(super) fn on_remote_incarnation(
         &mut self,
         cluster: &Cluster,
@@ -59,9 +60,9 @@ impl IncomingRequests {
         target_version: Version,
     ) {
         if cluster.endpoint(id).is_some_and(|endpoint| endpoint.max_version() < target_version) {
-            self.partially_synced.insert(id, target_version);
+            self.partially_synced_nodes.insert(id, target_version);
         } else {
-            self.partially_synced.remove(&id);
+            self.partially_synced_nodes.remove(&id);
         }
         let acknowledgement =
             cluster.endpoint(id).and_then(|endpoint| Acknowledgement::find(own_replica, endpoint.name()));
@@ -72,11 +73,12 @@ impl IncomingRequests {
 
     /// Drops the bookkeeping for the forgotten node `id`.
     pub(super) fn forget_node(&mut self, id: NodeId) {
-        self.partially_synced.remove(&id);
+        self.partially_synced_nodes.remove(&id);
         self.decisions.remove(&id);
     }
 
-    /// Schedules all nodes to be checked again, because a failed save may have lost outcomes.
+    /// Schedules the requests of all nodes to be examined again, because a failed save may have lost their
+    /// outcomes.
     pub(super) fn recheck_all_requesters(&mut self, cluster: &Cluster) {
         self.deferred_requesters =
             cluster.endpoints().ids().iter().copied().filter(|id| *id != cluster.local_id()).collect();
@@ -90,10 +92,10 @@ impl IncomingRequests {
     /// Returns whether the state of node `id` is still being replicated, so that it may hold requests that
     /// have not arrived here.
     pub(super) fn is_partially_synced(&mut self, cluster: &Cluster, id: NodeId) -> bool {
-        let Some(&target_version) = self.partially_synced.get(&id) else { return false };
+        let Some(&target_version) = self.partially_synced_nodes.get(&id) else { return false };
         let is_partial = cluster.endpoint(id).is_some_and(|endpoint| endpoint.max_version() < target_version);
         if !is_partial {
-            self.partially_synced.remove(&id);
+            self.partially_synced_nodes.remove(&id);
         }
         is_partial
     }
@@ -125,7 +127,8 @@ impl IncomingRequests {
         decision.clone().map(|decision| decision.map_err(RequestOutcome::Refused))
     }
 
-    /// Records the application's `decision`, unless `incoming_request` is no longer the one awaiting it.
+    /// Records the application's `decision` on `incoming_request`. Does nothing if that request no longer
+    /// awaits a decision.
     pub(super) fn record_decision(
         &mut self,
         incoming_request: &IncomingRequest,
@@ -157,9 +160,12 @@ pub(super) fn requests_from(
     Some((endpoint.name().clone(), addressed_to_self.collect()))
 }
 
-/// Returns the tombstone that evicts one acknowledgement, if they exceed their byte limit or a new requester
-/// would exceed [`MAX_REQUESTERS`]. Only an unknown node without pending outcomes can be evicted, and the
-/// result is an error if there is none.
+/// Returns a tombstone that evicts one requester's acknowledgement (its record of outcomes), if an eviction
+/// is needed. It is needed if the acknowledgements exceed their byte limit, or if a new requester would
+/// exceed [`MAX_REQUESTERS`].
+///
+/// Only the acknowledgement of an unknown node without pending outcomes can be evicted. The result is an
+/// error if there is none.
 pub(super) fn requester_to_evict(
     config: &Config,
     cluster: &Cluster,
@@ -169,7 +175,7 @@ pub(super) fn requester_to_evict(
     let max_bytes = config.max_bytes / ACKNOWLEDGEMENT_BYTES_DIVISOR;
     let acknowledgements = || {
         own_replica
-            .entries_with_prefix(Key::ACK_PREFIX)
+            .entries_with_prefix(Key::CHANGE_RESPONSE_PREFIX)
             .filter_map(|(key, entry)| Some((key, entry.value.as_ref()?)))
     };
     let total_bytes: usize =
@@ -182,7 +188,7 @@ pub(super) fn requester_to_evict(
         return Ok(None);
     };
     let is_evictable = |(key, value): &(&Key, &Value)| {
-        let name = key.as_str().strip_prefix(Key::ACK_PREFIX).and_then(|name| NodeName::new(name).ok());
+        let name = key.as_str().strip_prefix(Key::CHANGE_RESPONSE_PREFIX).and_then(|name| NodeName::new(name).ok());
         let is_known = name.is_some_and(|name| cluster.endpoint(name.id()).is_some());
         !is_known
             && !Acknowledgement::decode(value).is_ok_and(|acknowledgement| acknowledgement.has_outcomes())

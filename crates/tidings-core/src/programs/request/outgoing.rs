@@ -41,7 +41,7 @@ pub(crate) struct PendingRequest {
     deadline: Moment,
 }
 
-/// The slot of a request that has ended, and its result.
+/// A request that has ended: the number of the key (slot) that held it, and its result.
 pub(super) type FinishedRequest = (u8, Result<RequestOutcome, UnansweredReason>);
 
 impl OwnRequests {
@@ -107,7 +107,7 @@ impl OwnRequests {
         self.pending.insert(slot, pending);
     }
 
-    /// Records that `owner` has changed its acknowledgement for this node's name.
+    /// Records that `owner` has changed the entry in which it reports the outcomes of this node's requests.
     pub(super) fn on_outcomes_changed(&mut self, owner: NodeId) {
         self.owners_with_new_outcomes.insert(owner);
     }
@@ -139,7 +139,8 @@ impl OwnRequests {
         expired.map(|(&slot, _)| (slot, Err(UnansweredReason::Late))).collect()
     }
 
-    /// Returns request `id` as unanswered, or an empty list if it is not pending.
+    /// Returns a list with only request `id`, marked as having ended without an outcome. The list is empty if
+    /// the request is not pending.
     pub(super) fn find_by_id(&self, id: RequestId) -> Vec<FinishedRequest> {
         let slot = self.pending.iter().find(|(_, pending)| pending.id == id).map(|(&slot, _)| slot);
         slot.map(|slot| (slot, Err(UnansweredReason::Late))).into_iter().collect()
@@ -162,16 +163,17 @@ impl OwnRequests {
         write
     }
 
-    /// Resets the request ids if the new `generation` is below their epoch. Peers refused the higher
-    /// generation, and therefore its requests too.
+    /// Restarts the request ids if their epoch (the highest generation so far) is above the new `generation`.
+    /// Peers refused that higher generation, and therefore also the requests made in it.
     pub(super) fn begin_incarnation(&mut self, generation: Generation) {
         if self.last_id.epoch > generation {
             self.last_id = RequestId::default();
         }
     }
 
-    /// Finishes the requests whose entries a failed save has lost as [`UnansweredReason::Unsaved`]. A request
-    /// whose withdrawal was lost stays finished, and its entry remains until it expires.
+    /// Handles a failed save: each request whose entry was lost ends as [`UnansweredReason::Unsaved`]. If the
+    /// save lost the withdrawal of a request, that request stays finished, and its entry remains until it
+    /// expires.
     pub(super) fn drop_unsaved(&mut self, own_replica: &Replica, now: Moment) {
         let stored_ids: BTreeMap<_, _> =
             RequestEntry::occupied_slots(own_replica).map(|slot| (slot.slot, slot.id)).collect();
@@ -206,7 +208,8 @@ impl OwnRequests {
 mod tests {
     use super::*;
 
-    /// Request ids continue across incarnations, unless their epoch is above the new generation.
+    /// Request ids continue across incarnations. They restart only if the generation recorded in the last id
+    /// (its epoch) is above the new generation.
     #[test]
     fn resets_request_ids_from_a_refused_generation() {
         let generation = Generation(1_800_000_000);

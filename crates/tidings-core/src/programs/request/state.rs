@@ -71,8 +71,9 @@ impl RequestsState {
     }
 }
 
-/// Re-encodes the acknowledgement in `value` with its revisions of this `generation` updated according to
-/// `renumbered_versions`. Returns `value` unchanged if it is malformed.
+/// Re-encodes the request outcomes in `value`, with their versions replaced according to
+/// `renumbered_versions`. Only versions of this `generation` are replaced. Returns `value` unchanged if it is
+/// malformed.
 pub(crate) fn remap_acknowledged_versions(
     value: Value,
     generation: Generation,

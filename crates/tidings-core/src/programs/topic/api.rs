@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::gossiper::Gossiper;
-use crate::gossiper::kernel::ProgramContext;
+use crate::gossiper::program_kernel::ProgramContext;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::topic::{Delivery, PublishError, PublisherSummary, Topic, TopicReader};
 use crate::types::entry::Value;

@@ -15,7 +15,8 @@ pub(crate) struct TopicCursor {
     pub last_read_seq: u64,
     /// The publisher's generation when the cursor was last advanced.
     pub generation: Generation,
-    /// Whether the reader has been given a gap of unknown size since `last_read_seq`.
+    /// Whether the reader has already been told that it may have missed an unknown number of messages after
+    /// `last_read_seq`.
     pub is_gap_reported: bool,
     /// When the last message was read, by the wall clock of the reader's node.
     pub last_read_at: WallClock,
@@ -23,8 +24,8 @@ pub(crate) struct TopicCursor {
 
 impl TopicCursor {
     /// Sets the cursor's generation when reading starts from a publisher that is in `generation`. If the
-    /// range belongs to an earlier incarnation that crashed, it is set to 0, so that the possible loss is
-    /// reported as a gap.
+    /// cursor's sequence range belongs to an earlier incarnation that crashed, the cursor gets generation 0
+    /// instead. The reader is then told that messages may have been lost.
     pub(super) fn init_generation(&mut self, clean_shutdowns: &CleanShutdowns, generation: Generation) {
         self.generation = if self.range_start < clean_shutdowns.earliest_generation(generation).0 {
             Generation(0)
@@ -63,8 +64,8 @@ impl TopicCursor {
     }
 }
 
-/// The position of a reader just after a delivery. All values compare equal, so that the position does not
-/// affect the equality of deliveries.
+/// The position of a topic reader just after a delivered message or gap. Any two `DeliveryCursor`s compare
+/// equal, so that the position does not affect the equality of deliveries.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DeliveryCursor(pub TopicCursor);
 

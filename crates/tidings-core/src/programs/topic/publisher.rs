@@ -31,7 +31,8 @@ pub(crate) struct Publisher {
     /// The highest sequence number used on any topic, or this incarnation's generation minus one if that is
     /// higher.
     highest_seq: u64,
-    /// The lowest start of a sequence range that may be continued. Ranges that start below it are closed.
+    /// A topic may continue its range of sequence numbers only if the range starts at or above this number.
+    /// Otherwise the topic starts a new range.
     min_open_range_start: u64,
     /// The total size of the keys and values of all publications and sequence ranges, in bytes.
     total_bytes: usize,
@@ -39,7 +40,8 @@ pub(crate) struct Publisher {
     clean_shutdowns_bytes: usize,
 }
 
-/// The time of a topic's last publication, and the size of its sequence range entry including the key.
+/// The time of a topic's last publication, and the size of the entry that stores the topic's sequence
+/// numbers. The size includes the key.
 #[derive(Debug, Clone, Copy)]
 struct TopicActivity {
     last_published_at: Moment,
@@ -54,9 +56,11 @@ struct PublicationSlot {
     entry_bytes: usize,
 }
 
-/// How far sequence numbers are raised after an incarnation that this node has no record of. That
-/// incarnation's ranges may start above its generation, by as many messages as were published since a clock
-/// went back.
+/// How far sequence numbers jump ahead when peers report an incarnation of this node that this node has no
+/// record of.
+///
+/// Sequence numbers normally start at the generation. After a clock went back, the unknown incarnation may
+/// have started higher, by as many messages as were published since.
 const UNKNOWN_INCARNATION_SEQ_MARGIN: u64 = 1 << 20;
 
 impl Publisher {
@@ -147,9 +151,9 @@ impl Publisher {
         self.min_open_range_start = self.highest_seq + 1;
     }
 
-    /// Starts new sequence ranges after peers reported an incarnation that this node has no record of. The
-    /// ranges start well above `generation`, because that incarnation's ranges may be above its own
-    /// generation.
+    /// Starts new ranges of sequence numbers, after peers reported an incarnation of this node that this node
+    /// has no record of. The new ranges start well above `generation`, because the unknown incarnation may
+    /// have used numbers above its own generation.
     pub(crate) fn begin_after_unknown_incarnation(&mut self, generation: Generation) {
         self.begin_incarnation(Generation(generation.0.saturating_add(UNKNOWN_INCARNATION_SEQ_MARGIN)));
     }
@@ -209,8 +213,8 @@ impl Publisher {
         entry_bytes
     }
 
-    /// Drops the sequence range of the topic, other than `except`, that has been idle longest, if it has been
-    /// idle for at least `retention`. Returns whether a topic was dropped.
+    /// Drops the stored sequence numbers of the topic that has been idle longest, if it has been idle for at
+    /// least `retention`. Never drops the topic `except`. Returns whether a topic was dropped.
     fn drop_idle_topic(&mut self, except: &Topic, retention: Duration, now: Moment) -> bool {
         let is_idle = |(topic, activity): &(&Topic, &TopicActivity)| {
             *topic != except && now.since(activity.last_published_at) >= retention
@@ -278,8 +282,8 @@ impl Publisher {
         (write, seq)
     }
 
-    /// Extends a topic's `current_range` by one sequence number, or starts a new range if there is none or it
-    /// is closed.
+    /// Extends a topic's `current_range` by one sequence number. Starts a new range instead if the topic has
+    /// none, or if its range may not be continued.
     fn allocate_sequence_number(&mut self, current_range: Option<SequenceRange>) -> SequenceRange {
         let next_seq = self.highest_seq + 1;
         let range = match current_range {
@@ -312,9 +316,10 @@ impl Publisher {
 mod tests {
     use super::*;
 
-    /// Earlier releases record the last clean shutdown under the key that lists all of them.
+    /// Earlier releases saved the last clean shutdown under the key that lists all clean shutdowns. A
+    /// publisher restored from such state must continue its sequence numbers too.
     #[test]
-    fn continues_sequence_numbers_after_a_clean_shutdown_under_either_key() {
+    fn continues_sequence_numbers_after_a_clean_shutdown_saved_in_the_old_or_new_format() {
         let topic = Topic::new("news").unwrap();
         let encoded_range = SequenceRange { first: 5, last: 7 }.encode();
         let new_entry = |value| Entry::new(Some(value), Version(9));

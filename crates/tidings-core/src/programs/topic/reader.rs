@@ -74,8 +74,8 @@ const MAX_CURSORS_PER_POSITION: usize = 280;
 /// The tolerance for clock drift: a measured duration may be wrong by one part in this many.
 const CLOCK_DRIFT_DIVISOR: u32 = 50;
 
-/// Returns the wall clock time from `earlier` to `now`. If the clock went back, the true duration is unknown,
-/// so the result is longer than `retention` and a reader is told of any possible gap.
+/// Returns the wall clock time from `earlier` to `now`. If the clock went back, the true duration is unknown.
+/// The result is then longer than `retention`, so that the reader is told that messages may have expired.
 fn elapsed_wall_time(earlier: WallClock, now: WallClock, retention: Duration) -> Duration {
     let went_back = earlier.since(now) > retention / CLOCK_DRIFT_DIVISOR;
     if went_back { retention * 2 } else { now.since(earlier) }
@@ -284,9 +284,9 @@ impl TopicReader {
         deliveries
     }
 
-    /// Returns a gap of unknown size for the publisher `name`, which was forgotten without a clean shutdown
-    /// and may have published more. Returns `None` if the reader does not follow it or has already had such a
-    /// gap.
+    /// Handles the publisher `name` being forgotten without a clean shutdown. It may have published more
+    /// messages, so this returns a gap of unknown size. Returns `None` if the reader has no cursor for the
+    /// publisher, or has already had such a gap.
     pub(crate) fn on_publisher_forgotten(&mut self, name: &NodeName) -> Option<Delivery> {
         let progress =
             self.publishers.get_mut(&name.id()).filter(|progress| !progress.cursor.is_gap_reported)?;
@@ -324,8 +324,8 @@ struct DeliveryCollector<'a> {
 }
 
 impl DeliveryCollector<'_> {
-    /// Moves the cursor to the publisher's `generation`. If that is a change, the previous incarnation did
-    /// not shut down cleanly, so a gap is reported.
+    /// Moves the cursor to the publisher's `generation`. If the cursor was in another generation, that
+    /// incarnation did not shut down cleanly, so a gap is reported.
     fn advance_generation(&mut self, generation: Generation) {
         if self.cursor.generation != generation {
             self.cursor.generation = generation;
@@ -363,8 +363,7 @@ impl DeliveryCollector<'_> {
         self.deliveries.push(Delivery::Message(Publication { node, seq, at: published_at, value, cursor }));
     }
 
-    /// Reports a gap for the numbers at the end of the publisher's range whose messages are no longer
-    /// retained.
+    /// Reports a gap if the publisher's latest messages are unread and no longer retained.
     fn report_trailing_gap(&mut self, SequenceRange { first, last }: SequenceRange, may_have_expired: bool) {
         if self.is_unread {
             self.init_cursor(first, last, may_have_expired);
@@ -387,10 +386,12 @@ impl DeliveryCollector<'_> {
         self.cursor.init_generation(&self.clean_shutdowns, self.cursor.generation);
     }
 
-    /// Moves the cursor to the range that begins at `range_start`, if that is later than its current range.
+    /// Moves the cursor to the range of sequence numbers that begins at `range_start`, if that range is later
+    /// than the cursor's current one.
     ///
-    /// A range ends with a crash, or when the publisher drops the topic to free space. Either way its last
-    /// messages may be lost, so the reader gets a gap here unless it has had one since the last message.
+    /// A range ends with a crash, or when the publisher drops the topic to free space. Either way the last
+    /// messages of the range may be lost, so the reader gets a gap here unless it has had one since the last
+    /// message.
     fn advance_to_range(&mut self, range_start: u64) {
         if range_start <= self.cursor.range_start {
             return;
@@ -407,8 +408,8 @@ impl DeliveryCollector<'_> {
         }
     }
 
-    /// Ends the current range with a gap of unknown size, unless one was already reported or nothing has been
-    /// read.
+    /// Ends the current range of sequence numbers by reporting a gap of unknown size. Reports nothing if such
+    /// a gap was already reported, or if no message has been read.
     fn close_range(&mut self) {
         if !self.cursor.is_gap_reported && !self.is_unread {
             self.report_unknown_gap();

@@ -27,10 +27,10 @@ pub(crate) struct TopicsState {
     /// The nodes with a new incarnation that has not been polled yet. Readers of all topics must check them,
     /// because a restart may have lost publications.
     new_incarnations: BTreeSet<NodeId>,
-    /// The nodes whose new incarnation has not been fully replicated yet, so that the record of their clean
-    /// shutdowns may still be missing. Each has the version that readers are waiting for, and the round in
-    /// which the wait began.
-    partially_synced: BTreeMap<NodeId, (Version, u64)>,
+    /// The nodes whose new incarnation has not been fully replicated yet, so the record of their clean
+    /// shutdowns may still be missing. Maps each node to the version that readers are waiting for, and the
+    /// round in which the wait began.
+    partially_synced_nodes: BTreeMap<NodeId, (Version, u64)>,
 }
 
 /// The maximum number of rounds for which readers wait for a new incarnation's state, which may never arrive.
@@ -49,7 +49,7 @@ impl TopicsState {
             publisher,
             updated_topics: BTreeSet::new(),
             new_incarnations: BTreeSet::new(),
-            partially_synced: BTreeMap::new(),
+            partially_synced_nodes: BTreeMap::new(),
         };
         (state, entries)
     }
@@ -59,7 +59,8 @@ impl TopicsState {
         self.publisher.state_usage(config.retention_with_margin(), now)
     }
 
-    /// Starts new sequence ranges, because this node has begun a new incarnation while running.
+    /// Starts a new range of sequence numbers for every topic, because this node has begun a new incarnation
+    /// while running.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation) {
         self.publisher.begin_after_unknown_incarnation(generation);
     }
@@ -102,8 +103,8 @@ impl TopicsState {
         self.publisher.publish(own_replica, topic, value, config.retention_with_margin(), now)
     }
 
-    /// Returns the write that records a clean shutdown, meaning that `own_replica` accounts for every
-    /// publication.
+    /// Returns the write that records a clean shutdown. It tells readers that this incarnation published
+    /// nothing beyond what `own_replica` shows.
     pub(crate) fn clean_shutdown_write(&self, own_replica: &Replica, now: Moment) -> WriteBatch {
         self.publisher.clean_shutdown_write(own_replica, now)
     }
@@ -126,14 +127,14 @@ impl TopicsState {
         publisher: NodeId,
         now: Time,
     ) -> Vec<Delivery> {
-        if self.partially_synced.contains_key(&publisher) {
+        if self.partially_synced_nodes.contains_key(&publisher) {
             return Vec::new();
         }
         if let Some(endpoint) = cluster.endpoint(publisher) {
             let is_own = publisher == cluster.local_id();
             return reader.read(endpoint.name(), endpoint.replica(), now, is_own);
         }
-        let Some(stored) = cluster.certificates().get(publisher) else { return Vec::new() };
+        let Some(stored) = cluster.death_certificates().get(publisher) else { return Vec::new() };
         reader.on_publisher_forgotten(&stored.certificate.name).into_iter().collect()
     }
 
@@ -145,13 +146,14 @@ impl TopicsState {
     /// Records that node `id` has a new incarnation. Readers are notified once its state has arrived up to
     /// `target_version`.
     pub(crate) fn on_remote_incarnation(&mut self, cluster: &Cluster, id: NodeId, target_version: Version) {
-        self.partially_synced.insert(id, (target_version.max(Version(1)), cluster.round()));
+        self.partially_synced_nodes.insert(id, (target_version.max(Version(1)), cluster.round()));
         self.on_replica_updated(cluster, id);
     }
 
-    /// Notifies readers of the new incarnations whose state they have waited for too long.
+    /// Stops waiting for new incarnations whose state is overdue, and notifies the topic readers of these
+    /// incarnations.
     pub(crate) fn begin_round(&mut self, round: u64) {
-        self.partially_synced.retain(|id, (_, start_round)| {
+        self.partially_synced_nodes.retain(|id, (_, start_round)| {
             let has_timed_out = *start_round + MAX_SYNC_WAIT_ROUNDS <= round;
             if has_timed_out {
                 self.new_incarnations.insert(*id);
@@ -164,19 +166,19 @@ impl TopicsState {
     /// version.
     pub(crate) fn on_replica_updated(&mut self, cluster: &Cluster, id: NodeId) {
         if self
-            .partially_synced
+            .partially_synced_nodes
             .get(&id)
             .is_some_and(|(target_version, _)| cluster.digest_entry(id).max >= *target_version)
         {
-            self.partially_synced.remove(&id);
+            self.partially_synced_nodes.remove(&id);
             self.new_incarnations.insert(id);
         }
     }
 
-    /// Drops the state for the forgotten node `id`, and notifies the readers of its [unfinished
-    /// topics](Self::unfinished_topics).
+    /// Drops the state for the forgotten node `id`. Notifies the readers of its [unfinished
+    /// topics](Self::unfinished_topics), on which it may have published messages that never arrived.
     pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
-        self.partially_synced.remove(&id);
+        self.partially_synced_nodes.remove(&id);
         self.updated_topics.extend(unfinished_topics.into_iter().map(|topic| (id, topic)));
     }
 

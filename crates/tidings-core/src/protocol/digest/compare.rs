@@ -1,8 +1,8 @@
-//! Compares a peer's partial digest with the local state, to find the owners in which either side is behind.
+//! Compares a peer's partial digest with the local state, to find which nodes' updates each side lacks.
 //!
-//! A message lists only some digest entries. Because the summary is a sum of one hash per owner, subtracting
-//! the known differences from the difference of the two summaries shows whether anything else differs, and
-//! often what.
+//! A message lists only some digest entries, but also carries a summary of the whole digest: the sum of one
+//! hash per entry. The listed entries explain part of the difference between the two summaries. What remains
+//! shows whether any unlisted entry differs, and often which one.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -20,10 +20,10 @@ use crate::types::summary::Summary;
 use crate::types::version::Version;
 use crate::wire::message::{Ack, DigestWindow, Syn};
 
-/// Returns the peer's digest entries for the owners in which the peer is behind, in the order in which their
-/// deltas should be sent. The peer's state is given by `peer_entries` and by `window`, in whose range any
-/// unlisted owner is unknown to the peer.
-pub(crate) fn find_peer_lacks(
+/// Returns the peer's digest entries that are out of date, in the order in which their deltas should be sent.
+/// `peer_entries` and `window` describe what the peer has. If a node's id is in the range of `window` but is
+/// not listed there, the peer does not know that node.
+pub(crate) fn find_outdated_peer_entries(
     cluster: &Cluster,
     peer_entries: &[DigestEntry],
     window: Option<&DigestWindow>,
@@ -58,11 +58,12 @@ pub(super) fn insert_if_absent(peer_digest: &mut PeerDigest, peer_entry: DigestE
     is_new
 }
 
-/// Infers the owners in which the sender of `ack` is behind although the ACK does not mention them.
+/// Infers which updates the sender of `ack` lacks, beyond those that the ACK mentions.
 ///
-/// The candidates are the recent local changes that did not fit in the SYN, which are those older than the
-/// owner `last_listed`. Returns the sender's presumed digest entries for them, or `None` if no run of
-/// candidates explains the difference between the summaries.
+/// The candidates are the recent local changes that did not fit in the SYN, that is, the changes older than
+/// that of the node `last_listed`. Returns the digest entries that the sender presumably has for the changed
+/// nodes. Returns `None` if no consecutive candidates explain the difference between the two digest
+/// summaries.
 pub(crate) fn infer_unlisted_differences(
     cluster: &Cluster,
     sender_entry: &DigestEntry,
@@ -83,7 +84,7 @@ pub(crate) fn infer_unlisted_differences(
         .flat_map(|last_listed| cluster.recent_changes().older_than_owner(last_listed));
     let unlisted_changes = older_changes
         .filter(|change| change.id != cluster.local_id() && !peer_digest.contains_key(&change.id));
-    find_run_explaining_difference(
+    find_entries_explaining_difference(
         cluster,
         unexplained,
         unlisted_changes.map(|change| digest_entry_before_change(cluster, change)),
@@ -99,19 +100,21 @@ fn unexplained_difference(cluster: &Cluster, peer_summary: Summary, peer_digest:
     })
 }
 
-/// Returns the part of the difference between the two summaries that is due to the owner of `peer_entry`.
+/// Returns how much one node contributes to the difference between the local digest summary and the peer's.
+/// `peer_entry` is the peer's digest entry for that node.
 fn summary_difference_for_owner(cluster: &Cluster, peer_entry: &DigestEntry) -> Summary {
     let local_entry = cluster.digest_entry(peer_entry.id);
     if local_entry == *peer_entry {
         Summary::default()
     } else {
-        summary_term(&local_entry).minus(summary_term(peer_entry))
+        digest_entry_hash(&local_entry).minus(digest_entry_hash(peer_entry))
     }
 }
 
-/// Searches for a contiguous run of `candidates` (presumed digest entries of the peer) whose summary
-/// differences add up to exactly `unexplained`. Returns `None` if there is no such run.
-fn find_run_explaining_difference(
+/// Searches `candidates` for consecutive entries that together account for exactly the difference
+/// `unexplained` between two digest summaries. Each candidate is a guess at one of the peer's digest entries.
+/// Returns `None` if there are no such entries.
+fn find_entries_explaining_difference(
     cluster: &Cluster,
     unexplained: Summary,
     candidates: impl Iterator<Item = DigestEntry>,
@@ -120,7 +123,7 @@ fn find_run_explaining_difference(
     let mut run = Vec::new();
     // A run adds up to the target if two prefix sums differ by the target.
     let mut prefix_lens_by_sum = BTreeMap::from([(prefix_sum, 0)]);
-    let mut candidates = candidates.take(MAX_EXPLAINING_RUN_LEN);
+    let mut candidates = candidates.take(MAX_INFERENCE_CANDIDATES);
     loop {
         if let Some(&run_start) = prefix_lens_by_sum.get(&prefix_sum.minus(unexplained)) {
             return Some(run.split_off(run_start));
@@ -132,24 +135,24 @@ fn find_run_explaining_difference(
     }
 }
 
-/// The maximum number of candidates searched for a run that explains a summary difference. Larger differences
-/// are repaired on a stream.
-const MAX_EXPLAINING_RUN_LEN: usize = 512;
+/// The maximum number of recent changes that are searched to explain why two digest summaries differ. Larger
+/// differences are repaired over a TCP stream.
+const MAX_INFERENCE_CANDIDATES: usize = 512;
 
-fn summary_term(digest_entry: &DigestEntry) -> Summary {
+fn digest_entry_hash(digest_entry: &DigestEntry) -> Summary {
     Summary::from_digest_entry(digest_entry).unwrap_or_default()
 }
 
 /// The result of comparing a SYN with the local state. Both lists of entries are in the order in which they
 /// should be handled.
 pub(super) struct DigestComparison {
-    /// This node's digest entries for the owners in which this node is behind.
-    pub local_lacks: Vec<DigestEntry>,
-    /// The peer's digest entries for the owners in which the peer is, or may be, behind.
-    pub peer_lacks: Vec<DigestEntry>,
-    /// Whether the peer certainly lacks everything in `peer_lacks`. If not, the peer may have some of those
-    /// recent changes, but had no space to list them.
-    pub is_peer_lack_certain: bool,
+    /// This node's digest entries that are older than the peer's.
+    pub outdated_local_entries: Vec<DigestEntry>,
+    /// The peer's digest entries that are, or may be, older than this node's.
+    pub outdated_peer_entries: Vec<DigestEntry>,
+    /// Whether every entry in `outdated_peer_entries` is certainly out of date. If `false`, some entries are
+    /// guesses: the peer may have those recent changes, but had no space to list them in its SYN.
+    pub is_peer_certainly_behind: bool,
     /// The peer's digest entries that the SYN stated, or implied by omitting an owner.
     pub peer_digest: PeerDigest,
     /// The fingerprints in the SYN that match no local digest entry.
@@ -195,7 +198,7 @@ pub(super) fn compare_syn(
         Some(_) => None,
         None => {
             let unexplained = unexplained_difference(cluster, syn.summary, &peer_digest);
-            find_run_explaining_difference(cluster, unexplained, possible_lacks.iter().copied())
+            find_entries_explaining_difference(cluster, unexplained, possible_lacks.iter().copied())
         }
     };
     let is_peer_lack_certain = explaining_run.is_some() || peer_fingerprints.is_some();
@@ -204,7 +207,7 @@ pub(super) fn compare_syn(
     peer_lacks.extend(explaining_run.unwrap_or(possible_lacks));
     rng.shuffle(&mut older_peer_lacks);
     peer_lacks.append(&mut older_peer_lacks);
-    DigestComparison { local_lacks, peer_lacks, is_peer_lack_certain, peer_digest, missing_fingerprints }
+    DigestComparison { outdated_local_entries: local_lacks, outdated_peer_entries: peer_lacks, is_peer_certainly_behind: is_peer_lack_certain, peer_digest, missing_fingerprints }
 }
 
 /// Compares the owners in the range of `window` that are not yet in `peer_digest`, and adds them to
@@ -238,12 +241,12 @@ fn compare_sketch(
     local_lacks: &mut Vec<DigestEntry>,
     peer_lacks: &mut Vec<DigestEntry>,
 ) {
-    for peer_entry in &difference.only_theirs {
+    for peer_entry in &difference.peer_only_entries {
         if insert_if_absent(peer_digest, *peer_entry) {
             classify_digest_entry(cluster, peer_entry, local_lacks, peer_lacks);
         }
     }
-    for local_entry in &difference.only_ours {
+    for local_entry in &difference.local_only_entries {
         if difference.is_complete && insert_if_absent(peer_digest, DigestEntry::unknown(local_entry.id)) {
             peer_lacks.push(DigestEntry::unknown(local_entry.id));
         }
@@ -263,9 +266,9 @@ fn classify_digest_entry(
     }
 }
 
-/// Returns the peer's presumed digest entries for the owners that changed recently here and are not in
-/// `peer_digest`. A peer that had those changes would have listed them, so the peer is most likely at the
-/// version before them.
+/// Guesses the peer's digest entries for the nodes that changed recently here but are missing from
+/// `peer_digest`. A peer lists the recent changes that it has, so it most likely still has the version from
+/// before each change.
 pub(super) fn unlisted_recent_changes(cluster: &Cluster, peer_digest: &PeerDigest) -> Vec<DigestEntry> {
     let propagation_rounds = recent_changes::propagation_rounds(cluster.endpoints().len());
     let recent_changes = cluster

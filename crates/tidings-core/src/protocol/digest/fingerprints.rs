@@ -18,9 +18,10 @@ use crate::wire::size;
 
 /// The number of recently added nodes above which a SYN uses fingerprints instead of digest entries.
 const NEW_NODE_THRESHOLD: usize = 16;
-/// The number of rounds in which added nodes count towards [`NEW_NODE_THRESHOLD`]. The fingerprints must
-/// reach back at least this far, because otherwise they would reveal too little.
-const NEW_NODE_ROUNDS: u64 = 4;
+/// The number of rounds for which an added node counts as new, for [`NEW_NODE_THRESHOLD`]. A SYN uses
+/// fingerprints only if it can cover all changes of this many rounds, because fewer would tell the receiver
+/// too little.
+const NEW_NODE_WINDOW_ROUNDS: u64 = 4;
 /// The approximate size of a SYN without its fingerprints, in bytes.
 const TYPICAL_SYN_OVERHEAD: usize = 512;
 
@@ -44,7 +45,7 @@ fn should_use_fingerprints(cluster: &Cluster, max_fingerprints: usize) -> bool {
         return false; // This is the common case.
     }
     let is_very_recent =
-        |change: &&RecentChange| change.last_change_round + NEW_NODE_ROUNDS > cluster.round();
+        |change: &&RecentChange| change.last_change_round + NEW_NODE_WINDOW_ROUNDS > cluster.round();
     let new_node_count = recent_changes
         .newest_first()
         .take_while(is_very_recent)
@@ -110,8 +111,9 @@ pub(super) fn compare_fingerprints(
     unmatched.into_iter().collect()
 }
 
-/// Converts the fingerprints that `ack` reports as missing into the responder's presumed digest entries for
-/// those owners. `summary` is the summary of this node's SYN, which salted the fingerprints.
+/// Returns the digest entries that the responder presumably has for the nodes whose fingerprints it did not
+/// recognise, as listed in `ack`. `summary` is the digest summary in this node's SYN, with which the
+/// fingerprints were salted.
 pub(crate) fn resolve_missing_fingerprints(
     cluster: &Cluster,
     summary: Summary,

@@ -1,8 +1,8 @@
 //! Chooses which deltas go into a message of limited size, and in which order.
 //!
-//! As in Scuttlebutt's depth-first ordering, the owners in which the peer is furthest behind get priority.
-//! Unlike there, small deltas go first, up to half of the message, so that a busy owner cannot starve the
-//! others.
+//! As in Scuttlebutt's depth-first ordering, an owner has priority if the peer lacks many of its versions.
+//! Unlike in Scuttlebutt, small deltas go first and may fill half of the message, so that a busy owner cannot
+//! starve the others.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -20,16 +20,17 @@ const MIN_DELTA_LEN: usize = 32;
 const MAX_SKIPPED_DELTAS: usize = 16;
 /// The size in bytes up to which a delta counts as small, and is packed before larger ones.
 const SMALL_DELTA_BYTES: usize = 200;
-/// The maximum number of owners that are sorted by priority, and normally examined to estimate the remaining
-/// bytes. This exceeds what one response can carry, and bounds the work in very large clusters.
+/// The maximum number of owners whose deltas are sorted by priority. The estimate of the unsent bytes
+/// normally stops at this many owners too. The limit bounds the work in very large clusters, and is more than
+/// one response can carry.
 const MAX_OWNERS_EXAMINED: usize = 512;
 /// The backlog, in datagrams, above which the peer is advised to fetch on a stream.
 pub(super) const STREAM_THRESHOLD_DATAGRAMS: usize = 8;
-/// The maximum number of oversized owners that one message lists.
+/// The maximum number of owners that one message lists as having a delta too large for any datagram.
 const MAX_OVERSIZED_OWNERS: usize = 8;
 
-/// A priority queue of the owners in which a peer is behind, from which deltas are packed into successive
-/// messages. Its digest entries describe the peer's state after all deltas packed so far have arrived.
+/// Packs the deltas that a peer lacks into successive messages, in order of priority. It keeps a queue of the
+/// peer's outdated digest entries, and advances each entry as if the deltas packed so far had arrived.
 pub(super) struct DeltaPacker<'a> {
     cluster: &'a Cluster,
     now: Moment,
@@ -60,8 +61,8 @@ pub(super) enum OwnerSpaceLimit {
 /// The updates that the peer still lacks after the last message of a response.
 #[derive(Default)]
 pub(super) struct UnsentRemainder {
-    /// This node's digest entries for the owners that the peer knows and is still behind in, and that have no
-    /// delta in the last message.
+    /// This node's digest entries for the owners that got no delta in the last message, although the peer
+    /// lacks some of their updates. Owners that the peer does not know are omitted.
     pub unsent_owners: Vec<DigestEntry>,
     /// This node's digest entries for the owners whose next delta does not fit in any datagram.
     pub oversized_owners: Vec<DigestEntry>,
@@ -73,9 +74,9 @@ pub(super) struct UnsentRemainder {
 }
 
 impl UnsentRemainder {
-    /// Returns whether the receiver cannot keep up with writes: the backlog exceeds the stream threshold, and
-    /// more than one datagram of it belongs to owners that the receiver listed and whose current incarnations
-    /// it knows.
+    /// Returns whether the receiver cannot keep up with writes. Two conditions must hold. The unsent data
+    /// exceeds the threshold for using a stream. More than one datagram of that data comes from owners that
+    /// the receiver listed and already knows in their current incarnation.
     pub(super) fn is_receiver_lagging(
         &self,
         is_listed_by_receiver: impl Fn(NodeId) -> bool,
@@ -92,9 +93,9 @@ impl UnsentRemainder {
 }
 
 impl<'a> DeltaPacker<'a> {
-    /// Creates a packer for a peer with the outdated digest entries `peer_lacks`. Owners with small deltas
-    /// come first, up to half of `max_bytes`. The others follow, starting with those in which the peer is the
-    /// most versions behind.
+    /// Creates a packer for a peer whose outdated digest entries are `peer_lacks`. Small deltas are packed
+    /// first, up to half of `max_bytes`. The other deltas follow, ordered by how many versions the peer
+    /// lacks, most first.
     pub(super) fn new(
         cluster: &'a Cluster,
         peer_lacks: &[DigestEntry],
@@ -179,7 +180,7 @@ impl<'a> DeltaPacker<'a> {
         owner_limit: OwnerSpaceLimit,
     ) -> Option<Delta> {
         let Self { cluster, now, pending_owners, .. } = self;
-        if planted!(StarvesSmallDeltas) && is_small_delta_behind_busy_owner(cluster, peer_entry) {
+        if planted!(StarvesSmallDeltas) && is_small_delta_competing_with_busy_owner(cluster, peer_entry) {
             return None;
         }
         let must_share = owner_limit == OwnerSpaceLimit::HalfOfRemaining && !pending_owners.is_empty();
@@ -221,16 +222,16 @@ impl<'a> DeltaPacker<'a> {
     }
 }
 
-/// Returns whether the delta after `peer_entry` is small and a different owner has just changed. Only a
-/// planted fault uses this.
-fn is_small_delta_behind_busy_owner(cluster: &Cluster, peer_entry: &DigestEntry) -> bool {
+/// Returns whether the delta after `peer_entry` is small and a different owner has just changed. Used only by
+/// a planted fault (a deliberate bug that the tests must catch).
+fn is_small_delta_competing_with_busy_owner(cluster: &Cluster, peer_entry: &DigestEntry) -> bool {
     let newest_change = cluster.recent_changes().newest_first().next();
     let is_other_owner_busy = newest_change
         .is_some_and(|change| change.id != peer_entry.id && change.last_change_round + 1 >= cluster.round());
     is_other_owner_busy && cluster.estimate_missing_bytes(peer_entry, SMALL_DELTA_BYTES) < SMALL_DELTA_BYTES
 }
 
-pub(super) fn append_fitting_entries(
+pub(super) fn append_entries_that_fit(
     source: &[DigestEntry],
     destination: &mut Vec<DigestEntry>,
     remaining_bytes: &mut usize,

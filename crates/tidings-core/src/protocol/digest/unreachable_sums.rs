@@ -1,8 +1,9 @@
 //! A compact encoding of the set of nodes that a node considers unreachable: up to 16 buckets, each the XOR
 //! of the ids in it.
 //!
-//! Every SYN carries these sums. If a bucket differs between two nodes by a single id, the difference is that
-//! id. The receiver can then send its evidence against a node that the sender still considers live.
+//! Every SYN carries these sums. If the receiver's bucket differs from the sender's by a single id, XORing
+//! the two sums yields that id. The receiver thus finds an unreachable node that the sender still considers
+//! live, and can report the failed probes of that node to the sender.
 
 use crate::types::name::NodeId;
 use crate::wire::message::MAX_UNREACHABLE_SUMS;
@@ -35,8 +36,9 @@ fn truncated_id(id: NodeId) -> u32 {
     id.0 as u32
 }
 
-/// Returns those of `ids` that the peer's set may lack, judging by `peer_sums`. If any buckets differ by
-/// exactly one id, only those ids are returned. Otherwise all ids in the differing buckets are returned.
+/// Returns the entries of `ids` that may be missing from the peer's set of unreachable nodes, whose XOR sums
+/// are `peer_sums`. If any buckets differ by exactly one id, only those ids are returned. Otherwise all ids
+/// in the differing buckets are returned.
 pub(crate) fn ids_missing_from_sums(ids: &[NodeId], peer_sums: &[u32]) -> Vec<NodeId> {
     let mut differences = match peer_sums.len() {
         0 => xor_sums(ids),

@@ -5,7 +5,7 @@
 
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
-use crate::protocol::failure::rules::SILENCE_INTERVALS;
+use crate::protocol::failure::rules::SILENCE_THRESHOLD_INTERVALS;
 use crate::protocol::failure::verdict::Verdict;
 use crate::state::event::{EventKind, UnreachableCause};
 use crate::types::name::NodeId;
@@ -14,16 +14,16 @@ use crate::types::time::Moment;
 
 /// The number of gossip intervals without any message after which an isolated node marks all other nodes as
 /// unreachable.
-const ISOLATION_VERDICT_INTERVALS: u32 = 10;
+const ISOLATION_TIMEOUT_INTERVALS: u32 = 10;
 
 impl FailureDetection<'_> {
-    /// Evaluates all suspected nodes and all nodes whose silence check is due, and marks those with enough
-    /// evidence as unreachable.
+    /// Evaluates every suspected node, and every node that is due to be checked for missing heartbeats. Marks
+    /// a node as unreachable if its failed probes or missing heartbeats justify that.
     pub(crate) fn evaluate_due_nodes(&mut self) {
         let now = self.now.moment;
-        while let Some(id) = self.cluster.pop_due_check(now) {
+        while let Some(id) = self.cluster.pop_due_liveness_check(now) {
             if self.evaluate_node(id) {
-                self.schedule_check(id);
+                self.schedule_silence_check(id);
             }
         }
         for id in self.detector.suspected.iter().copied().collect::<Vec<_>>() {
@@ -31,8 +31,8 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Marks the node `id` as unreachable if it is live and the evidence against it is sufficient. Returns
-    /// whether the node is still live.
+    /// Marks the live node `id` as unreachable if its failed probes or missing heartbeats justify that.
+    /// Returns whether the node is still live.
     pub(super) fn evaluate_node(&mut self, id: NodeId) -> bool {
         let Some(input) = self.rules().verdict_input(id) else { return false };
         if planted!(NeverConvictsSomeNodes) && id.0.is_multiple_of(3) {
@@ -44,11 +44,11 @@ impl FailureDetection<'_> {
         }
         let Verdict::Unreachable { displayed_phi: phi, cause, evidence_since } = verdict else {
             let persistence_threshold =
-                self.config.patience_duration() + SILENCE_INTERVALS * self.config.interval;
+                self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * self.config.interval;
             if let Some(suspicion) =
                 self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
             {
-                suspicion.is_persistent = suspicion.has_failures_spanning(persistence_threshold);
+                suspicion.is_long_undecided = suspicion.has_failures_spanning(persistence_threshold);
             }
             return true;
         };
@@ -75,16 +75,16 @@ impl FailureDetection<'_> {
     }
 
     /// Marks all other nodes as unreachable if this node has been isolated for
-    /// [`ISOLATION_VERDICT_INTERVALS`], except for those that flap damping protects.
+    /// [`ISOLATION_TIMEOUT_INTERVALS`]. Nodes that recovered recently are exempt (flap damping).
     pub(crate) fn mark_all_unreachable_if_isolated(&mut self) {
         let interval = self.config.interval;
         let time_without_messages = self.now.moment.since(self.detector.recent_contacts.last_message_at());
-        if time_without_messages < ISOLATION_VERDICT_INTERVALS * interval
+        if time_without_messages < ISOLATION_TIMEOUT_INTERVALS * interval
             || self.detector.are_verdicts_suspended(self.now.moment)
         {
             return;
         }
-        if self.rules().isolation_duration() < ISOLATION_VERDICT_INTERVALS * interval
+        if self.rules().isolation_duration() < ISOLATION_TIMEOUT_INTERVALS * interval
             && !self.rules().are_all_peers_silent()
         {
             return;

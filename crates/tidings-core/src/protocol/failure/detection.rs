@@ -47,7 +47,7 @@ impl FailureDetection<'_> {
     }
 
     /// Schedules the next check of whether the node `id` has been silent for too long.
-    pub(super) fn schedule_check(&mut self, id: NodeId) {
+    pub(super) fn schedule_silence_check(&mut self, id: NodeId) {
         let rules = self.rules();
         let expected_interval = rules.expected_heartbeat_interval();
         let threshold = self.config.threshold;
@@ -58,9 +58,9 @@ impl FailureDetection<'_> {
         let min_heartbeat_interval = rules.min_heartbeat_interval();
         let earliest_check_at = self.now.moment + self.config.interval / 4;
         let latest_check_at = self.now.moment + 3 * min_heartbeat_interval;
-        self.cluster.schedule_check(id, |history| {
+        self.cluster.schedule_liveness_check(id, |history| {
             history
-                .silence_deadline(threshold, expected_interval)
+                .time_when_silence_reaches_phi(threshold, expected_interval)
                 .min(latest_check_at)
                 .max(suspended_until)
                 .max(earliest_check_at)

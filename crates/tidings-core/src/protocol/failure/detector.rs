@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::protocol::failure::local_health::LocalHealth;
 use crate::protocol::failure::recent_contacts::RecentContacts;
 use crate::protocol::failure::rules::{max_heartbeat_rate, min_heartbeat_rate};
-use crate::state::phi::ProbeLoss;
+use crate::state::phi::ProbeLossEstimate;
 use crate::types::config::Config;
 use crate::types::name::NodeId;
 use crate::types::time::Moment;
@@ -15,33 +15,36 @@ use crate::types::time::Moment;
 /// The long-lived state of a node's failure detector, apart from the per-node heartbeat histories.
 #[derive(Debug)]
 pub(crate) struct DetectorState {
-    pub probe_loss: ProbeLoss,
+    pub probe_loss: ProbeLossEstimate,
     pub local_health: LocalHealth,
-    /// The nodes against which there is evidence, from this node's own probes or from other nodes' reports.
+    /// The nodes that have failed probes, either this node's own probes or those reported by other nodes.
     pub(super) suspected: BTreeSet<NodeId>,
     /// The suspected nodes that are still live and have failed this node's own probes.
     pub(super) locally_suspected: BTreeSet<NodeId>,
-    /// The nodes whose liveness this node announces to others, because they refuted strong evidence or came
-    /// back. Each has the time of its last contact and the round in which the refutation was recorded.
+    /// The nodes that this node announces as alive, because they responded after being strongly suspected or
+    /// unreachable. Each value is the time of the last contact with the node, and the round in which the
+    /// entry was added.
     pub(super) refutations: BTreeMap<NodeId, (Moment, u64)>,
-    /// The nodes whose evidence or refutation is waiting to be broadcast to the cluster.
+    /// The nodes about which a cluster-wide broadcast is waiting to be sent: either a report of failed probes
+    /// or a refutation.
     pub(super) pending_broadcasts: BTreeSet<NodeId>,
-    /// The earliest time for the next evidence broadcast.
+    /// The earliest time at which this node may next broadcast failed probes or refutations.
     pub(super) next_broadcast_at: Moment,
     pub recent_contacts: RecentContacts,
     /// No node is marked as unreachable before this time.
     pub(super) verdicts_suspended_until: Moment,
-    /// The time at which this node last recovered from a pause or from isolation. Earlier contacts cannot
-    /// refute evidence, because a pause shifts their timestamps.
+    /// The time at which this node last recovered from a pause or from isolation. A contact from before this
+    /// time cannot refute a suspicion, because a pause shifts the recorded contact times.
     pub(super) resumed_at: Moment,
-    /// The time until which this node is still discovering most members, so that silence says nothing about a
-    /// new node.
+    /// The time until which this node is assumed to be still discovering most of the cluster. Until then, a
+    /// lack of heartbeats from a newly discovered node is no sign of failure.
     pub(super) discovering_members_until: Moment,
     /// The number of unknown nodes mentioned in the last message that carried state.
     pub(super) unknown_node_count: usize,
     /// The number of probe responses received in the current round.
-    pub(super) answers_this_round: u32,
-    /// The number of quiet nodes to probe per round, as chosen in the last search for surviving nodes.
+    pub(super) probe_responses_this_round: u32,
+    /// The number of extra probes per round for live nodes without recent contact. Such probes find the
+    /// surviving nodes after a mass failure. This is the number that was last chosen.
     pub(super) quiet_node_probe_count: u32,
     /// The number of heartbeats received in the current round.
     pub(super) heartbeats_this_round: u32,
@@ -62,7 +65,7 @@ impl DetectorState {
     /// Creates the detector state for a node that starts at `now`.
     pub(crate) fn new(now: Moment, config: &Config) -> Self {
         Self {
-            probe_loss: ProbeLoss::new(),
+            probe_loss: ProbeLossEstimate::new(),
             local_health: LocalHealth::default(),
             suspected: BTreeSet::new(),
             locally_suspected: BTreeSet::new(),
@@ -74,7 +77,7 @@ impl DetectorState {
             resumed_at: now,
             discovering_members_until: now,
             unknown_node_count: 0,
-            answers_this_round: 0,
+            probe_responses_this_round: 0,
             quiet_node_probe_count: 0,
             heartbeats_this_round: 0,
             heartbeats_per_256_rounds: max_heartbeat_rate(config),
@@ -90,13 +93,14 @@ impl DetectorState {
         self.indirect_probes_left = self.local_health.scale_budget(MAX_INDIRECT_PROBES_PER_ROUND).max(2);
     }
 
-    /// Returns the nodes against which there is evidence, from this node or from others.
+    /// Returns the nodes that have failed probes, either this node's own probes or those reported by other
+    /// nodes.
     pub(crate) fn suspected(&self) -> &BTreeSet<NodeId> {
         &self.suspected
     }
 
-    /// Returns the nodes whose liveness this node currently announces, each with its last contact time and
-    /// the round of the refutation.
+    /// Returns the nodes that this node currently announces as alive, to refute suspicions against them. Each
+    /// value is the time of the last contact with the node, and the round in which the entry was added.
     pub(crate) fn refutations(&self) -> &BTreeMap<NodeId, (Moment, u64)> {
         &self.refutations
     }
@@ -112,7 +116,8 @@ impl DetectorState {
             self.heartbeats_this_round.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
     }
 
-    /// Returns the earliest time for the next evidence broadcast, or `None` if there is nothing to broadcast.
+    /// Returns the earliest time for the next broadcast of failed probes or refutations, or `None` if there
+    /// is nothing to broadcast.
     pub(crate) fn broadcast_due_at(&self) -> Option<Moment> {
         (!self.pending_broadcasts.is_empty()).then_some(self.next_broadcast_at)
     }

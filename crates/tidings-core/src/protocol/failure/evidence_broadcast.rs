@@ -1,27 +1,28 @@
-//! Broadcasts strong evidence and its refutations to the whole cluster at once ("Alarms" in PROTOCOL.md).
+//! Tells the whole cluster at once that a node has failed many probes (strong *evidence* against it), or that
+//! it is alive after all (a *refutation*). See "Alarms" in PROTOCOL.md.
 //!
-//! These correspond to SWIM's suspect and alive messages, but do not wait to be piggybacked.
-//! [`poll_evidence_broadcast`](FailureDetection::poll_evidence_broadcast) returns what is due, and rumors
-//! carry it along the ring of ids, regardless of the rumor setting.
+//! These broadcasts correspond to SWIM's suspect and alive messages, but do not wait to be piggybacked.
+//! [`poll_evidence_broadcast`](FailureDetection::poll_evidence_broadcast) returns what is due. Rumor messages
+//! carry it along the ring of node ids, regardless of the rumor setting.
 
 use std::time::Duration;
 
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::rules::DetectionRules;
-use crate::state::evidence::BroadcastStage;
+use crate::state::suspicion::BroadcastStage;
 use crate::types::name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::message::Evidence;
 use crate::wire::size;
 
-/// The maximum number of evidence broadcasts per gossip interval. Evidence that arrives in between waits for
-/// the next one.
+/// The maximum number of times per gossip interval that a node broadcasts failed probes or refutations.
+/// Anything that comes up between two broadcasts waits for the next one.
 const MAX_BROADCASTS_PER_INTERVAL: u32 = 10;
 
 impl FailureDetection<'_> {
-    /// Queues a broadcast if the evidence against the node `id` has reached a new stage: strong, or
-    /// sufficient for a verdict.
-    pub(super) fn broadcast_if_escalated(&mut self, id: NodeId) {
+    /// Queues a broadcast of the failed probes of the node `id` if their phi has reached a new stage. The
+    /// stages are half the threshold ("strong"), and enough to mark the node as unreachable.
+    pub(super) fn broadcast_if_evidence_escalated(&mut self, id: NodeId) {
         let due_stage = self.rules().due_broadcast_stage(id);
         let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
         else {
@@ -44,19 +45,19 @@ impl FailureDetection<'_> {
         self.queue_broadcast(id);
     }
 
-    /// Queues a broadcast that this node is alive, in response to evidence against it.
-    pub(super) fn refute_own_suspicion(&mut self) {
+    /// Queues a broadcast that this node is alive, because other nodes suspect it.
+    pub(super) fn refute_suspicion_of_self(&mut self) {
         self.queue_broadcast(self.cluster.local_id());
     }
 
-    /// Checks reported failed probes of the node `id`, sent from `first_failure_at` to `latest_failure_at`,
-    /// against this node's last contact with it. Returns the time from which the failures count, or `None` if
-    /// that contact refutes them.
+    /// Compares a report of failed probes of the node `id` with this node's last contact with that node. The
+    /// probes were sent from `first_failure_at` to `latest_failure_at`. Returns the time from which the
+    /// failures count, or `None` if the contact refutes them.
     ///
-    /// A contact after the first failure refutes the evidence, and this is broadcast once. If the failures
-    /// already span the patience, however, the node may have crashed just after that contact, so the later
-    /// failures still count.
-    pub(super) fn unrefuted_evidence_start(
+    /// A contact after the first failure normally refutes the report, and the refutation is broadcast once.
+    /// The exception is a report whose failures already span the configured `patience`. The node may then
+    /// have crashed just after the contact, so the later failures still count.
+    pub(super) fn first_unrefuted_failure_time(
         &mut self,
         id: NodeId,
         first_failure_at: Moment,
@@ -87,8 +88,8 @@ impl FailureDetection<'_> {
         self.detector.pending_broadcasts.insert(id);
     }
 
-    /// Returns the evidence and refutations to broadcast now. Returns nothing if the previous broadcast was
-    /// too recent.
+    /// Returns the reports of failed probes and the refutations to broadcast now. Returns nothing if the
+    /// previous broadcast was too recent.
     pub(crate) fn poll_evidence_broadcast(&mut self) -> Vec<Evidence> {
         if self.detector.broadcast_due_at().is_none_or(|due_at| due_at > self.now.moment) {
             return Vec::new();
@@ -104,8 +105,8 @@ impl FailureDetection<'_> {
         evidence
     }
 
-    /// Removes nodes from the broadcast queue and returns their strong evidence or refutations, as many as
-    /// fit in one datagram.
+    /// Removes as many nodes from the broadcast queue as one datagram can report on. Returns, for each node,
+    /// a report of its failed probes or a refutation.
     fn drain_broadcast_queue(&mut self) -> Vec<Evidence> {
         let mut remaining_bytes =
             self.config.datagram.saturating_sub(size::MESSAGE_OVERHEAD + size::LIST_OVERHEAD);
@@ -127,11 +128,11 @@ impl FailureDetection<'_> {
 }
 
 impl DetectionRules<'_> {
-    /// Returns the broadcast stage that the evidence against the node `id` has reached.
+    /// Returns which broadcast, if any, the failed probes of the node `id` justify by now.
     ///
-    /// Even strong evidence is held back for two fifths of the patience. By then most evidence that is due to
-    /// packet loss has been refuted, and nodes that have contact with the suspect in their next round can
-    /// still refute the rest in time.
+    /// Even many failures are not broadcast until two fifths of the configured `patience` have passed. By
+    /// then, most suspicions caused by packet loss have been refuted. The remaining time still lets a node
+    /// that reaches the suspect in its next round refute the others.
     fn due_broadcast_stage(&self, id: NodeId) -> BroadcastStage {
         match self.suspicion(id).filter(|_| self.has_strong_evidence(id)) {
             Some(_) if self.has_conclusive_probe_failures(id) => BroadcastStage::Verdict,
@@ -149,6 +150,6 @@ impl DetectionRules<'_> {
     fn refutation(&self, id: NodeId) -> Option<Evidence> {
         let is_local_node = id == self.cluster.local_id();
         let alive_at = if is_local_node { self.now } else { self.detector.refutations.get(&id)?.0 };
-        self.alive_evidence(id, alive_at)
+        self.build_refutation(id, alive_at)
     }
 }

@@ -1,9 +1,9 @@
-//! Indirect probes (SWIM's ping-req), and the exchange of evidence between nodes.
+//! Indirect probes (SWIM's ping-req), and the exchange of *evidence*: reports of failed probes.
 //!
 //! A node whose probes fail asks *helpers* to probe the suspected node too. Unlike in SWIM, the helpers are
-//! not random: they are the suspect's neighbours on the ring of ids, so all nodes ask the same ones. Like
-//! Lifeguard's nack, their reports also cover failures. Evidence maps each reporting node to its number of
-//! failed probes, and is merged by taking the larger number.
+//! not random: they are the suspect's neighbours on the ring of ids, so all nodes ask the same ones. Helpers
+//! also report failures, like Lifeguard's nack. Evidence maps each reporting node to its number of failed
+//! probes, and is merged by taking the larger number.
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
@@ -15,35 +15,37 @@ use crate::protocol::failure::detector::DetectorState;
 use crate::protocol::failure::rules::{DetectionRules, HELPER_COUNT, MAX_FAST_PROBES};
 use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
-use crate::state::evidence::{FAILURES_FOR_FULL_WEIGHT, MAX_REPORTERS, Suspicion};
+use crate::state::suspicion::{MIN_FAILURES_FOR_MAX_PHI, MAX_REPORTERS, Suspicion};
 use crate::state::outbox::AliveReport;
 use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::wire::message::{Body, Evidence};
 
-/// The number of helpers asked about one suspected node from which no more are added.
+/// Once this many helpers have been asked to probe one suspected node indirectly, no further helpers are
+/// added.
 const MAX_HELPERS_ASKED: usize = 32;
-/// The phi from this node's own failed probes at which it requests indirect probes. One failure is enough on
-/// a reliable network, and three are needed at 25 % packet loss.
+/// This node requests indirect probes once the phi computed from its own failed probes reaches this value.
+/// One failure is enough on a reliable network, and three are needed at 25 % packet loss.
 const INDIRECT_PROBE_PHI_THRESHOLD: f64 = 1.0;
 /// The maximum number of suspicions and refutations piggybacked on one gossip message: normally, and during a
 /// mass failure.
 const PIGGYBACKED_EVIDENCE_LIMITS: (usize, usize) = (2, 24);
-/// The maximum number of suspected nodes that are examined when choosing the evidence to piggyback on a
+/// The maximum number of suspected nodes that are examined when choosing which suspicions to piggyback on a
 /// message.
 const MAX_SUSPECTS_EXAMINED: usize = 32;
 /// The maximum number of unreachable nodes that one ACK reports to a peer that still considers them live.
-const MAX_MISSED_VERDICTS_PER_ACK: usize = 8;
-/// The number of rounds after which evidence is dropped if nothing has been added to it.
+const MAX_UNREACHABLE_REPORTS_PER_ACK: usize = 8;
+/// The number of rounds after which a suspicion is dropped if no further failed probe has been reported.
 const EVIDENCE_RETENTION_ROUNDS: u32 = 10;
 
-/// The number of failed probes that a node reports for a node that it has marked as unreachable. A death
-/// certificate counts as the same number. More failures from one reporter would add no weight.
+/// The number of failed probes that this node reports for a node that it has already marked as unreachable. A
+/// death certificate counts as this many failed probes too. A higher count from a single node would not raise
+/// the phi.
 pub(crate) const MAX_REPORTED_FAILURES: u32 = 16;
 
 impl FailureDetection<'_> {
-    /// Asks helpers to probe the node `id`, once this node's own failed probes reach
+    /// Asks helpers to probe the node `id`, once the phi from this node's own failed probes reaches
     /// [`INDIRECT_PROBE_PHI_THRESHOLD`]. Helpers that have not reported yet are asked again.
     pub(super) fn request_indirect_probes(&mut self, id: NodeId) {
         let rules = self.rules();
@@ -60,7 +62,7 @@ impl FailureDetection<'_> {
         let can_add_helpers = suspicion.asked_helpers.len() < MAX_HELPERS_ASKED;
         // A helper whose reports already have their full weight need not be asked again.
         let mut full_weight_reports = suspicion.failure_reports(self.cluster.local_id());
-        full_weight_reports.retain(|(_, failed_probes)| *failed_probes >= FAILURES_FOR_FULL_WEIGHT);
+        full_weight_reports.retain(|(_, failed_probes)| *failed_probes >= MIN_FAILURES_FOR_MAX_PHI);
         let has_full_weight =
             |helper: &NodeId| full_weight_reports.iter().any(|(reporter, _)| reporter == helper);
         let mut new_helpers =
@@ -115,8 +117,9 @@ impl FailureDetection<'_> {
         has_later_contact
     }
 
-    /// Registers `requester` for reports about the node `id`, which it has suspected for `suspicion_age`, and
-    /// sends it this node's failed probes so far. Returns whether the caller should probe the node now.
+    /// Handles a request from `requester` to probe the node `id`, which `requester` has suspected for
+    /// `suspicion_age`. Sends `requester` this node's failed probes so far, and registers it for later
+    /// results. Returns whether the caller should probe the node now.
     pub(crate) fn accept_indirect_probe(
         &mut self,
         requester: NodeId,
@@ -133,7 +136,7 @@ impl FailureDetection<'_> {
             .suspicion
             .get_or_insert_with(|| Box::new(Suspicion::new(now - suspicion_age, retry_delay)));
         let is_new_requester =
-            suspicion.requesters.len() < HELPER_COUNT && suspicion.requesters.insert(requester);
+            suspicion.indirect_probe_requesters.len() < HELPER_COUNT && suspicion.indirect_probe_requesters.insert(requester);
         let failed_probes = suspicion.own_failed_probes;
         let is_probe_scheduled = suspicion.next_probe_at.is_some();
         self.detector.suspected.insert(id);
@@ -148,18 +151,18 @@ impl FailureDetection<'_> {
         self.begin_probe(id)
     }
 
-    /// Records that `reporter` has sent a probe report about the node `id`. Returns whether the report
-    /// counts, which requires that `reporter` was asked to probe that node or has itself requested an
-    /// indirect probe of it.
-    pub(crate) fn accept_report_from(&mut self, reporter: NodeId, id: NodeId) -> bool {
+    /// Records that the node `reporter` has sent the result of probing the node `id`. Returns whether the
+    /// result counts. It counts only if this node asked `reporter` to probe `id`, or if `reporter` asked this
+    /// node to.
+    pub(crate) fn accept_probe_report_from(&mut self, reporter: NodeId, id: NodeId) -> bool {
         let suspicion = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut());
         let Some(suspicion) = suspicion else { return false };
         suspicion.pending_helpers.remove(&reporter);
-        suspicion.asked_helpers.contains(&reporter) || suspicion.requesters.contains(&reporter)
+        suspicion.asked_helpers.contains(&reporter) || suspicion.indirect_probe_requesters.contains(&reporter)
     }
 
-    /// Queues a report to each helper that was asked about the node `id`, saying that the node was alive at
-    /// `alive_at`. This voids the helpers' earlier evidence.
+    /// Tells each helper that was asked to probe the node `id` that the node was alive at `alive_at`. The
+    /// helpers' earlier failed probes then no longer count.
     pub(super) fn send_refutation_to_helpers(&mut self, id: NodeId, alive_at: Moment, suspicion: &Suspicion) {
         self.outbox.alive_reports.extend(suspicion.asked_helpers.iter().map(|&helper| AliveReport {
             recipient: helper,
@@ -173,7 +176,7 @@ impl FailureDetection<'_> {
     /// Each hop makes such a report look younger by its transit time, which could keep a crashed node live
     /// forever. A running node produces a new heartbeat every interval, so the time is capped at one and a
     /// half intervals after the newest known heartbeat.
-    pub(crate) fn refute_by_report(&mut self, id: NodeId, answered_at: Moment) {
+    pub(crate) fn on_alive_report(&mut self, id: NodeId, answered_at: Moment) {
         if let Some(endpoint) = self.cluster.endpoint(id) {
             let latest_plausible_at = endpoint.heartbeat_authored_at + self.config.interval * 3 / 2;
             self.refute_suspicion(id, answered_at.min(latest_plausible_at));
@@ -197,15 +200,15 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Merges evidence from another node into the local suspicion, and evaluates the suspected node. Evidence
-    /// against this node itself triggers a refutation. The caller must already have applied the heartbeat in
-    /// `evidence`.
+    /// Merges another node's report of failed probes (`evidence`) into the local suspicion, and evaluates the
+    /// suspected node. If the suspected node is this node, queues a refutation instead. The caller must
+    /// already have applied the heartbeat in `evidence`.
     pub(crate) fn merge_evidence(&mut self, evidence: &Evidence) {
         let Evidence { head, since, until, accusers: reports } = evidence;
         let now = self.now.moment;
         let id = head.id;
         if id == self.cluster.local_id() {
-            self.refute_own_suspicion();
+            self.refute_suspicion_of_self();
             return;
         }
         let is_credible = |reporter: &NodeId| {
@@ -230,7 +233,7 @@ impl FailureDetection<'_> {
         let sent_at = now - transit_time;
         let first_failure_at = sent_at - *since;
         let latest_failure_at = sent_at - (*until).min(*since);
-        let Some(first_failure_at) = self.unrefuted_evidence_start(id, first_failure_at, latest_failure_at)
+        let Some(first_failure_at) = self.first_unrefuted_failure_time(id, first_failure_at, latest_failure_at)
         else {
             return;
         };
@@ -258,13 +261,13 @@ impl FailureDetection<'_> {
         }
         self.detector.suspected.insert(id);
         self.schedule_confirmation_probe(id);
-        self.broadcast_if_escalated(id);
+        self.broadcast_if_evidence_escalated(id);
         self.evaluate_node(id);
     }
 
-    /// Schedules this node's own probe of the node `id` for half an interval before the patience ends, if
-    /// other nodes' evidence is strong. This lets a node reach a verdict even if it misses the verdicts of
-    /// the others.
+    /// Schedules this node's own probe of the node `id`, if other nodes report many failed probes of it. The
+    /// probe is sent half an interval before those failures will have lasted for the configured `patience`.
+    /// This node can then mark `id` as unreachable even if it misses the other nodes' verdicts.
     fn schedule_confirmation_probe(&mut self, id: NodeId) {
         let now = self.now.moment;
         let patience = self.config.patience_duration();
@@ -297,7 +300,8 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Returns a random selection of strong evidence and refutations to piggyback on a gossip message.
+    /// Returns a random selection of strong suspicions (with their failed probes) and refutations, to
+    /// piggyback on a gossip message.
     pub(crate) fn evidence_to_piggyback(&mut self) -> Vec<Evidence> {
         let DetectorState { suspected, refutations, .. } = &*self.detector;
         if suspected.is_empty() && refutations.is_empty() {
@@ -318,7 +322,7 @@ impl FailureDetection<'_> {
         let (normal_limit, mass_failure_limit) = PIGGYBACKED_EVIDENCE_LIMITS;
         subjects.truncate(if rules.is_mass_failure() { mass_failure_limit } else { normal_limit });
         let build_evidence = |(id, alive_at): (NodeId, Option<Moment>)| match alive_at {
-            Some(alive_at) => rules.alive_evidence(id, alive_at),
+            Some(alive_at) => rules.build_refutation(id, alive_at),
             None => rules.evidence_against(id),
         };
         subjects.into_iter().filter_map(build_evidence).collect()
@@ -331,7 +335,7 @@ impl FailureDetection<'_> {
         let Some(suspicion) = rules.suspicion(id) else { return };
         let reports = vec![(self.cluster.local_id(), failed_probes)];
         let suspicion_age = self.now.moment.since(suspicion.first_failure_at);
-        for requester in suspicion.requesters.clone() {
+        for requester in suspicion.indirect_probe_requesters.clone() {
             self.send_probe_report(requester, id, reports.clone(), suspicion_age);
         }
     }
@@ -340,7 +344,7 @@ impl FailureDetection<'_> {
     /// ends the local suspicion.
     pub(crate) fn report_answer_to_requesters(&mut self, id: NodeId) {
         let now = self.now.moment;
-        let requesters = self.rules().suspicion(id).map(|suspicion| suspicion.requesters.clone());
+        let requesters = self.rules().suspicion(id).map(|suspicion| suspicion.indirect_probe_requesters.clone());
         let reports = requesters.into_iter().flatten().map(|requester| AliveReport {
             recipient: requester,
             subject: id,
@@ -350,9 +354,9 @@ impl FailureDetection<'_> {
         self.refute_suspicion(id, now);
     }
 
-    /// Sends a probe report about the node `id` to `recipient`. `reports` lists each reporter's number of
-    /// failed probes, and `evidence_age` is the time since the first failure. Empty `reports` mean that the
-    /// node was alive `evidence_age` ago.
+    /// Sends `recipient` the result of probing the node `id`. `reports` lists each probing node with its
+    /// number of failed probes, and `evidence_age` is the time since the first failure. If `reports` is
+    /// empty, the message means that the node was alive `evidence_age` ago.
     pub(crate) fn send_probe_report(
         &mut self,
         recipient: NodeId,
@@ -389,7 +393,7 @@ impl FailureDetection<'_> {
             .expire_recoveries(self.now.moment - 2 * FLAP_DAMPING_INTERVALS * self.config.interval);
     }
 
-    /// Drops the suspicion against the node `id` if it was refuted or has had no new evidence for
+    /// Drops the suspicion against the node `id` if it was refuted, or if no failed probe was added for
     /// [`EVIDENCE_RETENTION_ROUNDS`]. Returns whether the caller should probe the node now.
     pub(crate) fn expire_evidence(&mut self, id: NodeId) -> bool {
         let now = self.now.moment;
@@ -418,8 +422,9 @@ impl FailureDetection<'_> {
 }
 
 impl DetectionRules<'_> {
-    /// Returns the evidence against the node `id` for a message, or `None` if there is none. With more than
-    /// [`HELPER_COUNT`] reporters, helpers and then the reporters with the most failures are kept.
+    /// Returns the failed probes of the node `id` in the form in which they are sent to other nodes, or
+    /// `None` if there are none. Includes the counts of at most [`HELPER_COUNT`] probing nodes: helpers
+    /// first, and then the nodes with the most failures.
     pub(super) fn evidence_against(&self, id: NodeId) -> Option<Evidence> {
         let endpoint = self.cluster.endpoint(id)?;
         let suspicion = endpoint.heartbeat_history.suspicion.as_ref()?;
@@ -441,8 +446,9 @@ impl DetectionRules<'_> {
         Some(Evidence { head: endpoint.heartbeat_entry(id, self.now), since, until, accusers: reports })
     }
 
-    /// Returns evidence against nodes that are unreachable here, but that the sender of a SYN still considers
-    /// live according to its `peer_sums`. That peer may be new, or may have missed the evidence broadcasts.
+    /// Returns reports of failed probes for the nodes that are unreachable here, but that the sender of a SYN
+    /// still considers live. `peer_sums` encodes the sender's set of unreachable nodes. The sender may be
+    /// new, or may have missed the broadcasts.
     pub(crate) fn evidence_missed_by_peer(&self, peer_sums: &[u32]) -> Vec<Evidence> {
         let missed_ids = unreachable_sums::ids_missing_from_sums(
             self.cluster.members_in(MemberState::Unreachable),
@@ -450,20 +456,20 @@ impl DetectionRules<'_> {
         );
         let round = usize::try_from(self.cluster.round()).unwrap_or_default();
         let start_index =
-            (round * MAX_MISSED_VERDICTS_PER_ACK).checked_rem(missed_ids.len()).unwrap_or_default();
+            (round * MAX_UNREACHABLE_REPORTS_PER_ACK).checked_rem(missed_ids.len()).unwrap_or_default();
         let selected_ids = missed_ids
             .iter()
             .cycle()
             .skip(start_index)
-            .take(MAX_MISSED_VERDICTS_PER_ACK.min(missed_ids.len()));
+            .take(MAX_UNREACHABLE_REPORTS_PER_ACK.min(missed_ids.len()));
         selected_ids
-            .filter_map(|&id| self.evidence_against(id).or_else(|| self.evidence_from_verdict(id)))
+            .filter_map(|&id| self.evidence_against(id).or_else(|| self.synthesise_evidence_for_unreachable(id)))
             .collect()
     }
 
-    /// Builds substitute evidence against the unreachable node `id`, whose real evidence has expired. The
-    /// result is just strong enough to make the receiver probe that node.
-    fn evidence_from_verdict(&self, id: NodeId) -> Option<Evidence> {
+    /// Builds a substitute report of failed probes for the unreachable node `id`, after the real reports have
+    /// expired. The report claims just enough failures to make the receiver probe that node itself.
+    fn synthesise_evidence_for_unreachable(&self, id: NodeId) -> Option<Evidence> {
         // The verdict came no earlier than one patience after the first failed probe.
         let verdict_at =
             self.detector.recent_contacts.unanswered_since(id)? + self.config.patience_duration();
@@ -479,7 +485,7 @@ impl DetectionRules<'_> {
 
     /// Builds a refutation, which states that the node `id` was alive at `alive_at`. Returns `None` for an
     /// unknown node.
-    pub(super) fn alive_evidence(&self, id: NodeId, alive_at: Moment) -> Option<Evidence> {
+    pub(super) fn build_refutation(&self, id: NodeId, alive_at: Moment) -> Option<Evidence> {
         let heartbeat = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
         let age = self.now.since(alive_at);
         Some(Evidence { head: heartbeat, since: age, until: age, accusers: Vec::new() })

@@ -1,27 +1,30 @@
-//! Handles signs that a node is alive: heartbeats, direct messages, introductions and restarts.
+//! Handles signs that a node is alive: heartbeats, direct messages, restarts, and the first news of an
+//! unknown node.
 //!
-//! These end suspicions, bring unreachable nodes back, and decide the initial state of new nodes. The module
-//! also discounts the silence of other nodes after this node was itself paused or isolated.
+//! These signs end suspicions, make unreachable nodes live again, and decide the initial state of new nodes.
+//! The module also ensures that other nodes are not blamed for heartbeats that this node missed while it was
+//! paused or isolated.
 
 use std::time::Duration;
 
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::rules::SILENCE_INTERVALS;
+use crate::protocol::failure::rules::SILENCE_THRESHOLD_INTERVALS;
 use crate::state::event::{EventKind, UnreachableCause};
-use crate::state::evidence::Suspicion;
+use crate::state::suspicion::Suspicion;
 use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::types::version::HeartbeatState;
 
-/// The minimum number of still unknown nodes that is assumed when estimating the heartbeat interval of a new
-/// node. The first response to a joining node lists few nodes, because its address is not validated yet. If
-/// many more exist, the response says so.
+/// The number of undiscovered nodes that a joining node assumes, at least, when a response says that many
+/// more nodes exist. It is used to estimate how often a new node's heartbeats will arrive. An assumption is
+/// needed because the first response lists few nodes, since the joining node's address is not validated yet.
 const MIN_ASSUMED_UNKNOWN_NODES: usize = 32;
 
 impl FailureDetection<'_> {
-    /// Handles the end of a local pause. Other nodes are not to blame for that silence, so their contact and
-    /// probe times are shifted by `pause_duration`, and verdicts are suspended for two intervals.
+    /// Handles the end of a pause of this process. Other nodes are not to blame for the heartbeats missed
+    /// meanwhile, so their contact and probe times are shifted by `pause_duration`. No node is marked as
+    /// unreachable for the next two intervals.
     pub(crate) fn on_resume_after_pause(&mut self, pause_duration: Duration) {
         let now = self.now.moment;
         self.detector.verdicts_suspended_until = now + 2 * self.config.interval;
@@ -47,7 +50,7 @@ impl FailureDetection<'_> {
                         suspicion.next_probe_at.map(|probe_at| probe_at + pause_duration);
                 }
             }
-            self.schedule_check(id);
+            self.schedule_silence_check(id);
         }
     }
 
@@ -94,8 +97,9 @@ impl FailureDetection<'_> {
         self.record_liveness(id, now, refuted_suspicion);
     }
 
-    /// Records that the node `id` was alive at `alive_at`, which may make an unreachable node live again. If
-    /// this ended a suspicion, given as `refuted_suspicion`, the helpers are informed.
+    /// Records that the node `id` was alive at `alive_at`, which may make an unreachable node live again.
+    /// `refuted_suspicion` is the suspicion that this news ended, if any. The nodes that were asked to probe
+    /// `id` indirectly are then informed.
     pub(super) fn record_liveness(
         &mut self,
         id: NodeId,
@@ -128,9 +132,9 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Marks the unreachable node `id` as live if its sign of life at `alive_at` is recent enough that it
-    /// would not be marked as unreachable again at once. Its silence phi must be below the threshold, and
-    /// `alive_at` must be later than its failed probes, even if that evidence has expired.
+    /// Marks the unreachable node `id` as live, given that it was alive at `alive_at`. Does nothing if the
+    /// node would at once be marked as unreachable again: the phi from its missing heartbeats must be below
+    /// the threshold, and `alive_at` must be later than its failed probes, including expired ones.
     ///
     /// `last_contact_at` cannot replace `alive_at`, because a local pause shifts it.
     fn try_mark_live(&mut self, id: NodeId, alive_at: Moment) {
@@ -147,11 +151,11 @@ impl FailureDetection<'_> {
             && !has_conclusive_failures
             && !planted!(NeverRevivesUnreachableNode);
         if may_recover
-            && self.is_fresh_liveness_proof(id, alive_at)
+            && self.is_proof_of_recovery(id, alive_at)
             && self.cluster.set_member_state(id, MemberState::Live)
         {
             self.record_recovery(id);
-            self.schedule_check(id);
+            self.schedule_silence_check(id);
             self.emit_event(id, EventKind::Live);
             self.broadcast_recovery(id);
             self.probe_unreachable_after_recovery();
@@ -164,13 +168,13 @@ impl FailureDetection<'_> {
     /// heartbeats are new to this node. So an unusually old heartbeat counts only if it was produced after
     /// the first such heartbeat arrived. A running node eventually meets that condition however long its
     /// heartbeats travel, and a crashed one never does.
-    fn is_fresh_liveness_proof(&mut self, id: NodeId, alive_at: Moment) -> bool {
+    fn is_proof_of_recovery(&mut self, id: NodeId, alive_at: Moment) -> bool {
         let now = self.now.moment;
         let expected_interval = self.rules().expected_heartbeat_interval();
         let mean_interval = self.cluster.endpoint(id).map_or(expected_interval, |endpoint| {
             endpoint.heartbeat_history.mean_interval(expected_interval)
         });
-        now.since(alive_at) <= SILENCE_INTERVALS * mean_interval
+        now.since(alive_at) <= SILENCE_THRESHOLD_INTERVALS * mean_interval
             || alive_at >= self.detector.recent_contacts.record_old_heartbeat(id, now)
     }
 
@@ -190,11 +194,11 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Decides whether a newly introduced node starts as live or as unreachable. `is_unreachable` is the
-    /// verdict of the node that introduced it.
+    /// Decides whether a node that this node has just learned of starts as live or as unreachable.
+    /// `is_unreachable` says whether the peer that reported the node considers it unreachable.
     ///
-    /// Even without such a verdict, a node with a stale heartbeat starts as unreachable, because the
-    /// introducer may run an earlier release or may have just resumed from a long pause.
+    /// A node with a stale heartbeat starts as unreachable in any case, because that peer may run an earlier
+    /// release or may have just resumed from a long pause.
     pub(crate) fn evaluate_new_node(&mut self, id: NodeId, is_unreachable: bool) {
         let now = self.now.moment;
         if self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed()) {
@@ -202,7 +206,7 @@ impl FailureDetection<'_> {
         }
         if is_unreachable && !planted!(IgnoresIntroducedVerdicts) {
             self.cluster.set_member_state(id, MemberState::Unreachable);
-            self.adopt_verdict(id);
+            self.record_peer_verdict(id);
             let phi = self.rules().silence_phi(id).max(self.config.threshold);
             self.emit_event(id, EventKind::Unreachable { phi, cause: UnreachableCause::Attempts });
             return;
@@ -219,9 +223,9 @@ impl FailureDetection<'_> {
         if phi < threshold || now < self.detector.discovering_members_until {
             self.cluster.set_member_state(id, MemberState::Live);
             if let Some(endpoint) = self.cluster.endpoint_mut(id).filter(|_| phi < threshold) {
-                endpoint.heartbeat_history.set_initial_lag(now.since(endpoint.heartbeat_authored_at));
+                endpoint.heartbeat_history.set_initial_arrival_age(now.since(endpoint.heartbeat_authored_at));
             }
-            self.schedule_check(id);
+            self.schedule_silence_check(id);
             self.emit_event(id, EventKind::Live);
         } else {
             self.cluster.set_member_state(id, MemberState::Unreachable);
@@ -229,16 +233,16 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Records that another node has marked the node `id` as unreachable. That verdict took at least the
-    /// patience, so older heartbeats must not make the node live again.
-    fn adopt_verdict(&mut self, id: NodeId) {
+    /// Records that another node has marked the node `id` as unreachable. Probes must have failed for at
+    /// least the configured `patience` before that, so older heartbeats must not make the node live again.
+    fn record_peer_verdict(&mut self, id: NodeId) {
         self.detector
             .recent_contacts
             .record_unreachable(id, self.now.moment - self.config.patience_duration());
     }
 
-    /// Handles a new incarnation of the known node `id`. `is_unreachable` is the verdict of the node that
-    /// introduced the incarnation.
+    /// Handles a new incarnation of the known node `id`. `is_unreachable` says whether the peer that reported
+    /// the incarnation considers it unreachable.
     ///
     /// The suspicion against the old incarnation ends. The heartbeat interval and lag are kept, because they
     /// depend on the network path.
@@ -252,8 +256,8 @@ impl FailureDetection<'_> {
         }
         self.detector.locally_suspected.remove(&id);
         match self.cluster.member_state(id) {
-            Some(MemberState::Live) => self.schedule_check(id),
-            Some(MemberState::Unreachable) if is_unreachable => self.adopt_verdict(id),
+            Some(MemberState::Live) => self.schedule_silence_check(id),
+            Some(MemberState::Unreachable) if is_unreachable => self.record_peer_verdict(id),
             Some(MemberState::Unreachable) => self.try_mark_live(id, authored_at),
             Some(MemberState::Departed) | None => self.evaluate_new_node(id, is_unreachable),
         }
@@ -268,10 +272,10 @@ impl FailureDetection<'_> {
         self.emit_event(id, EventKind::Departed);
     }
 
-    /// Sets the node `id` to `member_state`, and cancels its silence checks.
+    /// Sets the node `id` to `member_state`, and stops checking it for missing heartbeats.
     pub(super) fn stop_monitoring(&mut self, id: NodeId, member_state: MemberState) {
         self.detector.locally_suspected.remove(&id);
-        self.cluster.schedule_check(id, |_| Moment::NEVER);
+        self.cluster.schedule_liveness_check(id, |_| Moment::NEVER);
         self.cluster.set_member_state(id, member_state);
     }
 
@@ -283,11 +287,11 @@ impl FailureDetection<'_> {
         let interval = self.config.interval;
         let isolation_duration = self.rules().isolation_duration();
         self.detector.recent_contacts.record_message(now);
-        if isolation_duration < SILENCE_INTERVALS * interval {
+        if isolation_duration < SILENCE_THRESHOLD_INTERVALS * interval {
             return;
         }
         self.detector.recent_contacts.record_isolation_end(now);
-        if isolation_duration > self.config.patience_duration() + SILENCE_INTERVALS * interval {
+        if isolation_duration > self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * interval {
             self.outbox.reconnected_nodes.extend_from_slice(self.cluster.live_members());
         }
         self.detector.verdicts_suspended_until =

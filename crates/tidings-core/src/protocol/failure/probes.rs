@@ -9,23 +9,24 @@ use std::time::Duration;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::rules::QUIET_NODE_PROBE_LIMITS;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
-use crate::state::evidence::Suspicion;
+use crate::state::suspicion::Suspicion;
 use crate::state::phi::MIN_PROBE_SPACING;
 use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// The number of gossip intervals between probes once further failures would add no evidence. These probes
-/// only give the suspected node a chance to refute the suspicion.
+/// The number of gossip intervals between probes of a suspected node, once further failures would not raise
+/// its phi. These probes only give the node a chance to refute the suspicion.
 const SLOW_PROBE_INTERVALS: u32 = 5;
-/// The number of nodes that must fail this node's probes before it searches for surviving nodes by probing
-/// quiet ones. In a small cluster, one less is enough.
+/// The number of nodes that must fail this node's probes before this node assumes a mass failure. It then
+/// searches for surviving nodes by probing those without recent contact. In a small cluster, the number is
+/// one lower.
 const MIN_SUSPECTS_TO_PROBE_QUIET_NODES: usize = 3;
 
 impl FailureDetection<'_> {
-    /// Records that the probe sent to the node `id` at `sent_at` has timed out. Schedules a retry, and
-    /// informs helpers and requesters as needed. Probes sent in quick succession count once, because the same
-    /// network glitch can fail them all.
+    /// Records that the probe sent to the node `id` at `sent_at` has timed out, and schedules a retry. As
+    /// needed, requests indirect probes, and reports the failure to the nodes that asked for this probe.
+    /// Probes sent in quick succession count once, because the same network glitch can fail them all.
     pub(crate) fn record_failed_probe(&mut self, id: NodeId, sent_at: Moment) {
         if self.cluster.member_state(id) != Some(MemberState::Live) {
             return; // Evidence only matters for live nodes.
@@ -76,14 +77,14 @@ impl FailureDetection<'_> {
         self.detector.suspected.insert(id);
         self.report_failures_to_requesters(id, failed_probes);
         self.request_indirect_probes(id);
-        self.broadcast_if_escalated(id);
+        self.broadcast_if_evidence_escalated(id);
     }
 
     /// Handles the response of the node `id` to `exchange`: updates the overload and packet loss estimates,
     /// and ends any suspicion against that node.
     pub(crate) fn on_probe_answered(&mut self, id: NodeId, exchange: &PendingExchange) {
         let is_late = exchange.times_out_at.is_none();
-        self.detector.answers_this_round += 1;
+        self.detector.probe_responses_this_round += 1;
         self.detector.local_health.record_answer(is_late);
         if exchange.expected_peer == Some(id) && !is_late {
             self.detector.probe_loss.record_answer();
@@ -93,7 +94,7 @@ impl FailureDetection<'_> {
 
     /// Returns whether the caller should retry probing the suspected node `id` now. A due retry is charged to
     /// this round's budget.
-    pub(crate) fn claim_due_retry(&mut self, id: NodeId) -> bool {
+    pub(crate) fn try_start_due_retry(&mut self, id: NodeId) -> bool {
         let is_due = self.rules().retry_due_at(id).is_some_and(|retry_at| retry_at <= self.now.moment);
         if !is_due {
             return false;
@@ -135,11 +136,12 @@ impl FailureDetection<'_> {
         }
     }
 
-    /// Returns a random selection of live nodes without recent contact to probe, if several other nodes have
-    /// stopped responding. After a mass failure, this lets the surviving nodes find each other.
+    /// If several nodes have stopped responding, returns additional nodes to probe: a random selection of
+    /// live nodes without recent contact. After a mass failure, this lets the surviving nodes find each
+    /// other.
     pub(crate) fn select_quiet_nodes_to_probe(&mut self) -> Vec<NodeId> {
         let suspect_count = self.detector.locally_suspected.len();
-        let answer_count = std::mem::take(&mut self.detector.answers_this_round);
+        let answer_count = std::mem::take(&mut self.detector.probe_responses_this_round);
         let is_small_cluster = self.rules().has_frequent_heartbeats();
         let min_suspects = if is_small_cluster {
             MIN_SUSPECTS_TO_PROBE_QUIET_NODES - 1

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use crate::types::name::NodeId;
 use crate::types::time::Moment;
 
-/// The number of witnesses (other nodes known to be running) beyond which more make no difference to a
-/// verdict. See [`RecentContacts::witness_count_since`].
+/// The maximum number of witnesses that are counted, since more would not affect failure detection. A witness
+/// is a third node that is known to be running while another node is suspected. See
+/// [`RecentContacts::witness_count_since`].
 const MAX_WITNESSES: usize = 3;
 
 /// The recent history of contacts and recoveries, which distinguishes a failure of this node's own network
@@ -32,8 +33,8 @@ pub(crate) struct RecentContacts {
     recoveries: BTreeMap<NodeId, (Moment, NodeId)>,
     /// The nodes that are marked as unreachable, each with the time from which it had not responded.
     unanswered_since: BTreeMap<NodeId, Moment>,
-    /// For each unreachable node, the arrival time of its first heartbeat that was new but too old to make
-    /// the node live again.
+    /// For each unreachable node, the time at which a stale heartbeat of that node first arrived. A stale
+    /// heartbeat is new to this node, but was produced too long ago to show that its node is still running.
     first_old_heartbeat_at: BTreeMap<NodeId, Moment>,
 }
 
@@ -120,8 +121,8 @@ impl RecentContacts {
         self.unanswered_since.insert(id, unanswered_since);
     }
 
-    /// Returns the time from which the unreachable node `id` had not responded, or `None` if no verdict is
-    /// recorded for it.
+    /// Returns the time since which the unreachable node `id` has not responded, or `None` if the node is not
+    /// recorded as unreachable.
     pub(crate) fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
         self.unanswered_since.get(&id).copied()
     }

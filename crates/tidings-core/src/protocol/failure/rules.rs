@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::protocol::failure::detector::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::state::cluster::Cluster;
-use crate::state::evidence::{FAILURES_FOR_FULL_WEIGHT, Suspicion};
+use crate::state::suspicion::{MIN_FAILURES_FOR_MAX_PHI, Suspicion};
 use crate::types::config::{Config, Mode};
 use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -30,12 +30,12 @@ pub(crate) const HELPER_COUNT: usize = 8;
 pub(super) const MAX_FAST_PROBES: u32 = 16;
 /// The number of suspected nodes that indicates a mass failure. Each node then does less per suspect, because
 /// all other nodes are probing too.
-const MASS_FAILURE_SUSPECTS: usize = 16;
+const MASS_FAILURE_MIN_SUSPECTS: usize = 16;
 /// The number of gossip intervals without contact after which a peer counts as silent, or this node as
 /// isolated.
-pub(super) const SILENCE_INTERVALS: u32 = 3;
-/// The minimum and maximum number of quiet nodes that a node probes per round while it searches for surviving
-/// nodes.
+pub(super) const SILENCE_THRESHOLD_INTERVALS: u32 = 3;
+/// The minimum and maximum number of extra probes per round with which a node searches for survivors after a
+/// mass failure. These probes go to live nodes without recent contact.
 pub(super) const QUIET_NODE_PROBE_LIMITS: (u32, u32) = (4, 64);
 /// The minimum and the normal maximum of the per-round budget of probe retries.
 const PROBE_RETRY_LIMITS: (usize, usize) = (8, 32);
@@ -43,10 +43,11 @@ const PROBE_RETRY_LIMITS: (usize, usize) = (8, 32);
 impl<'a> DetectionRules<'a> {
     /// Returns the live nodes that this node may gossip with.
     pub(super) fn live_partners(&self) -> Cow<'a, [NodeId]> {
-        self.contacts.partners_in(self.cluster, MemberState::Live)
+        self.contacts.gossip_partners_in_state(self.cluster, MemberState::Live)
     }
 
-    /// Returns the evidence against the node `id`, or `None` if it is not suspected.
+    /// Returns the suspicion against the node `id`, which holds its failed probes, or `None` if the node is
+    /// not suspected.
     pub(crate) fn suspicion(&self, id: NodeId) -> Option<&'a Suspicion> {
         if self.detector.suspected.is_empty() {
             return None; // This is the common case, and avoids a lookup.
@@ -56,8 +57,8 @@ impl<'a> DetectionRules<'a> {
 
     // Heartbeat timing.
 
-    /// Returns the phi accrual value for the time since the last contact with the node `id` (S in
-    /// PROTOCOL.md), or 0 for an unknown node.
+    /// Returns the phi accrual value for the time since the last contact with the node `id`, or 0 for an
+    /// unknown node. PROTOCOL.md calls this value S.
     pub(crate) fn silence_phi(&self, id: NodeId) -> f64 {
         self.cluster.endpoint(id).map_or(0.0, |endpoint| {
             endpoint.heartbeat_history.silence_phi(self.now, self.expected_heartbeat_interval())
@@ -91,23 +92,24 @@ impl<'a> DetectionRules<'a> {
     }
 
     /// Returns whether the cluster is so small that a heartbeat of each live node can arrive at least every
-    /// [`SILENCE_INTERVALS`].
+    /// [`SILENCE_THRESHOLD_INTERVALS`].
     pub(super) fn has_frequent_heartbeats(&self) -> bool {
-        self.min_heartbeat_interval() <= SILENCE_INTERVALS * self.config.interval
+        self.min_heartbeat_interval() <= SILENCE_THRESHOLD_INTERVALS * self.config.interval
     }
 
-    /// Returns the latest time by which silence alone will have made the node `id` unreachable, or `None` if
-    /// it is unknown.
+    /// Returns the time by which the node `id` will certainly be marked as unreachable if no more of its
+    /// heartbeats arrive, even without failed probes. Returns `None` if the node is unknown.
     ///
-    /// The bound allows for a heartbeat rate that was half as high at the node's last check, for three
-    /// heartbeat intervals between checks, and for suspended verdicts and flap damping.
-    pub(crate) fn silence_verdict_deadline(&self, id: NodeId) -> Option<Moment> {
+    /// The bound is pessimistic. It assumes that heartbeats arrived at only half the current rate when the
+    /// node was last evaluated, and that three heartbeat intervals pass between evaluations. It also allows
+    /// for suspended verdicts and flap damping.
+    pub(crate) fn silence_detection_deadline(&self, id: NodeId) -> Option<Moment> {
         let history = &self.cluster.endpoint(id)?.heartbeat_history;
         let lowest_rate = (self.detector.heartbeats_per_256_rounds / 2).max(min_heartbeat_rate(self.config));
         let longest_interval =
             self.heartbeat_interval_at_rate(self.cluster.live_members().len(), lowest_rate);
         let threshold_reached_at = history
-            .silence_deadline(self.config.threshold, longest_interval)
+            .time_when_silence_reaches_phi(self.config.threshold, longest_interval)
             .max(self.detector.verdicts_suspended_until);
         let verdict_at = self
             .flap_damped_until(id, history.last_contact_at)
@@ -124,8 +126,8 @@ impl<'a> DetectionRules<'a> {
     }
 
     /// Returns when the suspected live node `id` should be probed again, or `None` if no retry is scheduled
-    /// or the budget is used up. Retries continue after this node's failures have their full weight, because
-    /// a response would also refute the suspicion at other nodes.
+    /// or the budget is used up. Retries continue even when more failures would not raise the phi, because a
+    /// response would also refute the suspicion at other nodes.
     pub(super) fn retry_due_at(&self, id: NodeId) -> Option<Moment> {
         if self.detector.probe_retries_left == 0 {
             return None; // This is the common case in a mass failure, and avoids a lookup.
@@ -142,39 +144,40 @@ impl<'a> DetectionRules<'a> {
             .expect("the budget is at most 64")
     }
 
-    /// Returns the number of failed probes of the node `id` after which retries slow down. In a mass failure
-    /// the verdict is left to the helpers, which continue until their failures have full weight, while other
-    /// nodes slow down after one failure.
+    /// Returns the number of failed probes of the node `id` after which retries slow down. In a mass failure,
+    /// most nodes slow down after one failure. Only the helpers (the nodes that probe `id` indirectly)
+    /// continue, until more failures would not raise the phi.
     pub(super) fn fast_probe_limit(&self, id: NodeId) -> u32 {
         if !self.is_mass_failure() {
             MAX_FAST_PROBES
         } else if self.is_helper_for(id) {
-            self.failures_for_full_weight(id)
+            self.failed_probes_to_reach_phi_cap(id)
         } else {
             1
         }
     }
 
-    /// Returns the number of failed probes at which this node's evidence against the node `id` reaches the
-    /// cap for one reporter.
-    fn failures_for_full_weight(&self, id: NodeId) -> u32 {
+    /// Returns how many of this node's probes of the node `id` must fail to reach the maximum phi that one
+    /// probing node may contribute.
+    fn failed_probes_to_reach_phi_cap(&self, id: NodeId) -> u32 {
         let max_phi = self.max_phi_per_reporter(
             id,
             self.suspicion(id).map_or(self.now, |suspicion| suspicion.first_failure_at),
         );
         let phi_per_failure = self.detector.probe_loss.phi_per_failure();
-        (FAILURES_FOR_FULL_WEIGHT..MAX_FAST_PROBES)
+        (MIN_FAILURES_FOR_MAX_PHI..MAX_FAST_PROBES)
             .find(|failed_probes| f64::from(*failed_probes) * phi_per_failure >= max_phi)
             .unwrap_or(MAX_FAST_PROBES)
     }
 
     /// Returns whether so many nodes are suspected that a shared cause is likely, such as the loss of a rack.
     pub(crate) fn is_mass_failure(&self) -> bool {
-        self.detector.suspected.len() >= MASS_FAILURE_SUSPECTS && !planted!(IgnoresLocalHealth)
+        self.detector.suspected.len() >= MASS_FAILURE_MIN_SUSPECTS && !planted!(IgnoresLocalHealth)
     }
 
-    /// Returns whether the search for surviving nodes gets hardly any responses although this node is not
-    /// overloaded. The fewer nodes survive, the more probing each has to do.
+    /// Returns whether few nodes seem to have survived a mass failure: this node's extra probes get hardly
+    /// any responses, although it is not overloaded. The fewer nodes survive, the more probing each has to
+    /// do.
     fn is_among_few_survivors(&self) -> bool {
         self.detector.quiet_node_probe_count >= QUIET_NODE_PROBE_LIMITS.1 / 2
             && self.detector.local_health.backoff_level() == 0
@@ -219,8 +222,9 @@ impl<'a> DetectionRules<'a> {
 
     // Isolation of the local node.
 
-    /// Returns the time since this node received any message. Returns zero unless its probes are failing and
-    /// it has several live partners, because only then does silence suggest isolation.
+    /// Returns how long this node seems to have been isolated, which is the time since it received any
+    /// message. Returns zero unless its probes are failing and it has several live gossip partners, because
+    /// only then does a lack of messages suggest isolation.
     pub(super) fn isolation_duration(&self) -> Duration {
         let is_probing_in_vain =
             !self.detector.locally_suspected.is_empty() && self.live_partners().len() > 1;
@@ -231,18 +235,19 @@ impl<'a> DetectionRules<'a> {
         }
     }
 
-    /// Returns whether there are several live nodes, and the silence phi of each has reached the threshold.
-    /// In push mode a node sends no probes, so this is its only sign of isolation.
+    /// Returns whether there are several live nodes, and all of them have missed enough heartbeats to reach
+    /// the phi threshold. In push mode a node sends no probes, so this is its only sign of isolation.
     pub(super) fn are_all_peers_silent(&self) -> bool {
         let live_members = self.cluster.live_members();
         live_members.len() > 1 && live_members.iter().all(|id| self.silence_phi(*id) >= self.config.threshold)
     }
 
-    /// Returns whether the operating system refused to send a datagram within the last [`SILENCE_INTERVALS`].
+    /// Returns whether the operating system refused to send a datagram within the last
+    /// [`SILENCE_THRESHOLD_INTERVALS`].
     pub(super) fn has_recent_send_failure(&self) -> bool {
         let last_failure_at = self.detector.recent_contacts.last_send_failure_at();
         last_failure_at
-            .is_some_and(|failed_at| self.now.since(failed_at) < SILENCE_INTERVALS * self.config.interval)
+            .is_some_and(|failed_at| self.now.since(failed_at) < SILENCE_THRESHOLD_INTERVALS * self.config.interval)
     }
 }
 

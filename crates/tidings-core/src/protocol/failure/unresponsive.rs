@@ -4,14 +4,14 @@
 //! This is an early warning for users and for service lookups, and never changes a node's member state. The
 //! module also produces the breakdown of a node's phi for diagnostics.
 
-use crate::protocol::failure::rules::{DetectionRules, SILENCE_INTERVALS};
-use crate::state::evidence::Suspicion;
+use crate::protocol::failure::rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
+use crate::state::suspicion::Suspicion;
 use crate::types::name::{NodeId, NodeName};
 use crate::types::snapshot::{MemberState, PhiBreakdown};
 
-/// The number of consecutive probes that a running node must leave unanswered before it is reported as
-/// `one_way`.
-pub(crate) const ONE_WAY_MISSED_ANSWERS: u8 = 12;
+/// The number of consecutive probes that a node must leave unanswered, while it is known to be running,
+/// before its link is reported as losing messages in one direction (`one_way`).
+pub(crate) const ONE_WAY_LOSS_MIN_FAILED_PROBES: u8 = 12;
 
 /// The nodes that still count as live, but do not respond or whose state may be out of date on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -20,8 +20,8 @@ pub struct UnresponsiveNodes {
     /// The silent nodes, which are not known to have responded to any node for three gossip intervals. Sorted
     /// by name.
     pub nodes: Vec<NodeName>,
-    /// The subset of `nodes` whose silence could still be a pause shorter than the patience, sorted by name.
-    /// Service lookups still return their instances.
+    /// The subset of `nodes` that may only be stalled briefly, because they have been silent for less than
+    /// the configured `patience`. Sorted by name. Service lookups still return their instances.
     pub within_patience: Vec<NodeName>,
     /// The nodes that are known to be running but do not respond to this node, because messages are lost in
     /// at least one direction. Sorted by name.
@@ -38,7 +38,8 @@ pub struct UnresponsiveNodes {
 }
 
 impl UnresponsiveNodes {
-    /// Returns whether the node `name` has been silent for longer than the patience, so that it should get no requests.
+    /// Returns whether the node `name` has been silent for longer than the configured `patience`, so that it
+    /// should get no requests.
     #[must_use]
     pub fn excludes(&self, name: &NodeName) -> bool {
         self.nodes.binary_search(name).is_ok() && self.within_patience.binary_search(name).is_err()
@@ -53,13 +54,13 @@ impl UnresponsiveNodes {
 }
 
 impl DetectionRules<'_> {
-    /// Returns the live nodes that are silent or reachable in one direction only. A running node is listed as
-    /// silent by chance about as rarely as it is wrongly marked as unreachable. The caller fills in
-    /// `rejected` and `outdated`.
+    /// Returns the live nodes that have stopped responding, or whose link works in one direction only. A
+    /// healthy node is wrongly listed here about as rarely as it is wrongly marked as unreachable. The caller
+    /// fills in `rejected` and `outdated`.
     pub(crate) fn unresponsive_nodes(&self) -> UnresponsiveNodes {
-        let one_way = self.one_way_nodes();
+        let one_way = self.nodes_with_one_way_loss();
         let has_recent_message = self.now.since(self.detector.recent_contacts.last_message_at())
-            < SILENCE_INTERVALS * self.config.interval;
+            < SILENCE_THRESHOLD_INTERVALS * self.config.interval;
         if self.detector.suspected.is_empty() && has_recent_message && !self.was_recently_isolated() {
             return UnresponsiveNodes { one_way, ..UnresponsiveNodes::default() }; // This is the common case.
         }
@@ -89,7 +90,7 @@ impl DetectionRules<'_> {
         };
         let silent_ids: Vec<_> =
             candidates.iter().filter(|(id, phi)| is_silent(*id, *phi)).map(|(id, _)| *id).collect();
-        let within_patience = silent_ids.iter().copied().filter(|&id| self.is_within_patience(id, is_alone));
+        let within_patience = silent_ids.iter().copied().filter(|&id| self.could_be_short_pause(id, is_alone));
         UnresponsiveNodes {
             within_patience: self.sorted_names(within_patience),
             nodes: self.sorted_names(silent_ids.iter().copied()),
@@ -106,8 +107,8 @@ impl DetectionRules<'_> {
         names
     }
 
-    /// Returns whether the silence of the node `id` could still be a pause shorter than the patience.
-    fn is_within_patience(&self, id: NodeId, is_alone: bool) -> bool {
+    /// Returns whether the silent node `id` may only be stalled, for less than the configured `patience`.
+    fn could_be_short_pause(&self, id: NodeId, is_alone: bool) -> bool {
         let patience = self.config.patience_duration();
         match self.suspicion(id).filter(|_| !is_alone) {
             // In a mass failure, the probe that would complete the patience may be sent late, so elapsed time
@@ -123,9 +124,9 @@ impl DetectionRules<'_> {
     }
 
     /// Returns the sorted names of the live nodes that have recent signs of life, but have missed
-    /// [`ONE_WAY_MISSED_ANSWERS`] of this node's probes in a row.
-    fn one_way_nodes(&self) -> Vec<NodeName> {
-        let contact_window = SILENCE_INTERVALS * self.config.interval;
+    /// [`ONE_WAY_LOSS_MIN_FAILED_PROBES`] of this node's probes in a row.
+    fn nodes_with_one_way_loss(&self) -> Vec<NodeName> {
+        let contact_window = SILENCE_THRESHOLD_INTERVALS * self.config.interval;
         let name_if_recently_alive = |id: NodeId| {
             let endpoint = self.cluster.endpoint(id)?;
             let has_recent_contact =
@@ -136,27 +137,29 @@ impl DetectionRules<'_> {
         // Probes that a node missed while it was unreachable say nothing about its links now.
         let unanswering_ids = self
             .contacts
-            .nodes_with_missed_answers(ONE_WAY_MISSED_ANSWERS)
+            .nodes_with_missed_answers(ONE_WAY_LOSS_MIN_FAILED_PROBES)
             .filter(|id| self.detector.recent_contacts.recovered_at(*id).is_none());
         let mut names: Vec<_> = unanswering_ids.filter_map(name_if_recently_alive).collect();
         names.sort_unstable();
         names
     }
 
-    /// Returns whether this node is cut off from all others. That requires [`SILENCE_INTERVALS`] without a
-    /// message, and either local send errors or failed probes whose combined phi reaches the threshold.
+    /// Returns whether this node is cut off from all others. It must have received no message for
+    /// [`SILENCE_THRESHOLD_INTERVALS`]. In addition, either sending must have failed locally, or the combined
+    /// phi of its failed probes must reach the threshold.
     fn is_isolated(&self) -> bool {
         let own_failures =
             |id: &NodeId| self.suspicion(*id).map_or(0, |suspicion| suspicion.own_failed_probes);
         let failed_probes: u32 = self.detector.locally_suspected.iter().map(own_failures).sum();
         let combined_phi = f64::from(failed_probes) * self.detector.probe_loss.phi_per_failure();
-        self.isolation_duration() >= SILENCE_INTERVALS * self.config.interval
+        self.isolation_duration() >= SILENCE_THRESHOLD_INTERVALS * self.config.interval
             && (combined_phi >= self.config.threshold || self.has_recent_send_failure())
     }
 
-    /// Returns whether there has been no contact with the node `id` for [`SILENCE_INTERVALS`], and something
-    /// supports that: probes failing for a quarter of an interval, a silence phi at the threshold, or this
-    /// node's own recent isolation.
+    /// Returns whether this node has had no contact with the node `id` for [`SILENCE_THRESHOLD_INTERVALS`],
+    /// and has a second sign of trouble. That sign is one of the following: probes have failed for a quarter
+    /// of an interval, the phi from missing heartbeats has reached the threshold, or this node was recently
+    /// isolated.
     fn has_lost_contact_with(&self, id: NodeId) -> bool {
         let last_contact_at =
             self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_history.last_contact_at);
@@ -165,12 +168,12 @@ impl DetectionRules<'_> {
         let are_probes_failing =
             self.suspicion(id).is_some_and(|suspicion| suspicion_age(suspicion) >= self.config.interval / 4);
         last_contact_at
-            .is_some_and(|contact_at| self.now.since(contact_at) >= SILENCE_INTERVALS * self.config.interval)
+            .is_some_and(|contact_at| self.now.since(contact_at) >= SILENCE_THRESHOLD_INTERVALS * self.config.interval)
             && (are_probes_failing || was_isolated || self.silence_phi(id) >= self.config.threshold)
     }
 
-    /// Returns whether this node's isolation ended less than two intervals ago. Its evidence was dropped at
-    /// that point, although other nodes may still be down.
+    /// Returns whether this node's isolation ended less than two intervals ago. This node dropped all its
+    /// suspicions at that point, although some nodes may still be down.
     fn was_recently_isolated(&self) -> bool {
         self.detector
             .recent_contacts
@@ -178,9 +181,9 @@ impl DetectionRules<'_> {
             .is_some_and(|ended_at| self.now.since(ended_at) < 2 * self.config.interval)
     }
 
-    /// Returns the larger of the silence phi and the failed-probe phi of the node `id`, without the cap per
-    /// reporter that a verdict applies. It assumes the maximum heartbeat rate, because a drop in that rate
-    /// must not excuse the silence.
+    /// Returns the phi of the node `id` from missing heartbeats or from failed probes, whichever is larger.
+    /// Unlike for a verdict, the contribution of each probing node is not capped. The maximum heartbeat rate
+    /// is assumed, because a drop in that rate must not lower the phi.
     fn uncapped_phi(&self, id: NodeId) -> f64 {
         let probe_phi = |suspicion: &Suspicion| {
             suspicion.total_phi(self.detector.probe_loss.phi_per_failure(), f64::INFINITY, |_| true)

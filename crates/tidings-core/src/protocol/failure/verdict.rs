@@ -1,13 +1,14 @@
 //! The rule that decides whether a live node is unreachable.
 //!
-//! A node's phi is the larger of two values: one from its silence, as in a phi accrual detector, and one from
-//! the failed probes of several nodes. Reaching the threshold is not enough if the fault may be local, or if
-//! the node has been flapping. All inputs are first gathered in a [`VerdictInput`], so that the rule can be
-//! read and tested by itself. D1 to D7 refer to "When a node is unreachable" in PROTOCOL.md.
+//! A node's phi is the larger of two values: one from its missing heartbeats, as in a phi accrual detector,
+//! and one from the probes that several nodes sent to it in vain. Reaching the threshold is not enough if the
+//! fault may be local, or if the node has been flapping. All inputs are first gathered in a [`VerdictInput`],
+//! so that the rule can be read and tested by itself. The comments below cite rules D1 to D7 of the section
+//! "When a node is unreachable" in PROTOCOL.md.
 
-use crate::protocol::failure::rules::{DetectionRules, SILENCE_INTERVALS};
+use crate::protocol::failure::rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
 use crate::state::event::UnreachableCause;
-use crate::state::evidence::Suspicion;
+use crate::state::suspicion::Suspicion;
 use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -15,24 +16,26 @@ use crate::types::time::Moment;
 /// The result of evaluating a live node: either it is unreachable, or the reason why it stays live.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Verdict {
-    /// The node is unreachable, based on silence or failed probes that began at `evidence_since`.
+    /// The node is unreachable, because its heartbeats have been missing or its probes have been failing
+    /// since `evidence_since`.
     Unreachable { displayed_phi: f64, cause: UnreachableCause, evidence_since: Moment },
-    /// The node's phi is below the threshold (rule D1).
-    TooLittleEvidence,
-    /// The failed probes span less time than the patience, so a short stall could explain them.
-    WithinPatience,
+    /// The node's phi is below the threshold.
+    BelowPhiThreshold,
+    /// Probes have been failing for less than the configured `patience`, so a short stall could explain the
+    /// failures.
+    FailuresTooBrief,
     /// Other nodes report enough failed probes, but this node's own confirmation probe is pending and will
-    /// decide (rule D6, whose evidence counts).
+    /// decide (rule D6 in PROTOCOL.md).
     AwaitsOwnProbe,
-    /// Other nodes report enough failed probes, but they lack a majority of the helpers. This node has no
-    /// failed probes of its own, and most suspected nodes respond to it, so the reporters may be at fault
-    /// (rule D6, whose evidence counts).
+    /// Other nodes report enough failed probes, but the fault may be theirs (rule D6 in PROTOCOL.md). At most
+    /// half of the suspect's helpers (the nodes that probe it indirectly) report failures. None of this
+    /// node's own probes of the suspect has failed, and most other suspects respond to this node too.
     UnconfirmedReports,
     /// Verdicts are suspended, because this node was just paused or isolated, or is still discovering the
     /// cluster (rule D3, local pauses).
     VerdictsSuspended,
     /// No other node is known to have run recently either, so the fault may be local (rule D2, isolation).
-    NoWitness,
+    PossiblyIsolated,
     /// The node recovered recently, so the evidence must last longer than usual (rule D7, flap damping).
     RecentlyRecovered,
 }
@@ -42,17 +45,18 @@ pub(crate) enum Verdict {
 pub(crate) struct VerdictInput {
     /// The phi at which a node is marked as unreachable.
     pub phi_threshold: f64,
-    /// The phi accrual value for the time since the last contact with the node (S in PROTOCOL.md).
+    /// The phi accrual value for the time since the last contact with the node. PROTOCOL.md calls this value
+    /// S.
     pub silence_phi: f64,
     /// The time of the last contact with the node.
     pub last_contact_at: Moment,
-    /// The evidence from failed probes of the node. `None` if the node is not suspected.
+    /// The failed probes of the node. `None` if the node is not suspected.
     pub failed_probes: Option<FailedProbes>,
     /// Whether this node currently marks no node as unreachable, for example after a local pause.
     pub are_verdicts_suspended: bool,
     /// The time of the last contact with any third node. `None` if there is no third node to have contact
     /// with.
-    pub last_witness_contact_at: Option<Moment>,
+    pub last_third_node_contact_at: Option<Moment>,
     /// Whether the node recovered so recently that flap damping still delays a verdict.
     pub is_flap_damped: bool,
 }
@@ -62,13 +66,15 @@ pub(crate) struct VerdictInput {
 pub(crate) struct FailedProbes {
     /// The time at which the first failed probe was sent.
     pub first_failure_at: Moment,
-    /// The time after which a third node must have been running to count as a witness.
+    /// The time after which a third node must have been running to count as a witness, that is, as a node
+    /// that could confirm the failures.
     pub witness_window_start: Moment,
-    /// Whether the first and the latest failed probe are at least the patience apart.
-    pub spans_patience: bool,
+    /// Whether the first and the latest failed probe are at least the configured `patience` apart.
+    pub have_lasted_long_enough: bool,
     /// The phi values that the failed probes add up to.
     pub probe_phi: ProbePhi,
-    /// Whether the reports of all nodes count, rather than only those of helpers.
+    /// Whether failed probes count from any node that reports them, rather than only from the suspect's
+    /// helpers (the nodes that probe it indirectly).
     pub should_count_all_reporters: bool,
     /// Whether any of the failed probes were sent by this node.
     pub has_own_failures: bool,
@@ -79,17 +85,18 @@ pub(crate) struct FailedProbes {
     pub are_most_suspects_responsive: bool,
 }
 
-/// The phi that the failed probes of a suspected node add up to (A in PROTOCOL.md), depending on whose
-/// reports count.
+/// The phi computed from the failed probes of a suspected node, in two variants that differ in whose probes
+/// count. PROTOCOL.md calls this value A.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ProbePhi {
     /// The phi from the failed probes of all reporting nodes.
     pub from_all_reporters: f64,
-    /// The phi from the failed probes of this node and of the helpers only. If `from_all_reporters` is
-    /// already too low to matter, the helpers are not computed and this has the same value.
+    /// The phi from the failed probes of this node and of the suspect's helpers (the nodes that probe it
+    /// indirectly). If `from_all_reporters` is already too low to matter, this is a copy of it, which saves
+    /// determining the helpers.
     pub from_counted_reporters: f64,
-    /// Whether at most half of the helpers report failed probes. Always `false` if the helpers were not
-    /// computed.
+    /// Whether at most half of the suspect's helpers (the nodes that probe it indirectly) report failed
+    /// probes. Always `false` if the phi was too low to be worth determining the helpers.
     pub lacks_helper_majority: bool,
 }
 
@@ -97,11 +104,11 @@ impl VerdictInput {
     /// Decides whether the node is unreachable. If several reasons speak against that, returns the first one
     /// that applies.
     pub(crate) fn verdict(&self) -> Verdict {
-        let acquittal = match self.failed_probes {
-            Some(probes) => probes.acquittal_reason(self.phi_threshold),
-            None => Some(Verdict::TooLittleEvidence),
+        let reason_to_keep_live = match self.failed_probes {
+            Some(probes) => probes.reason_to_keep_live(self.phi_threshold),
+            None => Some(Verdict::BelowPhiThreshold),
         };
-        let conclusive_probes = self.failed_probes.filter(|_| acquittal.is_none());
+        let conclusive_probes = self.failed_probes.filter(|_| reason_to_keep_live.is_none());
         let (phi, cause, evidence_since, witness_window_start) = match conclusive_probes {
             Some(probes) if probes.probe_phi.from_counted_reporters > self.silence_phi => (
                 probes.probe_phi.from_counted_reporters,
@@ -114,11 +121,11 @@ impl VerdictInput {
             }
         };
         if !reaches_threshold(phi, self.phi_threshold) {
-            acquittal.unwrap_or(Verdict::TooLittleEvidence)
+            reason_to_keep_live.unwrap_or(Verdict::BelowPhiThreshold)
         } else if self.are_verdicts_suspended {
             Verdict::VerdictsSuspended
-        } else if self.last_witness_contact_at.is_some_and(|contact_at| contact_at < witness_window_start) {
-            Verdict::NoWitness
+        } else if self.last_third_node_contact_at.is_some_and(|contact_at| contact_at < witness_window_start) {
+            Verdict::PossiblyIsolated
         } else if self.is_flap_damped {
             Verdict::RecentlyRecovered
         } else {
@@ -130,11 +137,11 @@ impl VerdictInput {
 impl FailedProbes {
     /// Returns the first reason why these failed probes do not justify marking the node as unreachable, or
     /// `None` if they do.
-    pub(crate) fn acquittal_reason(&self, threshold: f64) -> Option<Verdict> {
-        if !self.spans_patience {
-            Some(Verdict::WithinPatience)
+    pub(crate) fn reason_to_keep_live(&self, threshold: f64) -> Option<Verdict> {
+        if !self.have_lasted_long_enough {
+            Some(Verdict::FailuresTooBrief)
         } else if !reaches_threshold(self.probe_phi.from_all_reporters, threshold) {
-            Some(Verdict::TooLittleEvidence)
+            Some(Verdict::BelowPhiThreshold)
         } else if self.should_count_all_reporters {
             None
         } else if self.is_own_probe_pending {
@@ -145,7 +152,7 @@ impl FailedProbes {
         {
             Some(Verdict::UnconfirmedReports)
         } else if !reaches_threshold(self.probe_phi.from_counted_reporters, threshold) {
-            Some(Verdict::TooLittleEvidence)
+            Some(Verdict::BelowPhiThreshold)
         } else {
             None
         }
@@ -154,8 +161,8 @@ impl FailedProbes {
     /// Returns the phi from failed probes as it is shown to users. The value reaches the threshold only if
     /// the probes justify a verdict.
     pub(crate) fn displayed_phi(&self, threshold: f64) -> f64 {
-        match self.acquittal_reason(threshold) {
-            Some(Verdict::WithinPatience) => 0.0,
+        match self.reason_to_keep_live(threshold) {
+            Some(Verdict::FailuresTooBrief) => 0.0,
             Some(Verdict::AwaitsOwnProbe | Verdict::UnconfirmedReports) => {
                 self.probe_phi.from_counted_reporters.min(threshold / 2.0)
             }
@@ -189,7 +196,7 @@ impl DetectionRules<'_> {
             last_contact_at: history.last_contact_at,
             failed_probes: self.failed_probes(id),
             are_verdicts_suspended: self.detector.are_verdicts_suspended(self.now),
-            last_witness_contact_at: self.last_witness_contact_at(id),
+            last_third_node_contact_at: self.last_third_node_contact_at(id),
             is_flap_damped: self.is_flap_damped(id, history.last_contact_at),
         })
     }
@@ -212,7 +219,7 @@ impl DetectionRules<'_> {
                 lacks_helper_majority: false,
             }
         } else if spans_patience {
-            self.weigh_evidence(id, suspicion, self.config.threshold)
+            self.compute_probe_phi(id, suspicion, self.config.threshold)
         } else {
             ProbePhi::default()
         };
@@ -221,7 +228,7 @@ impl DetectionRules<'_> {
         Some(FailedProbes {
             first_failure_at: suspicion.first_failure_at,
             witness_window_start: self.witness_window_start(suspicion.first_failure_at),
-            spans_patience,
+            have_lasted_long_enough: spans_patience,
             probe_phi,
             should_count_all_reporters: self.should_count_all_reporters(),
             has_own_failures,
@@ -232,17 +239,19 @@ impl DetectionRules<'_> {
         })
     }
 
-    /// Returns whether the reports of all nodes count, not only those of helpers. This is the case with
-    /// configured neighbours, because the usual helpers may then be out of reach.
+    /// Returns whether failed probes count from any node that reports them, not only from the suspect's
+    /// helpers. This is the case if gossip is restricted to configured neighbours, because the usual helpers
+    /// may then be out of reach.
     fn should_count_all_reporters(&self) -> bool {
         self.contacts.has_neighbours() || planted!(TrustsIsolatedReporters)
     }
 
     /// Computes the phi from the failed probes of the node `id`.
     ///
-    /// Only this node and the helpers count, because other reporters may themselves be cut off from most of
-    /// the cluster. If all reports together stay below `min_relevant_phi`, the helpers are not computed.
-    fn weigh_evidence(&self, id: NodeId, suspicion: &Suspicion, min_relevant_phi: f64) -> ProbePhi {
+    /// Only the probes of this node and of the suspect's helpers count, because any other node that reports
+    /// failures may itself be cut off from most of the cluster. If all reports together stay below
+    /// `min_relevant_phi`, the work of determining the helpers is skipped.
+    fn compute_probe_phi(&self, id: NodeId, suspicion: &Suspicion, min_relevant_phi: f64) -> ProbePhi {
         let phi_per_failure = self.detector.probe_loss.phi_per_failure();
         let max_phi = self.max_phi_per_reporter(id, suspicion.first_failure_at);
         let total_phi = suspicion.total_phi(phi_per_failure, max_phi, |_| true);
@@ -265,8 +274,9 @@ impl DetectionRules<'_> {
         }
     }
 
-    /// Returns the maximum phi that one reporting node, including this one, can contribute against the node
-    /// `id`. The cap falls as the number of witnesses rises, so that more of them must agree.
+    /// Returns the maximum phi that the failed probes of any one node, including this one, can contribute
+    /// against the node `id`. The more third nodes are known to be running, the lower the cap, so that more
+    /// nodes must agree.
     pub(super) fn max_phi_per_reporter(&self, id: NodeId, first_failure_at: Moment) -> f64 {
         let witness_count = self
             .detector
@@ -276,25 +286,25 @@ impl DetectionRules<'_> {
         (self.config.threshold / f64::from(required_reporters)).max(2.0)
     }
 
-    /// Returns the time after which a node must have been running to count as a witness of a suspicion that
-    /// began at `first_failure_at`.
+    /// Returns the time after which a third node must have been running to count as a witness: a node that
+    /// could confirm the suspicion that began at `first_failure_at`.
     ///
-    /// The window slides forward with time, because a witness that has crashed will never report, and a
-    /// verdict must not keep waiting for it.
+    /// This time moves forward, because a witness that has crashed will never report, and a verdict must not
+    /// keep waiting for it.
     fn witness_window_start(&self, first_failure_at: Moment) -> Moment {
         if planted!(WaitsForCrashedWitnesses) {
             return first_failure_at;
         }
         first_failure_at
-            .max(self.now - (self.config.patience_duration() + SILENCE_INTERVALS * self.config.interval))
+            .max(self.now - (self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * self.config.interval))
     }
 
-    /// Returns whether the failed probes of the node `id` add up to at least half the phi threshold. Such
-    /// strong evidence is spread to all nodes.
+    /// Returns whether the phi from the failed probes of the node `id` is at least half the threshold. The
+    /// failures are then reported to all nodes.
     pub(super) fn has_strong_evidence(&self, id: NodeId) -> bool {
         let strong_phi = self.config.threshold / 2.0;
         self.suspicion(id).is_some_and(|suspicion| {
-            self.weigh_evidence(id, suspicion, strong_phi).from_counted_reporters >= strong_phi
+            self.compute_probe_phi(id, suspicion, strong_phi).from_counted_reporters >= strong_phi
         })
     }
 
@@ -302,7 +312,7 @@ impl DetectionRules<'_> {
     pub(super) fn has_conclusive_probe_failures(&self, id: NodeId) -> bool {
         let threshold = self.config.threshold;
         let is_conclusive = |probes: FailedProbes| {
-            probes.acquittal_reason(threshold).is_none()
+            probes.reason_to_keep_live(threshold).is_none()
                 && probes.probe_phi.from_counted_reporters >= threshold
         };
         self.failed_probes(id).is_some_and(is_conclusive)
@@ -316,7 +326,7 @@ impl DetectionRules<'_> {
 
     /// Returns the time of the last contact with any node other than `id`, or `None` if this node has no
     /// other live partner.
-    fn last_witness_contact_at(&self, id: NodeId) -> Option<Moment> {
+    fn last_third_node_contact_at(&self, id: NodeId) -> Option<Moment> {
         let has_other_partners = self.live_partners().len() > 1;
         if !has_other_partners || planted!(ConvictsOnSingleReport) {
             return None;
@@ -350,15 +360,15 @@ mod tests {
 
     const FIRST_FAILURE_AT: Moment = Moment::from_micros(7);
 
-    /// Returns an input that leads to `Verdict::Unreachable`: enough failed probes, some of them this node's
-    /// own, and a recent witness.
-    fn convicting_input() -> VerdictInput {
+    /// Returns an input that leads to `Verdict::Unreachable`: enough probes have failed, some of them this
+    /// node's own, and a third node was recently running.
+    fn unreachable_node_input() -> VerdictInput {
         let probe_phi =
             ProbePhi { from_all_reporters: 12.0, from_counted_reporters: 9.0, lacks_helper_majority: false };
         let probes = FailedProbes {
             first_failure_at: FIRST_FAILURE_AT,
             witness_window_start: FIRST_FAILURE_AT,
-            spans_patience: true,
+            have_lasted_long_enough: true,
             probe_phi,
             should_count_all_reporters: false,
             has_own_failures: true,
@@ -371,15 +381,15 @@ mod tests {
             last_contact_at: Moment::from_micros(5),
             failed_probes: Some(probes),
             are_verdicts_suspended: false,
-            last_witness_contact_at: Some(Moment::from_micros(8)),
+            last_third_node_contact_at: Some(Moment::from_micros(8)),
             is_flap_damped: false,
         }
     }
 
-    /// Applies `modify` to [`convicting_input`], and returns the verdict and the probe phi that users would
-    /// see.
+    /// Applies `modify` to [`unreachable_node_input`], and returns the verdict and the probe phi that users
+    /// would see.
     fn evaluate_with(modify: impl FnOnce(&mut VerdictInput, &mut FailedProbes)) -> (Verdict, f64) {
-        let mut input = convicting_input();
+        let mut input = unreachable_node_input();
         let mut probes = input.failed_probes.unwrap();
         modify(&mut input, &mut probes);
         input.failed_probes = input.failed_probes.map(|_| probes);
@@ -406,9 +416,9 @@ mod tests {
     #[test]
     fn reports_why_failed_probes_are_insufficient() {
         let too_few_helpers = evaluate_with(|_, probes| probes.probe_phi.from_counted_reporters = 7.0);
-        assert_eq!(too_few_helpers, (Verdict::TooLittleEvidence, 7.0), "the others are no helpers");
-        let short_stall = evaluate_with(|_, probes| probes.spans_patience = false);
-        assert_eq!(short_stall, (Verdict::WithinPatience, 0.0));
+        assert_eq!(too_few_helpers, (Verdict::BelowPhiThreshold, 7.0), "the others are no helpers");
+        let short_stall = evaluate_with(|_, probes| probes.have_lasted_long_enough = false);
+        assert_eq!(short_stall, (Verdict::FailuresTooBrief, 0.0));
         let own_probe_pending = evaluate_with(|_, probes| {
             probes.has_own_failures = false;
             probes.is_own_probe_pending = true;
@@ -432,15 +442,15 @@ mod tests {
             probes.are_most_suspects_responsive = true;
         });
         assert_eq!(with_neighbours, evaluate_with(|_, _| {}), "no neighbour is only a helper");
-        assert_eq!(evaluate_with(|input, _| input.failed_probes = None), (Verdict::TooLittleEvidence, 0.0));
+        assert_eq!(evaluate_with(|input, _| input.failed_probes = None), (Verdict::BelowPhiThreshold, 0.0));
     }
 
-    /// A reason to disregard the failed probes does not prevent a verdict that is based on silence.
+    /// A node is marked as unreachable for missing heartbeats, even if its failed probes are disregarded.
     #[test]
     fn silence_alone_makes_a_node_unreachable() {
         let (silence_verdict, _) = evaluate_with(|input, probes| {
             input.silence_phi = 8.5;
-            probes.spans_patience = false;
+            probes.have_lasted_long_enough = false;
         });
         let last_contact_at = Moment::from_micros(5);
         assert_eq!(
@@ -463,15 +473,15 @@ mod tests {
     }
 
     #[test]
-    fn suspension_flap_damping_and_missing_witnesses_delay_the_verdict() {
+    fn verdict_is_delayed_while_suspended_or_flap_damped_or_isolated() {
         assert_eq!(
             evaluate_with(|input, _| input.are_verdicts_suspended = true).0,
             Verdict::VerdictsSuspended
         );
         assert_eq!(evaluate_with(|input, _| input.is_flap_damped = true).0, Verdict::RecentlyRecovered);
         let with_witness_contact =
-            |contact_at| evaluate_with(|input, _| input.last_witness_contact_at = contact_at).0;
-        assert_eq!(with_witness_contact(Some(Moment::from_micros(6))), Verdict::NoWitness);
+            |contact_at| evaluate_with(|input, _| input.last_third_node_contact_at = contact_at).0;
+        assert_eq!(with_witness_contact(Some(Moment::from_micros(6))), Verdict::PossiblyIsolated);
         assert_eq!(
             [with_witness_contact(None), with_witness_contact(Some(FIRST_FAILURE_AT))],
             [evaluate_with(|_, _| {}).0; 2],
@@ -479,11 +489,11 @@ mod tests {
         );
         let expired_witness =
             evaluate_with(|_, probes| probes.witness_window_start = Moment::from_micros(9)).0;
-        assert_eq!(expired_witness, Verdict::NoWitness, "the only witness has fallen silent");
+        assert_eq!(expired_witness, Verdict::PossiblyIsolated, "the only witness has fallen silent");
         let (weak_evidence, _) = evaluate_with(|input, probes| {
             input.are_verdicts_suspended = true;
             probes.probe_phi.from_counted_reporters = 7.0;
         });
-        assert_eq!(weak_evidence, Verdict::TooLittleEvidence, "insufficient evidence is reported first");
+        assert_eq!(weak_evidence, Verdict::BelowPhiThreshold, "insufficient evidence is reported first");
     }
 }

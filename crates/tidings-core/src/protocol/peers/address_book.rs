@@ -2,7 +2,7 @@
 //! peers remembered from before a restart.
 //!
 //! The [`AddressBook`] also decides which members this node can send to and may gossip with, and records
-//! doubts about their addresses.
+//! signs that a member's known address is wrong.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ pub(crate) struct AddressBook {
     /// contacted. Blocks expire because a load balancer's address may lead to a different node next time.
     blocked_until: BTreeMap<SocketAddr, Moment>,
     /// The blocked addresses that are seeds, and have not been reported to the user yet.
-    unreported_self_seeds: BTreeSet<SocketAddr>,
+    unreported_seeds_pointing_to_self: BTreeSet<SocketAddr>,
     /// The addresses of peers that were saved before this node restarted.
     remembered_addresses: Vec<SocketAddr>,
     /// The only addresses that this node may gossip with, each with the id of the node last seen there.
@@ -41,12 +41,12 @@ pub(crate) struct AddressBook {
     unroutable_nodes: BTreeSet<NodeId>,
     /// The nodes that have sent from an address other than their known one, or have not responded at their
     /// known one.
-    address_doubts: BTreeMap<NodeId, AddressDoubt>,
+    wrong_address_signs: BTreeMap<NodeId, WrongAddressSigns>,
 }
 
 /// The indications that the known address of a node may be wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct AddressDoubt {
+pub(crate) struct WrongAddressSigns {
     /// The different source address from which the node last sent a message, and its generation at that time.
     /// `None` if there is no such address.
     pub observed_address: Option<(SocketAddr, Generation)>,
@@ -134,15 +134,15 @@ impl AddressBook {
         }
         self.blocked_until.insert(address, blocked_until);
         if self.configured_seeds.contains(&address) {
-            self.unreported_self_seeds.insert(address);
+            self.unreported_seeds_pointing_to_self.insert(address);
         }
         self.remembered_addresses.retain(|remembered| *remembered != address);
         self.usable_seeds.retain(|seed| *seed != address);
     }
 
     /// Removes and returns a seed that leads back to this node and has not been reported to the user yet.
-    pub(crate) fn pop_unreported_self_seed(&mut self) -> Option<SocketAddr> {
-        self.unreported_self_seeds.pop_first()
+    pub(crate) fn pop_unreported_seed_pointing_to_self(&mut self) -> Option<SocketAddr> {
+        self.unreported_seeds_pointing_to_self.pop_first()
     }
 
     /// Allows contacting `address` again, although it previously led back to this node.
@@ -199,31 +199,32 @@ impl AddressBook {
 
     /// Removes all address information about the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
-        self.set_address_doubt(id, AddressDoubt::default());
+        self.set_wrong_address_signs(id, WrongAddressSigns::default());
         self.set_unroutable(id, false);
         self.same_host_nodes.remove(&id);
     }
 
     /// Returns the indications that the known address of the node `id` is wrong, or the default value if
     /// there are none.
-    pub(crate) fn address_doubt(&self, id: NodeId) -> AddressDoubt {
-        self.address_doubts.get(&id).copied().unwrap_or_default()
+    pub(crate) fn wrong_address_signs(&self, id: NodeId) -> WrongAddressSigns {
+        self.wrong_address_signs.get(&id).copied().unwrap_or_default()
     }
 
     /// Returns the nodes that have left at least `min_missed` consecutive probes unanswered.
     pub(crate) fn nodes_with_missed_answers(&self, min_missed: u8) -> impl Iterator<Item = NodeId> {
-        self.address_doubts
+        self.wrong_address_signs
             .iter()
             .filter(move |(_, doubt)| doubt.missed_answers >= min_missed)
             .map(|(id, _)| *id)
     }
 
-    /// Replaces the doubts about the known address of the node `id`. The default value clears them.
-    pub(crate) fn set_address_doubt(&mut self, id: NodeId, doubt: AddressDoubt) {
-        if doubt != AddressDoubt::default() {
-            self.address_doubts.insert(id, doubt);
-        } else if !self.address_doubts.is_empty() {
-            self.address_doubts.remove(&id);
+    /// Replaces the recorded signs that the known address of the node `id` is wrong. The default value clears
+    /// them.
+    pub(crate) fn set_wrong_address_signs(&mut self, id: NodeId, doubt: WrongAddressSigns) {
+        if doubt != WrongAddressSigns::default() {
+            self.wrong_address_signs.insert(id, doubt);
+        } else if !self.wrong_address_signs.is_empty() {
+            self.wrong_address_signs.remove(&id);
         }
     }
 
@@ -239,7 +240,7 @@ impl AddressBook {
 
     /// Returns the nodes in `member_state` that this node may gossip with: its neighbours if those are
     /// configured, and otherwise all routable nodes.
-    pub(crate) fn partners_in<'a>(
+    pub(crate) fn gossip_partners_in_state<'a>(
         &self,
         cluster: &'a Cluster,
         member_state: MemberState,

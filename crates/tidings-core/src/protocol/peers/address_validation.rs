@@ -21,7 +21,7 @@ const VALIDATION_LIFETIME: Duration = Duration::from_secs(600);
 /// The maximum ratio of response bytes to request bytes for an address that is not validated.
 const MAX_AMPLIFICATION_FACTOR: usize = 3;
 /// The total cost of requests that one source address may send per rate limit window. An ordinary request
-/// costs 4, and a cheap one, such as a request for pieces, costs 1.
+/// costs 4. A cheap one, such as a request for pieces of a large delta, costs 1.
 const MAX_COST_PER_WINDOW: u32 = 4 * 64;
 
 /// The validated peer addresses, and the request cost that each source address has used in the current rate
@@ -30,8 +30,8 @@ const MAX_COST_PER_WINDOW: u32 = 4 * 64;
 pub(crate) struct AddressValidator {
     /// The random secret from which cookies are derived.
     cookie_secret: [u8; 32],
-    validated_until: BTreeMap<AddressKey, Moment>,
-    cost_by_source: BTreeMap<AddressKey, u32>,
+    validated_until: BTreeMap<PackedSocketAddr, Moment>,
+    cost_by_source: BTreeMap<PackedSocketAddr, u32>,
     window_started_at: Moment,
     rate_limit_window: Duration,
     max_addresses: usize,
@@ -59,7 +59,7 @@ impl AddressValidator {
     /// Marks `address` as validated for [`VALIDATION_LIFETIME`], because it has shown that it receives what
     /// this node sends there.
     pub(crate) fn mark_validated(&mut self, address: SocketAddr, now: Moment) {
-        let address_key = AddressKey::from_address(address);
+        let address_key = PackedSocketAddr::from_address(address);
         if self.validated_until.len() >= self.max_addresses
             && !self.validated_until.contains_key(&address_key)
         {
@@ -74,7 +74,7 @@ impl AddressValidator {
     /// Returns whether `address` was validated within the last [`VALIDATION_LIFETIME`].
     pub(crate) fn is_validated(&self, address: SocketAddr, now: Moment) -> bool {
         self.validated_until
-            .get(&AddressKey::from_address(address))
+            .get(&PackedSocketAddr::from_address(address))
             .is_some_and(|expires_at| *expires_at > now)
     }
 
@@ -106,14 +106,14 @@ impl AddressValidator {
     /// Returns the exchange id for rumors sent to `address`, which is the low half of its cookie. A request
     /// that echoes this token must come from a peer that receives datagrams at that address.
     #[allow(clippy::cast_possible_truncation)]
-    pub(crate) fn offer_token(&self, address: SocketAddr, now: Moment) -> u32 {
+    pub(crate) fn rumor_token(&self, address: SocketAddr, now: Moment) -> u32 {
         self.cookie(address, now).0 as u32
     }
 
-    /// Validates `address` if `offer_token` is the token for that address in the current or the previous
-    /// epoch.
+    /// Validates `address` if `offer_token` is the token that rumors to that address carried in the current
+    /// or the previous cookie epoch.
     #[allow(clippy::cast_possible_truncation)]
-    pub(crate) fn validate_with_offer_token(&mut self, address: SocketAddr, offer_token: u32, now: Moment) {
+    pub(crate) fn validate_with_rumor_token(&mut self, address: SocketAddr, offer_token: u32, now: Moment) {
         let epoch = cookie_epoch(now);
         if [epoch, epoch.wrapping_sub(1)]
             .iter()
@@ -143,7 +143,7 @@ impl AddressValidator {
             self.cost_by_source.clear();
             self.window_started_at = now;
         }
-        let address_key = AddressKey::from_address(address);
+        let address_key = PackedSocketAddr::from_address(address);
         if self.cost_by_source.len() >= self.max_addresses && !self.cost_by_source.contains_key(&address_key)
         {
             return true;
@@ -157,14 +157,14 @@ impl AddressValidator {
 /// A socket address in a form that is cheap to compare. Every message needs a map lookup, and comparing
 /// `SocketAddr` values takes four times as long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum AddressKey {
+enum PackedSocketAddr {
     /// An IPv4 address and a port, packed into one integer.
     V4(u64),
     /// An IPv6 address, a port and a scope id. The flow label is ignored.
     V6([u8; 16], u16, u32),
 }
 
-impl AddressKey {
+impl PackedSocketAddr {
     fn from_address(address: SocketAddr) -> Self {
         match address {
             SocketAddr::V4(v4) => Self::V4(u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port())),

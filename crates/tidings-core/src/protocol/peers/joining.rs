@@ -1,8 +1,9 @@
 //! Tracks a new node's progress in joining its cluster (PROTOCOL.md, "Joining").
 //!
-//! A node has *joined* once it has fetched the state that a joined node held when that node responded. The
-//! first joined node is a founder: either it has no seeds, or it is one of several new nodes that searched
-//! for a joined node and found none.
+//! A node has *joined* once it has caught up with a peer that has already joined, up to the state that the
+//! peer held when it responded. The first node of a cluster has no such peer, and *founds* the cluster
+//! instead. A node does so if it has no seeds, or if it and other new nodes searched for a joined node and
+//! found none.
 
 use std::time::Duration;
 
@@ -18,13 +19,13 @@ use crate::wire::transport::StreamId;
 pub(crate) const SEEDS_PER_ROUND: usize = 8;
 /// The number of times that the search contacts each seed before it considers the seed down.
 const TRIES_PER_SEED: usize = 3;
-/// The maximum number of search rounds spent on trying all seeds. With more seeds than that covers, each new
-/// node contacts only some of them.
+/// The maximum number of rounds that a new node spends on trying all its seeds. If there are too many seeds
+/// for this many rounds, it contacts only some of them.
 const MAX_SEARCH_ROUNDS: usize = 16;
 /// The minimum duration of the search for a joined node, regardless of the gossip interval.
 const MIN_SEARCH_DURATION: Duration = Duration::from_secs(2);
-/// The number of gossip intervals for which a response from a joined node prevents new nodes from founding a
-/// cluster.
+/// After a member of an existing cluster has responded, new nodes do not start a cluster of their own for
+/// this many gossip intervals.
 const JOINED_CONTACT_TTL_INTERVALS: u32 = 60;
 /// The number of gossip intervals without a response from a joined node after which the seeds are contacted
 /// again.
@@ -40,8 +41,9 @@ pub(crate) type JoinSource = (NodeId, Generation);
 #[derive(Debug, Default)]
 pub(crate) struct JoinProgress {
     has_joined: bool,
-    /// Whether this node founds a cluster by itself. `None` unless the driver has specified this.
-    pub(crate) is_founder: Option<bool>,
+    /// Whether this node starts a new cluster by itself instead of joining one. `None` unless the driver has
+    /// specified this.
+    pub(crate) starts_new_cluster: Option<bool>,
     /// The last time at which a joined node is known to have responded to this node or to another new node.
     /// `None` if none has.
     joined_peer_seen_at: Option<Moment>,
@@ -57,30 +59,31 @@ struct JoinedPeerSearch {
     started_at: Option<Moment>,
     /// The number of rounds in which another new node responded. Rounds without a response do not count,
     /// because this node may have been cut off.
-    answered_rounds: usize,
+    answered_round_count: usize,
     was_answered_this_round: bool,
 }
 
-/// The state of the initial fetch of the cluster state. The node has joined as soon as the stream completes
-/// or either target is reached.
+/// The state of a joining node's first fetch of the cluster state. The node has joined as soon as a stream
+/// has delivered the whole state, or its replicas have caught up with `first_target` or `latest_target`.
 #[derive(Debug)]
 struct InitialSync {
     started_at: Moment,
     /// Whether the state comes from other new nodes, because the search found no joined node.
-    is_founding: bool,
-    /// The source peer that responded most recently.
+    is_starting_new_cluster: bool,
+    /// The peer that the state is fetched from, which is the one that responded most recently.
     source: JoinSource,
     /// The stream that is fetching a source's whole state, with that source. `None` if no such stream was
     /// opened.
     full_state_stream: Option<(StreamId, JoinSource)>,
-    /// The first target that was recorded. It stays fixed, because this node might never reach a target that
-    /// moves with every write.
+    /// The versions that this node must reach to have joined, as first reported by a peer. They stay fixed,
+    /// because this node might never reach a target that moves with every write.
     first_target: Option<SyncTarget>,
-    /// The most recent target, as a fallback in case the first one cannot be reached.
+    /// The versions that this node must reach to have joined, as most recently reported by a peer. This is a
+    /// fallback in case `first_target` cannot be reached.
     latest_target: Option<SyncTarget>,
 }
 
-/// The digest entries of a source peer that this node still has to reach in order to join.
+/// The versions that this node still has to fetch in order to join, as a peer's digest entries.
 type SyncTarget = Vec<DigestEntry>;
 
 impl JoinProgress {
@@ -94,7 +97,7 @@ impl JoinProgress {
 
     /// Returns whether this node knows that a joined node exists, and has not finished fetching the cluster
     /// state.
-    pub(crate) fn is_fetching(&self) -> bool {
+    pub(crate) fn is_fetching_initial_state(&self) -> bool {
         self.joined_peer_seen_at.is_some()
     }
 
@@ -116,9 +119,9 @@ impl JoinProgress {
         self.set_sync_source(source, now, false);
     }
 
-    /// Records a response from a peer that has not joined either. Returns whether the search among
-    /// `seed_count` addresses has ended without finding a joined node, so that this peer's state is enough to
-    /// join.
+    /// Records a response from a peer that has not joined either. Returns whether this node has finished
+    /// searching its `seed_count` seeds without finding a joined node. In that case, fetching this peer's
+    /// state is enough to join.
     pub(crate) fn on_unjoined_peer_answer(
         &mut self,
         source: JoinSource,
@@ -140,7 +143,7 @@ impl JoinProgress {
         // The search must outlast the patience, because a joined node may be paused for that long.
         let rounds_for_seeds = (TRIES_PER_SEED * seed_count).div_ceil(SEEDS_PER_ROUND).min(MAX_SEARCH_ROUNDS);
         let required_rounds = rounds_for_seeds.max(config.patience as usize + TRIES_PER_SEED);
-        let is_search_over = self.search.answered_rounds >= required_rounds
+        let is_search_over = self.search.answered_round_count >= required_rounds
             && now.since(search_started_at) >= MIN_SEARCH_DURATION
             && self.time_since_joined_peer(now, config).is_none();
         if is_search_over {
@@ -151,13 +154,13 @@ impl JoinProgress {
 
     fn record_joined_peer_contact(&mut self, contact_at: Moment) {
         self.joined_peer_seen_at = self.joined_peer_seen_at.max(Some(contact_at));
-        self.initial_sync.take_if(|sync| sync.is_founding);
+        self.initial_sync.take_if(|sync| sync.is_starting_new_cluster);
     }
 
     fn set_sync_source(&mut self, source: JoinSource, now: Moment, is_founding: bool) {
         let new_sync = InitialSync {
             started_at: now,
-            is_founding,
+            is_starting_new_cluster: is_founding,
             source,
             full_state_stream: None,
             first_target: None,
@@ -165,7 +168,7 @@ impl JoinProgress {
         };
         let sync = self.initial_sync.get_or_insert(new_sync);
         sync.source = source;
-        sync.is_founding = is_founding;
+        sync.is_starting_new_cluster = is_founding;
     }
 
     /// Begins a gossip round. If this round should search among the seeds for a joined node, returns the
@@ -178,8 +181,8 @@ impl JoinProgress {
         if !was_answered || has_source {
             return None;
         }
-        self.search.answered_rounds += 1;
-        Some(self.search.answered_rounds - 1)
+        self.search.answered_round_count += 1;
+        Some(self.search.answered_round_count - 1)
     }
 
     /// Returns whether the initial fetch has taken so long by datagram that a stream should be used.
@@ -189,7 +192,8 @@ impl JoinProgress {
             .is_some_and(|sync| now.since(sync.started_at) >= STREAM_FALLBACK_INTERVALS * config.interval)
     }
 
-    /// Records a goal for the initial fetch: all digest entries in which a source is ahead of this node.
+    /// Records the versions that this node must reach to have joined. `target` holds all of a peer's digest
+    /// entries that are newer than the local ones.
     pub(crate) fn add_sync_target(&mut self, target: SyncTarget) {
         if let Some(sync) = &mut self.initial_sync {
             let slot =
@@ -198,8 +202,8 @@ impl JoinProgress {
         }
     }
 
-    /// Removes the digest entries that have been reached from both targets, and marks this node as joined if
-    /// a target becomes empty.
+    /// Removes the digest entries that this node has caught up with from `first_target` and `latest_target`.
+    /// Marks this node as joined if either list becomes empty.
     pub(crate) fn prune_reached_targets(&mut self, is_entry_reached: impl Fn(&DigestEntry) -> bool) {
         let Some(sync) = &mut self.initial_sync else { return };
         let mut is_any_target_reached = false;
@@ -214,7 +218,7 @@ impl JoinProgress {
 
     /// Records that `stream` fetches the whole state of the node `id`, if that node is the source of the
     /// initial fetch.
-    pub(crate) fn on_full_fetch(&mut self, stream: StreamId, id: NodeId) {
+    pub(crate) fn on_full_state_stream_opened(&mut self, stream: StreamId, id: NodeId) {
         if let Some(sync) = self.initial_sync.as_mut().filter(|sync| sync.source.0 == id) {
             sync.full_state_stream = Some((stream, sync.source));
         }

@@ -41,9 +41,9 @@ pub(crate) struct NameCheck {
     next_query_at: Moment,
     /// The time at which to resend the unanswered queries of the search at startup.
     resend_at: Moment,
-    /// The time since which claims (reports of a newer state of this node) have been waiting for pending
-    /// queries. `None` if none are waiting.
-    claims_deferred_since: Option<Moment>,
+    /// The time since which this node has put off refuting a peer's report of a newer state of this node, in
+    /// order to wait for pending name queries. `None` if it is not waiting.
+    refutation_deferred_since: Option<Moment>,
 }
 
 /// The progress of this process in acquiring its node name.
@@ -106,7 +106,7 @@ impl NameCheck {
             queried_addresses: BTreeSet::new(),
             next_query_at: now,
             resend_at: now,
-            claims_deferred_since: None,
+            refutation_deferred_since: None,
         }
     }
 
@@ -228,7 +228,7 @@ impl NameCheck {
 
     /// Starts a name query to `address` while this node is running, at most once per half interval. The
     /// address may belong to a duplicate of this node, or to a peer that knows of one.
-    pub(crate) fn query_rate_limited(
+    pub(crate) fn start_rate_limited_query(
         &mut self,
         rng: &mut Rng,
         address: SocketAddr,
@@ -241,15 +241,15 @@ impl NameCheck {
         self.start_query(rng, address, now)
     }
 
-    /// Returns whether refuting a claim (a report of a newer state of this node) should wait for pending name
-    /// queries, which may reveal a duplicate process. The wait lasts at most one query timeout, even if more
-    /// queries are started.
-    pub(crate) fn should_defer_claims(&mut self, now: Moment) -> bool {
+    /// Returns whether to put off refuting a peer's report of a newer state of this node. Pending name
+    /// queries may reveal that the state belongs to another process with the same name. The wait lasts at
+    /// most one query timeout, even if more queries are started.
+    pub(crate) fn should_defer_refutation(&mut self, now: Moment) -> bool {
         if !self.has_pending_queries(now) {
-            self.claims_deferred_since = None;
+            self.refutation_deferred_since = None;
             return false;
         }
-        now.since(*self.claims_deferred_since.get_or_insert(now)) < self.query_timeout()
+        now.since(*self.refutation_deferred_since.get_or_insert(now)) < self.query_timeout()
     }
 
     fn has_pending_queries(&self, now: Moment) -> bool {
@@ -276,7 +276,7 @@ impl NameCheck {
             NameCheckStage::NameAcquired if self.is_newer_process(own_heartbeat, other_process) => {
                 NameHolder::Nobody
             }
-            NameCheckStage::NameAcquired if self.is_replacement() => NameHolder::Replacement(self.process_id),
+            NameCheckStage::NameAcquired if self.is_replacing_lost_process() => NameHolder::Replacement(self.process_id),
             NameCheckStage::NameAcquired => NameHolder::Me(self.process_id),
             // If both processes are still starting, the one with the higher tiebreak key takes the name.
             NameCheckStage::NotStarted | NameCheckStage::Searching(_)
@@ -356,12 +356,13 @@ impl NameCheck {
 
     /// Returns whether this process replaces an earlier one with the same name, which a peer reported as
     /// unreachable or forgotten at startup.
-    fn is_replacement(&self) -> bool {
+    fn is_replacing_lost_process(&self) -> bool {
         self.was_predecessor_gone
     }
 
-    /// Returns whether this process must give up its name to `other_process`, which claims the name.
-    /// `is_other_replacement` says whether that process replaced a holder that was gone.
+    /// Returns whether this process must give up its name to `other_process`, which uses the same name.
+    /// `is_other_replacement` says whether `other_process` started after the previous user of the name had
+    /// become unreachable or was forgotten.
     fn should_yield_name(
         &self,
         own_heartbeat: HeartbeatState,
@@ -380,8 +381,8 @@ impl NameCheck {
     }
 
     /// Returns whether this process is new and has run for fewer rounds than the other process, which
-    /// therefore keeps the name. The tiebreak key decides between equal round counts. Returns `false` if this
-    /// process replaced the other one.
+    /// therefore keeps the name. `tiebreak_key` decides between equal round counts. Returns `false` if this
+    /// process was started as a replacement for the other one.
     fn is_newer_process(
         &self,
         own_heartbeat: HeartbeatState,
@@ -390,7 +391,7 @@ impl NameCheck {
         let own_key = self.tiebreak_key(own_heartbeat);
         let other_key = (other_heartbeat.generation, other_process_id);
         let has_replaced_other =
-            own_key > other_key && self.is_replacement() && !planted!(YieldsNameToReplacedProcess);
+            own_key > other_key && self.is_replacing_lost_process() && !planted!(YieldsNameToReplacedProcess);
         own_heartbeat.heartbeat < NEW_PROCESS_MAX_HEARTBEAT
             && !has_replaced_other
             && (other_heartbeat.heartbeat, other_key) > (own_heartbeat.heartbeat, own_key)

@@ -26,8 +26,8 @@ const MAX_TRACKED_PATHS: usize = 1_024;
 const REDUCED_MTU_LIFETIME: Duration = Duration::from_secs(600);
 /// The maximum number of deltas remembered from the last message to a peer.
 const MAX_TRACKED_DELTAS: usize = 8;
-/// The maximum number of piece requests remembered per peer, which equals the number of deltas that a node
-/// reassembles at a time.
+/// The maximum number of requests for pieces of a large delta that are remembered per peer. It equals the
+/// number of deltas that a node reassembles at a time.
 const MAX_TRACKED_PIECE_REQUESTS: usize = 4;
 
 /// The loss history and reduced datagram size for each peer that was sent deltas or pieces.

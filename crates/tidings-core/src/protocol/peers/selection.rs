@@ -68,7 +68,8 @@ pub(crate) fn choose_partners(
     partners
 }
 
-/// The number of unreachable nodes, those with the most recent contact, that count as recently lost.
+/// How many unreachable nodes count as recently lost. They are the ones with which this node had contact
+/// last.
 const RECENTLY_LOST_COUNT: usize = 8;
 
 /// Returns the unreachable node to contact: half of the time the one at `random_index`, and otherwise one of
@@ -139,7 +140,7 @@ mod tests {
     const DEFAULT_SEED_RULE: SeedRule = SeedRule::NoSeedOrFewLive;
 
     #[test]
-    fn without_live_nodes_always_picks_any_seed_or_unreachable_node() {
+    fn always_picks_a_seed_and_an_unreachable_node_if_no_node_is_live() {
         assert_eq!(selection_rates(0, 0, 2, DEFAULT_SEED_RULE, 0), [0.0, 0.0, 1.0]);
         assert_eq!(selection_rates(0, 0, 0, DEFAULT_SEED_RULE, 0), [0.0, 0.0, 0.0]);
         assert_eq!(selection_rates(0, 1, 0, DEFAULT_SEED_RULE, 0), [0.0, 1.0, 0.0]);

@@ -98,7 +98,7 @@ mod tests {
 
     /// The number of eligibility checks depends on the number of links, not on the size of the ring.
     #[test]
-    fn checks_few_nodes_even_on_a_large_ring() {
+    fn examines_few_nodes_even_on_a_large_ring() {
         for (node_count, stride, max_checks) in [(100_u64, 1, 10), (100_000, 1, 20), (100_000, 10, 200)] {
             let check_count = Cell::new(0);
             let is_eligible = |id: NodeId| {

@@ -13,7 +13,7 @@ use crate::types::state_size::{StateSize, key_value_bytes};
 #[derive(Debug)]
 pub(crate) struct DeltaBacklog {
     merged_delta: Delta,
-    bytes: usize,
+    payload_bytes: usize,
 }
 
 /// The result of appending a delta to a [`DeltaBacklog`].
@@ -28,7 +28,7 @@ pub(crate) enum AppendOutcome {
 
 impl DeltaBacklog {
     pub(crate) fn new(delta: Delta) -> Self {
-        Self { bytes: delta_payload_bytes(&delta), merged_delta: delta }
+        Self { payload_bytes: delta_payload_bytes(&delta), merged_delta: delta }
     }
 
     /// Returns whether `next_delta` belongs to the same incarnation of the same owner, and starts where this
@@ -41,9 +41,9 @@ impl DeltaBacklog {
     /// Merges `next_delta` into this backlog. The caller must have checked
     /// [`is_continued_by`](Self::is_continued_by).
     pub(crate) fn append(mut self, next_delta: &Delta, limits: StateSize) -> AppendOutcome {
-        self.bytes += delta_payload_bytes(next_delta);
+        self.payload_bytes += delta_payload_bytes(next_delta);
         self.merged_delta.entries.extend_from_slice(&next_delta.entries);
-        if !(StateSize { keys: self.merged_delta.entries.len(), bytes: self.bytes }).is_within(limits) {
+        if !(StateSize { keys: self.merged_delta.entries.len(), bytes: self.payload_bytes }).is_within(limits) {
             return AppendOutcome::TooLarge;
         }
         let mut delta = Delta {
@@ -53,7 +53,7 @@ impl DeltaBacklog {
             ..self.merged_delta
         };
         if delta.through < delta.max {
-            return AppendOutcome::Partial(Self { merged_delta: delta, bytes: self.bytes });
+            return AppendOutcome::Partial(Self { merged_delta: delta, payload_bytes: self.payload_bytes });
         }
         // A key that was rewritten during the stream appears twice, so keep only its last write.
         let mut seen_keys = BTreeSet::new();

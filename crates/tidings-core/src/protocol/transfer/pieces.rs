@@ -31,7 +31,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// Invariant: it holds at most [`Self::MAX_CONCURRENT_DELTAS`] deltas, each of at most `max_delta_len` bytes.
 #[derive(Debug)]
 pub(crate) struct DeltaReassembler {
-    by_owner: BTreeMap<NodeId, PartialDelta>,
+    partial_deltas_by_owner: BTreeMap<NodeId, PartialDelta>,
     max_delta_len: usize,
 }
 
@@ -92,10 +92,10 @@ impl PartialDelta {
         }
     }
 
-    /// Returns how long to wait after a repeated request. Once pieces have arrived, silence suggests a
-    /// congested link, so the delay doubles with each retry. For a peer that never responded the delay stays
-    /// at `timeout`, so that another peer can be tried soon.
-    fn backoff(&self, timeout: Duration) -> Duration {
+    /// Returns how long to wait after a repeated request. If some pieces have arrived and then no more, the
+    /// link is probably congested, so the delay doubles with each retry. For a peer that never responded the
+    /// delay stays at `timeout`, so that another peer can be tried soon.
+    fn retry_delay(&self, timeout: Duration) -> Duration {
         let doublings = if self.total_len_and_checksum.is_some() { self.retry_count } else { 0 };
         (timeout * (1 << doublings)).min(MAX_BACKOFF).max(timeout)
     }
@@ -143,15 +143,15 @@ impl DeltaReassembler {
     const MAX_RETRIES: u32 = 8;
 
     pub(crate) fn new(max_delta_len: usize) -> Self {
-        Self { by_owner: BTreeMap::new(), max_delta_len }
+        Self { partial_deltas_by_owner: BTreeMap::new(), max_delta_len }
     }
 
     pub(crate) fn is_fetching(&self, owner: NodeId) -> bool {
-        self.by_owner.contains_key(&owner)
+        self.partial_deltas_by_owner.contains_key(&owner)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.by_owner.is_empty()
+        self.partial_deltas_by_owner.is_empty()
     }
 
     /// Starts to fetch the delta that follows `digest_entry` from `peer_address`, and returns the first
@@ -165,7 +165,7 @@ impl DeltaReassembler {
         now: Moment,
         retry_at: Moment,
     ) -> Option<PieceRequest> {
-        if self.by_owner.len() >= Self::MAX_CONCURRENT_DELTAS || self.is_fetching(digest_entry.id) {
+        if self.partial_deltas_by_owner.len() >= Self::MAX_CONCURRENT_DELTAS || self.is_fetching(digest_entry.id) {
             return None;
         }
         let mut partial = PartialDelta {
@@ -181,7 +181,7 @@ impl DeltaReassembler {
             pieces_outstanding: 0,
         };
         let request = partial.next_request(retry_at);
-        self.by_owner.insert(digest_entry.id, partial);
+        self.partial_deltas_by_owner.insert(digest_entry.id, partial);
         Some(request)
     }
 
@@ -200,7 +200,7 @@ impl DeltaReassembler {
             (partial.peer_address, partial.exchange_id, partial.digest_entry)
                 == (source_address, exchange_id, piece.line)
         };
-        let Some(partial) = self.by_owner.get_mut(&owner).filter(matches_request) else {
+        let Some(partial) = self.partial_deltas_by_owner.get_mut(&owner).filter(matches_request) else {
             return ReassemblyOutcome::Unsolicited;
         };
         let is_last_piece = piece.offset as usize + piece.bytes.len() == piece.total as usize;
@@ -208,14 +208,14 @@ impl DeltaReassembler {
             if piece.offset > 0 {
                 return ReassemblyOutcome::Incomplete; // Wait for the first piece, because only that one identifies the owner.
             }
-            self.by_owner.remove(&owner);
+            self.partial_deltas_by_owner.remove(&owner);
             return match wire::peek_delta_owner(&piece.bytes) {
                 Ok((entry, name)) if entry.id == owner => ReassemblyOutcome::TooLong(entry, name),
                 Ok(_) | Err(_) => ReassemblyOutcome::Invalid("too_large"),
             };
         }
         if piece.bytes.len() < MIN_PIECE_LEN && !is_last_piece {
-            self.by_owner.remove(&owner);
+            self.partial_deltas_by_owner.remove(&owner);
             return ReassemblyOutcome::Invalid("too_large");
         }
         if !partial.insert_piece(piece, now) {
@@ -231,7 +231,7 @@ impl DeltaReassembler {
                 ReassemblyOutcome::Incomplete
             };
         }
-        let Some(partial) = self.by_owner.remove(&owner) else { return ReassemblyOutcome::Unsolicited };
+        let Some(partial) = self.partial_deltas_by_owner.remove(&owner) else { return ReassemblyOutcome::Unsolicited };
         if crc32fast::hash(&partial.contiguous_bytes) != piece.checksum {
             return ReassemblyOutcome::Invalid("checksum");
         }
@@ -249,17 +249,17 @@ impl DeltaReassembler {
     /// Returns the requests that must be repeated at `now`, and schedules their next retries after at least
     /// `timeout`. Abandons transfers that have stalled or have used up their retries.
     pub(crate) fn poll_retries(&mut self, now: Moment, timeout: Duration) -> Vec<PieceRequest> {
-        for partial in self.by_owner.values_mut().filter(|partial| partial.retry_at <= now) {
+        for partial in self.partial_deltas_by_owner.values_mut().filter(|partial| partial.retry_at <= now) {
             partial.retry_count += 1;
         }
-        self.by_owner
+        self.partial_deltas_by_owner
             .retain(|_, partial| partial.retry_count <= Self::MAX_RETRIES && partial.stall_deadline > now);
-        let due_deltas = self.by_owner.values_mut().filter(|partial| partial.retry_at <= now);
-        due_deltas.map(|partial| partial.next_request(now + partial.backoff(timeout))).collect()
+        let due_deltas = self.partial_deltas_by_owner.values_mut().filter(|partial| partial.retry_at <= now);
+        due_deltas.map(|partial| partial.next_request(now + partial.retry_delay(timeout))).collect()
     }
 
     pub(crate) fn next_retry_at(&self) -> Option<Moment> {
-        self.by_owner.values().map(|partial| partial.retry_at.min(partial.stall_deadline)).min()
+        self.partial_deltas_by_owner.values().map(|partial| partial.retry_at.min(partial.stall_deadline)).min()
     }
 }
 
@@ -274,7 +274,7 @@ struct EncodedDelta {
     encoded_at: Moment,
     last_used_at: Moment,
     checksum: u32,
-    bytes: Vec<u8>,
+    encoded_bytes: Vec<u8>,
 }
 
 impl EncodedDeltaCache {
@@ -304,7 +304,7 @@ impl EncodedDeltaCache {
                 encoded_at: now,
                 last_used_at: now,
                 checksum,
-                bytes,
+                encoded_bytes: bytes,
             });
             self.evict_beyond_limits();
         }
@@ -312,8 +312,8 @@ impl EncodedDeltaCache {
             return Vec::new();
         };
         cached.last_used_at = now;
-        let Ok(total) = u32::try_from(cached.bytes.len()) else { return Vec::new() };
-        let requested_bytes = cached.bytes.get(request.offset as usize..).unwrap_or_default();
+        let Ok(total) = u32::try_from(cached.encoded_bytes.len()) else { return Vec::new() };
+        let requested_bytes = cached.encoded_bytes.get(request.offset as usize..).unwrap_or_default();
         let chunks =
             requested_bytes.chunks(max_piece_len).take(request.count.min(PIECES_PER_REQUEST) as usize);
         let offsets =
@@ -332,7 +332,7 @@ impl EncodedDeltaCache {
         let mut total_bytes = 0;
         let mut kept_count = 0;
         for cached in self.0.iter().take(Self::MAX_CACHED_DELTAS) {
-            total_bytes += cached.bytes.len();
+            total_bytes += cached.encoded_bytes.len();
             if kept_count > 0 && total_bytes > Self::MAX_CACHED_BYTES {
                 break;
             }

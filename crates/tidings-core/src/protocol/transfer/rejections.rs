@@ -13,14 +13,14 @@ use crate::types::name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// The number of tracked rejections from which no further ones are added for owners that are not known
-/// members.
+/// Once this many rejections are tracked, no more are added for owners that are not known members of the
+/// cluster.
 const MAX_UNKNOWN_OWNERS: usize = 64;
 /// The time for which an unknown owner is remembered after its last rejection. This is longer than the
 /// maximum backoff between two fetches.
 const UNKNOWN_OWNER_RETENTION: Duration = Duration::from_secs(15 * 60);
-/// The time after a fetch at which a rejected owner may be fetched again if it has written since, because its
-/// state may have shrunk.
+/// The minimum time between two fetches of a node's state that was rejected as too large. It is fetched again
+/// only if the node has written since, because its state may then have shrunk.
 const REFETCH_AFTER: Duration = Duration::from_secs(30);
 
 /// An owner whose updates this node rejects, as returned by
@@ -63,7 +63,7 @@ struct Rejection {
     /// The time from which the rejection is reported. For a local rejection, this is the time of the most
     /// recent one.
     effective_since: Moment,
-    /// The version that was offered when the owner was last fetched, and the time of that fetch. `None`
+    /// The digest entry up to which the owner's state was last fetched, and the time of that fetch. `None`
     /// before the first fetch.
     last_fetch: Option<(DigestEntry, Moment)>,
 }
@@ -79,8 +79,8 @@ impl RejectedOwners {
         self.missing_entry(id).is_some()
     }
 
-    /// Returns the digest entry of the owner `id` that this node could not reach because of its own limits,
-    /// if there is one.
+    /// Returns the digest entry of the update of the node `id` that this node rejected for exceeding its
+    /// limits, if there is one.
     pub(crate) fn missing_entry(&self, id: NodeId) -> Option<DigestEntry> {
         let local_rejection =
             self.0.get(&id).filter(|rejection| rejection.owner.cause != RejectionCause::Peers);
@@ -110,8 +110,8 @@ impl RejectedOwners {
         }
     }
 
-    /// Records a peer's report that it rejected the version in `missing_entry`. This node reports the owner
-    /// too from `effective_since` on, unless it receives that version first.
+    /// Records that a peer has rejected the update that `missing_entry` describes. From `effective_since` on,
+    /// this node lists the update's owner as rejected too, unless the update has arrived by then.
     pub(crate) fn record_peer_rejection(
         &mut self,
         name: NodeName,
@@ -136,9 +136,10 @@ impl RejectedOwners {
         }
     }
 
-    /// Handles a response from the owner itself, which states its own `owner_entry`. Drops a peer's report
-    /// about a higher version, because the owner never wrote that version.
-    pub(crate) fn on_owner_answer(&mut self, owner_entry: &DigestEntry) {
+    /// Handles a direct response from a rejected owner. `owner_entry` is the owner's digest entry for itself.
+    /// If a peer reported rejecting a higher version, that report is dropped, because the owner never wrote
+    /// that version.
+    pub(crate) fn on_owner_response(&mut self, owner_entry: &DigestEntry) {
         let is_report_ahead = self
             .0
             .get(&owner_entry.id)
@@ -165,8 +166,8 @@ impl RejectedOwners {
         }
     }
 
-    /// Returns whether a rejected owner should be fetched again, because `offered_entry` is newer than at the
-    /// last fetch and [`REFETCH_AFTER`] has passed.
+    /// Returns whether to fetch a rejected owner's state again. This requires that a peer's digest entry for
+    /// it, `offered_entry`, is newer than at the last fetch, and that [`REFETCH_AFTER`] has passed.
     pub(crate) fn is_worth_refetching(&self, offered_entry: &DigestEntry, now: Moment) -> bool {
         let last_fetch = self.0.get(&offered_entry.id).and_then(|rejection| rejection.last_fetch);
         last_fetch.is_some_and(|(fetched_entry, fetched_at)| {
@@ -175,10 +176,11 @@ impl RejectedOwners {
         })
     }
 
-    /// Returns the rejected owners to report at `now`, each with its missing digest entry.
+    /// Returns the rejected owners to report at `now`, each with the digest entry of the update that this
+    /// node lacks.
     ///
-    /// Owners that are not live are omitted. The exception is an owner whose new incarnation is rejected,
-    /// because that owner only appears to be down.
+    /// Owners that are not live are omitted, with one exception. If an owner restarted and the state of its
+    /// new incarnation was rejected, the owner only appears to be down, so it is included.
     pub(crate) fn active_rejections(
         &self,
         cluster: &Cluster,

@@ -1,7 +1,8 @@
-//! Tracks live owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
+//! Tracks live nodes whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
 //!
-//! Heartbeats are relayed without the state that goes with them. A node can therefore know that an owner is
-//! running, while its replica still shows an instance that the owner took out of service during a partition.
+//! Heartbeats are relayed without the keys that go with them, so this node can know that another node is
+//! running and still have an outdated replica of its keys. For example, the replica may list a service
+//! instance that was taken out of service during a partition.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
-/// The number of tracked owners from which peers' reports about unknown owners are ignored.
+/// Once this many owners are tracked as stale, a peer's report about an owner that this node does not know is
+/// ignored.
 const MAX_TRACKED_WITH_UNKNOWN_OWNERS: usize = 64;
 
 /// The owners whose local replicas may be out of date. Only known nodes are tracked, apart from a bounded
@@ -22,17 +24,17 @@ pub(crate) struct StaleOwners(BTreeMap<NodeId, ReplicaLag>);
 /// The reason why the local replica of an owner is, or may be, out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplicaLag {
-    /// Contact with the owner has resumed, and the owner may have written in the meantime. The doubt expires
-    /// at `until`.
-    Unconfirmed { until: Moment },
+    /// Contact with the owner has resumed, and the owner may have written in the meantime. The replica counts
+    /// as possibly outdated until `until`.
+    PossiblyBehind { until: Moment },
     /// Contact with the owner has resumed, and the local replica has not reached the version in `missing`
     /// yet.
     CatchingUp { missing: DigestEntry },
-    /// The version in `missing` has been known since `since`, but from a peer that does not respond to this
-    /// node, so requesting the update may be impossible.
-    Unrequested { missing: DigestEntry, since: Moment },
+    /// This node has known since `since` that it lacks the version in `missing`. It learned this from a peer
+    /// that does not respond to it, so it may be unable to request the update.
+    NotYetRequested { missing: DigestEntry, since: Moment },
     /// A peer has reported that it cannot fetch the version in `missing`, which this node lacks too.
-    Reported { missing: DigestEntry },
+    ReportedByPeer { missing: DigestEntry },
 }
 
 impl StaleOwners {
@@ -44,25 +46,25 @@ impl StaleOwners {
         self.0.contains_key(&id)
     }
 
-    /// Records that contact with the owner `id` has resumed. Its replica is in doubt until `deadline`, unless
-    /// the owner confirms its version sooner.
+    /// Records that contact with the node `id` has resumed. Its replica counts as possibly outdated until
+    /// `deadline`, unless the node confirms its version sooner.
     pub(crate) fn on_contact_resumed(&mut self, id: NodeId, deadline: Moment) {
-        self.0.insert(id, ReplicaLag::Unconfirmed { until: deadline });
+        self.0.insert(id, ReplicaLag::PossiblyBehind { until: deadline });
     }
 
     /// Records that a peer has `missing_entry`, a version of an owner that this node lacks.
     pub(crate) fn on_missing_version(&mut self, missing_entry: DigestEntry, now: Moment) {
         let lag = match self.0.get(&missing_entry.id) {
-            Some(&ReplicaLag::Unconfirmed { until }) if now < until => {
+            Some(&ReplicaLag::PossiblyBehind { until }) if now < until => {
                 ReplicaLag::CatchingUp { missing: missing_entry }
             }
-            Some(ReplicaLag::Unconfirmed { .. }) | None => {
-                ReplicaLag::Unrequested { missing: missing_entry, since: now }
+            Some(ReplicaLag::PossiblyBehind { .. }) | None => {
+                ReplicaLag::NotYetRequested { missing: missing_entry, since: now }
             }
             // Keep the first target, because this node might never catch up with a target that moves with
             // every write.
             Some(
-                ReplicaLag::CatchingUp { .. } | ReplicaLag::Unrequested { .. } | ReplicaLag::Reported { .. },
+                ReplicaLag::CatchingUp { .. } | ReplicaLag::NotYetRequested { .. } | ReplicaLag::ReportedByPeer { .. },
             ) => return,
         };
         self.0.insert(missing_entry.id, lag);
@@ -74,7 +76,7 @@ impl StaleOwners {
         let has_capacity =
             cluster.endpoint(missing_entry.id).is_some() || self.0.len() < MAX_TRACKED_WITH_UNKNOWN_OWNERS;
         if has_capacity && !matches!(self.0.get(&missing_entry.id), Some(ReplicaLag::CatchingUp { .. })) {
-            self.0.insert(missing_entry.id, ReplicaLag::Reported { missing: missing_entry });
+            self.0.insert(missing_entry.id, ReplicaLag::ReportedByPeer { missing: missing_entry });
         }
     }
 
@@ -86,8 +88,8 @@ impl StaleOwners {
 
     /// Records that the owner `id` has responded, so its updates can be requested. If the owner already
     /// counts as outdated, it remains so until those updates have arrived.
-    pub(crate) fn on_owner_answer(&mut self, id: NodeId, is_outdated: bool) {
-        if let Some(&(ReplicaLag::Unrequested { missing, .. } | ReplicaLag::Reported { missing })) =
+    pub(crate) fn on_owner_response(&mut self, id: NodeId, is_outdated: bool) {
+        if let Some(&(ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing })) =
             self.0.get(&id)
         {
             self.0.remove(&id);
@@ -122,8 +124,8 @@ impl StaleOwners {
 impl ReplicaLag {
     fn is_resolved(&self, cluster: &Cluster, now: Moment) -> bool {
         match self {
-            Self::Unconfirmed { until } => *until <= now,
-            Self::CatchingUp { missing } | Self::Unrequested { missing, .. } | Self::Reported { missing } => {
+            Self::PossiblyBehind { until } => *until <= now,
+            Self::CatchingUp { missing } | Self::NotYetRequested { missing, .. } | Self::ReportedByPeer { missing } => {
                 cluster.compare_digest_entry(missing).is_ge()
             }
         }

@@ -27,11 +27,12 @@ pub(crate) struct Streams {
     pub(crate) outbound: BTreeMap<StreamId, OutboundStream>,
     pub(crate) inbound: BTreeMap<StreamId, InboundStream>,
     failures_by_address: BTreeMap<SocketAddr, StreamFailures>,
-    /// The fetches that brought nothing usable, each with the end and the length of its current backoff.
+    /// The fetches that brought nothing usable and must not be repeated yet. Each value holds when the
+    /// backoff ends and how long it is.
     fetch_backoffs: BTreeMap<(NodeId, FetchScope), (Moment, Duration)>,
     pub(crate) reassembler: DeltaReassembler,
     pub(crate) encoded_deltas: EncodedDeltaCache,
-    block_duration: Duration,
+    address_block_duration: Duration,
 }
 
 /// A stream that this node opened to fetch state from a peer.
@@ -61,9 +62,9 @@ pub(crate) struct OutboundStream {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FetchScope {
     /// The state of one owner.
-    Owner,
+    SingleOwner,
     /// The state of all owners that one peer knows.
-    Everything,
+    AllOwners,
 }
 
 /// A stream that a peer opened to fetch state from this node.
@@ -71,7 +72,7 @@ pub(crate) enum FetchScope {
 pub(crate) struct InboundStream {
     /// The peer's digest entries for the owners that still have to be sent. `None` until the peer's request
     /// arrives.
-    pub peer_lacks: Option<VecDeque<DigestEntry>>,
+    pub unsent_peer_entries: Option<VecDeque<DigestEntry>>,
     /// The time at which the first response was sent. `None` before that.
     pub first_response_at: Option<Moment>,
     /// The time at which the stream is closed. Each response extends this by its transfer time at
@@ -96,8 +97,9 @@ const MAX_STREAM_DURATION: Duration = Duration::from_secs(60);
 const MIN_BYTES_PER_SECOND: u64 = 1 << 10;
 
 impl OutboundStream {
-    /// Records that a complete message has arrived. Returns the time since the previous message if that
-    /// exceeds [`STALL_TIMEOUT`], because the heartbeats in so slow a message are older than they claim.
+    /// Records that a complete message has arrived. If the message took longer than [`STALL_TIMEOUT`],
+    /// returns the time since the previous message. The heartbeats in such a slow message are older than
+    /// their stated age.
     pub(crate) fn on_message(&mut self, now: Moment) -> Option<Duration> {
         self.deadline = now + STALL_TIMEOUT;
         let transfer_time = now.since(self.last_message_at);
@@ -106,7 +108,7 @@ impl OutboundStream {
     }
 
     /// Returns whether the stream has exceeded its byte limit or its time limit. The time limit does not
-    /// apply while a backlog is being merged.
+    /// apply while deltas are held back in `backlog` to be merged.
     pub(crate) fn is_budget_exhausted(&self, now: Moment) -> bool {
         self.bytes_received > Streams::MAX_BYTES_PER_STREAM
             || self.backlog.is_none() && now.since(self.opened_at) >= MAX_STREAM_DURATION
@@ -148,7 +150,7 @@ impl Streams {
             fetch_backoffs: BTreeMap::new(),
             reassembler: DeltaReassembler::new(config.max_stream_message_len()),
             encoded_deltas: EncodedDeltaCache::default(),
-            block_duration: 30 * config.interval,
+            address_block_duration: 30 * config.interval,
         }
     }
 
@@ -191,7 +193,7 @@ impl Streams {
         let id = self.allocate_stream_id();
         self.inbound.insert(
             id,
-            InboundStream { peer_lacks: None, first_response_at: None, deadline: now + STALL_TIMEOUT },
+            InboundStream { unsent_peer_entries: None, first_response_at: None, deadline: now + STALL_TIMEOUT },
         );
         Some(id)
     }
@@ -232,8 +234,8 @@ impl Streams {
     /// Records that an update of `owner` has arrived, which clears the fetch backoffs for that node.
     pub(crate) fn on_owner_updated(&mut self, owner: NodeId) {
         if !self.fetch_backoffs.is_empty() {
-            self.fetch_backoffs.remove(&(owner, FetchScope::Owner));
-            self.fetch_backoffs.remove(&(owner, FetchScope::Everything));
+            self.fetch_backoffs.remove(&(owner, FetchScope::SingleOwner));
+            self.fetch_backoffs.remove(&(owner, FetchScope::AllOwners));
         }
         // The update that a stream was opened for may arrive another way first, and that must not count as a
         // fruitless fetch.
@@ -284,7 +286,7 @@ impl Streams {
 
     /// Records that a stream to `address` has failed. Returns whether the address is now blocked for streams.
     pub(crate) fn record_failure(&mut self, address: SocketAddr, failure: StreamEnd, now: Moment) -> bool {
-        let blocked_until = now + self.block_duration;
+        let blocked_until = now + self.address_block_duration;
         self.failures_by_address.retain(|_, failures| failures.blocked_until > now);
         if self.failures_by_address.len() >= Self::MAX_BLOCKED_ADDRESSES
             && !self.failures_by_address.contains_key(&address)
@@ -317,8 +319,9 @@ impl Streams {
         })
     }
 
-    /// Returns the addresses at which streams fail, each with its last failure. An address where streams
-    /// stall stays listed a little beyond its block, because the next attempt takes a while to fail.
+    /// Returns the addresses at which streams fail, each with its last failure. If streams to an address
+    /// stall, the address stays listed for a while after it is unblocked, because the next attempt takes that
+    /// long to fail.
     pub(crate) fn blocked_addresses(&self, now: Moment) -> impl Iterator<Item = (SocketAddr, StreamEnd)> {
         let is_listed = move |failures: &StreamFailures| {
             let retry_grace =
@@ -337,13 +340,13 @@ impl Streams {
 mod tests {
     use super::*;
 
-    /// Checks rule T3 (backoff after fruitless fetches), including that several concurrent failures count as
-    /// one.
+    /// A fetch that brings nothing is not repeated for a growing delay. Several concurrent failures count as
+    /// one (rule T3 in PROTOCOL.md).
     #[test]
     fn fruitless_fetches_back_off_for_ten_then_twenty_seconds() {
         let at_seconds = |seconds: i64| Moment::from_micros(seconds * 1_000_000);
         let mut streams = Streams::new(&Config::new("test"));
-        let fetch_target = (NodeId(1), FetchScope::Owner);
+        let fetch_target = (NodeId(1), FetchScope::SingleOwner);
         for _ in 0..4 {
             streams.back_off_fetch(fetch_target, at_seconds(0));
         }

@@ -15,7 +15,7 @@ impl Cluster {
     /// Compares this node's state of an owner with a peer's digest entry for that owner. `Greater` means that
     /// this node is ahead of the peer.
     pub(crate) fn compare_digest_entry(&self, peer_entry: &DigestEntry) -> Ordering {
-        let certificate_ordering = self.compare_with_certificate(peer_entry);
+        let certificate_ordering = self.compare_with_death_certificate(peer_entry);
         certificate_ordering.unwrap_or_else(|| {
             self.digest_entry(peer_entry.id).known_revision().cmp(&peer_entry.known_revision())
         })
@@ -35,7 +35,7 @@ impl Cluster {
         {
             return None;
         }
-        if let Some(stored) = self.certificates.get(peer_entry.id) {
+        if let Some(stored) = self.death_certificates.get(peer_entry.id) {
             let delta = Delta::forgotten(peer_entry.id, stored.certificate.to_relative_time(now));
             let can_send = !stored.is_refuted && size::delta_len(&delta) <= max_bytes;
             return can_send.then_some(delta);
@@ -88,8 +88,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{
-        SECOND, at_second, certificate_delta, first_delta, heartbeat_state, node_id, single_node_cluster,
-        write_delta,
+        SECOND, at_second, death_certificate_delta, first_delta, heartbeat_state, node_id, single_node_cluster,
+        delta_with_one_write,
     };
     use super::*;
     use crate::types::entry::Value;
@@ -102,13 +102,13 @@ mod tests {
         DigestEntry { id, generation: Generation(generation), max: Version(max) }
     }
 
-    /// Returns ann's cluster, which has bob's second incarnation up to version 3. The values of versions 2
-    /// and 3 have `value_len` bytes.
+    /// Returns the cluster state of the node "ann". It holds generation 2 of the node "bob" up to version 3.
+    /// The values of versions 2 and 3 have `value_len` bytes.
     fn cluster_with_bob(value_len: usize) -> Cluster {
         let mut ann = single_node_cluster("ann", 9);
         ann.apply_delta(&first_delta("bob", heartbeat_state(2, 1), 0), at_second(0), SECOND);
         for version in [2, 3] {
-            let mut delta = write_delta("bob", version);
+            let mut delta = delta_with_one_write("bob", version);
             delta.generation = Generation(2);
             delta.entries[0].1.value = Some(Value::from(vec![7; value_len]));
             ann.apply_delta(&delta, at_second(0), SECOND);
@@ -121,7 +121,7 @@ mod tests {
         let mut ann = single_node_cluster("ann", 99);
         let names: Vec<_> = (0..16).map(|number| format!("node-{number}")).collect();
         for name in &names {
-            ann.apply_delta(&write_delta(name, 1), at_second(0), SECOND);
+            ann.apply_delta(&delta_with_one_write(name, 1), at_second(0), SECOND);
             let peer_entry = DigestEntry::unknown(node_id(name));
             let delta = ann.next_delta(&peer_entry, at_second(0), MAX_BYTES).unwrap();
             assert_eq!((delta.owner, delta.through), (node_id(name), Version(1)));
@@ -132,13 +132,13 @@ mod tests {
     }
 
     #[test]
-    fn sends_a_certificate_only_if_it_fits_and_is_not_refuted() {
+    fn sends_a_death_certificate_only_if_it_fits_and_is_not_refuted() {
         let mut ann = single_node_cluster("ann", 9);
         let bob = node_id("bob");
-        ann.apply_delta(&certificate_delta("bob", heartbeat_state(1, 5), 0, 100), at_second(0), SECOND);
+        ann.apply_delta(&death_certificate_delta("bob", heartbeat_state(1, 5), 0, 100), at_second(0), SECOND);
         let peer_entry = DigestEntry::unknown(bob);
         let delta = ann.next_delta(&peer_entry, at_second(10), MAX_BYTES).unwrap();
-        assert_eq!(delta, certificate_delta("bob", heartbeat_state(1, 5), 10, 90));
+        assert_eq!(delta, death_certificate_delta("bob", heartbeat_state(1, 5), 10, 90));
         let delta_len = size::delta_len(&delta);
         assert_eq!(ann.next_delta(&peer_entry, at_second(10), delta_len), Some(delta));
         assert_eq!(ann.next_delta(&peer_entry, at_second(10), delta_len - 1), None);
@@ -149,22 +149,22 @@ mod tests {
     /// Compares the largest version that fits in a datagram with one that is a byte larger.
     #[test]
     fn a_version_too_large_for_a_datagram_needs_a_stream() {
-        const DATAGRAM: usize = 1_200;
-        let max_bytes = size::max_bytes_per_version(DATAGRAM);
+        const DATAGRAM_SIZE: usize = 1_200;
+        let max_bytes = size::max_bytes_per_version(DATAGRAM_SIZE);
         let bob = node_id("bob");
         let lagging_entry = digest_entry(bob, 2, 2);
         let fits_datagram = |value_len: &usize| {
             cluster_with_bob(*value_len).next_delta_len(&lagging_entry)
                 <= max_bytes + size::MAX_DELTA_HEADER_LEN
         };
-        let max_value_len = (1..DATAGRAM).take_while(fits_datagram).last().unwrap();
+        let max_value_len = (1..DATAGRAM_SIZE).take_while(fits_datagram).last().unwrap();
         let at_limit = cluster_with_bob(max_value_len);
         let over_limit = cluster_with_bob(max_value_len + 1);
         assert_eq!(at_limit.next_delta_len(&lagging_entry), max_bytes + size::MAX_DELTA_HEADER_LEN);
-        assert!(!at_limit.needs_stream(&lagging_entry, DATAGRAM));
-        assert!(over_limit.needs_stream(&lagging_entry, DATAGRAM));
+        assert!(!at_limit.needs_stream(&lagging_entry, DATAGRAM_SIZE));
+        assert!(over_limit.needs_stream(&lagging_entry, DATAGRAM_SIZE));
         for peer_entry in [digest_entry(bob, 2, 3), DigestEntry::unknown(node_id("stranger"))] {
-            assert!(!over_limit.needs_stream(&peer_entry, DATAGRAM));
+            assert!(!over_limit.needs_stream(&peer_entry, DATAGRAM_SIZE));
             assert_eq!(over_limit.next_delta_len(&peer_entry), size::MAX_DELTA_HEADER_LEN);
         }
     }

@@ -48,9 +48,9 @@ impl EndpointState {
         Self { record, heartbeat, heartbeat_authored_at, heartbeat_history, list_position }
     }
 
-    /// Returns the heartbeat to put in this node's death certificate. This is the newest known heartbeat or,
-    /// for a departed node, a value that covers the whole incarnation.
-    pub(crate) fn certificate_heartbeat(&self) -> HeartbeatState {
+    /// Returns the heartbeat to put in a death certificate for the node. This is the newest known heartbeat.
+    /// For a departed node, it is a value that no heartbeat of the same incarnation can exceed.
+    pub(crate) fn heartbeat_for_death_certificate(&self) -> HeartbeatState {
         let heartbeat_state = self.heartbeat_state();
         if self.has_departed() {
             HeartbeatState { heartbeat: DigestEntry::DEPARTED_HEARTBEAT, ..heartbeat_state }
@@ -100,12 +100,14 @@ impl EndpointState {
         HeartbeatEntry { id, generation, heartbeat, age: now.since(self.heartbeat_authored_at) }
     }
 
-    /// Returns the hash that this node contributes to the summary.
-    pub(crate) fn summary_term(&self, id: NodeId) -> Summary {
+    /// Returns the hash of the node's digest entry. The digest summary is the sum of these hashes over all
+    /// nodes.
+    pub(crate) fn digest_entry_hash(&self, id: NodeId) -> Summary {
         Summary::for_owner(id, self.generation(), self.max_version())
     }
 
-    /// Returns the details with which this node is introduced to a peer that does not know it yet.
+    /// Returns the node's name, address and heartbeat, in the form in which they are sent to a peer that does
+    /// not know the node yet.
     pub(crate) fn introduction(&self, now: Moment) -> Introduction {
         let name = self.name().clone();
         let address = self.address();
@@ -118,7 +120,7 @@ impl EndpointState {
                 .heartbeat_history
                 .suspicion
                 .as_ref()
-                .is_some_and(|suspicion| suspicion.is_verdict_deferred || suspicion.is_persistent),
+                .is_some_and(|suspicion| suspicion.is_verdict_deferred || suspicion.is_long_undecided),
             Some(MemberState::Departed) | None => false,
         };
         Introduction { name, address, heartbeat, age: now.since(self.heartbeat_authored_at), is_unreachable }
@@ -147,7 +149,7 @@ impl ListPosition {
 /// A node's name, address and keys: the part of its state that heartbeats do not change.
 ///
 /// A record rarely changes, and is the same for most observers. It is therefore kept in an
-/// [`Arc`](std::sync::Arc) and copied on write, so that many cores in one process can share it. See
+/// [`Arc`](std::sync::Arc) and copied on write, so that many simulated nodes in one process can share it. See
 /// [`Interner`](crate::Interner).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeRecord {

@@ -91,12 +91,12 @@ impl Endpoints {
     }
 
     /// Returns the state of the local node.
-    pub(crate) fn own(&self) -> &EndpointState {
+    pub(crate) fn own_endpoint(&self) -> &EndpointState {
         &self.states[0]
     }
 
     /// Returns the state of the local node for modification.
-    pub(crate) fn own_mut(&mut self) -> &mut EndpointState {
+    pub(crate) fn own_endpoint_mut(&mut self) -> &mut EndpointState {
         &mut self.states[0]
     }
 
@@ -309,6 +309,6 @@ pub(crate) mod tests {
         endpoints.extend([90, 10, 60].map(|id| (NodeId(id), endpoint_with_heartbeat(id))).into_iter());
         assert_eq!(endpoints.ids(), [10, 50, 60, 70, 90].map(NodeId));
         assert!(endpoints.iter_from_id(NodeId(0)).all(|(id, state)| state.heartbeat == Heartbeat(id.0)));
-        assert_eq!(endpoints.own().heartbeat, Heartbeat(50));
+        assert_eq!(endpoints.own_endpoint().heartbeat, Heartbeat(50));
     }
 }

@@ -69,7 +69,7 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{SECOND, at_second, node_id, single_node_cluster, write_delta};
+    use super::super::tests::{SECOND, at_second, node_id, single_node_cluster, delta_with_one_write};
     use super::*;
     use crate::types::delta::Delta;
     use crate::types::entry::{Entry, Key};
@@ -81,7 +81,7 @@ mod tests {
             let entry = Entry::new(Some("value".into()), Version(1));
             (Key::new(key).unwrap(), Entry { expires: at_second(seconds), ..entry })
         };
-        Delta { entries: keys.iter().map(expiring_entry).collect(), ..write_delta(name, 1) }
+        Delta { entries: keys.iter().map(expiring_entry).collect(), ..delta_with_one_write(name, 1) }
     }
 
     /// Reduces the dropped values of each owner to their key names.
@@ -121,7 +121,7 @@ mod tests {
     fn overwriting_a_value_cancels_its_expiry() {
         let mut ann = single_node_cluster("ann", 9);
         ann.apply_delta(&delta_with_ttls("bob", &[("key", 5)]), at_second(0), SECOND);
-        ann.apply_delta(&write_delta("bob", 2), at_second(0), SECOND);
+        ann.apply_delta(&delta_with_one_write("bob", 2), at_second(0), SECOND);
         assert_eq!((ann.next_expiry(), ann.expire_values(at_second(9))), (Moment::NEVER, Vec::new()));
     }
 

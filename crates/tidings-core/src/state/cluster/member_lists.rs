@@ -15,20 +15,20 @@ use crate::types::time::Moment;
 
 /// The ids of all other nodes, grouped by member state, and the queue of their scheduled liveness checks.
 ///
-/// Invariants: each node is in exactly the list, and at the index, that its `list_position` names. Each live
-/// node is in `scheduled_checks` at the `next_check_at` of its heartbeat history. All other entries of
-/// `scheduled_checks` are stale.
+/// Invariants: each node's `list_position` gives the only list that contains the node, and its index there.
+/// Each live node is in `scheduled_liveness_checks` at the `next_liveness_check_at` of its heartbeat history.
+/// All other entries of that queue are stale.
 #[derive(Debug, Default)]
 pub(crate) struct MemberLists {
     live: Vec<NodeId>,
     unreachable: Vec<NodeId>,
     departed: Vec<NodeId>,
-    scheduled_checks: BinaryHeap<Reverse<(Moment, NodeId)>>,
+    scheduled_liveness_checks: BinaryHeap<Reverse<(Moment, NodeId)>>,
 }
 
-/// The number of stale checks that are tolerated, beyond two entries per live node, before the queue is
-/// purged.
-const MAX_STALE_CHECKS: usize = 64;
+/// Rescheduling a liveness check leaves a stale entry in the queue. The queue is purged once it holds this
+/// many entries more than twice the number of live nodes.
+const MAX_STALE_LIVENESS_CHECKS: usize = 64;
 
 impl MemberLists {
     /// Returns the ids of the nodes in `member_state`.
@@ -81,7 +81,7 @@ impl MemberLists {
         self.swap_remove_member(endpoints, old_state, index);
         if let Some(endpoint) = endpoints.get_mut(id) {
             endpoint.list_position = ListPosition::default();
-            endpoint.heartbeat_history.next_check_at = Moment::NEVER;
+            endpoint.heartbeat_history.next_liveness_check_at = Moment::NEVER;
         }
     }
 
@@ -98,7 +98,7 @@ impl MemberLists {
     /// Reserves capacity for `count` more live nodes.
     pub(crate) fn reserve(&mut self, count: usize) {
         self.live.reserve(count);
-        self.scheduled_checks.reserve(count);
+        self.scheduled_liveness_checks.reserve(count);
     }
 
     /// Adds the new node `id` to the live list, and schedules its liveness check for `check_at`. Returns the
@@ -107,14 +107,14 @@ impl MemberLists {
         let list_position =
             ListPosition { member_state: Some(MemberState::Live), index: to_list_index(self.live.len()) };
         self.live.push(id);
-        self.scheduled_checks.push(Reverse((check_at, id)));
+        self.scheduled_liveness_checks.push(Reverse((check_at, id)));
         list_position
     }
 
     /// Schedules the next liveness check of the node `id`, replacing any check that is already scheduled.
     /// `check_time` computes the time from the node's heartbeat history, and can return [`Moment::NEVER`] to
     /// cancel the check.
-    pub(crate) fn schedule_check(
+    pub(crate) fn schedule_liveness_check(
         &mut self,
         endpoints: &mut Endpoints,
         id: NodeId,
@@ -122,29 +122,29 @@ impl MemberLists {
     ) {
         let Some(endpoint) = endpoints.get_mut(id) else { return };
         let check_at = check_time(&endpoint.heartbeat_history);
-        if std::mem::replace(&mut endpoint.heartbeat_history.next_check_at, check_at) == check_at {
+        if std::mem::replace(&mut endpoint.heartbeat_history.next_liveness_check_at, check_at) == check_at {
             return;
         }
         if check_at < Moment::NEVER {
-            self.scheduled_checks.push(Reverse((check_at, id)));
+            self.scheduled_liveness_checks.push(Reverse((check_at, id)));
         }
-        if self.scheduled_checks.len() > 2 * self.live.len() + MAX_STALE_CHECKS {
+        if self.scheduled_liveness_checks.len() > 2 * self.live.len() + MAX_STALE_LIVENESS_CHECKS {
             let is_current = |(check_at, id)| {
-                endpoints.get(id).is_some_and(|endpoint| endpoint.heartbeat_history.next_check_at == check_at)
+                endpoints.get(id).is_some_and(|endpoint| endpoint.heartbeat_history.next_liveness_check_at == check_at)
             };
-            self.scheduled_checks.retain(|&Reverse(check)| is_current(check));
+            self.scheduled_liveness_checks.retain(|&Reverse(check)| is_current(check));
         }
     }
 
     /// Returns the node whose liveness check is most overdue at `now`, if any, and removes that check from
     /// the schedule.
-    pub(crate) fn pop_due_check(&mut self, endpoints: &mut Endpoints, now: Moment) -> Option<NodeId> {
-        while self.scheduled_checks.peek().is_some_and(|Reverse((check_at, _))| *check_at <= now) {
-            let Reverse((check_at, id)) = self.scheduled_checks.pop()?;
+    pub(crate) fn pop_due_liveness_check(&mut self, endpoints: &mut Endpoints, now: Moment) -> Option<NodeId> {
+        while self.scheduled_liveness_checks.peek().is_some_and(|Reverse((check_at, _))| *check_at <= now) {
+            let Reverse((check_at, id)) = self.scheduled_liveness_checks.pop()?;
             if let Some(endpoint) =
-                endpoints.get_mut(id).filter(|endpoint| endpoint.heartbeat_history.next_check_at == check_at)
+                endpoints.get_mut(id).filter(|endpoint| endpoint.heartbeat_history.next_liveness_check_at == check_at)
             {
-                endpoint.heartbeat_history.next_check_at = Moment::NEVER;
+                endpoint.heartbeat_history.next_liveness_check_at = Moment::NEVER;
                 return Some(id);
             }
         }
@@ -202,47 +202,47 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_node_takes_it_off_its_list_and_cancels_its_check() {
+    fn removing_a_node_unlists_it_and_cancels_its_liveness_check() {
         let mut lists = MemberLists::default();
         let mut endpoints = endpoints_with_peers(3);
         assert!((1..=3).all(|id| lists.set_member_state(&mut endpoints, NodeId(id), MemberState::Live)));
-        lists.schedule_check(&mut endpoints, NodeId(1), |_| Moment::from_micros(5));
+        lists.schedule_liveness_check(&mut endpoints, NodeId(1), |_| Moment::from_micros(5));
         lists.remove(&mut endpoints, NodeId(1));
         assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(2)]);
         assert_eq!(endpoints.get(NodeId(3)).unwrap().list_position.index, 0);
-        assert_eq!(lists.pop_due_check(&mut endpoints, Moment::from_micros(9)), None);
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, Moment::from_micros(9)), None);
     }
 
     #[test]
-    fn checks_fire_in_time_order_and_rescheduling_replaces_the_old_check() {
+    fn liveness_checks_fire_in_time_order_and_can_be_rescheduled() {
         let mut lists = MemberLists::default();
         let mut endpoints = endpoints_with_peers(3);
         let at_micros = Moment::from_micros;
         for (id, micros) in [(1, 30), (2, 20), (3, 10), (2, 40), (3, i64::MAX)] {
-            lists.schedule_check(&mut endpoints, NodeId(id), |_| at_micros(micros));
+            lists.schedule_liveness_check(&mut endpoints, NodeId(id), |_| at_micros(micros));
         }
-        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(29)), None);
-        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), Some(NodeId(1)));
-        lists.schedule_check(&mut endpoints, NodeId(1), |_| at_micros(50));
-        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), Some(NodeId(2)));
-        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), Some(NodeId(1)));
-        assert_eq!(lists.pop_due_check(&mut endpoints, at_micros(99)), None);
-        lists.schedule_check(&mut endpoints, NodeId(1), |_| at_micros(100));
-        lists.schedule_check(&mut endpoints, NodeId(1), |_| Moment::NEVER);
-        assert_eq!(lists.pop_due_check(&mut endpoints, Moment::NEVER), None);
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, at_micros(29)), None);
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, at_micros(99)), Some(NodeId(1)));
+        lists.schedule_liveness_check(&mut endpoints, NodeId(1), |_| at_micros(50));
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, at_micros(99)), Some(NodeId(2)));
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, at_micros(99)), Some(NodeId(1)));
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, at_micros(99)), None);
+        lists.schedule_liveness_check(&mut endpoints, NodeId(1), |_| at_micros(100));
+        lists.schedule_liveness_check(&mut endpoints, NodeId(1), |_| Moment::NEVER);
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, Moment::NEVER), None);
     }
 
     #[test]
-    fn stale_checks_do_not_accumulate() {
+    fn stale_liveness_checks_do_not_accumulate() {
         let mut lists = MemberLists::default();
         let mut endpoints = endpoints_with_peers(3);
         assert!((1..=3).all(|id| lists.set_member_state(&mut endpoints, NodeId(id), MemberState::Live)));
         let mut queue_len_after_scheduling = |micros| {
-            lists.schedule_check(&mut endpoints, NodeId(1), |_| Moment::from_micros(micros));
-            lists.scheduled_checks.len()
+            lists.schedule_liveness_check(&mut endpoints, NodeId(1), |_| Moment::from_micros(micros));
+            lists.scheduled_liveness_checks.len()
         };
         // Stale checks are purged only once there are many, because purging scans the whole queue.
-        assert_eq!((1..10_000).map(&mut queue_len_after_scheduling).max(), Some(2 * 3 + MAX_STALE_CHECKS));
-        assert_eq!(lists.pop_due_check(&mut endpoints, Moment::from_micros(10_000)), Some(NodeId(1)));
+        assert_eq!((1..10_000).map(&mut queue_len_after_scheduling).max(), Some(2 * 3 + MAX_STALE_LIVENESS_CHECKS));
+        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, Moment::from_micros(10_000)), Some(NodeId(1)));
     }
 }

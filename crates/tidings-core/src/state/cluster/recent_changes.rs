@@ -31,8 +31,8 @@ pub(crate) struct RecentChange {
 }
 
 impl RecentChange {
-    /// Returns whether the owner was recently learned from version zero, and has not changed in any later
-    /// round.
+    /// Returns whether the owner is new here: this series of changes started at version zero, and took place
+    /// within a single round.
     pub(crate) fn is_new_owner(&self) -> bool {
         self.base_version == Version(0) && self.first_change_round == self.last_change_round
     }
@@ -43,9 +43,9 @@ pub(crate) fn propagation_rounds(node_count: usize) -> u64 {
     u64::from(usize::BITS - node_count.leading_zeros()) + 2
 }
 
-/// Returns for how many rounds a change stays listed: twice [`propagation_rounds`]. A node that is still
-/// spreading a change therefore finds it listed by every peer that has it, and does not send it to them
-/// again.
+/// Returns for how many rounds a change counts as recent: twice [`propagation_rounds`]. While any node is
+/// still spreading the change, every peer that has it therefore still lists it in its digests, and is not
+/// sent it again.
 pub(crate) fn retention_rounds(node_count: usize) -> u64 {
     2 * propagation_rounds(node_count)
 }

@@ -1,15 +1,15 @@
 //! Removes nodes from the cluster, and keeps them removed with death certificates.
 //!
-//! These methods merge received certificates, detect that a forgotten node has come back, and make
-//! certificates take part in digests like ordinary replicas. Rules X1 to X8 of PROTOCOL.md, on forgetting
-//! nodes, specify the behaviour.
+//! These methods merge received death certificates, detect that a forgotten node has come back, and list
+//! death certificates in digests like ordinary replicas. PROTOCOL.md specifies the behaviour in its rules on
+//! forgetting nodes (X1 to X8).
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 
 use super::{Cluster, MergeResult};
 use crate::state::cluster::endpoint::EndpointState;
-use crate::types::death_certificate::{DeathCertificate, DeathCertificates, StoredCertificate};
+use crate::types::death_certificate::{DeathCertificate, DeathCertificates, StoredDeathCertificate};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -18,36 +18,36 @@ use crate::types::version::{HeartbeatState, Version};
 
 impl Cluster {
     /// Returns the death certificates of the forgotten nodes.
-    pub(crate) fn certificates(&self) -> &DeathCertificates {
-        &self.certificates
+    pub(crate) fn death_certificates(&self) -> &DeathCertificates {
+        &self.death_certificates
     }
 
-    /// Removes the node `id` and stores `certificate` in its place. Returns false, and changes nothing, if
-    /// the limit on certificates has been reached.
+    /// Removes the node `id` and stores its death certificate instead. Returns false, and changes nothing, if
+    /// the limit on death certificates has been reached.
     pub(crate) fn forget_node(&mut self, id: NodeId, certificate: DeathCertificate, now: Moment) -> bool {
-        if self.certificates.len() >= self.max_nodes && !planted!(IgnoresNodeLimit) {
+        if self.death_certificates.len() >= self.max_nodes && !planted!(IgnoresNodeLimit) {
             return false;
         }
         let old_entry = self.digest_entry(id);
         let expiry = self.endpoint(id).map_or(Moment::NEVER, |endpoint| endpoint.replica().next_expiry());
         self.reschedule_expiry(id, expiry, Moment::NEVER);
         self.content_hash.take();
-        self.liveness.remove(&mut self.endpoints, id);
+        self.member_lists.remove(&mut self.endpoints, id);
         self.endpoints.remove(id);
-        self.certificates.insert(id, certificate, false, now);
+        self.death_certificates.insert(id, certificate, false, now);
         self.on_owner_changed(&old_entry, old_entry.max);
         true
     }
 
     /// Handles a death certificate for the node `id` that was received at `now`.
-    pub(super) fn merge_certificate(
+    pub(super) fn merge_death_certificate(
         &mut self,
         id: NodeId,
         received: &DeathCertificate,
         now: Moment,
     ) -> MergeResult {
         let received = received.to_local_time(now);
-        if let Some(stored) = self.certificates.get(id) {
+        if let Some(stored) = self.death_certificates.get(id) {
             let merged = stored.certificate.merged(&received);
             let is_refuted = stored.is_refuted && merged.head == stored.certificate.head;
             if merged == stored.certificate {
@@ -55,7 +55,7 @@ impl Cluster {
             }
             let old_entry = self.digest_entry(id);
             let has_higher_heartbeat = merged.head > stored.certificate.head;
-            self.certificates.insert(id, merged, is_refuted, now);
+            self.death_certificates.insert(id, merged, is_refuted, now);
             self.update_summary_and_sketch(&old_entry);
             if has_higher_heartbeat {
                 self.mark_changed(id, Version(0));
@@ -76,7 +76,7 @@ impl Cluster {
             (false, true) => {
                 let known_heartbeat = self
                     .endpoint(id)
-                    .map(EndpointState::certificate_heartbeat)
+                    .map(EndpointState::heartbeat_for_death_certificate)
                     .filter(|_| !planted!(BackdatesDeathCertificate));
                 MergeResult::ShouldForget(DeathCertificate {
                     head: received.head.max(known_heartbeat.unwrap_or_default()),
@@ -89,8 +89,8 @@ impl Cluster {
     }
 
     /// Handles a heartbeat of an unknown node, produced at `authored_at`. If the node has a death certificate
-    /// that does not cover the heartbeat, the certificate is refuted and the next exchanges request the
-    /// node's state. Returns whether this call refuted the certificate.
+    /// and the heartbeat shows that it ran afterwards, the certificate is refuted. The next exchanges then
+    /// request the node's state. Returns whether this call refuted the certificate.
     pub(crate) fn on_forgotten_node_heartbeat(
         &mut self,
         id: NodeId,
@@ -98,11 +98,11 @@ impl Cluster {
         authored_at: Moment,
     ) -> bool {
         let old_entry = self.digest_entry(id);
-        let is_refuted_by_heartbeat = |stored: &StoredCertificate| {
+        let is_refuted_by_heartbeat = |stored: &StoredDeathCertificate| {
             !stored.is_refuted && !stored.certificate.covers_heartbeat(heartbeat, authored_at)
         };
-        let has_returned = self.certificates.get(id).is_some_and(is_refuted_by_heartbeat)
-            && self.certificates.mark_refuted(id);
+        let has_returned = self.death_certificates.get(id).is_some_and(is_refuted_by_heartbeat)
+            && self.death_certificates.mark_refuted(id);
         if has_returned {
             self.update_summary_and_sketch(&old_entry);
             self.mark_changed(id, Version(0));
@@ -110,36 +110,36 @@ impl Cluster {
         has_returned
     }
 
-    /// Returns whether an introduction of the node `id` with `heartbeat` must be rejected, because the node's
-    /// death certificate covers that heartbeat.
+    /// Returns whether gossip that would add the node `id` again must be rejected. This is the case if the
+    /// node has a death certificate, and `heartbeat` is too old to show that the node has come back.
     pub(super) fn is_forgotten(&self, id: NodeId, heartbeat: HeartbeatState, authored_at: Moment) -> bool {
         // The age of an introduction that arrives in pieces is unknown. Once the certificate is refuted, only
         // the heartbeat's value is therefore compared.
-        let covers_heartbeat = |stored: &StoredCertificate| {
-            let StoredCertificate { certificate, is_refuted, .. } = stored;
+        let covers_heartbeat = |stored: &StoredDeathCertificate| {
+            let StoredDeathCertificate { certificate, is_refuted, .. } = stored;
             if *is_refuted {
                 heartbeat <= certificate.head
             } else {
                 certificate.covers_heartbeat(heartbeat, authored_at)
             }
         };
-        self.certificates.get(id).is_some_and(covers_heartbeat) && !planted!(RevivesForgottenNode)
+        self.death_certificates.get(id).is_some_and(covers_heartbeat) && !planted!(RevivesForgottenNode)
     }
 
-    /// Removes expired certificates, and takes those that are no longer gossiped out of the summary and the
-    /// sketch.
-    pub(crate) fn expire_certificates(&mut self, now: Moment) {
-        for digest_entry in self.certificates.expire(now) {
+    /// Removes expired death certificates. Also removes from the digest summary and the sketch those death
+    /// certificates that are no longer gossiped.
+    pub(crate) fn expire_death_certificates(&mut self, now: Moment) {
+        for digest_entry in self.death_certificates.expire(now) {
             self.update_summary_and_sketch(&digest_entry);
         }
     }
 
-    /// Iterates over the digest entries of known nodes and gossiped certificates in order of id, starting at
-    /// `first_id`.
+    /// Iterates in order of id over the digest entries of known nodes and of gossiped death certificates,
+    /// starting at `first_id`.
     pub(crate) fn digest_entries_from(&self, first_id: NodeId) -> impl Iterator<Item = DigestEntry> {
         let mut known_entries =
             self.endpoints.iter_from_id(first_id).map(|(id, endpoint)| endpoint.digest_entry(id)).peekable();
-        let mut certificate_entries = self.certificates.digest_entries_from(first_id).peekable();
+        let mut certificate_entries = self.death_certificates.digest_entries_from(first_id).peekable();
         std::iter::from_fn(move || match (known_entries.peek(), certificate_entries.peek()) {
             (Some(known_entry), Some(certificate_entry)) if certificate_entry.id < known_entry.id => {
                 certificate_entries.next()
@@ -150,22 +150,22 @@ impl Cluster {
     }
 
     /// Iterates over the ids within `id_range` that have a digest entry: first the known nodes, then the
-    /// gossiped certificates.
+    /// nodes with a gossiped death certificate.
     pub(crate) fn digest_ids_in_range(
         &self,
         id_range: RangeInclusive<NodeId>,
     ) -> impl Iterator<Item = NodeId> {
         let known_ids = self.endpoints.ids_in_range(id_range.clone()).iter().copied();
-        known_ids.chain(self.certificates.digest_entries_in_range(id_range).map(|entry| entry.id))
+        known_ids.chain(self.death_certificates.digest_entries_in_range(id_range).map(|entry| entry.id))
     }
 
     /// Compares this node's state of an owner with a peer's digest entry, for the case that at least one side
     /// has a death certificate for that owner. `Greater` means that this node should send, and `Less` that it
     /// should request. Returns `None` if the ordinary comparison of revisions applies.
-    pub(super) fn compare_with_certificate(&self, peer_entry: &DigestEntry) -> Option<Ordering> {
+    pub(super) fn compare_with_death_certificate(&self, peer_entry: &DigestEntry) -> Option<Ordering> {
         let peer_heartbeat = peer_entry.certificate_heartbeat();
-        let Some(StoredCertificate { certificate, is_refuted, is_gossiped }) =
-            self.certificates.get(peer_entry.id)
+        let Some(StoredDeathCertificate { certificate, is_refuted, is_gossiped }) =
+            self.death_certificates.get(peer_entry.id)
         else {
             let peer_heartbeat = peer_heartbeat?;
             let endpoint = self.endpoint(peer_entry.id)?;
@@ -205,8 +205,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{
-        SECOND, SKETCH_CELLS, assert_summary_and_sketch_match, at_second, certificate_delta, first_delta,
-        heartbeat_state, last_changed_owner, node_id, single_node_cluster, write_delta,
+        SECOND, SKETCH_CELLS, assert_summary_and_sketch_match, at_second, death_certificate_delta, first_delta,
+        heartbeat_state, last_changed_owner, node_id, single_node_cluster, delta_with_one_write,
     };
     use super::*;
     use crate::types::delta::Delta;
@@ -216,22 +216,22 @@ mod tests {
         cluster.apply_delta(delta, at_second(0), SECOND)
     }
 
-    /// Returns ann's cluster, in which bob is in `member_state`. Bob has just produced heartbeat 1 of
-    /// generation 1.
+    /// Returns the cluster state of the node "ann", in which the node "bob" is in `member_state`. Bob has
+    /// just produced heartbeat 1 of generation 1.
     fn cluster_with_bob(member_state: MemberState) -> Cluster {
         let mut ann = single_node_cluster("ann", 9);
-        apply_at_time_zero(&mut ann, &write_delta("bob", 1));
+        apply_at_time_zero(&mut ann, &delta_with_one_write("bob", 1));
         ann.set_member_state(node_id("bob"), member_state);
         ann
     }
 
-    /// Returns ann's cluster with a death certificate for bob at heartbeat 5 of generation 2. The certificate
-    /// was just issued, and lasts for a hundred seconds.
+    /// Returns the cluster state of the node "ann", with a death certificate for the node "bob" at heartbeat
+    /// 5 of generation 2. The certificate was just issued, and lasts for a hundred seconds.
     fn cluster_with_bob_forgotten() -> Cluster {
         let mut ann = single_node_cluster("ann", 9);
         ann.enable_sketch(SKETCH_CELLS);
         assert!(matches!(
-            apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(2, 5), 0, 100)),
+            apply_at_time_zero(&mut ann, &death_certificate_delta("bob", heartbeat_state(2, 5), 0, 100)),
             MergeResult::Unchanged
         ));
         assert_eq!(last_changed_owner(&ann), Some(node_id("bob")));
@@ -239,14 +239,14 @@ mod tests {
         ann
     }
 
-    fn bobs_certificate(cluster: &Cluster) -> &StoredCertificate {
-        cluster.certificates().get(node_id("bob")).unwrap()
+    fn bobs_death_certificate(cluster: &Cluster) -> &StoredDeathCertificate {
+        cluster.death_certificates().get(node_id("bob")).unwrap()
     }
 
     #[test]
-    fn a_received_certificate_does_not_remove_a_live_node() {
+    fn a_received_death_certificate_does_not_remove_a_live_node() {
         let bob = node_id("bob");
-        let delta = certificate_delta("bob", heartbeat_state(1, 1), 0, 100);
+        let delta = death_certificate_delta("bob", heartbeat_state(1, 1), 0, 100);
         let mut ann = cluster_with_bob(MemberState::Live);
         assert!(matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::Unchanged));
         for member_state in [MemberState::Unreachable, MemberState::Departed] {
@@ -254,13 +254,13 @@ mod tests {
             assert!(
                 matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::ShouldForget(certificate) if certificate.head == heartbeat_state(1, 1))
             );
-            let outdated = certificate_delta("bob", heartbeat_state(1, 0), 9, 100);
+            let outdated = death_certificate_delta("bob", heartbeat_state(1, 0), 9, 100);
             assert!(
                 matches!(apply_at_time_zero(&mut ann, &outdated), MergeResult::Unchanged),
                 "bob has a newer heartbeat"
             );
             assert_eq!(
-                (ann.endpoint(bob).is_some(), ann.certificates().len()),
+                (ann.endpoint(bob).is_some(), ann.death_certificates().len()),
                 (true, 0),
                 "the cluster is unchanged"
             );
@@ -268,24 +268,24 @@ mod tests {
     }
 
     #[test]
-    fn forgets_a_node_only_if_there_is_capacity_for_its_certificate() {
+    fn forgets_a_node_only_if_its_death_certificate_can_be_stored() {
         let bob = node_id("bob");
         let mut ann = single_node_cluster("ann", 2);
-        apply_at_time_zero(&mut ann, &write_delta("bob", 1));
+        apply_at_time_zero(&mut ann, &delta_with_one_write("bob", 1));
         ann.set_member_state(bob, MemberState::Unreachable);
         for name in ["cid", "dan"] {
             assert!(matches!(
-                apply_at_time_zero(&mut ann, &certificate_delta(name, heartbeat_state(1, 1), 0, 100)),
+                apply_at_time_zero(&mut ann, &death_certificate_delta(name, heartbeat_state(1, 1), 0, 100)),
                 MergeResult::Unchanged
             ));
-            assert!(ann.certificates().get(node_id(name)).is_some());
+            assert!(ann.death_certificates().get(node_id(name)).is_some());
         }
         assert!(matches!(
-            apply_at_time_zero(&mut ann, &certificate_delta("eve", heartbeat_state(1, 1), 0, 100)),
+            apply_at_time_zero(&mut ann, &death_certificate_delta("eve", heartbeat_state(1, 1), 0, 100)),
             MergeResult::Rejected("full")
         ));
         let MergeResult::ShouldForget(certificate) =
-            apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(1, 1), 0, 100))
+            apply_at_time_zero(&mut ann, &death_certificate_delta("bob", heartbeat_state(1, 1), 0, 100))
         else {
             panic!("bob may be forgotten");
         };
@@ -294,7 +294,7 @@ mod tests {
             (ann.endpoint(bob).is_some(), ann.members_in(MemberState::Unreachable)),
             (true, &[bob][..])
         );
-        ann.expire_certificates(at_second(100));
+        ann.expire_death_certificates(at_second(100));
         assert!(ann.forget_node(bob, certificate, at_second(0)));
         assert_eq!((ann.endpoint(bob).is_some(), ann.members_in(MemberState::Unreachable)), (false, &[][..]));
         assert_eq!(
@@ -303,15 +303,15 @@ mod tests {
         );
     }
 
-    /// A certificate with a higher heartbeat counts as a recent change, but one with only an earlier expiry
-    /// does not.
+    /// Receiving a death certificate with a higher heartbeat than the stored one counts as a recent change.
+    /// Receiving one that only expires earlier does not.
     #[test]
-    fn merging_certificates_gossips_the_higher_heartbeat() {
+    fn a_death_certificate_is_gossiped_again_when_its_heartbeat_rises() {
         for (delta, expected_heartbeat, is_change, expires_at_second) in [
-            (certificate_delta("bob", heartbeat_state(2, 5), 0, 100), heartbeat_state(2, 5), false, 100),
-            (certificate_delta("bob", heartbeat_state(2, 5), 0, 60), heartbeat_state(2, 5), false, 60),
-            (certificate_delta("bob", heartbeat_state(2, 4), 0, 60), heartbeat_state(2, 5), false, 100),
-            (certificate_delta("bob", heartbeat_state(2, 6), 0, 60), heartbeat_state(2, 6), true, 60),
+            (death_certificate_delta("bob", heartbeat_state(2, 5), 0, 100), heartbeat_state(2, 5), false, 100),
+            (death_certificate_delta("bob", heartbeat_state(2, 5), 0, 60), heartbeat_state(2, 5), false, 60),
+            (death_certificate_delta("bob", heartbeat_state(2, 4), 0, 60), heartbeat_state(2, 5), false, 100),
+            (death_certificate_delta("bob", heartbeat_state(2, 6), 0, 60), heartbeat_state(2, 6), true, 60),
         ] {
             let mut ann = cluster_with_bob_forgotten();
             assert!(matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::Unchanged));
@@ -321,15 +321,15 @@ mod tests {
                 "{delta:?}"
             );
             assert_eq!(last_changed_owner(&ann) == Some(node_id("bob")), is_change, "{delta:?}");
-            assert_eq!(bobs_certificate(&ann).certificate.until, at_second(expires_at_second), "{delta:?}");
+            assert_eq!(bobs_death_certificate(&ann).certificate.until, at_second(expires_at_second), "{delta:?}");
             assert_summary_and_sketch_match(&ann);
         }
     }
 
-    /// A covered heartbeat does not refute a certificate. An uncovered one does, once. The certificate is
-    /// then no longer gossiped until a certificate with a higher heartbeat arrives.
+    /// A heartbeat from before a death certificate does not refute it. A newer heartbeat does, but only once.
+    /// The refuted certificate is not gossiped until one with a higher heartbeat arrives.
     #[test]
-    fn an_uncovered_heartbeat_refutes_the_certificate() {
+    fn a_newer_heartbeat_refutes_a_death_certificate() {
         let mut ann = cluster_with_bob_forgotten();
         let bob = node_id("bob");
         for (covered_heartbeat, authored_at) in [(heartbeat_state(2, 5), 9), (heartbeat_state(2, 6), 0)] {
@@ -345,11 +345,11 @@ mod tests {
             ann.mark_changed(ann.local_id(), Version(0));
             assert_summary_and_sketch_match(&ann);
         }
-        apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(2, 5), 0, 60));
-        assert!(bobs_certificate(&ann).is_refuted, "the heartbeat is unchanged");
-        apply_at_time_zero(&mut ann, &certificate_delta("bob", heartbeat_state(2, 7), 0, 60));
+        apply_at_time_zero(&mut ann, &death_certificate_delta("bob", heartbeat_state(2, 5), 0, 60));
+        assert!(bobs_death_certificate(&ann).is_refuted, "the heartbeat is unchanged");
+        apply_at_time_zero(&mut ann, &death_certificate_delta("bob", heartbeat_state(2, 7), 0, 60));
         assert_eq!(
-            (bobs_certificate(&ann).is_refuted, ann.digest_entry(bob)),
+            (bobs_death_certificate(&ann).is_refuted, ann.digest_entry(bob)),
             (false, DigestEntry::for_certificate(bob, heartbeat_state(2, 7)))
         );
         assert_summary_and_sketch_match(&ann);
@@ -357,10 +357,10 @@ mod tests {
         assert_eq!(last_changed_owner(&ann), Some(bob));
     }
 
-    /// Once the certificate is refuted, only an introduction's heartbeat decides whether it is covered, and
-    /// its age is ignored.
+    /// Gossip cannot add a forgotten node again with a heartbeat from before its death certificate. Once the
+    /// certificate is refuted, only the heartbeat's value is compared, and its age is ignored.
     #[test]
-    fn rejects_introductions_that_a_certificate_covers() {
+    fn a_death_certificate_stops_stale_gossip_from_adding_the_node_again() {
         for (heartbeat, age_seconds, is_refuted, is_added) in [
             (heartbeat_state(2, 5), 0, false, false),
             (heartbeat_state(2, 6), 9, false, false),
@@ -383,20 +383,20 @@ mod tests {
                 "{context}"
             );
             assert_eq!(
-                (ann.endpoint(bob).is_some(), ann.certificates().len()),
+                (ann.endpoint(bob).is_some(), ann.death_certificates().len()),
                 (is_added, usize::from(!is_added))
             );
         }
     }
 
     #[test]
-    fn certificate_is_in_the_summary_for_half_its_lifetime() {
+    fn death_certificate_is_in_the_digest_for_half_its_lifetime() {
         let mut ann = cluster_with_bob_forgotten();
         let bob = node_id("bob");
-        ann.expire_certificates(at_second(49));
+        ann.expire_death_certificates(at_second(49));
         assert_eq!(ann.digest_entry(bob), DigestEntry::for_certificate(bob, heartbeat_state(2, 5)));
-        ann.expire_certificates(at_second(50));
-        assert_eq!((ann.digest_entry(bob), ann.certificates().len()), (DigestEntry::unknown(bob), 1));
+        ann.expire_death_certificates(at_second(50));
+        assert_eq!((ann.digest_entry(bob), ann.death_certificates().len()), (DigestEntry::unknown(bob), 1));
         assert_summary_and_sketch_match(&ann);
     }
 
@@ -411,9 +411,9 @@ mod tests {
             for name in &names[1..] {
                 let index = ids.iter().position(|&id| id == node_id(name)).unwrap();
                 if (index % 2 == 1) == last_is_known {
-                    apply_at_time_zero(&mut ann, &write_delta(name, 1));
+                    apply_at_time_zero(&mut ann, &delta_with_one_write(name, 1));
                 } else {
-                    apply_at_time_zero(&mut ann, &certificate_delta(name, heartbeat_state(1, 1), 0, 100));
+                    apply_at_time_zero(&mut ann, &death_certificate_delta(name, heartbeat_state(1, 1), 0, 100));
                 }
             }
             let entries: Vec<_> = ann.digest_entries_from(NodeId(0)).collect();
@@ -429,7 +429,7 @@ mod tests {
     /// `Greater` means that this node sends its state, `Less` that it requests the peer's, and `Equal`
     /// neither.
     #[test]
-    fn compares_certificates_and_replicas_by_generation_and_heartbeat() {
+    fn compares_death_certificates_with_replicas_by_generation_and_heartbeat() {
         let bob = node_id("bob");
         let certificate_entry =
             |generation, heartbeat| DigestEntry::for_certificate(bob, heartbeat_state(generation, heartbeat));
@@ -461,7 +461,7 @@ mod tests {
         assert_ordering(&ann, replica_entry(2, 9), Greater, "he is forgotten here");
         assert_ordering(&ann, replica_entry(1, 9), Greater, "he is forgotten here");
         assert_ordering(&ann, replica_entry(3, 0), Less, "he is back");
-        ann.expire_certificates(at_second(50));
+        ann.expire_death_certificates(at_second(50));
         assert_ordering(&ann, DigestEntry::unknown(bob), Equal, "the certificate is no longer gossiped");
         assert_ordering(&ann, certificate_entry(2, 5), Greater, "the peer gossips it for too long");
         assert_ordering(&ann, certificate_entry(2, 4), Greater, "this node has a higher heartbeat");

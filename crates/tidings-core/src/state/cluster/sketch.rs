@@ -22,9 +22,9 @@ pub(crate) struct Sketch(Vec<SketchCell>);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SketchDifference {
     /// The entries that only the peer has.
-    pub only_theirs: Vec<DigestEntry>,
+    pub peer_only_entries: Vec<DigestEntry>,
     /// The entries that only this node has.
-    pub only_ours: Vec<DigestEntry>,
+    pub local_only_entries: Vec<DigestEntry>,
     /// Whether decoding succeeded completely, so that the two lists are the whole difference.
     pub is_complete: bool,
 }
@@ -85,9 +85,9 @@ impl Sketch {
                 pending_indices.push(index);
             }
             if is_theirs {
-                difference.only_theirs.push(entry);
+                difference.peer_only_entries.push(entry);
             } else {
-                difference.only_ours.push(entry);
+                difference.local_only_entries.push(entry);
             }
         }
         difference.is_complete = !cells.is_empty() && cells.iter().all(|cell| *cell == SketchCell::default());
@@ -230,7 +230,7 @@ mod tests {
         let old_entries = entries.split_off(2_990);
         let updated = old_entries.iter().map(|entry| DigestEntry { max: Version(entry.max.0 + 1), ..*entry });
         entries.extend(updated.clone());
-        let SketchDifference { only_theirs: mut theirs, only_ours: ours, is_complete } =
+        let SketchDifference { peer_only_entries: mut theirs, local_only_entries: ours, is_complete } =
             ours.difference(sketch_with(64, &entries).cells());
         assert!(is_complete);
         theirs.sort_by_key(|entry| entry.id);
@@ -239,10 +239,10 @@ mod tests {
         assert_eq!((theirs, ours.len()), (expected, 10));
     }
 
-    /// D6: entries are distributed over the cells as in the paper, so the number of cells needed per
-    /// differing entry matches the paper too.
+    /// Entries are distributed over the cells as in Yang, Gilad and Alizadeh (2024), so the number of cells
+    /// needed per differing entry must match their figures.
     #[test]
-    fn d6_decoding_overhead_matches_the_paper() {
+    fn decoding_overhead_matches_the_published_figures() {
         for (difference_size, runs, expected) in [(1, 100, 1.0), (4, 4_000, 1.78), (64, 200, 1.49)] {
             let mut rng = Rng::new(6);
             let total_cells: usize =
@@ -253,10 +253,11 @@ mod tests {
         }
     }
 
-    /// D5: measures the bytes needed to reconcile a hundred changed owners among a million, in three
-    /// messages: a sketch, then a digest entry or a delta header for each owner, and the same in return.
+    /// Measures the bytes needed to reconcile a hundred changed owners among a million. It takes three
+    /// messages: the first carries a sketch, and the other two carry a digest entry or a delta header for
+    /// each changed owner.
     #[test]
-    fn d5_a_hundred_changed_owners_among_a_million_take_fifteen_kilobytes() {
+    fn reconciling_a_hundred_of_a_million_owners_takes_fifteen_kilobytes() {
         let mut rng = Rng::new(5);
         let mut ours = Sketch::new(Sketch::MAX_CELLS);
         // Entries that both nodes have cancel out, whatever their hashes are.
@@ -302,7 +303,7 @@ mod tests {
             let forged_cell = |rng: &mut Rng| sketch_with(1, &[random_entry(rng)]).cells()[0];
             let cells: Vec<SketchCell> = (0..64).map(|_| forged_cell(&mut rng)).collect();
             let difference = ours.difference(&cells);
-            assert!(difference.only_theirs.len() + difference.only_ours.len() <= 64);
+            assert!(difference.peer_only_entries.len() + difference.local_only_entries.len() <= 64);
             assert!(!difference.is_complete);
         }
     }

@@ -31,7 +31,7 @@ pub(super) fn single_node_cluster(name: &str, max_nodes: usize) -> Cluster {
 
 /// Returns a delta with one write of the node `name` in generation 1. The delta for version 1 also introduces
 /// the node.
-pub(super) fn write_delta(name: &str, version: u64) -> Delta {
+pub(super) fn delta_with_one_write(name: &str, version: u64) -> Delta {
     let name = NodeName::new(name).unwrap();
     let owner = name.id();
     let introduction = Introduction {
@@ -54,10 +54,10 @@ pub(super) fn write_delta(name: &str, version: u64) -> Delta {
     }
 }
 
-/// Returns a delta with the first write of the node `name` in the generation of `heartbeat`. The introduction
-/// says that the heartbeat is `age_seconds` old.
+/// Returns a delta with the first write of the node `name` in the generation of `heartbeat`. The delta states
+/// that the heartbeat is `age_seconds` old.
 pub(super) fn first_delta(name: &str, heartbeat: HeartbeatState, age_seconds: u64) -> Delta {
-    let mut delta = write_delta(name, 1);
+    let mut delta = delta_with_one_write(name, 1);
     delta.generation = heartbeat.generation;
     let introduction = delta.introduction.as_mut().expect("it is the first write");
     introduction.heartbeat = heartbeat.heartbeat;
@@ -65,9 +65,9 @@ pub(super) fn first_delta(name: &str, heartbeat: HeartbeatState, age_seconds: u6
     delta
 }
 
-/// Returns a delta that announces that the node `name` was forgotten at `heartbeat`. The certificate was
-/// issued `age_seconds` ago, and expires in `remaining_seconds`.
-pub(super) fn certificate_delta(
+/// Returns a delta with a death certificate, which announces that the node `name` was forgotten at
+/// `heartbeat`. The certificate was issued `age_seconds` ago, and expires in `remaining_seconds`.
+pub(super) fn death_certificate_delta(
     name: &str,
     heartbeat: HeartbeatState,
     age_seconds: i64,
@@ -114,7 +114,7 @@ fn clusters_share_equal_records_and_copy_them_on_write() {
     bob.set_interner(interner);
     let cid = node_id("cid");
     let apply = |cluster: &mut Cluster, version| {
-        drop(cluster.apply_delta(&write_delta("cid", version), Moment::default(), SECOND));
+        drop(cluster.apply_delta(&delta_with_one_write("cid", version), Moment::default(), SECOND));
     };
     let shares_record = |ann: &Cluster, bob: &Cluster| {
         Arc::ptr_eq(&ann.endpoint(cid).unwrap().record, &bob.endpoint(cid).unwrap().record)
@@ -137,7 +137,7 @@ fn setting_an_interner_shares_existing_records() {
     let interner = Interner::default();
     let clusters = ["ann", "bob"].map(|name| {
         let mut cluster = single_node_cluster(name, 9);
-        cluster.apply_delta(&write_delta("cid", 1), at_second(0), SECOND);
+        cluster.apply_delta(&delta_with_one_write("cid", 1), at_second(0), SECOND);
         cluster.set_interner(interner.clone());
         cluster
     });
@@ -158,19 +158,19 @@ fn summary_and_sketch_track_every_kind_of_change() {
         until: at_second(100),
     };
     let steps: [&dyn Fn(&mut Cluster); 8] = [
-        &|ann| drop(ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND)),
-        &|ann| drop(ann.apply_delta(&write_delta("bob", 2), at_second(0), SECOND)),
+        &|ann| drop(ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND)),
+        &|ann| drop(ann.apply_delta(&delta_with_one_write("bob", 2), at_second(0), SECOND)),
         &|ann| drop(ann.apply_delta(&first_delta("bob", heartbeat_state(2, 1), 0), at_second(0), SECOND)),
         &|ann| ann.update_own_replica(|replica| replica.write(replica.next_version(), [])),
         &|ann| assert!(ann.forget_node(bob, certificate(), at_second(0))),
         &|ann| {
             drop(ann.apply_delta(
-                &certificate_delta("bob", heartbeat_state(2, 8), 0, 100),
+                &death_certificate_delta("bob", heartbeat_state(2, 8), 0, 100),
                 at_second(0),
                 SECOND,
             ));
         },
-        &|ann| ann.expire_certificates(at_second(50)),
+        &|ann| ann.expire_death_certificates(at_second(50)),
         &|ann| drop(ann.apply_delta(&first_delta("bob", heartbeat_state(3, 1), 0), at_second(60), SECOND)),
     ];
     let mut summaries = BTreeSet::from([ann.summary()]);
@@ -186,7 +186,7 @@ fn summary_and_sketch_track_every_kind_of_change() {
 fn in_sync_peers_are_cleared_by_a_mismatch_or_a_local_change() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
-    ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
+    ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND);
     let only_bob = [bob];
     ann.record_summary_comparison(bob, true);
     ann.record_summary_comparison(node_id("stranger"), true);
@@ -195,7 +195,7 @@ fn in_sync_peers_are_cleared_by_a_mismatch_or_a_local_change() {
     assert!(ann.in_sync_peers().is_empty());
     ann.record_summary_comparison(bob, true);
     ann.update_own_replica(|_| ());
-    ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
+    ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND);
     assert_eq!((ann.in_sync_peers(), last_changed_owner(&ann)), (&only_bob[..], Some(bob)));
     ann.update_own_replica(|replica| replica.write(replica.next_version(), []));
     assert!(ann.in_sync_peers().is_empty());
@@ -206,13 +206,13 @@ fn in_sync_peers_are_cleared_by_a_mismatch_or_a_local_change() {
 #[test]
 fn every_change_invalidates_the_content_hash() {
     let expiring_delta = || {
-        let mut delta = write_delta("bob", 3);
+        let mut delta = delta_with_one_write("bob", 3);
         delta.entries[0].1.expires = at_second(5);
         delta
     };
     let steps: [&dyn Fn(&mut Cluster); 6] = [
         &|ann| assert!(ann.set_member_state(node_id("bob"), MemberState::Live)),
-        &|ann| drop(ann.apply_delta(&write_delta("bob", 2), at_second(0), SECOND)),
+        &|ann| drop(ann.apply_delta(&delta_with_one_write("bob", 2), at_second(0), SECOND)),
         &|ann| drop(ann.apply_delta(&expiring_delta(), at_second(0), SECOND)),
         &|ann| drop(ann.expire_values(at_second(5))),
         &|ann| ann.update_own_replica(|replica| replica.write(replica.next_version(), [])),
@@ -229,7 +229,7 @@ fn every_change_invalidates_the_content_hash() {
         },
     ];
     let mut ann = single_node_cluster("ann", 9);
-    ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
+    ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND);
     for (hash, step) in (0..).zip(steps) {
         step(&mut ann);
         assert_eq!(ann.content_hash(|| hash), hash);
@@ -241,7 +241,7 @@ fn every_change_invalidates_the_content_hash() {
 fn heartbeats_do_not_change_the_summary() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
-    ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
+    ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND);
     ann.record_summary_comparison(bob, true);
     let summary = ann.summary();
     ann.endpoint_mut(bob).unwrap().heartbeat = Heartbeat(9);
@@ -261,15 +261,15 @@ fn apply_delta_distinguishes_new_nodes_updates_and_restarts() {
     let first_result = ann.apply_delta(&first_delta("cid", heartbeat_state(1, 4), 3), at_second(10), SECOND);
     assert!(matches!(first_result, MergeResult::NewNode(changes) if changes.len() == 1));
     assert!(
-        matches!(ann.apply_delta(&write_delta("cid", 2), at_second(12), SECOND), MergeResult::Updated(changes) if changes.len() == 1)
+        matches!(ann.apply_delta(&delta_with_one_write("cid", 2), at_second(12), SECOND), MergeResult::Updated(changes) if changes.len() == 1)
     );
-    assert!(matches!(ann.apply_delta(&write_delta("cid", 2), at_second(12), SECOND), MergeResult::Unchanged));
+    assert!(matches!(ann.apply_delta(&delta_with_one_write("cid", 2), at_second(12), SECOND), MergeResult::Unchanged));
     assert!(matches!(
-        ann.apply_delta(&write_delta("cid", 4), at_second(12), SECOND),
+        ann.apply_delta(&delta_with_one_write("cid", 4), at_second(12), SECOND),
         MergeResult::VersionGap
     ));
     assert!(matches!(
-        ann.apply_delta(&write_delta("dan", 2), at_second(12), SECOND),
+        ann.apply_delta(&delta_with_one_write("dan", 2), at_second(12), SECOND),
         MergeResult::VersionGap
     ));
     let endpoint = ann.endpoint(cid).unwrap();
@@ -289,7 +289,7 @@ fn apply_delta_distinguishes_new_nodes_updates_and_restarts() {
     );
     assert_eq!(endpoint.address(), ([10, 0, 0, 4], 1).into());
     assert!(
-        matches!(ann.apply_delta(&write_delta("cid", 3), at_second(20), SECOND), MergeResult::Unchanged),
+        matches!(ann.apply_delta(&delta_with_one_write("cid", 3), at_second(20), SECOND), MergeResult::Unchanged),
         "that incarnation has ended"
     );
 }
@@ -302,7 +302,7 @@ fn adds_a_node_that_has_never_written() {
         through: Version(0),
         max: Version(0),
         entries: Vec::new(),
-        ..write_delta("cid", 1)
+        ..delta_with_one_write("cid", 1)
     };
     assert!(
         matches!(ann.apply_delta(&empty_delta, at_second(0), SECOND), MergeResult::NewNode(changes) if changes.is_empty())
@@ -314,8 +314,8 @@ fn adds_a_node_that_has_never_written() {
 fn rejects_a_delta_whose_name_does_not_match_its_id() {
     let mut ann = single_node_cluster("ann", 9);
     let eve = node_id("eve");
-    let forged_introduction = Delta { owner: eve, ..write_delta("cid", 1) };
-    let forged_certificate = Delta { owner: eve, ..certificate_delta("cid", heartbeat_state(1, 1), 0, 9) };
+    let forged_introduction = Delta { owner: eve, ..delta_with_one_write("cid", 1) };
+    let forged_certificate = Delta { owner: eve, ..death_certificate_delta("cid", heartbeat_state(1, 1), 0, 9) };
     for forged in [forged_introduction, forged_certificate] {
         assert!(matches!(ann.apply_delta(&forged, at_second(0), SECOND), MergeResult::Rejected("forged")));
     }
@@ -325,27 +325,27 @@ fn rejects_a_delta_whose_name_does_not_match_its_id() {
 #[test]
 fn rejects_new_nodes_beyond_the_node_limit() {
     let mut ann = single_node_cluster("ann", 2);
-    assert!(matches!(ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND), MergeResult::NewNode(_)));
+    assert!(matches!(ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND), MergeResult::NewNode(_)));
     assert!(matches!(
-        ann.apply_delta(&write_delta("cid", 1), at_second(0), SECOND),
+        ann.apply_delta(&delta_with_one_write("cid", 1), at_second(0), SECOND),
         MergeResult::Rejected("full")
     ));
     assert_eq!(ann.digest_entry(node_id("cid")), DigestEntry::unknown(node_id("cid")));
-    assert!(matches!(ann.apply_delta(&write_delta("bob", 2), at_second(0), SECOND), MergeResult::Updated(_)));
+    assert!(matches!(ann.apply_delta(&delta_with_one_write("bob", 2), at_second(0), SECOND), MergeResult::Updated(_)));
 }
 
 #[test]
 fn tracks_the_member_state_and_liveness_check_of_a_known_node() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
-    ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
+    ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND);
     assert_eq!(ann.member_state(bob), None);
     assert!(ann.set_member_state(bob, MemberState::Live));
     assert!(!ann.set_member_state(bob, MemberState::Live));
     assert_eq!((ann.member_state(bob), ann.live_members()), (Some(MemberState::Live), &[bob][..]));
-    ann.schedule_check(bob, |_| at_second(5));
+    ann.schedule_liveness_check(bob, |_| at_second(5));
     assert_eq!(
-        (ann.pop_due_check(at_second(4)), ann.pop_due_check(at_second(5)), ann.pop_due_check(at_second(6))),
+        (ann.pop_due_liveness_check(at_second(4)), ann.pop_due_liveness_check(at_second(5)), ann.pop_due_liveness_check(at_second(6))),
         (None, Some(bob), None)
     );
     assert!(ann.set_member_state(bob, MemberState::Unreachable));
@@ -392,11 +392,11 @@ fn preloading_adds_only_unknown_nodes_up_to_the_limit() {
     new_ids.sort_unstable();
     for (max_nodes, added_count) in [(9, 2), (3, 1), (2, 0)] {
         let mut ann = single_node_cluster("ann", max_nodes);
-        ann.apply_delta(&write_delta("bob", 1), at_second(0), SECOND);
-        ann.apply_delta(&certificate_delta("cid", heartbeat_state(1, 9), 0, 99), at_second(0), SECOND);
+        ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND);
+        ann.apply_delta(&death_certificate_delta("cid", heartbeat_state(1, 9), 0, 99), at_second(0), SECOND);
         ann.record_summary_comparison(bob, true);
         let mut heartbeat_history = HeartbeatHistory::new(at_second(10), SECOND);
-        heartbeat_history.next_check_at = at_second(20);
+        heartbeat_history.next_liveness_check_at = at_second(20);
         ann.preload_members(&preloaded, at_second(10), &heartbeat_history);
         ann.enable_sketch(SKETCH_CELLS);
         assert_summary_and_sketch_match(&ann);
@@ -405,7 +405,7 @@ fn preloading_adds_only_unknown_nodes_up_to_the_limit() {
         assert_eq!((ann.digest_entry(bob).max, ann.endpoint(cid).is_some()), (Version(1), false));
         assert!(ann.in_sync_peers().is_empty());
         assert_eq!(ann.next_expiry(), if added_count > 0 { at_second(30) } else { Moment::NEVER });
-        let due_checks: Vec<_> = std::iter::from_fn(|| ann.pop_due_check(at_second(20))).collect();
+        let due_checks: Vec<_> = std::iter::from_fn(|| ann.pop_due_liveness_check(at_second(20))).collect();
         assert_eq!(due_checks, &new_ids[..added_count]);
     }
 }

@@ -1,7 +1,7 @@
 //! Support for simulating thousands of nodes in one process.
 //!
-//! [`Interner`] lets the cores share identical node records, and [`PreloadedMembers`] lets them start as a
-//! converged cluster instead of discovering each other by gossip.
+//! [`Interner`] lets the simulated nodes share identical node records, and [`PreloadedMembers`] lets them
+//! start as a converged cluster instead of discovering each other by gossip.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use crate::types::name::NodeId;
 use crate::types::summary::Summary;
 use crate::types::version::Heartbeat;
 
-/// A pool that deduplicates equal node records. It saves memory in simulations, where thousands of cores hold
-/// the same state about each other.
+/// A pool that deduplicates equal node records. It saves memory in simulations, where thousands of nodes in
+/// one process hold the same state about each other.
 ///
-/// Clones share the same pool. The pool holds only weak references, and does not affect how a core behaves.
+/// Clones share the same pool. The pool holds only weak references, and does not affect how a node behaves.
 /// See [`Gossiper::set_interner`](crate::Gossiper::set_interner).
 #[derive(Debug, Clone, Default)]
 pub struct Interner(Arc<Mutex<BTreeMap<NodeId, Vec<Weak<NodeRecord>>>>>);
@@ -49,8 +49,9 @@ pub(crate) struct PreloadedMember {
     pub id: NodeId,
     pub record: Arc<NodeRecord>,
     pub heartbeat: Heartbeat,
-    /// The hash that this node contributes to the summary, computed once for all receivers.
-    pub summary_term: Summary,
+    /// The hash of the node's digest entry. It is computed once here, instead of by every simulated node that
+    /// loads this member.
+    pub digest_entry_hash: Summary,
 }
 
 impl PreloadedMembers {
@@ -76,7 +77,7 @@ impl PreloadedMember {
             id,
             record: Arc::clone(&endpoint.record),
             heartbeat: endpoint.heartbeat,
-            summary_term: endpoint.summary_term(id),
+            digest_entry_hash: endpoint.digest_entry_hash(id),
         }
     }
 }

@@ -2,9 +2,10 @@
 //! spread.
 //!
 //! This follows section 4 of the Scuttlebutt paper (van Renesse, Dumitriu, Gough and Thomas 2008). A round is
-//! *congested* if it left a peer lagging and streams did not make up for that. A node has no limit until
-//! three congested rounds in a row. It then cuts its rate by a quarter, and raises it again while rounds are
-//! uncongested. Two limited nodes that gossip divide the sum of their limits according to their demand.
+//! *congested* if a peer still lacks many updates afterwards, and TCP streams are not delivering them either.
+//! A node has no limit until three congested rounds in a row. It then cuts its rate by a quarter, and raises
+//! it again while rounds are uncongested. When two limited nodes gossip, they divide the sum of their limits
+//! according to how much each wants to write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,10 +28,11 @@ const UNCONGESTED_ROUNDS_TO_LIFT_LIMIT: u32 = 60;
 /// longer has some other problem.
 const MAX_LAGGING_ROUNDS: u32 = 32;
 /// The maximum number of intervals for which one write, however large, can delay the following writes.
-const MAX_DEBT_INTERVALS: f64 = 64.0;
-/// The number of rounds for which lagging peers do not count as congestion after a stream was served within
-/// one interval, because streams are evidently delivering what datagrams cannot.
-const STREAM_RELIEF_ROUNDS: u32 = 8;
+const MAX_WRITE_DELAY_INTERVALS: f64 = 64.0;
+/// The number of rounds for which lagging peers do not count as congestion after a TCP stream has delivered
+/// everything that a peer requested within one interval. Such a stream shows that streams can deliver what
+/// datagrams cannot.
+const IGNORE_LAG_AFTER_STREAM_ROUNDS: u32 = 8;
 /// The maximum number of lagging peers that are tracked per round.
 const MAX_LAGGING_PEERS: usize = 64;
 
@@ -59,7 +61,7 @@ pub(crate) struct FlowControl {
     /// The number of consecutive uncongested rounds so far.
     uncongested_rounds: u32,
     /// The number of further rounds in which lagging peers are ignored, because streams are keeping up.
-    stream_relief_rounds_left: u32,
+    ignore_lag_rounds_left: u32,
 }
 
 /// A token bucket that enforces the current rate limit.
@@ -67,12 +69,12 @@ pub(crate) struct FlowControl {
 struct WriteRateLimit {
     rate: f64,
     /// The write rate at which congestion began. Rate increases are sixteenths of this rate.
-    congestion_rate: f64,
+    rate_at_congestion_start: f64,
     /// The number of bytes that could be written immediately as of `refilled_at`. Negative after a large
     /// write.
-    credit: f64,
+    available_bytes: f64,
     refilled_at: Moment,
-    /// Whether a write was throttled, and no round since then has begun with positive credit.
+    /// Whether a write was throttled, and the token bucket has been empty at the start of every round since.
     is_throttled: bool,
 }
 
@@ -90,11 +92,11 @@ impl FlowControl {
             lagging_rounds_by_peer: BTreeMap::new(),
             congested_rounds: 0,
             uncongested_rounds: 0,
-            stream_relief_rounds_left: 0,
+            ignore_lag_rounds_left: 0,
         }
     }
 
-    /// Returns whether a write was recently throttled and the credit has not recovered yet.
+    /// Returns whether a write was recently throttled and the token bucket has not refilled yet.
     pub(crate) fn is_throttled(&self) -> bool {
         self.limit.is_some_and(|limit| limit.is_throttled)
     }
@@ -104,8 +106,8 @@ impl FlowControl {
         self.admit_above_reserve(0.0, bytes, now)
     }
 
-    /// Admits a publication of `bytes` bytes, or returns as an error how long to wait before retrying.
-    /// Publications may use only half of the burst allowance, so that they cannot starve ordinary writes.
+    /// Admits a topic publication of `bytes` bytes, or returns as an error how long to wait before retrying.
+    /// Publications may use only half of the token bucket, so that they cannot starve ordinary writes.
     pub(crate) fn admit_publication(&mut self, bytes: usize, now: Moment) -> Result<(), Duration> {
         let max_burst = self.limit.map_or(0.0, |limit| limit.max_burst(self.datagram_size));
         self.admit_above_reserve(max_burst / 2.0, bytes, now)
@@ -117,7 +119,7 @@ impl FlowControl {
         let bytes = bytes as f64;
         if let Some(limit) = &mut self.limit {
             limit.refill(self.interval, self.datagram_size, now);
-            limit.credit = (limit.credit - bytes).max(-MAX_DEBT_INTERVALS * limit.rate);
+            limit.available_bytes = (limit.available_bytes - bytes).max(-MAX_WRITE_DELAY_INTERVALS * limit.rate);
         }
         self.bytes_written_this_round += bytes;
     }
@@ -125,9 +127,9 @@ impl FlowControl {
     fn admit_above_reserve(&mut self, reserve: f64, bytes: usize, now: Moment) -> Result<(), Duration> {
         if let Some(limit) = &mut self.limit {
             limit.refill(self.interval, self.datagram_size, now);
-            if limit.credit <= reserve {
+            if limit.available_bytes <= reserve {
                 limit.is_throttled = true;
-                let intervals = ((reserve - limit.credit) / limit.rate).min(MAX_DEBT_INTERVALS);
+                let intervals = ((reserve - limit.available_bytes) / limit.rate).min(MAX_WRITE_DELAY_INTERVALS);
                 return Err(self.interval.mul_f64(intervals) + Duration::from_millis(1));
             }
         }
@@ -146,7 +148,7 @@ impl FlowControl {
     /// Records that a stream delivered everything that a peer requested, and took `duration` to do so.
     pub(crate) fn on_stream_served(&mut self, duration: Duration) {
         if duration <= self.interval {
-            self.stream_relief_rounds_left = STREAM_RELIEF_ROUNDS;
+            self.ignore_lag_rounds_left = IGNORE_LAG_AFTER_STREAM_ROUNDS;
         }
     }
 
@@ -163,9 +165,9 @@ impl FlowControl {
         };
         self.lagging_rounds_by_peer =
             self.lagging_peers.drain(..).map(|peer| (peer, lagging_rounds(peer))).collect();
-        let is_congested = self.stream_relief_rounds_left == 0
+        let is_congested = self.ignore_lag_rounds_left == 0
             && self.lagging_rounds_by_peer.values().any(|&rounds| rounds <= MAX_LAGGING_ROUNDS);
-        self.stream_relief_rounds_left = self.stream_relief_rounds_left.saturating_sub(1);
+        self.ignore_lag_rounds_left = self.ignore_lag_rounds_left.saturating_sub(1);
         if is_congested {
             self.congested_rounds = self.congested_rounds.saturating_add(1);
             self.uncongested_rounds = 0;
@@ -184,11 +186,11 @@ impl FlowControl {
             if !is_congested && self.uncongested_rounds.is_multiple_of(ROUNDS_PER_ADJUSTMENT) {
                 // Each increase is larger than the previous one, for as long as there is no congestion.
                 let streaks = f64::from(self.uncongested_rounds / ROUNDS_PER_ADJUSTMENT);
-                limit.rate = (limit.rate + streaks * limit.congestion_rate / 16.0)
+                limit.rate = (limit.rate + streaks * limit.rate_at_congestion_start / 16.0)
                     .min(f64::from(WriteQuota::MAX_RATE));
             }
             limit.refill(self.interval, self.datagram_size, now);
-            limit.is_throttled &= limit.credit <= 0.0;
+            limit.is_throttled &= limit.available_bytes <= 0.0;
         }
     }
 
@@ -198,7 +200,7 @@ impl FlowControl {
         // Start from the rate that was actually used, because unused allowance did not cause the congestion.
         let rate = limit.rate.min(self.recent_peak_rate);
         if self.congested_rounds == ROUNDS_PER_ADJUSTMENT {
-            limit.congestion_rate = rate.max(4.0 * self.min_rate);
+            limit.rate_at_congestion_start = rate.max(4.0 * self.min_rate);
         }
         let decrease_factor = if self.congested_rounds > ROUNDS_PER_ADJUSTMENT {
             REPEATED_DECREASE_FACTOR
@@ -212,26 +214,27 @@ impl FlowControl {
     fn initial_limit(&self, now: Moment) -> WriteRateLimit {
         WriteRateLimit {
             rate: f64::MAX,
-            congestion_rate: 0.0,
-            credit: self.datagram_size,
+            rate_at_congestion_start: 0.0,
+            available_bytes: self.datagram_size,
             refilled_at: now,
             is_throttled: false,
         }
     }
 
-    /// Returns this node's rate limit and demand, to send to peers. Returns `None` if this node has no limit.
+    /// Returns this node's write rate limit and the rate at which it wants to write, to send to peers.
+    /// Returns `None` if this node has no limit.
     pub(crate) fn own_quota(&self) -> Option<WriteQuota> {
         let WriteRateLimit { rate, is_throttled, .. } = self.limit?;
-        let demand =
+        let desired_rate =
             if is_throttled { f64::from(WriteQuota::MAX_RATE) } else { 1.25 * self.recent_peak_rate };
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         // The value is clamped to the range of a quota.
         let to_quota_rate = |amount: f64| amount.clamp(0.0, f64::from(WriteQuota::MAX_RATE)).ceil() as u32;
-        Some(WriteQuota { limit: to_quota_rate(rate), wants: to_quota_rate(demand) })
+        Some(WriteQuota { limit: to_quota_rate(rate), wants: to_quota_rate(desired_rate) })
     }
 
-    /// Handles the quota, if any, of a peer that started an exchange, and returns this node's quota for the
-    /// response. If both nodes are limited, they divide the sum of their limits.
+    /// Handles the write quota, if any, of a peer that started an exchange, and returns this node's quota for
+    /// the response. If both nodes have a rate limit, they divide the sum of their limits between them.
     pub(crate) fn exchange_quotas(
         &mut self,
         peer_quota: Option<WriteQuota>,
@@ -247,8 +250,8 @@ impl FlowControl {
         own_quota
     }
 
-    /// Handles the quota in a peer's response. If this node is limited too, it has sent its own quota, and
-    /// both divide the sum of their limits. Otherwise this node may adopt a limit.
+    /// Handles the write quota in a peer's response. If both nodes have a rate limit, they divide the sum of
+    /// their limits between them. If only the peer has one, this node may start to limit its writes too.
     pub(crate) fn on_quota_reply(&mut self, peer_quota: Option<WriteQuota>, now: Moment) {
         match peer_quota {
             Some(peer_quota) if self.limit.is_some() => self.rebalance_with_peer(peer_quota),
@@ -267,13 +270,14 @@ impl FlowControl {
             let rate = self.recent_peak_rate.max(self.min_rate);
             self.limit = Some(WriteRateLimit {
                 rate,
-                congestion_rate: rate.max(4.0 * self.min_rate),
+                rate_at_congestion_start: rate.max(4.0 * self.min_rate),
                 ..self.initial_limit(now)
             });
         }
     }
 
-    /// Divides the sum of this node's and a peer's limits between the two, with max-min fairness.
+    /// Divides the sum of this node's and a peer's rate limits between the two, with max-min fairness. A
+    /// node's *demand* is the rate at which it wants to write.
     ///
     /// If the sum covers both demands, each node gets its demand plus half of the remainder. Otherwise, a
     /// node that demands at most half of the sum gets its demand and the other gets the rest. If both demand
@@ -299,13 +303,13 @@ impl FlowControl {
 }
 
 impl WriteRateLimit {
-    /// Adds the credit earned since the last refill. The credit is capped at one datagram or one interval's
-    /// allowance, whichever is larger.
+    /// Refills the token bucket for the time since the last refill. The bucket holds at most one datagram or
+    /// one interval's worth of bytes, whichever is larger.
     fn refill(&mut self, interval: Duration, datagram_size: f64, now: Moment) {
         let intervals = now.since(self.refilled_at).as_secs_f64() / interval.as_secs_f64();
         let max_credit = self.max_burst(datagram_size);
-        self.credit =
-            (self.credit + self.rate * intervals).clamp(-MAX_DEBT_INTERVALS * self.rate, max_credit);
+        self.available_bytes =
+            (self.available_bytes + self.rate * intervals).clamp(-MAX_WRITE_DELAY_INTERVALS * self.rate, max_credit);
         self.refilled_at = now;
     }
 
@@ -416,8 +420,8 @@ mod tests {
         assert!(rounds.unwrap() < 20, "{rounds:?}");
     }
 
-    /// Otherwise, in a cluster of two, a node that cannot accept some update would throttle the other node
-    /// forever.
+    /// If a peer that lags permanently counted as congestion, then in a cluster of two, a node that cannot
+    /// accept some update would throttle the other node forever.
     #[test]
     fn a_permanently_lagging_peer_does_not_count_as_congestion() {
         let mut flow_control = FlowControl::new(&Config::new("test"));
@@ -437,8 +441,8 @@ mod tests {
                 let rate = f64::from(limit);
                 let limit = WriteRateLimit {
                     rate,
-                    congestion_rate: rate,
-                    credit: 0.0,
+                    rate_at_congestion_start: rate,
+                    available_bytes: 0.0,
                     refilled_at: at_second(0),
                     is_throttled: false,
                 };

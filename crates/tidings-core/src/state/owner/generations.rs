@@ -19,8 +19,8 @@ pub(crate) struct PastGenerations(VecDeque<Revision>);
 const MAX_PAST_GENERATIONS: usize = 32;
 
 impl PastGenerations {
-    /// Returns the past generations for an incarnation that starts from `saved`, including the one that saved
-    /// it. For state from an earlier release, that may be the only one known.
+    /// Returns the past generations for an incarnation that starts from `saved`. They include the generation
+    /// that wrote `saved`, which may be the only one known if an earlier release wrote it.
     pub(crate) fn from_saved(saved: &SavedState) -> Self {
         let entry = saved.entries.iter().find(|(key, _)| key.as_str() == Key::PAST_GENERATIONS_KEY);
         let value = entry.and_then(|(_, entry)| entry.value.as_ref());
@@ -86,8 +86,8 @@ mod tests {
         SavedState { generation: Generation(generation), max: Version(max_version), ..SavedState::default() }
     }
 
-    /// When a new generation is saved before it begins, both it and the running generation count as past
-    /// after a restart.
+    /// A running node can save a new generation before it switches to it. If the node restarts then, both the
+    /// new generation and the one that was running count as past.
     #[test]
     fn past_generations_round_trip_through_the_saved_state() {
         let mut state = saved_state(1, 3);

@@ -33,7 +33,7 @@ pub(crate) type CommittedChanges = Vec<(Version, StateChange)>;
 /// A change that is waiting for a save to complete.
 #[derive(Debug)]
 struct PendingChange {
-    /// The mark of the save that this change is waiting for.
+    /// The sequence number of the save that this change is waiting for.
     mark: PersistMark,
     /// The version assigned to the change.
     version: Version,
@@ -46,7 +46,7 @@ struct InFlightSave {
     mark: PersistMark,
     /// The generation that begins once this save completes, if the save contains a new one.
     new_generation: Option<Generation>,
-    is_late: bool,
+    is_overdue: bool,
     /// What the disk will contain once this save completes. `None` if the next save must write the whole
     /// state.
     resulting_disk_state: Option<DiskState>,
@@ -64,7 +64,7 @@ struct DiskState {
 #[derive(Debug)]
 pub(crate) struct PersistQueue {
     /// Whether the node saves its state to disk. If not, every change takes effect immediately.
-    is_durable: bool,
+    has_disk: bool,
     /// The changes that are waiting for the disk, in version order.
     pending_changes: VecDeque<PendingChange>,
     /// The local replica with all pending changes applied. It is kept for later changes, because copying a
@@ -90,15 +90,16 @@ pub(crate) struct PersistQueue {
 /// What happened to the pending changes when a save became overdue.
 #[derive(Debug, Default)]
 pub(crate) struct SlowDiskOutcome {
-    /// The volatile changes that take effect now instead of waiting, with their versions.
+    /// The writes that need not be saved first (volatile writes) and now stop waiting for the disk, with
+    /// their versions.
     pub released_changes: Vec<(Version, StateChange)>,
     /// A map from the old to the new version of each change that still waits.
     pub renumbered_versions: BTreeMap<Version, Version>,
 }
 
-/// The number of versions left unused below the pending changes when the disk fails or is slow, for volatile
-/// writes to use. An overdue save takes at least a quarter of a second, so these gaps cannot push versions
-/// past the plausibility bound.
+/// The number of versions left unused below the pending changes when the disk fails or is slow. Writes that
+/// need not wait for the disk use these versions. A save becomes overdue only after at least a quarter of a
+/// second, so these gaps cannot make versions grow faster than peers accept as plausible.
 const RESERVED_VERSION_GAP: u64 = 1_024;
 
 impl StateChange {
@@ -123,7 +124,7 @@ impl StateChange {
 impl PersistQueue {
     pub(crate) fn new(is_durable: bool) -> Self {
         Self {
-            is_durable,
+            has_disk: is_durable,
             pending_changes: VecDeque::new(),
             staged_replica: None,
             pending_generation: None,
@@ -162,7 +163,7 @@ impl PersistQueue {
         replica: &Replica,
         change: StateChange,
     ) -> (Version, Option<StateChange>) {
-        if !self.is_durable {
+        if !self.has_disk {
             return (replica.next_version(), Some(change));
         }
         if let StateChange::VolatileWrite(write) = &change
@@ -175,7 +176,7 @@ impl PersistQueue {
             return (version, Some(change));
         }
         if !self.has_pending_changes() {
-            self.staged_replica.take_if(|staged| !staged.has_same_counters(replica));
+            self.staged_replica.take_if(|staged| !staged.has_same_versions_and_size(replica));
         }
         let version = self.next_version(replica);
         let mark = match (&change, self.pending_changes.back()) {
@@ -190,8 +191,9 @@ impl PersistQueue {
         (version, None)
     }
 
-    /// Returns whether `write` can take effect before the pending changes. That requires an unused version
-    /// below theirs, and that `write` touches none of their keys.
+    /// Returns whether `write` can take effect before the changes that are waiting for the disk. There must
+    /// be an unused version below the versions of those changes, and `write` must not touch any key that they
+    /// write.
     fn can_overtake_pending(&self, replica: &Replica, write: &WriteBatch) -> bool {
         let Some(first_pending) = self.pending_changes.front().map(|pending| pending.version) else {
             return true;
@@ -202,8 +204,8 @@ impl PersistQueue {
         replica.next_version() < first_pending && !write.iter().any(|(key, _)| has_pending_write(key))
     }
 
-    /// Returns the earliest expiry time in the staged state, or [`Moment::NEVER`] if no changes are pending
-    /// or nothing expires.
+    /// Returns the earliest expiry time in the replica as it will be after the pending changes. Returns
+    /// [`Moment::NEVER`] if no changes are pending or nothing expires.
     pub(crate) fn next_expiry(&self) -> Moment {
         let staged = self.staged_replica.as_ref().filter(|_| self.has_pending_changes());
         staged.map_or(Moment::NEVER, Replica::next_expiry)
@@ -213,7 +215,7 @@ impl PersistQueue {
     /// `expired_keys` are the keys that have just expired in the visible replica, which the next save must
     /// include.
     pub(crate) fn expire<'a>(&mut self, now: Moment, expired_keys: impl Iterator<Item = &'a Key>) {
-        if self.is_durable {
+        if self.has_disk {
             self.expired_keys.extend(expired_keys.cloned());
         }
         if let Some(staged) = &mut self.staged_replica {
@@ -223,13 +225,13 @@ impl PersistQueue {
 
     /// Requests that the current state be saved as soon as possible. Does nothing if the node has no disk.
     pub(crate) fn mark_dirty(&mut self) {
-        self.is_dirty = self.is_durable;
+        self.is_dirty = self.has_disk;
     }
 
     /// Queues the new `generation` for saving, and returns `None`. If the node has no disk, returns the
     /// generation instead, because it can begin immediately.
     pub(crate) fn stage_generation(&mut self, generation: Generation) -> Option<Generation> {
-        if self.is_durable {
+        if self.has_disk {
             self.pending_generation = Some(generation);
             self.is_dirty = true;
             return None;
@@ -308,7 +310,7 @@ impl PersistQueue {
         self.in_flight = Some(InFlightSave {
             mark,
             new_generation: self.pending_generation,
-            is_late: false,
+            is_overdue: false,
             resulting_disk_state,
         });
         self.is_dirty = false;
@@ -348,7 +350,7 @@ impl PersistQueue {
         &mut self,
         mark: PersistMark,
     ) -> Option<(Option<Generation>, CommittedChanges)> {
-        let InFlightSave { new_generation: generation, is_late, resulting_disk_state, .. } =
+        let InFlightSave { new_generation: generation, is_overdue: is_late, resulting_disk_state, .. } =
             self.in_flight.take_if(|save| save.mark == mark)?;
         self.is_disk_slow = is_late;
         self.disk_state = resulting_disk_state;
@@ -380,10 +382,11 @@ impl PersistQueue {
 
     /// Handles the save identified by `mark` taking too long.
     ///
-    /// Volatile writes stop waiting. The other changes get higher versions, unless the gap below them is
-    /// still large and nothing was released. They are saved again under the new versions, so that the disk
-    /// and the peers never have one write under different versions. `rewrite_versions` updates the versions
-    /// that pending writes mention in their values.
+    /// Volatile writes, which need not be saved first, stop waiting and take effect. The remaining changes
+    /// get higher versions, which leaves a gap for later volatile writes. This is skipped if no write stopped
+    /// waiting and the existing gap is still large. Renumbered changes are saved again, so that the disk and
+    /// the peers never have one write under different versions. `rewrite_versions` updates the versions that
+    /// pending writes mention in their values.
     pub(crate) fn on_save_overdue(
         &mut self,
         replica: &Replica,
@@ -394,7 +397,7 @@ impl PersistQueue {
         let Some(save) = self.in_flight.as_mut().filter(|save| save.mark == mark) else {
             return SlowDiskOutcome::default();
         };
-        save.is_late = true;
+        save.is_overdue = true;
         self.is_disk_slow = true;
         let Some(first_pending) = self.pending_changes.front().map(|pending| pending.version) else {
             return SlowDiskOutcome::default();
@@ -444,7 +447,8 @@ impl PersistQueue {
     }
 
     /// Removes all pending changes, and splits them into those that can take effect now and those that must
-    /// keep waiting. A volatile write is releasable unless an earlier waiting change writes one of its keys.
+    /// keep waiting for the disk. Only a volatile write can take effect now, and only if no earlier waiting
+    /// change writes one of its keys.
     fn partition_releasable_changes(&mut self) -> (VecDeque<PendingChange>, VecDeque<PendingChange>) {
         let mut blocked_keys = BTreeSet::new();
         std::mem::take(&mut self.pending_changes).into_iter().partition(|pending| {
@@ -464,7 +468,7 @@ impl PersistQueue {
     }
 
     /// Returns whether a tombstone collection is waiting for the disk.
-    pub(crate) fn has_pending_collection(&self) -> bool {
+    pub(crate) fn has_pending_tombstone_collection(&self) -> bool {
         self.pending_changes.iter().any(|pending| matches!(pending.change, StateChange::CollectTombstones))
     }
 
@@ -484,9 +488,9 @@ impl PersistQueue {
         }
     }
 
-    /// Returns the mark of the [`SaveRequest`] after which the current state will be on disk, or `None` if it
-    /// already is.
-    pub(crate) fn unsaved_mark(&self) -> Option<PersistMark> {
+    /// Returns the sequence number of the [`SaveRequest`] that will put the current state on disk, or `None`
+    /// if the state is already on disk.
+    pub(crate) fn mark_of_outstanding_save(&self) -> Option<PersistMark> {
         if self.is_dirty {
             return Some(PersistMark(self.next_mark));
         }

@@ -81,9 +81,9 @@ impl EntryStore {
             Self::SortedList(list) => (&list[search_key(list, prefix).unwrap_or_else(|index| index)..], None),
             Self::Indexed(indexed) => (&[][..], Some(&indexed.by_key)),
         };
-        let range_start = (Bound::Included(prefix), Bound::Unbounded);
+        let key_range = (Bound::Included(prefix), Bound::Unbounded);
         let indexed_entries =
-            indexed_by_key.into_iter().flat_map(move |by_key| by_key.range::<str, _>(range_start));
+            indexed_by_key.into_iter().flat_map(move |by_key| by_key.range::<str, _>(key_range));
         let entries_from_prefix = list_entries.iter().map(|(key, entry)| (key, entry)).chain(indexed_entries);
         entries_from_prefix.take_while(move |(key, _)| key.as_str().starts_with(prefix))
     }

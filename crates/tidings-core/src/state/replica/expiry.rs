@@ -57,9 +57,9 @@ impl Replica {
         self.drop_collected_tombstones();
     }
 
-    /// Returns the entry to store for `key` when `entry` of the incarnation `generation` is received. If the
-    /// replica already has the same write, the earlier expiry wins, so that receiving a value again never
-    /// extends its time to live.
+    /// Returns the entry to store for `key`, given the received `entry` from the incarnation `generation`. If
+    /// the replica already has the same write, the result has the earlier of the two expiry times. Receiving
+    /// a value again therefore never extends its time to live.
     pub(super) fn with_earliest_expiry(&self, key: &Key, entry: Entry, generation: Generation) -> Entry {
         let existing = self.entries.get(key.as_str()).filter(|existing| {
             (self.generation, existing.version) == (generation, entry.version) && entry.value.is_some()
@@ -84,9 +84,9 @@ impl Replica {
     pub(super) fn insert_entry(&mut self, key: Key, entry: Entry) -> bool {
         let key_len = key.as_str().len();
         let added_bytes = key_value_bytes(&key, entry.value.as_ref());
-        self.bytes += added_bytes;
+        self.total_bytes += added_bytes;
         let Some(old_entry) = self.entries.insert(key, entry) else { return false };
-        self.bytes -= key_len + old_entry.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        self.total_bytes -= key_len + old_entry.value.as_ref().map_or(0, |value| value.as_bytes().len());
         old_entry.value.is_some()
     }
 
@@ -103,7 +103,7 @@ impl Replica {
         let collected = self.entries.tombstones().take_while(|(_, entry)| entry.version <= collected_through);
         for key in collected.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.entries.remove(&key);
-            self.bytes -= key_value_bytes(&key, None);
+            self.total_bytes -= key_value_bytes(&key, None);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The strategies for rumor mongering, and their text form.
 //!
 //! Random spreading follows Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987).
-//! The default strategy differs: it offers each update to fixed positions on the ring of node ids.
+//! The default strategy differs: it announces each update to the nodes at fixed distances on the ring of node
+//! ids, and those that lack the update request it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,7 +17,8 @@ pub enum RumorSpread {
     /// directions on the ring of node ids. A node that lacks the update requests it. Each node therefore
     /// receives little more than one copy, and reaching every node does not depend on chance.
     Ring {
-        /// The number of ring targets, farthest first, that are sent the update itself instead of an offer.
+        /// The number of target nodes, farthest on the ring first, that are sent the update itself instead of
+        /// only an announcement of it.
         eager: usize,
     },
     /// A node sends each update to random live nodes until the `stop` rule applies (Demers et al. 1987,
@@ -35,9 +37,10 @@ pub enum RumorSpread {
 /// The rule for when a node stops sending a rumor, used by [`RumorSpread::Random`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RumorStopRule {
-    /// Stop after this many counted sends.
+    /// Stop after this many sends. With `feedback`, only sends to nodes that already had the update count.
     Counter(u32),
-    /// After each counted send, stop with a probability of one in this number.
+    /// After each send, stop with a probability of one in this number. With `feedback`, only sends to nodes
+    /// that already had the update count.
     Coin(u32),
 }
 
@@ -122,8 +125,8 @@ fn parse_rumor_spread(text: &str) -> Option<RumorSpread> {
 }
 
 impl RumorSpread {
-    /// Returns whether the strategy's parameters are in range: 1 to 32 partners, at most 32 eager targets,
-    /// and 1 to 100 in a [`RumorStopRule`].
+    /// Returns whether the strategy's parameters are in range: `partners` from 1 to 32, `eager` at most 32,
+    /// and the number in a [`RumorStopRule`] from 1 to 100.
     pub(crate) fn is_valid(self) -> bool {
         match self {
             Self::Off => true,

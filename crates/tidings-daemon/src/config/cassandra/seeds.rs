@@ -68,7 +68,8 @@ impl fmt::Display for CassandraSeed {
 /// The result of resolving all seeds.
 #[derive(Debug, Default)]
 pub(crate) struct ResolvedSeeds {
-    /// The distinct addresses, IPv4 first, because a host with both kinds usually runs its node on IPv4.
+    /// The resolved addresses, without duplicates. IPv4 addresses come first, because Cassandra usually
+    /// listens on IPv4 if its host has both IPv4 and IPv6.
     pub(crate) addresses: Vec<SocketAddr>,
     /// A message for each seed that did not resolve.
     pub(crate) errors: Vec<String>,

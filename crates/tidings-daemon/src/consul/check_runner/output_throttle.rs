@@ -1,14 +1,15 @@
-//! Decides when the output of a check is published to other nodes.
+//! Decides when the output of a health check is published to other nodes.
 //!
-//! Outputs often contain a timestamp or a counter, and publishing each one would keep the cluster from coming to rest.
+//! Outputs often contain a timestamp or a counter. Publishing every output would cause constant gossip
+//! traffic.
 
 use std::time::Duration;
 
 use tidings_consul::Status;
 use tokio::time::Instant;
 
-/// The number of new outputs of a failing check that may be published in a burst. After that, one is
-/// published per [`REFILL_INTERVAL`].
+/// How many changed outputs of a failing health check may be published in a burst. After the burst, one
+/// output is published per [`REFILL_INTERVAL`].
 const MAX_BURST: u32 = 3;
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -16,7 +17,7 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct OutputThrottle {
     last_published_output: String,
-    /// The time at which the whole burst is available again.
+    /// The time at which the token bucket is full again.
     fully_refilled_at: Instant,
 }
 

@@ -9,14 +9,15 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use tidings::topics::WallClock;
 use tidings::{Event, EventKind, Key, NodeName, Value, Version};
 
-/// The last write of each key, by owner. Each takes 24 bytes in addition to the key itself.
+/// The last write of each key, grouped by the node that owns the key. Each entry takes 24 bytes in addition
+/// to the key itself.
 #[derive(Debug, Default)]
 pub(super) struct LastWrites(BTreeMap<NodeName, HashMap<Key, LastWrite>>);
 
 /// The metadata of a key's last write.
 #[derive(Debug, Clone, Copy)]
 struct LastWrite {
-    /// A hash of the value, which is enough to detect a renewal.
+    /// A hash of the value, which is enough to detect a later write of the same value.
     value_hash: u64,
     version: Version,
     /// The time at which this agent received the write, or zero if the write was part of a snapshot.

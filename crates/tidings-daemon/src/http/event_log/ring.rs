@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::http::event_log::frame::SseFrame;
+use crate::http::event_log::sse_frame::SseFrame;
 
 /// The most recent events. Their sequence numbers are consecutive, starting at `first_seq`.
 pub(crate) struct EventRing {
@@ -21,7 +21,7 @@ pub(crate) struct RingEntry {
 
 /// The result of reading the next event from the ring.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum RingRead {
+pub(crate) enum RingReadResult {
     /// The next event that matches the reader's prefix.
     Frame(SseFrame),
     /// The ring has no newer event that matches.
@@ -59,16 +59,16 @@ impl EventRing {
 
     /// Returns the first event after `cursor_seq` that matches the key prefix `prefix`. Advances `cursor_seq`
     /// to that event, or to the newest event if none matches.
-    pub(crate) fn read_next(&self, cursor_seq: &mut u64, prefix: &str) -> RingRead {
-        let Some(index) = (*cursor_seq + 1).checked_sub(self.first_seq) else { return RingRead::Lagged };
+    pub(crate) fn read_next(&self, cursor_seq: &mut u64, prefix: &str) -> RingReadResult {
+        let Some(index) = (*cursor_seq + 1).checked_sub(self.first_seq) else { return RingReadResult::Lagged };
         let index = usize::try_from(index).unwrap_or(usize::MAX);
         for entry in self.entries.iter().skip(index) {
             *cursor_seq += 1;
             if entry.matches_prefix(prefix) {
-                return RingRead::Frame(entry.frame.clone());
+                return RingReadResult::Frame(entry.frame.clone());
             }
         }
-        RingRead::UpToDate
+        RingReadResult::UpToDate
     }
 }
 
@@ -101,10 +101,10 @@ mod tests {
         }
         let mut cursor_seq = 7;
         for expected_seq in [8, 10] {
-            assert!(matches!(ring.read_next(&mut cursor_seq, "a"), RingRead::Frame(_)));
+            assert!(matches!(ring.read_next(&mut cursor_seq, "a"), RingReadResult::Frame(_)));
             assert_eq!(cursor_seq, expected_seq);
         }
-        assert_eq!(ring.read_next(&mut cursor_seq, "a"), RingRead::UpToDate);
+        assert_eq!(ring.read_next(&mut cursor_seq, "a"), RingReadResult::UpToDate);
         assert_eq!((cursor_seq, ring.last_seq()), (11, 11));
     }
 
@@ -114,8 +114,8 @@ mod tests {
         for _ in 0..=MAX_ENTRIES {
             push_entry(&mut ring, "a", 1);
         }
-        assert_eq!(ring.read_next(&mut 0, ""), RingRead::Lagged);
-        assert!(matches!(ring.read_next(&mut 1, ""), RingRead::Frame(_)));
+        assert_eq!(ring.read_next(&mut 0, ""), RingReadResult::Lagged);
+        assert!(matches!(ring.read_next(&mut 1, ""), RingReadResult::Frame(_)));
         for _ in 0..3 {
             push_entry(&mut ring, "a", MAX_TOTAL_BYTES / 2 - 100);
         }
@@ -124,11 +124,11 @@ mod tests {
     }
 
     #[test]
-    fn reader_from_before_a_reset_is_lagged() {
+    fn read_returns_lagged_for_a_cursor_from_before_the_ring_was_reset() {
         let mut ring = EventRing::new(0);
         push_entry(&mut ring, "a", 1);
         ring.reset_after(9);
-        assert_eq!(ring.read_next(&mut 1, ""), RingRead::Lagged);
-        assert_eq!(ring.read_next(&mut 9, ""), RingRead::UpToDate);
+        assert_eq!(ring.read_next(&mut 1, ""), RingReadResult::Lagged);
+        assert_eq!(ring.read_next(&mut 9, ""), RingReadResult::UpToDate);
     }
 }

@@ -19,20 +19,22 @@ pub(crate) struct ChunkedSnapshot {
     chunks: VecDeque<Arc<SnapshotChunk>>,
     /// The index of the next event in the first chunk.
     next_event_index: usize,
-    _charge: MemoryCharge,
+    _memory_charge: MemoryCharge,
 }
 
-/// Consecutive events of one node: either its membership, or some of its keys.
+/// A piece of a snapshot: consecutive events about one node. The events describe either the node's membership
+/// state or some of the node's keys.
 struct SnapshotChunk {
     events: Vec<Event>,
-    _charge: MemoryCharge,
+    _memory_charge: MemoryCharge,
 }
 
-/// The newest version of each chunk that a reader still holds, by its node and first key.
+/// The snapshot chunks that readers still hold, keyed by the chunk's node and first key. Only the newest
+/// version of each chunk is listed.
 #[derive(Default)]
-pub(super) struct SharedChunks(HashMap<(NodeName, Option<Key>), Weak<SnapshotChunk>>);
+pub(super) struct SharedSnapshotChunks(HashMap<(NodeName, Option<Key>), Weak<SnapshotChunk>>);
 
-impl SharedChunks {
+impl SharedSnapshotChunks {
     /// Builds a snapshot of `state`. Only the chunks that no other reader holds are charged to `budget`.
     pub(super) fn build_snapshot(&mut self, state: &[Event], budget: &Arc<MemoryBudget>) -> ChunkedSnapshot {
         budget.record_response_size(state.iter().map(event_memory_size).sum());
@@ -40,7 +42,7 @@ impl SharedChunks {
         let chunks: VecDeque<_> =
             state.chunk_by(are_in_one_chunk).map(|events| self.get_or_insert_chunk(events, budget)).collect();
         let charge = budget.charge(chunks.capacity() * size_of::<Arc<SnapshotChunk>>());
-        ChunkedSnapshot { chunks, next_event_index: 0, _charge: charge }
+        ChunkedSnapshot { chunks, next_event_index: 0, _memory_charge: charge }
     }
 
     fn get_or_insert_chunk(&mut self, events: &[Event], budget: &Arc<MemoryBudget>) -> Arc<SnapshotChunk> {
@@ -49,7 +51,7 @@ impl SharedChunks {
             return chunk;
         }
         let charge = budget.charge(events.iter().map(event_memory_size).sum());
-        let chunk = Arc::new(SnapshotChunk { events: events.to_vec(), _charge: charge });
+        let chunk = Arc::new(SnapshotChunk { events: events.to_vec(), _memory_charge: charge });
         *slot = Arc::downgrade(&chunk);
         chunk
     }
@@ -80,8 +82,8 @@ impl Iterator for ChunkedSnapshot {
     }
 }
 
-/// Returns whether two consecutive events belong to the same chunk. Whether a chunk ends after a key depends
-/// on that entry alone, so a write does not move the other boundaries.
+/// Returns whether two consecutive events belong to the same snapshot chunk. Each key entry alone determines
+/// whether a chunk ends after it, so writing one key does not move the other chunk boundaries.
 fn are_in_one_chunk(event: &Event, next: &Event) -> bool {
     let is_boundary = |key: &Key| {
         let mut hasher = DefaultHasher::new();
@@ -98,8 +100,8 @@ pub(super) fn event_key(event: &Event) -> Option<&Key> {
     if let EventKind::Set { key, .. } = &event.kind { Some(key) } else { None }
 }
 
-/// Estimates the bytes of memory that an event keeps alive. The value counts, because it is shared with the
-/// node only until the key is overwritten.
+/// Estimates the bytes of memory that an event keeps alive. The estimate includes the key's value, because
+/// the event alone keeps the value alive once the key is overwritten.
 fn event_memory_size(event: &Event) -> usize {
     let entry_bytes = if let EventKind::Set { key, value, .. } = &event.kind {
         key.as_str().len() + value.as_bytes().len()
@@ -123,7 +125,7 @@ mod tests {
             node.set(format!("key/{index}"), "x".repeat(1_000)).await.unwrap();
         }
         let budget = MemoryBudget::new(0);
-        let mut shared_chunks = SharedChunks::default();
+        let mut shared_chunks = SharedSnapshotChunks::default();
         let mut readers = Vec::new();
         for index in 0..20 {
             node.set("key/500", index.to_string()).await.unwrap();

@@ -39,7 +39,7 @@ async fn key_that_was_just_written_has_a_receive_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn accepts_the_event_id_of_a_snapshot_that_is_ahead_of_the_log() {
+async fn accepts_a_snapshot_event_id_that_the_log_has_not_reached_yet() {
     let (_ann, event_log) = node_with_pending_write(CATCH_UP_TIMEOUT / 2).await;
     let seq = event_log.state_snapshot().await.unwrap().seq;
     assert_eq!(event_log.parse_event_id(&event_log.event_id(seq)).await, Some(seq));
@@ -47,7 +47,7 @@ async fn accepts_the_event_id_of_a_snapshot_that_is_ahead_of_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeline_catches_up_with_a_departure_and_counts_it() {
+async fn timeline_waits_for_a_pending_departure_event_and_counts_it() {
     let network = Network::new();
     let builder = |name| Node::builder(name).network(&network).interval(CATCH_UP_TIMEOUT / 20);
     let ann = builder("ann").start().await.unwrap();

@@ -5,11 +5,11 @@
 
 use tidings::services::Registration;
 use tidings::topics::WallClock;
-use tidings_api::check::CheckResultBody;
+use tidings_api::check::HealthCheckResultBody;
 use tidings_api::time::{format_timestamp, saturating_millis, unix_time_ms};
 use tidings_consul::{Instance, Status};
 
-use crate::services::check::truncate_to_bytes;
+use crate::services::health_check::truncate_to_bytes;
 use crate::services::definition::LocalInstance;
 use crate::services::registry::MAX_REASON_LEN;
 use crate::services::remote_checks::{STATE_ANSWERED, STATE_NO_CHECK};
@@ -26,8 +26,8 @@ impl LocalInstance {
         checks.any(|check| check.status == Status::Critical && !check.awaits_recheck())
     }
 
-    /// Updates the saved Consul checks after a restart. If `is_legacy_format` is set, the files had no
-    /// heartbeat times, so all TTLs start over.
+    /// Updates the saved Consul checks after the agent's restart. `is_legacy_format` means that an earlier
+    /// release saved the checks without the times of their TTL heartbeats, so all TTLs start over.
     pub(in crate::services) fn resume_consul_checks(&mut self, now_ms: u64, is_legacy_format: bool) {
         let Some(consul) = &mut self.consul_instance else { return };
         if is_legacy_format {
@@ -61,34 +61,34 @@ impl LocalInstance {
     }
 
     /// Describes the Consul check with the worst status, which determines the instance's health.
-    pub(super) fn worst_consul_check(&self) -> CheckResultBody {
+    pub(super) fn worst_consul_check(&self) -> HealthCheckResultBody {
         let checks = self.consul_instance.iter().flat_map(|consul| consul.checks());
         let Some(worst) = checks.max_by_key(|check| check.status) else {
-            return CheckResultBody::with_state(STATE_NO_CHECK);
+            return HealthCheckResultBody::with_state(STATE_NO_CHECK);
         };
-        CheckResultBody {
+        HealthCheckResultBody {
             at: worst.heard.map(|updated_at_ms| format_timestamp(WallClock(updated_at_ms))),
             passed: Some(worst.status < Status::Critical),
             output: Some(worst.output.clone()).filter(|output| !output.is_empty()),
             what: Some(worst.to_string()),
             every_ms: Some(saturating_millis(worst.every)),
-            ..CheckResultBody::with_state(STATE_ANSWERED)
+            ..HealthCheckResultBody::with_state(STATE_ANSWERED)
         }
     }
 
     /// Returns a warning for the node's status if a Consul check is critical. Lesser states, such as
     /// `warning`, cause none.
     pub(in crate::services) fn consul_check_warning(&self) -> Option<String> {
-        let worst = self
+        let worst_check = self
             .consul_instance
             .iter()
             .flat_map(|consul| consul.checks())
             .max_by_key(|check| check.status)?;
-        let is_critical = worst.status == Status::Critical;
+        let is_critical = worst_check.status == Status::Critical;
         is_critical.then(|| {
             let Self { service, id, .. } = self;
-            let output = &worst.output;
-            let detail = if output.is_empty() { &worst.name } else { output };
+            let output = &worst_check.output;
+            let detail = if output.is_empty() { &worst_check.name } else { output };
             format!("{service} {id} fails a check of Consul's clients ({detail}): see whether it runs, and sends its heartbeats")
         })
     }

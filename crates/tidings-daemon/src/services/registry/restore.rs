@@ -1,7 +1,8 @@
-//! Starts the registry from the saved instances.
+//! Starts the registry from the service instances that were saved on disk.
 //!
-//! The node restores its keys from its own files. If the saved instances are damaged, they are corrected from
-//! those keys, and any key whose check was lost is reported.
+//! The node restores its gossiped keys, including the published registrations, from its own files. If the
+//! saved instances are damaged, they are corrected from those registrations. A warning reports each published
+//! instance whose health check definition was lost.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -17,12 +18,13 @@ use tokio::time::sleep;
 
 use super::{InstanceKey, RegistryEntries, ServiceRegistry};
 use crate::services::definition::{LocalInstance, RegistrationSource};
-use crate::services::detached::DetachedTasks;
+use crate::services::detached_tasks::DetachedTasks;
 use crate::services::remote_checks::serve_check_queries;
 use crate::services::saver::BackgroundSaver;
 use crate::services::startup::StartupInstances;
 
-/// How often to check whether the key of an instance with a lost check still exists.
+/// How often to look up whether an instance is still published, after its health check definition was lost
+/// from disk.
 const LOST_CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ServiceRegistry {
@@ -40,7 +42,7 @@ impl ServiceRegistry {
         report_damage(&node, disk_health, &damage_reports).await?;
         // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
         if disk_health != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
-            instances = reconcile_with_published_keys(&node, instances).await?;
+            instances = reconcile_with_published_registrations(&node, instances).await?;
         }
         for instance in removed_from_config {
             node.deregister(instance.service.as_str(), instance.id.as_str()).await?;
@@ -51,7 +53,7 @@ impl ServiceRegistry {
             node,
             disk_health_at_start: disk_health,
             entries: Mutex::default(),
-            lost_checks: Mutex::default(),
+            instances_with_lost_check: Mutex::default(),
             detached_tasks: DetachedTasks::default(),
             is_leaving: false.into(),
         });
@@ -59,7 +61,7 @@ impl ServiceRegistry {
         for instance in instances {
             registry.restore_instance(&mut entries, instance, is_publishing_deferred).await;
         }
-        registry.find_lost_checks(&entries).await?;
+        registry.find_instances_with_lost_check(&entries).await?;
         let changes = entries
             .iter()
             .map(|(instance_key, entry)| (instance_key.clone(), Some(entry.instance.clone())))
@@ -95,7 +97,7 @@ impl ServiceRegistry {
         } else {
             None
         };
-        let delay = match instance.ttl().zip(instance.heartbeat.filter(|heartbeat| !heartbeat.is_missed())) {
+        let delay = match instance.ttl().zip(instance.last_ttl_heartbeat.filter(|heartbeat| !heartbeat.is_missed())) {
             Some((ttl, heartbeat)) => heartbeat.remaining_ttl(ttl, unix_time_ms()),
             None => instance.next_check_delay(&health_state),
         };
@@ -103,9 +105,10 @@ impl ServiceRegistry {
             publish_error.map(|error| error.to_string());
     }
 
-    /// Records the node's service keys that claim to have a health check but have no entry in the registry.
-    /// The node marked those keys as failing when it started.
-    async fn find_lost_checks(self: &Arc<Self>, entries: &RegistryEntries) -> Result<(), Error> {
+    /// Records the instances whose health check definition was lost. Such an instance is published as having
+    /// a health check, but has no entry in the registry. The node already marked these instances as failing
+    /// when it started.
+    async fn find_instances_with_lost_check(self: &Arc<Self>, entries: &RegistryEntries) -> Result<(), Error> {
         let state = self.node.state_with_prefix(self.node.name().as_str(), Registration::PREFIX).await?;
         let mut lost_checks = BTreeSet::new();
         for (key, stored) in state.into_iter().flat_map(|state| state.entries) {
@@ -125,7 +128,7 @@ impl ServiceRegistry {
             }
         }
         if !lost_checks.is_empty() {
-            *self.lost_checks.lock().await = lost_checks;
+            *self.instances_with_lost_check.lock().await = lost_checks;
             tokio::spawn(poll_lost_checks(Arc::downgrade(self)));
         }
         Ok(())
@@ -150,9 +153,9 @@ async fn report_damage(node: &Node, disk_health: DiskHealth, damage_reports: &[S
     node.set_warnings("damaged services", vec![warning]).await
 }
 
-/// Corrects the saved instances from the node's keys, which reflect the changes that were lost from the
-/// journal.
-async fn reconcile_with_published_keys(
+/// Corrects the saved instances from the registrations in the node's gossiped state. Those registrations
+/// still reflect any changes that were lost from the journal of saved instances.
+async fn reconcile_with_published_registrations(
     node: &Node,
     saved_instances: Vec<LocalInstance>,
 ) -> Result<Vec<LocalInstance>, Error> {
@@ -161,9 +164,9 @@ async fn reconcile_with_published_keys(
         if instance.source == RegistrationSource::Api {
             // An instance without a key was deregistered.
             let Some(published) = published_registration(node, &instance.key()).await? else { continue };
-            let expected = instance.initial_registration();
-            let has_same_check = published.checked.is_none() || published.checked == expected.checked;
-            if !has_same_check || (published.address, published.port) != (expected.address, expected.port) {
+            let expected_registration = instance.initial_registration();
+            let has_same_check = published.checked.is_none() || published.checked == expected_registration.checked;
+            if !has_same_check || (published.address, published.port) != (expected_registration.address, expected_registration.port) {
                 // The instance was replaced, and only the key of the replacement survived.
                 continue;
             }
@@ -174,8 +177,8 @@ async fn reconcile_with_published_keys(
     Ok(reconciled)
 }
 
-/// Returns the registration that the node currently publishes for an instance, or `None` if there is no such
-/// key.
+/// Returns the registration that the node currently publishes for an instance, or `None` if the instance is
+/// not published.
 pub(super) async fn published_registration(
     node: &Node,
     (service, id): &InstanceKey,
@@ -184,13 +187,14 @@ pub(super) async fn published_registration(
     Ok(stored.and_then(|stored| Registration::from_value(&stored.value)))
 }
 
-/// Withdraws the warning about a lost check once its key is deleted or overwritten outside the registry, for
-/// example by `tidings delete`. Ends when no lost checks remain.
+/// Polls the instances whose health check definition was lost. Withdraws the warning about an instance once
+/// its gossiped key is deleted or overwritten outside the registry, for example by `tidings delete`. Ends
+/// when no such instances remain.
 async fn poll_lost_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> {
     loop {
         sleep(LOST_CHECK_POLL_INTERVAL).await;
         let Some(registry) = registry.upgrade() else { return Ok(()) };
-        let lost_checks = registry.lost_checks.lock().await.clone();
+        let lost_checks = registry.instances_with_lost_check.lock().await.clone();
         if lost_checks.is_empty() {
             return Ok(());
         }
@@ -199,7 +203,7 @@ async fn poll_lost_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> 
             if published.is_none_or(|published| {
                 published.checked != Some(true) || published.health == Health::Passing
             }) {
-                registry.lost_checks.lock().await.remove(&instance_key);
+                registry.instances_with_lost_check.lock().await.remove(&instance_key);
                 registry.update_warnings(&*registry.entries.lock().await).await;
             }
         }

@@ -1,22 +1,23 @@
 //! Lines of JSON that carry their own checksum.
 //!
-//! The checksum is an ordinary JSON field, so earlier releases still read the line. It covers the bytes before it.
+//! The checksum is an ordinary JSON field, so earlier releases can still read the line. The checksum covers
+//! all bytes of the line that come before that field.
 
 use aws_lc_rs::digest::{Context, SHA256};
 
 /// The checksum parameters for one kind of line: the text that follows the checksum field, and a salt for the
 /// hash.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LineFormat {
+pub(super) struct ChecksummedLineFormat {
     closing_text: &'static str,
     salt: u128,
 }
 
-impl LineFormat {
+impl ChecksummedLineFormat {
     /// The format of the first line of the `services` snapshot.
     pub(super) const HEADER: Self = Self { closing_text: ",\"services\":[", salt: 0 };
     /// The format of an instance's line in the `services` snapshot, without its trailing comma.
-    pub(super) const ROW: Self = Self { closing_text: "}", salt: 0 };
+    pub(super) const INSTANCE_ROW: Self = Self { closing_text: "}", salt: 0 };
 
     /// Returns the format of journal lines. Their checksums are valid only for the snapshot that was written
     /// at `snapshot_written_at_micros`.

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::checksum::LineFormat;
-use super::row::{InstanceRow, JournalRecord};
+use super::checksum::ChecksummedLineFormat;
+use super::instance_row::{InstanceRow, JournalRecord};
 use super::{FORMAT_VERSION, LoadedInstances, SNAPSHOT_FOOTER};
 
 /// The JSON structure of the `services` snapshot. Releases from before checksums were added wrote neither
@@ -31,12 +31,12 @@ pub(super) struct RecoveryReader {
     rows: BTreeMap<(String, String), InstanceRow>,
     /// The timestamp in the snapshot's header. `None` if `services` is missing or its header is damaged.
     snapshot_written_at_micros: Option<u128>,
-    loaded: LoadedInstances,
+    loaded_instances: LoadedInstances,
 }
 
 impl RecoveryReader {
     pub(super) fn record_damage(&mut self, problem: String) {
-        self.loaded.damage_reports.push(problem);
+        self.loaded_instances.damage_reports.push(problem);
     }
 
     pub(super) fn read_snapshot(&mut self, bytes: &[u8]) {
@@ -44,7 +44,7 @@ impl RecoveryReader {
             file.format == FORMAT_VERSION && file.count.is_none() && file.checksum.is_none()
         };
         if let Some(legacy_file) = serde_json::from_slice(bytes).ok().filter(is_legacy) {
-            self.loaded.is_legacy_format = true;
+            self.loaded_instances.is_legacy_format = true;
             self.snapshot_written_at_micros = Some(legacy_file.written);
             for row in legacy_file.services {
                 self.insert_row(row);
@@ -52,13 +52,13 @@ impl RecoveryReader {
             return;
         }
         let mut lines = bytes.split(|byte| *byte == b'\n');
-        let header = lines.next().filter(|line| LineFormat::HEADER.verify(line));
+        let header = lines.next().filter(|line| ChecksummedLineFormat::HEADER.verify(line));
         let header = header
             .and_then(|line| serde_json::from_slice::<SnapshotFile>(&[line, SNAPSHOT_FOOTER].concat()).ok());
         let header = header.filter(|header| header.format == FORMAT_VERSION);
         for line in lines {
             let line = line.strip_suffix(b",").unwrap_or(line);
-            if LineFormat::ROW.verify(line)
+            if ChecksummedLineFormat::INSTANCE_ROW.verify(line)
                 && let Ok(row) = serde_json::from_slice(line)
             {
                 self.insert_row(row);
@@ -82,10 +82,10 @@ impl RecoveryReader {
         let mut lines = bytes.split_inclusive(|byte| *byte == b'\n');
         let Some(first_line) = lines.next() else { return };
         let journal_timestamp: Option<u128> = serde_json::from_slice(first_line).ok();
-        let format = LineFormat::for_journal(
+        let format = ChecksummedLineFormat::for_journal(
             self.snapshot_written_at_micros.or(journal_timestamp).unwrap_or_default(),
         );
-        let is_legacy = self.loaded.is_legacy_format;
+        let is_legacy = self.loaded_instances.is_legacy_format;
         let parse_record = |line: &[u8]| {
             let line = line.strip_suffix(b"\n").unwrap_or(line);
             if !is_legacy && !format.verify(line) {
@@ -119,11 +119,12 @@ impl RecoveryReader {
 
     /// Reports damage if the journal is shorter than the length recorded in `services.count`.
     ///
-    /// `count_line` is ignored if it is damaged or belongs to another snapshot.
+    /// `count_line` is the content of that file. It is ignored if it is damaged or belongs to another
+    /// snapshot.
     pub(super) fn check_journal_len(&mut self, len: usize, count_line: &[u8]) {
         let is_valid = self
             .snapshot_written_at_micros
-            .is_some_and(|written_at| LineFormat::for_journal(written_at).verify(count_line));
+            .is_some_and(|written_at| ChecksummedLineFormat::for_journal(written_at).verify(count_line));
         let count = serde_json::from_slice::<serde_json::Value>(count_line).ok().filter(|_| is_valid);
         if let Some(recorded_len) = count.and_then(|count| count["journal"]["bytes"].as_u64())
             && recorded_len > len as u64
@@ -135,15 +136,15 @@ impl RecoveryReader {
     pub(super) fn finish(mut self) -> LoadedInstances {
         for ((service, id), row) in self.rows {
             match row.into_instance() {
-                Some(instance) => self.loaded.instances.push(instance),
+                Some(instance) => self.loaded_instances.instances.push(instance),
                 None => {
-                    self.loaded
+                    self.loaded_instances
                         .damage_reports
                         .push(format!("the record of {service:?} {id:?} can't be used"));
                 }
             }
         }
-        self.loaded
+        self.loaded_instances
     }
 
     fn insert_row(&mut self, row: InstanceRow) {
@@ -154,7 +155,7 @@ impl RecoveryReader {
         if line.ends_with(b"\n") {
             self.record_damage(format!("line {line_number} of `services.journal` is damaged"));
         } else {
-            self.loaded.is_journal_torn = true;
+            self.loaded_instances.is_journal_torn = true;
         }
     }
 }

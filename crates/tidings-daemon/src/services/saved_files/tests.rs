@@ -6,9 +6,9 @@ use std::time::Duration;
 use tidings::services::{Health, Registration};
 
 use super::*;
-use crate::services::check::{CheckSchedule, HealthCheck};
+use crate::services::health_check::{CheckSchedule, HealthCheck};
 use crate::services::definition::RegistrationSource;
-use crate::services::heartbeat::{HeartbeatState, TtlHeartbeat};
+use crate::services::ttl_heartbeat::{TtlHeartbeatState, TtlHeartbeat};
 use crate::services::restart_detection::DrainState;
 use crate::services::store::InstanceStore;
 
@@ -23,7 +23,7 @@ fn instance_with_check(id: &str, check: &str) -> LocalInstance {
             timeout: Duration::from_secs(1),
             remove_after: Some(Duration::from_secs(600)),
         }),
-        heartbeat: None,
+        last_ttl_heartbeat: None,
         drain_state: None,
         source: RegistrationSource::Api,
         consul_instance: None,
@@ -35,8 +35,8 @@ fn to_changes(instances: &[LocalInstance]) -> BTreeMap<(Label, Label), Option<Lo
 }
 
 /// Saves two instances in `services`, and two more in the journal.
-fn save_four_instances(dir: &Path) -> (ServiceFiles, [LocalInstance; 4]) {
-    let files = ServiceFiles::in_data_dir(dir);
+fn save_four_instances(dir: &Path) -> (SavedServiceFiles, [LocalInstance; 4]) {
+    let files = SavedServiceFiles::in_data_dir(dir);
     let instances = ["1", "2", "3", "4"].map(|id| instance_with_check(id, "tcp://:8080"));
     let mut store = InstanceStore::new(files.clone(), false);
     store.save(to_changes(&instances[..2])).expect("the directory takes a file");
@@ -52,10 +52,10 @@ fn find_backup(dir: &Path, prefix: &str) -> PathBuf {
 #[test]
 fn snapshot_round_trips_instances() {
     let dir = tempfile::tempdir().expect("a directory");
-    let files = ServiceFiles::in_data_dir(dir.path());
+    let files = SavedServiceFiles::in_data_dir(dir.path());
     assert_eq!((files.load().disk_health(), files.load().instances), (DiskHealth::Well, vec![]));
     let with_heartbeat = LocalInstance {
-        heartbeat: Some(TtlHeartbeat { at_ms: 7, state: HeartbeatState::Passing }),
+        last_ttl_heartbeat: Some(TtlHeartbeat { at_ms: 7, state: TtlHeartbeatState::Passing }),
         drain_state: Some(DrainState::capture(([127, 0, 0, 1], 9).into(), true)),
         ..instance_with_check("2", "ttl:15s")
     };
@@ -68,7 +68,7 @@ fn snapshot_round_trips_instances() {
 #[test]
 fn command_checks_are_never_restored() {
     let dir = tempfile::tempdir().expect("a directory");
-    let files = ServiceFiles::in_data_dir(dir.path());
+    let files = SavedServiceFiles::in_data_dir(dir.path());
     let configured =
         LocalInstance { source: RegistrationSource::File, ..instance_with_check("1", "cmd:true") };
     files
@@ -150,11 +150,11 @@ fn reports_a_truncated_journal_as_damaged() {
 fn ignores_a_damaged_count_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let (files, instances) = save_four_instances(dir.path());
-    let intact = fs::read(files.count_path()).expect("it was written");
+    let intact = fs::read(files.journal_len_path()).expect("it was written");
     for offset in 0..intact.len() {
         let mut damaged = intact.clone();
         damaged[offset] ^= 1;
-        fs::write(files.count_path(), damaged).expect("the directory takes a file");
+        fs::write(files.journal_len_path(), damaged).expect("the directory takes a file");
         assert_eq!(
             (files.load().disk_health(), files.load().instances),
             (DiskHealth::Well, instances.to_vec())
@@ -182,8 +182,8 @@ fn backs_up_an_unreadable_snapshot_instead_of_overwriting_it() {
     );
 }
 
-/// The `services` snapshot as releases without checksums wrote it. The earliest of those omitted the
-/// `written` field.
+/// The `services` snapshot as written by releases that had no checksums. The earliest releases also omitted
+/// the `written` field.
 const LEGACY_FILE: &str = r#"{
   "format": 1,
   "written": 1798278321118404,
@@ -230,7 +230,7 @@ const LEGACY_JOURNAL: &str = r#"1798278321118404
 
 fn load_from_text(snapshot: &str, journal: Option<&str>) -> LoadedInstances {
     let dir = tempfile::tempdir().expect("a directory");
-    let files = ServiceFiles::in_data_dir(dir.path());
+    let files = SavedServiceFiles::in_data_dir(dir.path());
     fs::write(&files.0, snapshot).expect("the directory takes a file");
     if let Some(journal) = journal {
         fs::write(files.journal_path(), journal).expect("the directory takes a file");
@@ -238,14 +238,14 @@ fn load_from_text(snapshot: &str, journal: Option<&str>) -> LoadedInstances {
     files.load()
 }
 
-fn health_and_service_names(loaded: &LoadedInstances) -> (DiskHealth, Vec<&str>) {
+fn disk_health_and_service_names(loaded: &LoadedInstances) -> (DiskHealth, Vec<&str>) {
     (loaded.disk_health(), loaded.instances.iter().map(|instance| instance.service.as_str()).collect())
 }
 
 #[test]
 fn loads_the_files_of_earlier_releases_without_loss() {
     let loaded = load_from_text(LEGACY_FILE, Some(LEGACY_JOURNAL));
-    assert_eq!(health_and_service_names(&loaded), (DiskHealth::Well, vec!["job", "web", "worker"]));
+    assert_eq!(disk_health_and_service_names(&loaded), (DiskHealth::Well, vec!["job", "web", "worker"]));
     let mut web = instance_with_check("8080", "http://:8080/health");
     web.registration = web.registration.with_tag("version", "2");
     web.registration.health = Health::Maintenance;
@@ -259,7 +259,7 @@ fn loads_the_files_of_earlier_releases_without_loss() {
 
     let snapshot_without_timestamp = LEGACY_FILE.replace("  \"written\": 1798278321118404,\n", "");
     assert_eq!(
-        health_and_service_names(&load_from_text(&snapshot_without_timestamp, None)),
+        disk_health_and_service_names(&load_from_text(&snapshot_without_timestamp, None)),
         (DiskHealth::Well, vec!["job", "old", "web"])
     );
 }
@@ -268,13 +268,13 @@ fn loads_the_files_of_earlier_releases_without_loss() {
 fn damage_to_the_journal_of_an_earlier_release_is_reported() {
     let loaded = load_from_text(LEGACY_FILE, Some(&LEGACY_JOURNAL.replace("{\"registered", "#\"registered")));
     assert_eq!(
-        health_and_service_names(&loaded),
+        disk_health_and_service_names(&loaded),
         (DiskHealth::Damaged, vec!["job", "web"]),
         "the next line still applies"
     );
     let loaded = load_from_text(LEGACY_FILE, Some(&LEGACY_JOURNAL.replace("ttl:1h", "ttl:1#")));
     assert_eq!(
-        health_and_service_names(&loaded),
+        disk_health_and_service_names(&loaded),
         (DiskHealth::Damaged, vec!["job", "web"]),
         "no instance without its check"
     );
@@ -282,7 +282,7 @@ fn damage_to_the_journal_of_an_earlier_release_is_reported() {
 
 /// Earlier releases parse `services` as one JSON document, and each line of the journal as an object with one field.
 #[test]
-fn the_files_keep_the_shape_that_earlier_releases_read() {
+fn earlier_releases_can_still_parse_the_saved_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let (files, _) = save_four_instances(dir.path());
     let snapshot: serde_json::Value =

@@ -1,5 +1,5 @@
-//! When a new node counts as joined: only once it has fetched the state of a node that has already joined, or
-//! has founded the cluster.
+//! Tests when a new node counts as joined. It must either fetch the state of a node that has already joined,
+//! or bootstrap a new cluster itself.
 
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ fn have_joined(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
     nodes.iter().all(|&node| sim.core(node).has_joined())
 }
 
-/// Runs until all `new_nodes` have joined, and asserts that none does so before it has `owner`'s key `db`.
-fn assert_join_with_state(sim: &mut Simulation, new_nodes: &[NodeIndex], owner: NodeIndex, limit: Duration) {
+/// Runs until all `new_nodes` have joined. Asserts that none of them joins before it has received the key
+/// `db` of `owner`.
+fn assert_nodes_join_only_after_fetching_state(sim: &mut Simulation, new_nodes: &[NodeIndex], owner: NodeIndex, limit: Duration) {
     let elapsed = sim.run_until(limit, |sim| {
         for &node in new_nodes.iter().filter(|&&node| sim.core(node).has_joined()) {
             assert!(
@@ -38,12 +39,12 @@ fn new_nodes_that_seed_each_other_join_through_an_existing_member() {
         let seeds: Vec<_> = (0..43).map(NodeIndex).collect();
         let new_nodes: Vec<_> =
             (0..40).map(|index| sim.start(&format!("new-{index}"), config.clone(), &seeds)).collect();
-        assert_join_with_state(&mut sim, &new_nodes, members[0], 20 * SECOND);
+        assert_nodes_join_only_after_fetching_state(&mut sim, &new_nodes, members[0], 20 * SECOND);
     }
 }
 
-/// The last node's seed has not joined yet, so the last node has to wait until that seed has fetched the
-/// state.
+/// A new node's seed is itself still joining. The new node has to wait until that seed has fetched the
+/// cluster's state.
 #[test]
 fn new_node_waits_for_a_seed_that_is_still_joining() {
     let mut sim = Simulation::new(1);
@@ -54,7 +55,7 @@ fn new_node_waits_for_a_seed_that_is_still_joining() {
     let second = sim.start("second", config(), &[first]);
     let third = sim.start("third", config(), &[second]);
     sim.network.partition(&[founder], &[second, third]);
-    assert_join_with_state(&mut sim, &[first, second, third], founder, 3 * MINUTE);
+    assert_nodes_join_only_after_fetching_state(&mut sim, &[first, second, third], founder, 3 * MINUTE);
 }
 
 #[test]
@@ -68,7 +69,7 @@ fn new_nodes_wait_for_a_joined_seed_that_is_paused() {
     let new_nodes = ["ann", "bob"].map(|name| sim.start(name, config(), &seeds));
     sim.run(3 * SECOND);
     sim.resume(founder);
-    assert_join_with_state(&mut sim, &new_nodes, founder, 10 * SECOND);
+    assert_nodes_join_only_after_fetching_state(&mut sim, &new_nodes, founder, 10 * SECOND);
 }
 
 #[test]
@@ -85,8 +86,8 @@ fn a_cold_start_with_one_seed_down_ends_with_all_nodes_joined() {
     }
 }
 
-/// The only node that has joined crashes for good after it has replied. The others eventually fall back to
-/// founding a cluster.
+/// The only node that has joined replies to the new nodes, and then crashes permanently. The new nodes
+/// eventually give up on it and bootstrap a cluster themselves.
 #[test]
 fn new_nodes_form_a_cluster_a_minute_after_losing_the_last_joined_node() {
     let mut sim = Simulation::new(3);
@@ -127,7 +128,8 @@ fn constant_writes_do_not_prevent_joining() {
     }
 }
 
-/// The founder serves only sixteen streams at a time, so most new nodes have to join through each other.
+/// The first node of the cluster serves only sixteen streams at a time, so most new nodes have to fetch the
+/// state from each other.
 #[test]
 fn five_hundred_nodes_that_start_together_join_within_seconds() {
     let mut sim = Simulation::new(4);

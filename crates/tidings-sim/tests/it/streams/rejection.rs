@@ -22,10 +22,11 @@ fn write_keys(sim: &mut Simulation, owner: NodeIndex, key_count: usize, value_by
     }
 }
 
-/// The owner shrinks by deleting its oldest keys. The tombstones have higher versions than the values that
-/// they make room for.
+/// An owner's state is too large for a peer, until the owner deletes its oldest keys. The peer must then
+/// accept the state, although the tombstones that free the space come after the remaining values in version
+/// order.
 #[test]
-fn a_rejection_is_reported_until_the_owner_has_shrunk() {
+fn oversized_owner_is_reported_as_rejected_until_its_state_shrinks() {
     for (key_count, value_bytes) in [(6, 50_000), (380, 700)] {
         let mut sim = Simulation::new(1);
         sim.enable_checker();
@@ -62,10 +63,11 @@ fn rejection_cause_names_the_exceeded_limit() {
     assert_eq!(causes, [None, Some(RejectionCause::Keys), Some(RejectionCause::Nodes)]);
 }
 
-/// No node relays rejected updates, and each gossips directly with the owner only once in some hundred
-/// rounds. All must still report the rejection soon.
+/// Every node must soon report that it rejects an oversized owner. That is hard in a large cluster, because
+/// no node relays rejected updates, and a node gossips directly with the owner only once in hundreds of
+/// rounds.
 #[test]
-fn all_nodes_of_a_large_cluster_notice_a_rejection_soon() {
+fn all_nodes_of_a_large_cluster_soon_report_an_oversized_owner() {
     for mode in [Mode::PushPull, Mode::Pull, Mode::Push] {
         let mut sim = Simulation::new(3);
         let nodes = sim.start_warm(200, &Config { mode, max_bytes: 5_000, ..config() });
@@ -79,7 +81,7 @@ fn all_nodes_of_a_large_cluster_notice_a_rejection_soon() {
 }
 
 #[test]
-fn node_behind_a_rejecting_neighbour_reports_the_rejection() {
+fn node_reports_an_oversized_owner_that_its_only_neighbour_rejects() {
     let mut sim = Simulation::new(4);
     let [large_owner, middle_node, far_node] =
         [("big", config()), ("middle", low_limits_config()), ("far", config())]
@@ -96,7 +98,7 @@ fn node_behind_a_rejecting_neighbour_reports_the_rejection() {
 }
 
 #[test]
-fn nodes_that_accept_an_owner_do_not_doubt_it_because_another_node_rejects_it() {
+fn rejection_by_one_node_does_not_spread_to_nodes_with_higher_limits() {
     let mut sim = Simulation::new(5);
     let nodes = start_cluster(&mut sim, 8, &config());
     let peer = sim.start("peer", low_limits_config(), &[nodes[0]]);
@@ -110,8 +112,8 @@ fn nodes_that_accept_an_owner_do_not_doubt_it_because_another_node_rejects_it() 
     assert!(rejection_cause(&sim, peer, nodes[1]).is_some());
 }
 
-/// Once the owner has collected a tombstone, its state comes as one reset message, which can be longer than
-/// the new node is willing to read.
+/// Once an owner has garbage-collected a tombstone, its whole state is sent as one message. That message can
+/// exceed a new node's size limit, but the new node must still join.
 #[test]
 fn rejected_owner_does_not_prevent_a_new_node_from_joining() {
     for fault in [StreamFault::None, StreamFault::Refused] {

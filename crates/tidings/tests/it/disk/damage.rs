@@ -63,8 +63,8 @@ async fn count_keys(node: &Node) -> usize {
     count
 }
 
-/// Asserts that a node started in `dir` has `expected_keys` keys, reports the loss of the rest on that start
-/// only, and accepts writes.
+/// Asserts that a node started in `dir` has `expected_keys` keys and accepts writes. The node must warn about
+/// the lost keys on this start, but not on the next one.
 async fn assert_reports_loss(dir: &Path, expected_keys: usize) {
     let node = start_node(dir).await;
     assert_eq!(
@@ -120,7 +120,8 @@ async fn a_damaged_last_record_is_reported() {
     }
 }
 
-/// A stopping node merges the journal into the slots, and that merge must not hide the loss.
+/// A stopping node merges the journal into its state files. That merge must not hide that the journal lost
+/// writes.
 #[tokio::test]
 async fn a_journal_that_is_damaged_while_the_node_runs_is_reported_at_the_next_start() {
     let dir = TempDir::new().unwrap();

@@ -28,14 +28,14 @@ async fn start_cluster(size: usize, delay: Duration) -> Vec<Node> {
 
 /// The workload of one node: when it creates the limit, and how many requests it receives from then on.
 #[derive(Clone, Copy)]
-struct LimitUser {
+struct NodeWorkload {
     start_ms: u32,
     requests_per_second: u32,
 }
 
 /// Runs the workload for three seconds, and asserts that no second exceeds the limit's tolerance. Returns how
 /// many requests all nodes together admitted in the first second.
-async fn admitted_in_first_second(nodes: &[Node], name: &str, rate: u32, users: &[LimitUser]) -> usize {
+async fn admitted_in_first_second(nodes: &[Node], name: &str, rate: u32, users: &[NodeWorkload]) -> usize {
     let mut limits: Vec<Option<RateLimit>> = vec![None; users.len()];
     let mut admitted_per_ms = vec![0; 3_000];
     for (elapsed_ms, admitted) in (0..).zip(&mut admitted_per_ms) {
@@ -64,7 +64,7 @@ async fn nodes_that_create_a_limit_together_can_use_it_at_once() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
     for stagger_ms in [0, 10, 40] {
         let users =
-            [0, 1, 2, 3].map(|index| LimitUser { start_ms: index * stagger_ms, requests_per_second: 250 });
+            [0, 1, 2, 3].map(|index| NodeWorkload { start_ms: index * stagger_ms, requests_per_second: 250 });
         let admitted =
             admitted_in_first_second(&nodes, &format!("{stagger_ms} ms apart"), REQUESTS_PER_SECOND, &users)
                 .await;
@@ -73,17 +73,17 @@ async fn nodes_that_create_a_limit_together_can_use_it_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_demand_at_one_node_is_admitted() {
+async fn a_low_request_rate_at_one_node_is_admitted() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
-    let users = [20, 0, 0, 0].map(|demand| LimitUser { start_ms: 0, requests_per_second: demand });
+    let users = [20, 0, 0, 0].map(|demand| NodeWorkload { start_ms: 0, requests_per_second: demand });
     assert_eq!(admitted_in_first_second(&nodes, "all create it", 100, &users).await, 20);
     assert_eq!(admitted_in_first_second(&nodes, "one creates it", 100, &users[..1]).await, 20);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_demand_at_one_node_is_mostly_admitted() {
+async fn a_high_request_rate_at_one_node_is_mostly_admitted() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
-    let users = [400, 0, 0, 0].map(|demand| LimitUser { start_ms: 0, requests_per_second: demand });
+    let users = [400, 0, 0, 0].map(|demand| NodeWorkload { start_ms: 0, requests_per_second: demand });
     let admitted = admitted_in_first_second(&nodes, "all create it", REQUESTS_PER_SECOND, &users).await;
     assert!(admitted >= 280, "{admitted} of 400");
 }
@@ -92,21 +92,22 @@ async fn a_large_demand_at_one_node_is_mostly_admitted() {
 async fn nodes_that_do_not_use_a_limit_do_not_reserve_a_share() {
     let nodes = start_cluster(16, Duration::from_millis(1)).await;
     for (name, user_count) in [("one", 1), ("two", 2), ("five", 5)] {
-        let users = vec![LimitUser { start_ms: 0, requests_per_second: 1_000 }; user_count];
+        let users = vec![NodeWorkload { start_ms: 0, requests_per_second: 1_000 }; user_count];
         let admitted = admitted_in_first_second(&nodes, name, REQUESTS_PER_SECOND, &users).await;
         assert!(admitted >= 330, "{name}: {admitted} of {REQUESTS_PER_SECOND}");
     }
 }
 
-/// Other nodes create the limit just before, while and after the first node claims the unused shares.
+/// The first node takes over the unused shares of the rate limit. The other nodes create the same limit just
+/// before, during and after that takeover.
 #[tokio::test(start_paused = true)]
-async fn the_limit_is_never_exceeded_whenever_other_nodes_create_it() {
+async fn the_limit_holds_regardless_of_when_other_nodes_create_it() {
     for delay_ms in [1, 60] {
         let nodes = start_cluster(4, Duration::from_millis(delay_ms)).await;
         for start_ms in (0..1_400).step_by(70) {
             for other_count in [1, 3] {
-                let mut users = vec![LimitUser { start_ms: 0, requests_per_second: 1_000 }];
-                users.extend(vec![LimitUser { start_ms, requests_per_second: 1_000 }; other_count]);
+                let mut users = vec![NodeWorkload { start_ms: 0, requests_per_second: 1_000 }];
+                users.extend(vec![NodeWorkload { start_ms, requests_per_second: 1_000 }; other_count]);
                 let name = format!("{other_count} more after {start_ms} ms with a delay of {delay_ms} ms");
                 admitted_in_first_second(&nodes, &name, REQUESTS_PER_SECOND, &users).await;
             }
@@ -114,13 +115,14 @@ async fn the_limit_is_never_exceeded_whenever_other_nodes_create_it() {
     }
 }
 
-/// The first node is idle, so it gives its share away while the other nodes start.
+/// The first node gets no requests, so it gives away its share of the rate limit while the other nodes start
+/// to use the limit.
 #[tokio::test(start_paused = true)]
 async fn the_limit_is_never_exceeded_while_shares_are_transferred() {
     let nodes = start_cluster(5, Duration::from_millis(1)).await;
     for start_ms in (496..700).step_by(31) {
         let users = [(0, 0), (start_ms / 2, 1_000), (start_ms, 1_000)]
-            .map(|(start_ms, demand)| LimitUser { start_ms, requests_per_second: demand });
+            .map(|(start_ms, demand)| NodeWorkload { start_ms, requests_per_second: demand });
         admitted_in_first_second(
             &nodes,
             &format!("the last after {start_ms} ms"),

@@ -1,0 +1,273 @@
+//! Lenient parsing of the JSON bodies that Consul clients send.
+//!
+//! Clients spell field names in different ways, such as `TaggedAddresses` and `tagged_addresses`, so names
+//! are matched without regard to case or underscores. Booleans and durations follow Go's syntax.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::error::RequestError;
+
+/// The fields of a JSON object, keyed by their names in lower case and without underscores. Each `take_`
+/// method removes the field that it parses.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(crate) struct JsonFields(BTreeMap<String, Value>);
+
+impl JsonFields {
+    /// Parses a request body as a JSON object, ignoring a leading byte order mark.
+    pub(crate) fn from_body(body: &[u8]) -> Result<Self, RequestError> {
+        let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+        if body.trim_ascii().is_empty() {
+            return Err(decode_error("the body is empty"));
+        }
+        Self::from_value(
+            serde_json::from_slice(body).map_err(|error| decode_error(&error.to_string()))?,
+            "the body",
+        )
+    }
+
+    fn from_value(value: Value, description: &str) -> Result<Self, RequestError> {
+        match value {
+            Value::Null => Ok(Self::default()),
+            Value::Object(object) => {
+                let normalize_name =
+                    |(name, value): (String, Value)| (name.replace('_', "").to_lowercase(), value);
+                Ok(Self(object.into_iter().map(normalize_name).collect()))
+            }
+            Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
+                Err(decode_error(&format!("{description} is no object, but {value}")))
+            }
+        }
+    }
+
+    fn take_non_null(&mut self, name: &str) -> Option<Value> {
+        self.0.remove(name).filter(|value| !value.is_null())
+    }
+
+    /// Removes the field `name` and returns it as a string, which is empty if the field is missing. Numbers
+    /// and booleans are converted.
+    pub(crate) fn take_string(&mut self, name: &str) -> Result<String, RequestError> {
+        match self.take_non_null(name) {
+            None => Ok(String::new()),
+            Some(Value::String(text)) => Ok(text),
+            Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
+            Some(other) => Err(decode_error(&format!("{name} is no text, but {other}"))),
+        }
+    }
+
+    /// Removes all fields in `names`, and returns the first value that is not empty, or else an empty string.
+    pub(crate) fn take_first_non_empty_string(&mut self, names: &[&str]) -> Result<String, RequestError> {
+        let mut first_non_empty = String::new();
+        for name in names {
+            let text = self.take_string(name)?;
+            if first_non_empty.is_empty() {
+                first_non_empty = text;
+            }
+        }
+        Ok(first_non_empty)
+    }
+
+    /// Removes the field `name` and parses it as a `u16`, such as a port or weight. Returns `default` if the
+    /// field is missing or blank.
+    pub(crate) fn take_u16(&mut self, name: &str, default: u16) -> Result<u16, RequestError> {
+        let text = self.take_string(name)?;
+        if text.trim().is_empty() {
+            return Ok(default);
+        }
+        text.trim()
+            .parse()
+            .map_err(|_| decode_error(&format!("{name} is no number from 0 to 65535, but {text}")))
+    }
+
+    /// Removes the field `name` and parses it as a boolean. Returns `false` if the field is missing.
+    pub(crate) fn take_bool(&mut self, name: &str) -> Result<bool, RequestError> {
+        let text = self.take_string(name)?;
+        if text.is_empty() {
+            return Ok(false);
+        }
+        parse_go_bool(&text)
+            .ok_or_else(|| decode_error(&format!("{name} is neither true nor false, but {text}")))
+    }
+
+    /// Removes the field `name` and parses it as a Go duration. Returns `None` if the field is missing, empty
+    /// or zero.
+    pub(crate) fn take_duration(&mut self, name: &str) -> Result<Option<Duration>, RequestError> {
+        let duration = match self.take_non_null(name) {
+            None => return Ok(None),
+            // Go serialises a `time.Duration` as a number of nanoseconds.
+            Some(Value::Number(number)) => number.as_u64().map(Duration::from_nanos),
+            Some(Value::String(text)) if text.is_empty() => return Ok(None),
+            Some(Value::String(text)) => parse_go_duration(&text),
+            Some(_) => None,
+        };
+        let duration =
+            duration.ok_or_else(|| decode_error(&format!("{name} is no duration as 10s or 1m30s")))?;
+        Ok(Some(duration).filter(|duration| !duration.is_zero()))
+    }
+
+    pub(crate) fn take_string_list(&mut self, name: &str) -> Result<Vec<String>, RequestError> {
+        match self.take_non_null(name) {
+            None => Ok(Vec::new()),
+            Some(value) => serde_json::from_value(value)
+                .map_err(|error| decode_error(&format!("{name} is no list of texts: {error}"))),
+        }
+    }
+
+    /// Removes the field `name` and returns it as a map of strings. Values that are not strings are converted
+    /// to their JSON text.
+    pub(crate) fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, RequestError> {
+        let to_text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        match self.take_non_null(name) {
+            None => Ok(BTreeMap::new()),
+            Some(Value::Object(object)) => {
+                Ok(object.into_iter().map(|(name, value)| (name, to_text(value))).collect())
+            }
+            Some(other) => Err(decode_error(&format!("{name} is no object, but {other}"))),
+        }
+    }
+
+    /// Removes the field `name` and returns it as a map of string lists, such as HTTP headers. A single
+    /// string counts as a list of one.
+    pub(crate) fn take_string_multimap(
+        &mut self,
+        name: &str,
+    ) -> Result<BTreeMap<String, Vec<String>>, RequestError> {
+        let Some(value) = self.take_non_null(name) else { return Ok(BTreeMap::new()) };
+        let Value::Object(object) = value else { return Err(decode_error(&format!("{name} is no object"))) };
+        let to_string_list = |value: Value| {
+            if let Value::String(text) = value {
+                return Ok(vec![text]);
+            }
+            serde_json::from_value(value)
+                .map_err(|error| decode_error(&format!("{name} has no list of texts: {error}")))
+        };
+        object.into_iter().map(|(key, value)| Ok((key, to_string_list(value)?))).collect()
+    }
+
+    /// Removes the field `name` and returns the fields of the object in it, or `None` if the field is
+    /// missing.
+    pub(crate) fn take_object(&mut self, name: &str) -> Result<Option<Self>, RequestError> {
+        self.take_non_null(name).map(|value| Self::from_value(value, name)).transpose()
+    }
+
+    /// Removes the field `name`, which must be a map of objects, and returns each key with its object's
+    /// fields.
+    pub(crate) fn take_object_map(&mut self, name: &str) -> Result<Vec<(String, Self)>, RequestError> {
+        let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
+        let Value::Object(object) = value else { return Err(decode_error(&format!("{name} is no object"))) };
+        object.into_iter().map(|(key, value)| Ok((key, Self::from_value(value, name)?))).collect()
+    }
+
+    /// Removes the field `name`, which must be a list of objects, and returns each object's fields.
+    pub(crate) fn take_object_list(&mut self, name: &str) -> Result<Vec<Self>, RequestError> {
+        let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
+        let Value::Array(items) = value else { return Err(decode_error(&format!("{name} is no list"))) };
+        items.into_iter().map(|value| Self::from_value(value, name)).collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether the field `name` has a non-empty value. Null, `false`, `""` and `[]` are empty. An
+    /// object is empty if all its fields are empty.
+    pub(crate) fn has_non_empty(&self, name: &str) -> bool {
+        let is_unset = |value: &Value| match value {
+            Value::Null | Value::Bool(false) => true,
+            Value::String(text) => text.is_empty(),
+            Value::Array(items) => items.is_empty(),
+            Value::Bool(true) | Value::Number(_) | Value::Object(_) => false,
+        };
+        match self.0.get(name) {
+            None => false,
+            // Some clients serialise an unused object with all of its fields set to their zero values.
+            Some(Value::Object(object)) => !object.values().all(is_unset),
+            Some(value) => !is_unset(value),
+        }
+    }
+}
+
+fn decode_error(reason: &str) -> RequestError {
+    RequestError::bad_request(format!("Request decode failed: {reason}"))
+}
+
+/// Parses a boolean in any spelling that Go's `strconv.ParseBool` accepts. Returns `None` for other text.
+pub(crate) fn parse_go_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
+}
+
+/// Parses a non-negative duration in Go's syntax, such as `1m30s`, `1.5h` or `0`. Returns `None` if `text` is
+/// invalid.
+pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
+    let mut remaining = text.trim();
+    if remaining == "0" {
+        return Some(Duration::ZERO);
+    }
+    let mut total = Duration::ZERO;
+    loop {
+        let number_len = remaining.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (digits, after_number) = remaining.split_at(number_len);
+        let unit_len =
+            after_number.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_len);
+        let seconds_per_unit = match unit {
+            "ns" => 1e-9,
+            "us" | "µs" | "μs" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3_600.0,
+            _ => return None,
+        };
+        let part = Duration::try_from_secs_f64(digits.parse::<f64>().ok()? * seconds_per_unit).ok()?;
+        total = total.checked_add(part)?;
+        if after_unit.is_empty() {
+            return Some(total);
+        }
+        remaining = after_unit;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_go_duration_syntax() {
+        for (text, millis) in [
+            ("10s", 10_000),
+            ("1m30s", 90_000),
+            ("1.5h", 5_400_000),
+            ("250ms", 250),
+            ("0", 0),
+            ("0s", 0),
+            (" 2s ", 2_000),
+        ] {
+            assert_eq!(parse_go_duration(text), Some(Duration::from_millis(millis)), "{text}");
+        }
+        for text in ["", "10", "-1s", "soon", "1d", "1s2", "s", "1e400s", "99999999999999999999h", ".s"] {
+            assert_eq!(parse_go_duration(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn accepts_any_field_spelling_and_rejects_non_object_bodies() {
+        let body =
+            b"\xef\xbb\xbf{\"tagged_addresses\": null, \"Port\": \"80\", \"TTL\": 5000000000, \"a\": {\"b\": 1}}";
+        let mut fields = JsonFields::from_body(body).expect("an object");
+        assert_eq!(fields.take_u16("port", 0), Ok(80));
+        assert_eq!(fields.take_duration("ttl"), Ok(Some(Duration::from_secs(5))));
+        assert_eq!(fields.take_object_map("taggedaddresses"), Ok(Vec::new()));
+        assert_eq!(fields.take_string_map("a"), Ok([("b".to_owned(), "1".to_owned())].into()));
+        for body in [&b""[..], b"[]", b"{", b"7"] {
+            let error = JsonFields::from_body(body).expect_err("no object");
+            assert!(error.status == 400 && error.text.starts_with("Request decode failed"), "{error}");
+        }
+    }
+}

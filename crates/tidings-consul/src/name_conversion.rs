@@ -1,0 +1,138 @@
+//! Converts between Consul's names and tags and those of Tidings.
+//!
+//! Consul accepts almost any service name, ID or tag. Tidings needs DNS labels and key-value tags of limited
+//! size, so the conversion is lossy. The originals are kept in the registration's `consul` field.
+
+use std::collections::BTreeMap;
+
+use sha2::{Digest as _, Sha256};
+use tidings_services::{Label, Registration};
+
+/// The maximum number of characters of a Consul service ID that are kept when a hash suffix is appended. The
+/// limit makes the result fit in a DNS label.
+const MAX_LEN_BEFORE_HASH: usize = 54;
+
+/// Converts a Consul service name to a DNS label. Names that differ only in case or punctuation get the same
+/// label.
+#[must_use]
+pub(crate) fn service_name_to_label(name: &str) -> Label {
+    let mut label = sanitize_label(name);
+    label.truncate(Label::MAX_LEN);
+    Label::new(&label).expect("a sanitised label has only letters, digits and hyphens")
+}
+
+/// Converts a Consul service ID to a DNS label. An ID that is not already a valid label gets a hash suffix,
+/// so that different IDs get different labels.
+#[must_use]
+pub(crate) fn service_id_to_label(id: &str) -> Label {
+    let mut label = sanitize_label(id);
+    if label != id || label.len() > Label::MAX_LEN {
+        label.truncate(MAX_LEN_BEFORE_HASH);
+        label = format!("{label}-{:.8}", to_hex(&Sha256::digest(id)));
+    }
+    Label::new(&label).expect("a sanitised label has only letters, digits and hyphens")
+}
+
+/// Returns `text` in lower case, with each run of characters other than ASCII letters and digits replaced by
+/// `-`. Hyphens at either end are removed, and an empty result becomes `x`.
+fn sanitize_label(text: &str) -> String {
+    let mut label = String::new();
+    for character in text.to_lowercase().chars() {
+        if character.is_ascii_lowercase() || character.is_ascii_digit() {
+            label.push(character);
+        } else if !label.ends_with('-') {
+            label.push('-');
+        }
+    }
+    let label = label.trim_matches('-');
+    if label.is_empty() { "x".to_owned() } else { label.to_owned() }
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Derives a node's Consul ID, a UUID, from a hash of its name, so that the same name always gives the same
+/// ID.
+#[must_use]
+pub(crate) fn node_uuid(name: &str) -> String {
+    let hash = to_hex(&Sha256::digest(name));
+    // Some clients check the UUID's version. Version 8 is for custom UUIDs (RFC 9562).
+    format!("{}-{}-8{}-a{}-{}", &hash[..8], &hash[8..12], &hash[13..16], &hash[17..20], &hash[20..32])
+}
+
+/// Converts Consul tags to Tidings' key-value tags. `version=2` is split at the `=`, and `primary` gets an
+/// empty value. Invalid tags, repeated keys and tags beyond the limit are dropped.
+#[must_use]
+pub(crate) fn to_tidings_tags(consul_tags: &[String]) -> BTreeMap<String, String> {
+    let mut tags = BTreeMap::new();
+    for tag in consul_tags {
+        let (key, value) = tag.split_once('=').unwrap_or((tag, ""));
+        let is_valid = |text: &str| text.len() <= 128 && !text.contains(char::is_control);
+        if tags.len() < Registration::MAX_TAGS && !key.is_empty() && is_valid(key) && is_valid(value) {
+            tags.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+        }
+    }
+    tags
+}
+
+/// Converts Tidings' key-value tags to Consul tags: `key=value`, or just `key` if the value is empty.
+#[must_use]
+pub(crate) fn to_consul_tags(tags: &BTreeMap<String, String>) -> Vec<String> {
+    let format_tag = |(key, value): (&String, &String)| {
+        if value.is_empty() { key.clone() } else { format!("{key}={value}") }
+    };
+    tags.iter().map(format_tag).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn converts_any_service_name_to_a_valid_label() {
+        for (name, label) in [
+            ("web", "web"),
+            ("user.rpc", "user-rpc"),
+            ("OrderService", "orderservice"),
+            ("a__b", "a-b"),
+            ("", "x"),
+            ("日本", "x"),
+            (" web ", "web"),
+        ] {
+            assert_eq!(service_name_to_label(name).as_str(), label, "{name}");
+        }
+        assert_eq!(service_name_to_label(&"a.".repeat(99)).len(), 63);
+    }
+
+    #[test]
+    fn different_ids_have_different_labels() {
+        assert_eq!(service_id_to_label("web-8080").as_str(), "web-8080");
+        let labels = ["web:8080", "web.8080", "WEB-8080", "", "x", "-", &"a".repeat(64), &"a".repeat(65)]
+            .map(service_id_to_label);
+        for (index, label) in labels.iter().enumerate() {
+            assert!(label.len() <= 63 && !labels[..index].contains(label), "{label}");
+        }
+        assert!(labels[0].starts_with("web-8080-"));
+    }
+
+    #[test]
+    fn keeps_the_first_valid_tags_up_to_the_limit() {
+        let consul_tags: Vec<String> =
+            ["primary", "version=2", "version=3", "=x", "", "a\n", &"b".repeat(129)]
+                .map(str::to_owned)
+                .into();
+        let tidings_tags = to_tidings_tags(&consul_tags);
+        assert_eq!(to_consul_tags(&tidings_tags), ["primary", "version=2"]);
+        let too_many_tags: Vec<_> = (0..40).map(|tag| tag.to_string()).collect();
+        assert_eq!(to_tidings_tags(&too_many_tags).len(), 32);
+    }
+
+    #[test]
+    fn node_id_has_uuid_format() {
+        let id = node_uuid("api-1");
+        let group_lengths: Vec<_> = id.split('-').map(str::len).collect();
+        assert_eq!(group_lengths, [8, 4, 4, 4, 12], "{id}");
+        assert_ne!(id, node_uuid("api-2"));
+    }
+}

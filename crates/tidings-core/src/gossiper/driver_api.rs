@@ -1,0 +1,266 @@
+//! The public methods that every driver needs: construction, the main inputs and outputs, and settings.
+//!
+//! Each input runs between `begin_call` and `end_call`, and delegates to the module that implements that part
+//! of the protocol.
+
+use std::net::SocketAddr;
+
+use super::socket_backlog::SocketBacklog;
+use super::{Gossiper, Identity, RoundBudget, Schedule};
+use crate::programs::ProgramStates;
+use crate::programs::description::DescriptionChanges;
+use crate::programs::query::QueriesState;
+use crate::programs::request::RequestsState;
+use crate::programs::topic::state::TopicsState;
+use crate::protocol::failure::detector::DetectorState;
+use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::peers::address_validation::AddressValidator;
+use crate::protocol::peers::displaced_addresses::DisplacedAddresses;
+use crate::protocol::peers::joining::JoinProgress;
+use crate::protocol::peers::name_check::NameCheck;
+use crate::protocol::peers::path_mtu::PathMtus;
+use crate::protocol::peers::pending_exchanges::PendingExchanges;
+use crate::protocol::peers::rtt::RttEstimator;
+use crate::protocol::peers::selection::RoundTargets;
+use crate::protocol::rumor::Rumors;
+use crate::protocol::transfer::rejections::RejectedOwners;
+use crate::protocol::transfer::staleness::StaleOwners;
+use crate::protocol::transfer::streams::Streams;
+use crate::state::cluster::Cluster;
+use crate::state::cluster::endpoint::{EndpointState, NodeRecord};
+use crate::state::event::Event;
+use crate::state::outbox::Outbox;
+use crate::state::owner::Owner;
+use crate::state::owner::flow_control::FlowControl;
+use crate::state::owner::tombstones::TombstoneCollector;
+use crate::state::phi::HeartbeatHistory;
+use crate::state::replica::Replica;
+use crate::types::config::{Config, ConfigError};
+use crate::types::name::NodeId;
+use crate::types::request_policy::RequestPolicy;
+use crate::types::rng::Rng;
+use crate::types::state_size::StateSize;
+use crate::types::time::{Moment, Time};
+use crate::types::version::{Heartbeat, Version};
+use crate::wire::message::Message;
+use crate::wire::transport::{Envelope, MessageSource, RejectedMessageError, Transmit};
+
+/// # Driving the state machine
+///
+/// Create the node and give it its seeds. Then loop: pass in each received message and each timeout, drain
+/// [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event), and sleep until
+/// [`poll_timeout`](Self::poll_timeout). A complete driver also handles [streams](#streams-and-addresses)
+/// and, if the node has a disk, [persistence](#persistence).
+impl Gossiper {
+    /// Creates a node that starts at `now` and knows no other node. Call [`handle_seeds`](Self::handle_seeds)
+    /// next to join a cluster.
+    ///
+    /// All of the node's random choices derive from `rng_seed`, so each process needs a different one.
+    ///
+    /// # Errors
+    /// Returns a [`ConfigError`] if a setting in `config` is invalid.
+    pub fn new(config: Config, identity: Identity, rng_seed: u64, now: Time) -> Result<Self, ConfigError> {
+        config.check()?;
+        let saved = identity.saved.unwrap_or_default();
+        let generation = Owner::initial_generation(&saved, now.wall);
+        let heartbeat_history = HeartbeatHistory::new(now.moment, config.interval);
+        // No other node holds any state of this incarnation yet, so tombstones would have nothing to delete.
+        let saved_entries = saved.restored_entries(now).filter(|(_, entry)| entry.value.is_some()).collect();
+        let (topics, initial_entries) = TopicsState::from_saved(&saved, saved_entries, generation);
+        let replica = Replica::restored(generation, saved.max, Version(0), initial_entries);
+        let requests = RequestsState::from_replica(&replica);
+        let id = identity.name.id();
+        let heartbeat = Heartbeat(0);
+        let heartbeat_authored_at = now.moment;
+        let record = NodeRecord { replica, address: identity.address, name: identity.name };
+        let own_endpoint = EndpointState::new(record, heartbeat, heartbeat_authored_at, heartbeat_history);
+        // Replicas may be twice as large as an owner's own limit, for two reasons. After a truncated delta, a
+        // replica can hold old entries beside the new ones that shrank the owner. And an owner at its limit
+        // must still be able to write its departure.
+        let replica_limits = StateSize { keys: 2 * config.max_keys, bytes: 2 * config.max_bytes };
+        let mut rng = Rng::new(rng_seed);
+        Ok(Self {
+            cluster: Cluster::new(id, own_endpoint, replica_limits, config.max_nodes),
+            owner: Owner::new(config.durable, &saved),
+            tombstone_collector: TombstoneCollector::default(),
+            detector: DetectorState::new(now.moment, &config),
+            pending_exchanges: PendingExchanges::default(),
+            rtt_estimator: RttEstimator::default(),
+            path_mtus: PathMtus::default(),
+            contacts: AddressBook::default(),
+            rumors: Rumors::new(&config),
+            programs: ProgramStates {
+                requests,
+                queries: QueriesState::default(),
+                topics,
+                descriptions: DescriptionChanges::default(),
+            },
+            flow_control: FlowControl::new(&config),
+            address_validator: AddressValidator::new(&mut rng, config.max_nodes, config.interval),
+            streams: Streams::new(&config),
+            join_progress: JoinProgress::default(),
+            rejected_owners: RejectedOwners::default(),
+            stale_owners: StaleOwners::default(),
+            displaced_addresses: DisplacedAddresses::default(),
+            name_check: NameCheck::new(config.interval, &mut rng, now.moment),
+            schedule: Schedule::new(now, &config, &mut rng),
+            round_budget: RoundBudget { extra_datagrams: 0, ..RoundBudget::FULL },
+            leave_state: None,
+            socket_backlog: SocketBacklog::default(),
+            needs_deep_digest: true,
+            has_caught_up: false,
+            deep_digest_attempts: 0,
+            digest_window_start: NodeId(rng.next_u64()),
+            heartbeat_cursor: 0,
+            short_heartbeat_cursor: 0,
+            round_targets: RoundTargets::default(),
+            outbox: Outbox::default(),
+            config,
+            rng,
+        })
+    }
+
+    /// Replaces the list of seed addresses, ignoring this node's own address. If this node knows no live
+    /// node, it contacts new seeds immediately.
+    pub fn handle_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
+        self.begin_call(now);
+        let seeds = self.routes().dedup_without_self(seeds);
+        if self.contacts.set_seeds(seeds, now.moment) {
+            self.start_round_if_alone(now);
+        }
+        self.end_call(now);
+    }
+
+    /// Handles a decoded `message` that arrived from `source`. Responses to the message go to that source
+    /// only.
+    ///
+    /// # Errors
+    /// Returns a [`RejectedMessageError`] if the whole message was dropped, for example because it is
+    /// unsolicited or its source exceeds the rate limit. The drop is counted in
+    /// [`drop_counts`](Self::drop_counts). The error is not fatal, and the driver may ignore it.
+    pub fn handle_message(
+        &mut self,
+        now: Time,
+        source: MessageSource,
+        message: Message,
+    ) -> Result<(), RejectedMessageError> {
+        self.begin_call(now);
+        let result = match source {
+            MessageSource::Datagram { from, len } => {
+                let Message { sender, exchange: exchange_id, body } = message;
+                let result = self.receive_datagram(&Envelope { now, from, len, sender, exchange_id }, body);
+                self.name_checker().query_name_before_refuting(now, from);
+                result
+            }
+            MessageSource::Stream { stream, len } => self.receive_frame(now, stream, len, message),
+        };
+        if let Err(error) = result {
+            self.count_drop(error.reason());
+        }
+        self.join_tracker().join_if_caught_up();
+        self.end_call(now);
+        result
+    }
+
+    /// Runs the timers that are due by `now`, such as gossip rounds, probes and expiry. Call it at the time
+    /// that [`poll_timeout`](Self::poll_timeout) returns. Extra calls are harmless.
+    pub fn handle_timeout(&mut self, now: Time) {
+        self.begin_call(now);
+        self.leave_if_save_timed_out(now);
+        self.program_kernel(now).expire_queries();
+        if self.owner.is_generation_durable {
+            self.name_checker().advance_name_check(now);
+        }
+        if self.is_active() {
+            self.transfer_handler().expire_streams(now);
+            self.program_kernel(now).expire_requests();
+            self.fail_overdue_exchanges(now);
+            self.detection(now).evaluate_due_nodes();
+            if now.moment >= self.schedule.next_exchange_at {
+                self.begin_fanout_slot(now);
+            }
+            // This comes after the round, because a new round refills the retry budget.
+            self.reprobe_suspects(now);
+            self.rumor_handler().spread_rumors(now);
+            self.program_kernel(now).advance_queries();
+            self.announce_leave(now);
+        }
+        self.end_call(now);
+    }
+
+    /// Returns the next datagram to send or stream operation to perform, or `None` if the queue is empty.
+    #[must_use]
+    pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.outbox.transmits.pop_front()
+    }
+
+    /// Returns the next membership or key change event, or `None` if the queue is empty.
+    #[must_use]
+    pub fn poll_event(&mut self) -> Option<Event> {
+        self.outbox.pop_event()
+    }
+
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout) next. The result is [`Moment::NEVER`] if
+    /// no timer is running, for example while the node waits for its first save, or after it has left.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Moment {
+        let save_retry_at = self.owner.persistence.retry_at();
+        if self.owner.is_generation_durable && !self.has_started() {
+            return self.name_check.next_deadline(self.schedule.now).min(self.own_state().next_expiry());
+        }
+        if !self.is_active() {
+            return save_retry_at.unwrap_or(Moment::NEVER).min(self.programs.queries.next_expiry());
+        }
+        let optional_deadlines = [
+            self.pending_exchanges.next_timeout(),
+            self.detection_rules(self.schedule.now).next_retry_at(),
+            self.detector.broadcast_due_at(),
+            save_retry_at,
+            self.next_leave_deadline(),
+            self.streams.next_deadline(),
+            self.programs.requests.next_expiry(),
+        ];
+        optional_deadlines
+            .into_iter()
+            .flatten()
+            .fold(Moment::NEVER, Moment::min)
+            .min(self.schedule.next_exchange_at)
+            .min(self.rumors.next_deadline())
+            .min(self.own_state().next_expiry())
+            .min(self.programs.queries.next_deadline())
+    }
+
+    /// Replaces the list of neighbour addresses. From now on this node gossips only with its neighbours, even
+    /// if it knows other nodes, and ignores its seeds.
+    pub fn handle_neighbours(&mut self, now: Time, neighbours: Vec<SocketAddr>) {
+        self.begin_call(now);
+        let neighbours = self.routes().dedup_without_self(neighbours);
+        if self.contacts.set_neighbours(&neighbours, now.moment) {
+            self.start_round_if_alone(now);
+        }
+        self.end_call(now);
+    }
+
+    /// Returns the node's current configuration.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Sets the patience: the number of intervals for which probes must fail before a node is marked as
+    /// unreachable.
+    ///
+    /// # Errors
+    /// Returns a [`ConfigError`] if `intervals` is too large. The setting is then unchanged.
+    pub fn set_patience(&mut self, intervals: u32) -> Result<(), ConfigError> {
+        let config = Config { patience: intervals, ..self.config.clone() };
+        config.check()?;
+        self.config = config;
+        Ok(())
+    }
+
+    /// Sets the policy that decides which requests from other nodes this node grants.
+    pub fn set_policy(&mut self, policy: RequestPolicy) {
+        self.config.requests = policy;
+    }
+}

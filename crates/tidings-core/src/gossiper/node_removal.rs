@@ -1,0 +1,292 @@
+//! Forgets nodes: on an operator's command, after a long absence, or because peers have forgotten them.
+//!
+//! A forgotten node is replaced by a death certificate, as in Demers et al.'s epidemic algorithms, so that an
+//! old copy of its state cannot bring it back. A node that is still running refutes its own certificate by
+//! raising its heartbeat or generation.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::Gossiper;
+use crate::programs::topic::state::TopicsState;
+use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
+use crate::state::cluster::Cluster;
+use crate::state::event::EventKind;
+use crate::state::outbox;
+use crate::types::config::Config;
+use crate::types::death_certificate::DeathCertificate;
+use crate::types::delta::{Delta, DeltaSpan};
+use crate::types::digest_entry::DigestEntry;
+use crate::types::name::{NodeId, NodeName};
+use crate::types::plausibility;
+use crate::types::snapshot::{ForgottenNode, MemberState};
+use crate::types::time::{Moment, Time};
+use crate::types::version::{Heartbeat, HeartbeatState};
+use crate::wire::message::{Body, Evidence, Push};
+
+/// The result of a successful [`Gossiper::remove`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemovedNode {
+    /// The node's member state before the removal. `None` if it had already been forgotten.
+    pub was: Option<MemberState>,
+    /// The time since the node's last known heartbeat, or since it was forgotten if `was` is `None`.
+    pub quiet: Duration,
+    /// The number of the node's keys that were dropped.
+    pub keys: usize,
+    /// How much longer the node's death certificate is kept.
+    pub remembered_for: Duration,
+}
+
+/// The reason why [`Gossiper::remove`] refused to remove a node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RemoveError {
+    /// No node with this name is known.
+    #[error("no node named {node} is known here")]
+    Unknown {
+        /// The name that was passed to `remove`.
+        node: NodeName,
+    },
+    /// The name is this node's own. Use [`Gossiper::leave`] instead.
+    #[error("{node} is the node that was asked: to take it out of the cluster, let it leave")]
+    Myself {
+        /// The name that was passed to `remove`.
+        node: NodeName,
+    },
+    /// The node is live, so it would refute its removal.
+    #[error("{node} is live, and would be back at once: stop it, or let it leave")]
+    Live {
+        /// The name that was passed to `remove`.
+        node: NodeName,
+    },
+}
+
+impl Gossiper {
+    /// Returns the rules for forgetting nodes.
+    pub(super) fn retention_rules(&self) -> RetentionRules<'_> {
+        RetentionRules { config: &self.config, cluster: &self.cluster }
+    }
+
+    /// Forgets the node `name` on an operator's command, unless it is live, unknown or this node itself.
+    pub(super) fn remove_if_gone(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, RemoveError> {
+        let id = name.id();
+        let node = name.clone();
+        if id == self.cluster.local_id() {
+            return Err(RemoveError::Myself { node });
+        }
+        if let Some(stored) = self.cluster.death_certificates().get(id) {
+            let DeathCertificate { entered, until, .. } = stored.certificate;
+            let time_since_contact = now.moment.since(entered);
+            let remembered_for = until.since(now.moment);
+            return Ok(RemovedNode { was: None, quiet: time_since_contact, keys: 0, remembered_for });
+        }
+        let Some(member) = self.member(id, now.moment) else { return Err(RemoveError::Unknown { node }) };
+        if member.standing == MemberState::Live {
+            return Err(RemoveError::Live { node });
+        }
+        let time_since_contact = self
+            .cluster
+            .endpoint(id)
+            .map_or(Duration::ZERO, |endpoint| now.moment.since(endpoint.heartbeat_authored_at));
+        let Some(certificate) = self.retention_rules().new_death_certificate(id, now.moment) else {
+            return Err(RemoveError::Unknown { node });
+        };
+        self.forget_node(now, id, certificate);
+        let remembered_for = self.retention_rules().death_certificate_lifetime();
+        Ok(RemovedNode {
+            was: Some(member.standing),
+            quiet: time_since_contact,
+            keys: member.keys,
+            remembered_for,
+        })
+    }
+
+    /// Forgets the nodes that have been unreachable or departed for longer than the retention time.
+    pub(super) fn forget_expired_nodes(&mut self, now: Time) {
+        // After a pause, this node must first catch up on what happened in the meantime.
+        if self.detector.are_verdicts_suspended(now.moment) {
+            return;
+        }
+        for id in self.retention_rules().expired_nodes(now.moment) {
+            if let Some(certificate) = self.retention_rules().new_death_certificate(id, now.moment) {
+                self.forget_node(now, id, certificate);
+            }
+        }
+    }
+
+    /// Replaces all state about the known node `id` with its death `certificate`, emits an event and queues a
+    /// rumor.
+    pub(super) fn forget_node(&mut self, now: Time, id: NodeId, certificate: DeathCertificate) {
+        let previous_digest_entry = self.cluster.digest_entry(id);
+        let kind = EventKind::Forgotten { remembered_for: certificate.until.since(now.moment) };
+        let event = outbox::build_event(&self.cluster, now.wall, id, kind);
+        let unfinished_topics = TopicsState::unfinished_topics(&self.cluster, id);
+        if !self.cluster.forget_node(id, certificate, now.moment) {
+            self.count_drop("full");
+            return;
+        }
+        self.outbox.events.extend(event);
+        self.detector.forget_node(id);
+        self.programs.forget_node(id, unfinished_topics);
+        self.rtt_estimator.forget_node(id);
+        self.contacts.forget_node(id);
+        self.path_mtus.forget_node(id);
+        let local_id = self.cluster.local_id();
+        self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
+    }
+
+    /// Handles a peer's death certificate for a node that this node believes to be running. If the
+    /// certificate records a graceful departure, the node chose to leave, so this node forgets it too.
+    /// Otherwise the certificate counts as a report of failed probes, with the most weight that one peer's
+    /// report can have.
+    pub(super) fn on_death_certificate_for_known_node(&mut self, now: Time, from: NodeId, delta: &Delta) {
+        let (id, DeltaSpan::Forgotten(relative_certificate)) = (delta.owner, &delta.span) else { return };
+        let certificate = relative_certificate.to_local_time(now.moment);
+        let Some(endpoint) = self.cluster.endpoint(id) else { return };
+        if certificate.head.generation > endpoint.generation() {
+            self.send_death_certificate_to_its_node(id, &certificate);
+            return;
+        }
+        let member_state = self.cluster.member_state(id);
+        let known_generation = endpoint.generation();
+        if member_state == Some(MemberState::Live) && certificate.is_departure_in_generation(known_generation)
+        {
+            // The node announced this departure itself.
+            self.on_leave(now, id);
+            self.forget_node(now, id, certificate);
+            return;
+        }
+        if member_state == Some(MemberState::Live)
+            && certificate.covers_heartbeat(endpoint.heartbeat_state(), endpoint.heartbeat_authored_at)
+        {
+            let certificate_age = now.moment.since(certificate.entered);
+            let heartbeat_entry = endpoint.heartbeat_entry(id, now.moment);
+            let first_failure_age = certificate_age + self.config.patience_duration();
+            self.merge_failure_evidence(
+                now,
+                from,
+                &[Evidence {
+                    head: heartbeat_entry,
+                    since: first_failure_age,
+                    until: certificate_age,
+                    accusers: vec![(from, MAX_REPORTED_FAILURES)],
+                }],
+            );
+        }
+    }
+
+    /// Sends the live node `id` the death certificate of one of its own incarnations, whose generation is
+    /// higher than its current one. This happens after that node's clock went back. The node must then
+    /// restart above the forgotten generation, and may have no other gossip partner to learn that from.
+    fn send_death_certificate_to_its_node(&mut self, id: NodeId, certificate: &DeathCertificate) {
+        if self.round_budget.repair_pulls == 0 {
+            return;
+        }
+        let Some(address) = self.routes().address_to_try(id) else { return };
+        self.round_budget.repair_pulls -= 1;
+        let digest_entries = vec![DigestEntry::for_certificate(id, certificate.head)];
+        let push = Push { summary: self.cluster.summary(), lines: digest_entries, ..Push::default() };
+        self.send_datagram(address, 0, Body::Push(push));
+    }
+
+    /// Refutes a death certificate for this node, by raising this node's heartbeat above the certificate's
+    /// heartbeat and spreading a rumor. If no plausible heartbeat is high enough, arranges for a new
+    /// incarnation to begin instead.
+    pub(super) fn refute_removal(&mut self, now: Time, certificate_heartbeat: HeartbeatState) {
+        let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
+        if self.leave_state.is_some() || certificate_heartbeat < own_heartbeat {
+            return;
+        }
+        let max_heartbeat = plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
+        if certificate_heartbeat.generation > own_heartbeat.generation
+            || certificate_heartbeat.heartbeat >= max_heartbeat
+        {
+            self.owner.record_conflicting_generation(certificate_heartbeat.generation);
+            return;
+        }
+        let local_id = self.cluster.local_id();
+        let own_endpoint = self.cluster.own_endpoint_mut();
+        own_endpoint.heartbeat = Heartbeat(certificate_heartbeat.heartbeat.0 + 1);
+        own_endpoint.heartbeat_authored_at = now.moment;
+        self.rumor_handler().queue_rumor(now, &DigestEntry::unknown(local_id), local_id);
+    }
+}
+
+impl DeathCertificate {
+    pub(super) fn to_forgotten_node(&self, now: Moment) -> ForgottenNode {
+        ForgottenNode {
+            name: self.name.clone(),
+            generation: self.head.generation,
+            heartbeat: Some(self.head.heartbeat)
+                .filter(|heartbeat| *heartbeat != DigestEntry::DEPARTED_HEARTBEAT),
+            forgotten_for: now.since(self.entered),
+            remembered_for: self.until.since(now),
+        }
+    }
+}
+
+/// The rules for when a node is forgotten and how long its death certificate lasts.
+pub(super) struct RetentionRules<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+}
+
+impl RetentionRules<'_> {
+    fn expired_nodes(&self, now: Moment) -> Vec<NodeId> {
+        let absent_members = [MemberState::Unreachable, MemberState::Departed]
+            .map(|member_state| self.cluster.members_in(member_state));
+        let is_expired =
+            |id: &NodeId| self.time_until_forgotten(*id, now).is_some_and(|remaining| remaining.is_zero());
+        absent_members.concat().into_iter().filter(is_expired).collect()
+    }
+
+    /// Returns the time until node `id` is forgotten, unless a newer heartbeat arrives. Returns `None` if the
+    /// node is live or unknown.
+    pub(super) fn time_until_forgotten(&self, id: NodeId, now: Moment) -> Option<Duration> {
+        let endpoint = self.cluster.endpoint(id)?;
+        let is_absent = matches!(
+            endpoint.list_position.member_state(),
+            Some(MemberState::Unreachable | MemberState::Departed)
+        );
+        is_absent.then(|| {
+            self.config.effective_forget_after().saturating_sub(now.since(endpoint.heartbeat_authored_at))
+        })
+    }
+
+    /// Returns how long a death certificate lasts. This is long enough for peers with stale state to forget
+    /// the node on their own first.
+    fn death_certificate_lifetime(&self) -> Duration {
+        2 * self.config.effective_forget_after()
+    }
+
+    fn new_death_certificate(&self, id: NodeId, now: Moment) -> Option<DeathCertificate> {
+        let endpoint = self.cluster.endpoint(id)?;
+        let name = endpoint.name().clone();
+        let heartbeat_state = endpoint.heartbeat_for_death_certificate();
+        let heartbeat_state = if planted!(BackdatesDeathCertificate) {
+            HeartbeatState { heartbeat: Heartbeat(0), ..heartbeat_state }
+        } else {
+            heartbeat_state
+        };
+        let issued_at =
+            if planted!(BackdatesDeathCertificate) { now - self.death_certificate_lifetime() } else { now };
+        Some(DeathCertificate {
+            name,
+            head: heartbeat_state,
+            entered: issued_at,
+            until: now + self.death_certificate_lifetime(),
+        })
+    }
+
+    /// Returns `delta` unchanged, unless it is a death certificate that lasts longer than the certificates
+    /// that this node issues. Such a certificate is shortened to the locally configured lifetime.
+    pub(super) fn cap_death_certificate_lifetime<'a>(&self, delta: &'a Delta) -> Cow<'a, Delta> {
+        let max_expiry = Moment::default() + self.death_certificate_lifetime();
+        match &delta.span {
+            DeltaSpan::Forgotten(certificate) if certificate.until > max_expiry => {
+                let certificate = DeathCertificate { until: max_expiry, ..certificate.clone() };
+                Cow::Owned(Delta::forgotten(delta.owner, certificate))
+            }
+            DeltaSpan::Forgotten(_) | DeltaSpan::After(_) | DeltaSpan::Reset => Cow::Borrowed(delta),
+        }
+    }
+}

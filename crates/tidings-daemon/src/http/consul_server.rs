@@ -1,0 +1,111 @@
+//! Serves a second HTTP API, the Consul API, on its own port.
+//!
+//! This port uses the same tokens, limits and allowed hosts as the agent's own API. A client may also pass
+//! its token in the ways that Consul supports. Errors are returned as plain text.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Query, Request, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse as _, Response};
+use tidings::Node;
+use tokio::sync::SemaphorePermit;
+
+use crate::http::access::ConnectionKind;
+use crate::http::problem::Problem;
+use crate::http::server::{self, ConnectionTracker};
+use crate::http::state::AppState;
+use crate::http::{Listeners, auth_middleware};
+use crate::services::{ServiceCatalog, ServiceRegistry};
+
+/// Serves `routes` until `shutdown` completes, then finishes the responses in progress.
+pub(crate) async fn serve(
+    routes: Router,
+    listeners: Listeners,
+    connections: ConnectionTracker,
+    state: Arc<AppState>,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) {
+    let routes = routes.layer(middleware::from_fn_with_state(Arc::clone(&state), authorize_request));
+    server::serve(
+        listeners,
+        connections,
+        (routes.clone(), routes),
+        move || state.access().tls_config(),
+        shutdown,
+    )
+    .await;
+}
+
+impl AppState {
+    /// Acquires a permit for a blocking query. Fails if none is free; event streams draw on the same permits.
+    pub(crate) fn acquire_reader_permit(&self) -> Result<SemaphorePermit<'_>, Problem> {
+        self.reader_permits.try_acquire().map_err(|_| Problem::too_many_readers(self.max_readers))
+    }
+
+    /// Returns the node, the registry of its own instances, and the catalog of all nodes' instances.
+    pub(crate) fn node_registry_and_catalog(&self) -> (&Node, &Arc<ServiceRegistry>, &Arc<ServiceCatalog>) {
+        (&self.node, &self.registry, &self.catalog)
+    }
+
+    /// Returns the zone for instances that are registered without one.
+    pub(crate) fn default_zone(&self) -> Option<String> {
+        self.default_zone.clone()
+    }
+}
+
+async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Request, next: Next) -> Response {
+    // Consul clients send the token in their own header, and older ones in the query.
+    if !request.headers().contains_key(header::AUTHORIZATION)
+        && let Some(token) = consul_token_as_bearer(&request)
+    {
+        request.headers_mut().insert(header::AUTHORIZATION, token);
+    }
+    let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlainRemote);
+    let method = request.method();
+    let path = request.uri().path();
+    if connection_kind == ConnectionKind::PlainRemote && state.access().tls_config().is_some() {
+        let message = "this agent serves HTTPS, and plain HTTP only to its own machine: ask https://";
+        return (StatusCode::BAD_REQUEST, message).into_response();
+    }
+    let authorization =
+        auth_middleware::check_host_and_origin(&request, connection_kind, &state.allowed_hosts, method.is_safe())
+            .and_then(|()| state.access().authorize(connection_kind, method, path, request.headers()));
+    let mut response = match authorization {
+        Ok(()) => next.run(request).await,
+        Err(problem) => plain_text_error_response(problem),
+    };
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+impl Problem {
+    /// Converts the problem to its HTTP status and a one-line message that includes the fix.
+    pub(crate) fn into_status_and_message(self) -> (u16, String) {
+        let (status, body) = self.into_body();
+        (status.as_u16(), format!("{}: {}", body.detail, body.fix))
+    }
+}
+
+/// Converts a problem to a plain-text response. A missing or invalid token becomes 403 "Permission denied",
+/// as Consul clients expect.
+pub(crate) fn plain_text_error_response(problem: Problem) -> Response {
+    let (status, message) = problem.into_status_and_message();
+    match StatusCode::from_u16(status) {
+        Ok(status) if status != StatusCode::UNAUTHORIZED => (status, message).into_response(),
+        _ => (StatusCode::FORBIDDEN, format!("Permission denied: {message}")).into_response(),
+    }
+}
+
+fn consul_token_as_bearer(request: &Request) -> Option<HeaderValue> {
+    let header_token =
+        request.headers().get("x-consul-token").and_then(|token| token.to_str().ok()).map(str::to_owned);
+    let query_token = || {
+        let pairs = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?.0;
+        pairs.into_iter().find(|(name, _)| name == "token").map(|(_, token)| token)
+    };
+    let token = header_token.or_else(query_token).filter(|token| !token.is_empty())?;
+    HeaderValue::from_str(&format!("Bearer {token}")).ok()
+}

@@ -1,0 +1,474 @@
+//! Health checks, by which an agent finds out whether a service instance can serve clients.
+//!
+//! The [`tcp`] and [`http`] modules run the checks for both the agent's own API and its Consul-compatible
+//! API. Each API supplies only the HTTP request, the rule for following redirects, and the rule for which
+//! HTTP statuses pass.
+//!
+//! A check may fail for a reason on the agent's side, such as a lack of file descriptors. Such a check is
+//! inconclusive, and leaves the instance's health unchanged.
+
+mod command;
+pub(crate) mod http;
+pub(crate) mod tcp;
+mod tls;
+
+use std::net::{Ipv6Addr, SocketAddr};
+use std::time::{Duration, SystemTime};
+use std::{fmt, io};
+
+use axum::http::{HeaderValue, Uri, header};
+use rustix::io::Errno;
+use tidings_api::instance::{InstanceDefinitionError, parse_port};
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// The kind and the target of a health check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum HealthCheck {
+    /// Passes if a `GET` request returns a 2xx status. If `host` is `None`, the instance's own IP address is
+    /// used.
+    Http { host: Option<String>, port: u16, path: String },
+    /// Passes if a TCP connection is accepted. If `host` is `None`, the instance's own IP address is used.
+    Tcp { host: Option<String>, port: u16 },
+    /// Passes as long as the instance is registered again within this duration. Each repeated registration
+    /// counts as a TTL heartbeat.
+    Ttl(Duration),
+    /// Passes if this shell command exits with code 0.
+    Command(String),
+}
+
+/// A health check together with its interval and timeouts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CheckSchedule {
+    pub(crate) check: HealthCheck,
+    pub(crate) interval: Duration,
+    /// How long a single check may take before it counts as failed.
+    pub(crate) timeout: Duration,
+    /// How long the instance may keep failing before it is deregistered. `None` means that it is never
+    /// deregistered.
+    pub(crate) remove_after: Option<Duration>,
+}
+
+/// The reason why a health check failed or was inconclusive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CheckError {
+    /// A short reason that is gossiped to all nodes. It never contains addresses or command output.
+    pub(crate) reason: String,
+    /// Additional detail that is not gossiped, such as the address and the operating system's error.
+    detail: String,
+    /// The first [`MAX_OUTPUT_BYTES`] bytes of the HTTP response body or of the command's output.
+    output: String,
+    /// Whether the cause lies with the agent, for example a lack of file descriptors. Such a result says
+    /// nothing about the instance's health.
+    pub(crate) is_agent_failure: bool,
+}
+
+/// The default timeout of a check. If the check's interval is shorter, the interval is used instead.
+pub(crate) const DEFAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How late a timer must fire for the agent to conclude that its own process was paused, for example by
+/// SIGSTOP.
+const PAUSE_DETECTION_THRESHOLD: Duration = Duration::from_millis(500);
+/// The maximum number of bytes kept of a command's output or of an HTTP response body.
+pub(super) const MAX_OUTPUT_BYTES: usize = 2 << 10;
+
+impl HealthCheck {
+    /// Parses `http://[HOST]:PORT/PATH`, `tcp://[HOST]:PORT`, `ttl:DURATION` or `cmd:COMMAND`.
+    pub(crate) fn parse(text: &str) -> Result<Self, InstanceDefinitionError> {
+        let text = text.trim();
+        if let Some(ttl_text) = text.strip_prefix("ttl:") {
+            let ttl = humantime::parse_duration(ttl_text.trim())
+                .map_err(|_| InstanceDefinitionError::new(format!("{ttl_text:?} is no duration"), "give ttl:15s"))?;
+            let is_in_range = (Duration::from_millis(100)..=Duration::from_secs(24 * 3_600)).contains(&ttl);
+            if !is_in_range {
+                return Err(InstanceDefinitionError::new(
+                    format!("{text} is too short or too long"),
+                    "give a ttl from 100ms to 24h",
+                ));
+            }
+            return Ok(Self::Ttl(ttl));
+        }
+        if let Some(command) = text.strip_prefix("cmd:") {
+            let command = command.trim();
+            return if command.is_empty() {
+                Err(InstanceDefinitionError::new("the check cmd: has no command", "give cmd:COMMAND"))
+            } else {
+                Ok(Self::Command(command.to_owned()))
+            };
+        }
+        let (scheme, rest) = text.split_once("://").unwrap_or_default();
+        match scheme.to_ascii_lowercase().as_str() {
+            "http" => {
+                let (authority, path) =
+                    rest.find(['/', '?']).map_or((rest, ""), |index| rest.split_at(index));
+                let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+                path.parse::<Uri>().map_err(|error| {
+                    InstanceDefinitionError::new(
+                        format!("{path:?} is no path ({error})"),
+                        "escape what a URL can't have, as %20",
+                    )
+                })?;
+                let (host, port) = parse_authority(authority, Some(80))?;
+                Ok(Self::Http { host, port, path })
+            }
+            "tcp" => {
+                let (host, port) = parse_authority(rest.trim_end_matches('/'), None)?;
+                Ok(Self::Tcp { host, port })
+            }
+            "https" => Err(InstanceDefinitionError::new(
+                "https is not checked",
+                "use tcp://HOST:PORT, or a path that http serves",
+            )),
+            _ => Err(InstanceDefinitionError::new(
+                format!("{text:?} is no check"),
+                "give http://HOST:PORT/PATH, tcp://HOST:PORT or ttl:15s",
+            )),
+        }
+    }
+
+    /// Returns whether the check connects to the instance's own IP address, because it names no host.
+    pub(super) fn uses_instance_address(&self) -> bool {
+        matches!(self, Self::Http { host: None, .. } | Self::Tcp { host: None, .. })
+    }
+
+    /// Returns whether this check may be registered through the API. Commands are allowed only in the agent's
+    /// configuration file, because a web page or another program must not be able to run them.
+    pub(crate) fn is_allowed_via_api(&self) -> bool {
+        !matches!(self, Self::Command(_))
+    }
+}
+
+/// Parses `[HOST]:PORT`. The host may be omitted, and so may the port if there is a `default_port`.
+fn parse_authority(text: &str, default_port: Option<u16>) -> Result<(Option<String>, u16), InstanceDefinitionError> {
+    if text.contains('@') {
+        // Don't include the text in the error, because it may contain a password and errors are logged.
+        return Err(InstanceDefinitionError::new(
+            "the host of the check has a user",
+            "give HOST:PORT: checks have no passwords",
+        ));
+    }
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
+        _ => (text, None),
+    };
+    let port = port.map(parse_port).transpose()?.or(default_port);
+    let port = port.ok_or_else(|| InstanceDefinitionError::new(format!("{text:?} has no port"), "give HOST:PORT"))?;
+    let is_host_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
+    if !host.chars().all(is_host_char) {
+        return Err(InstanceDefinitionError::new(
+            format!("{host:?} is no host"),
+            "give a name or an IP address, or none for the instance's own",
+        ));
+    }
+    Ok((Some(host.to_owned()).filter(|host| !host.is_empty()), port))
+}
+
+impl CheckSchedule {
+    /// Returns the delay before the next health check. This is the full interval if the instance's health is
+    /// stable (`is_settled`). Otherwise it is a fifth of the interval, to confirm a change quickly.
+    pub(crate) fn next_check_delay(&self, is_settled: bool) -> Duration {
+        if is_settled { self.interval } else { self.interval / 5 }
+    }
+
+    /// Runs the check once against the instance at `address`. A TTL check has nothing to run, and returns
+    /// `Ok`.
+    pub(crate) async fn run(&self, address: SocketAddr) -> Result<(), CheckError> {
+        match &self.check {
+            HealthCheck::Http { host, port, path } => {
+                check_http_get(&target_host_port(host.as_deref(), *port, address), path, self.timeout).await
+            }
+            HealthCheck::Tcp { host, port } => {
+                tcp::run_tcp_check(&target_host_port(host.as_deref(), *port, address), self.timeout).await
+            }
+            HealthCheck::Command(command) => command::run_command_check(command, self.timeout).await,
+            HealthCheck::Ttl(_) => Ok(()),
+        }
+    }
+}
+
+/// The start time and the timeout of a running check.
+#[derive(Debug, Clone, Copy)]
+struct CheckDeadline {
+    started_at: Instant,
+    timeout: Duration,
+}
+
+impl CheckDeadline {
+    fn after(timeout: Duration) -> Self {
+        Self { started_at: Instant::now(), timeout }
+    }
+
+    fn remaining(self) -> Duration {
+        self.timeout.saturating_sub(self.started_at.elapsed())
+    }
+
+    /// Runs `check`, and fails if it has not finished by the deadline.
+    ///
+    /// If the timer fires much too late, the agent's process was paused. The error is then attributed to the
+    /// agent rather than to the instance.
+    async fn run<T>(self, check: impl Future<Output = Result<T, CheckError>>) -> Result<T, CheckError> {
+        match timeout(self.remaining(), check).await {
+            Ok(result) => result,
+            Err(_) if self.started_at.elapsed() > self.timeout.saturating_add(PAUSE_DETECTION_THRESHOLD) => {
+                Err(CheckError::new("the agent stood still during the check", "").into_agent_failure())
+            }
+            Err(_) => Err(CheckError::new(
+                format!("no result within {}", humantime::format_duration(self.timeout)),
+                "",
+            )),
+        }
+    }
+}
+
+impl CheckError {
+    pub(crate) fn new(reason: impl Into<String>, detail: impl fmt::Display) -> Self {
+        Self {
+            reason: reason.into(),
+            detail: detail.to_string(),
+            output: String::new(),
+            is_agent_failure: false,
+        }
+    }
+
+    /// Attaches the beginning of an HTTP response body or of a command's output to this error.
+    fn with_output(self, output: &[u8]) -> Self {
+        let output = String::from_utf8_lossy(&output[..output.len().min(MAX_OUTPUT_BYTES)]);
+        Self { output: truncate_to_bytes(output.trim(), MAX_OUTPUT_BYTES).to_owned(), ..self }
+    }
+
+    /// Returns the captured output, or the error message if there is no output.
+    pub(super) fn output_or_message(&self) -> String {
+        if self.output.is_empty() { self.to_string() } else { self.output.clone() }
+    }
+
+    /// Marks this error as caused by the agent rather than by the instance.
+    pub(super) fn into_agent_failure(self) -> Self {
+        Self { is_agent_failure: true, ..self }
+    }
+
+    /// Builds a check error from an I/O error. If the local machine lacked memory, file descriptors or a
+    /// network route, the error is attributed to the agent rather than to the instance.
+    fn from_io_error(reason: &str, detail: impl fmt::Display, error: &io::Error) -> Self {
+        let build_error = |reason| Self::new(reason, format_args!("{detail}{error}"));
+        if is_local_resource_error(error) {
+            build_error("the check did not start").into_agent_failure()
+        } else {
+            build_error(reason)
+        }
+    }
+}
+
+/// Returns the longest prefix of `text` that has at most `max_bytes` bytes and ends at a character boundary.
+pub(crate) fn truncate_to_bytes(text: &str, max_bytes: usize) -> &str {
+    let mut end = max_bytes.min(text.len());
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
+}
+
+/// Returns whether `error` means that this process or machine lacks a resource, such as file descriptors,
+/// memory, a route or a DNS server.
+fn is_local_resource_error(error: &io::Error) -> bool {
+    const LOCAL_RESOURCE_ERRNOS: [Errno; 8] = [
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOMEM,
+        Errno::NOBUFS,
+        Errno::AGAIN,
+        Errno::ADDRNOTAVAIL,
+        Errno::NETDOWN,
+        Errno::NETUNREACH,
+    ];
+    // `getaddrinfo` has its own error codes, which the standard library exposes only as text.
+    let text = error.to_string();
+    let is_resolver_unavailable =
+        ["emporary failure in name resolution", "Try again"].iter().any(|message| text.contains(message));
+    Errno::from_io_error(error).is_some_and(|error| LOCAL_RESOURCE_ERRNOS.contains(&error))
+        || is_resolver_unavailable
+}
+
+impl fmt::Display for CheckError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { reason, detail, .. } = self;
+        if detail.is_empty() { f.write_str(reason) } else { write!(f, "{reason} ({detail})") }
+    }
+}
+
+impl std::error::Error for CheckError {}
+
+/// Sleeps until the agent has run for `duration` without interruption. This is used to wait for TTL
+/// heartbeats.
+///
+/// If the process is paused or the machine is suspended, no heartbeat can reach the agent, so the wait starts
+/// over.
+pub(crate) async fn sleep_restarting_on_pause(duration: Duration) {
+    sleep_restarting_on_pause_with_clock(duration, SystemTime::now).await;
+}
+
+async fn sleep_restarting_on_pause_with_clock(duration: Duration, wall_clock: impl Fn() -> SystemTime) {
+    let sleep_step = (duration / 16).clamp(Duration::from_millis(50), Duration::from_secs(1));
+    let mut last_tick = Instant::now();
+    let mut last_wall_time = wall_clock();
+    let mut deadline = last_tick + duration;
+    loop {
+        let wake_at = deadline.min(last_tick + sleep_step);
+        sleep_until(wake_at).await;
+        let now = Instant::now();
+        let wall_time = wall_clock();
+        // Only the wall clock advances while the machine is suspended. Setting the clock forward also
+        // restarts the wait, needlessly.
+        let suspended_for =
+            wall_time.duration_since(last_wall_time).unwrap_or_default().saturating_sub(now - last_tick);
+        if now > wake_at + PAUSE_DETECTION_THRESHOLD || suspended_for > PAUSE_DETECTION_THRESHOLD {
+            deadline = now + duration;
+        } else if now >= deadline {
+            return;
+        }
+        last_tick = now;
+        last_wall_time = wall_time;
+    }
+}
+
+/// Returns the `HOST:PORT` to connect to. Without a `host`, the IP address of the instance at `address` is
+/// used.
+fn target_host_port(host: Option<&str>, port: u16, address: SocketAddr) -> String {
+    match host {
+        Some(host) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+        Some(host) => format!("{host}:{port}"),
+        None => SocketAddr::new(address.ip(), port).to_string(),
+    }
+}
+
+/// Runs an HTTP health check that was defined in Tidings' own format rather than Consul's. Sends a `GET`, and
+/// passes on a 2xx status. Redirects are not followed.
+async fn check_http_get(host_port: &str, path: &str, timeout: Duration) -> Result<(), CheckError> {
+    let url = format!("http://{host_port}{path}");
+    let mut request = http::CheckRequest::get(url.parse().map_err(http::invalid_request_error)?);
+    let user_agent = HeaderValue::from_static(concat!("tidings/", env!("CARGO_PKG_VERSION")));
+    request.headers.insert(header::USER_AGENT, user_agent);
+    request.headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
+    let http::CheckResponse { status, body } = http::run_http_check(request, timeout).await?;
+    if status.is_success() {
+        return Ok(());
+    }
+    Err(CheckError::new(format!("it answers with status {status}"), url).with_output(&body))
+}
+
+impl fmt::Display for HealthCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Http { host, port, path } => {
+                write!(f, "http://{}:{port}{path}", host.as_deref().unwrap_or_default())
+            }
+            Self::Tcp { host, port } => write!(f, "tcp://{}:{port}", host.as_deref().unwrap_or_default()),
+            Self::Ttl(duration) => write!(f, "ttl:{}", humantime::format_duration(*duration)),
+            Self::Command(command) => write!(f, "cmd:{command}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn timeout_is_an_agent_failure_only_if_the_agent_was_paused() {
+        let run_hanging_check = || {
+            CheckDeadline::after(DEFAULT_CHECK_TIMEOUT).run(std::future::pending::<Result<(), CheckError>>())
+        };
+        assert_eq!(run_hanging_check().await, Err(CheckError::new("no result within 2s", "")));
+        let (paused_result, ()) =
+            tokio::join!(run_hanging_check(), tokio::time::advance(10 * DEFAULT_CHECK_TIMEOUT));
+        assert!(paused_result.expect_err("it never ends").is_agent_failure);
+    }
+
+    #[test]
+    fn adds_brackets_to_a_bare_ipv6_host() {
+        let instance_address = SocketAddr::from(([127, 0, 0, 1], 1));
+        assert_eq!(
+            [Some("::1"), Some("[::1]")].map(|host| target_host_port(host, 80, instance_address)),
+            ["[::1]:80"; 2]
+        );
+    }
+
+    /// A shortage of resources on the agent's side says nothing about the instance's health.
+    #[test]
+    fn distinguishes_local_resource_errors_from_instance_failures() {
+        let is_agent_failure =
+            |error: Errno| CheckError::from_io_error("", "", &error.into()).is_agent_failure;
+        assert!(
+            [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::ADDRNOTAVAIL]
+                .map(is_agent_failure)
+                == [true; 5]
+        );
+        assert!(
+            [Errno::CONNREFUSED, Errno::CONNRESET, Errno::HOSTUNREACH, Errno::ACCESS].map(is_agent_failure)
+                == [false; 4]
+        );
+    }
+
+    /// Tokio's paused clock advances to each timer automatically. `advance` jumps past the timers, which
+    /// simulates a paused process.
+    #[tokio::test(start_paused = true)]
+    async fn sleep_restarts_after_the_agent_was_paused() {
+        let started_at = Instant::now();
+        let duration = Duration::from_secs(15);
+        let sleep_task = tokio::spawn(sleep_restarting_on_pause(duration));
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        tokio::time::advance(Duration::from_secs(25)).await;
+        sleep_task.await.expect("it ends");
+        assert!(started_at.elapsed() >= Duration::from_secs(50), "{:?}", started_at.elapsed());
+        let started_at = Instant::now();
+        sleep_restarting_on_pause(duration).await;
+        assert!(started_at.elapsed() < duration + PAUSE_DETECTION_THRESHOLD);
+    }
+
+    /// After ten seconds the machine is suspended for an hour, which only the wall clock shows.
+    #[tokio::test(start_paused = true)]
+    async fn sleep_restarts_after_the_machine_was_suspended() {
+        let started_at = Instant::now();
+        let duration = Duration::from_secs(15);
+        let hour = Duration::from_secs(3_600);
+        let suspended_for =
+            || if started_at.elapsed() > Duration::from_secs(10) { hour } else { Duration::ZERO };
+        sleep_restarting_on_pause_with_clock(duration, || {
+            SystemTime::UNIX_EPOCH + started_at.elapsed() + suspended_for()
+        })
+        .await;
+        let elapsed = started_at.elapsed();
+        assert!((25..27).contains(&elapsed.as_secs()), "{elapsed:?}");
+    }
+
+    #[test]
+    fn parses_valid_checks_and_explains_invalid_ones() {
+        for (text, expected) in [
+            ("http://127.0.0.1:8080/health", "http://127.0.0.1:8080/health"),
+            (" HTTP://web.example ", "http://web.example:80/"),
+            ("http://:8080", "http://:8080/"),
+            ("http://[::1]:8080/a?b=c", "http://[::1]:8080/a?b=c"),
+            ("http://[::1]/", "http://[::1]:80/"),
+            ("tcp://10.0.0.7:5432/", "tcp://10.0.0.7:5432"),
+            ("tcp://:5432", "tcp://:5432"),
+            ("ttl:15s", "ttl:15s"),
+            ("cmd: test -f /ready", "cmd:test -f /ready"),
+        ] {
+            let check = HealthCheck::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
+            assert_eq!(check.to_string(), expected);
+            assert_eq!(HealthCheck::parse(expected), Ok(check));
+        }
+        for (text, expected_error) in [
+            ("https://a:443/", "https is not checked"),
+            ("tcp://a", "has no port"),
+            ("tcp://a:0", "is no port"),
+            ("http://user:word@a/", "has a user"),
+            ("http://a b:1/", "is no host"),
+            ("ttl:", "is no duration"),
+            ("ttl:1ms", "from 100ms"),
+            ("cmd:", "no command"),
+            ("8080", "is no check"),
+            ("", "is no check"),
+        ] {
+            let error = HealthCheck::parse(text).expect_err(text).to_string();
+            assert!(error.contains(expected_error), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The last heartbeat of an instance with a `ttl:` check.
+//!
+//! The heartbeat is saved with the instance, so that restarting the agent neither renews nor cancels it.
+//! These heartbeats come from service instances, and are unrelated to the gossip heartbeats of nodes.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tidings_api::time::saturating_millis;
+
+use crate::services::health_check::CheckError;
+
+/// The time and the state of an instance's last TTL heartbeat, or the time at which its TTL expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TtlHeartbeat {
+    /// The time in milliseconds since the Unix epoch. The wall clock is used because no other clock is
+    /// comparable across a reboot.
+    pub(super) at_ms: u64,
+    pub(super) state: TtlHeartbeatState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum TtlHeartbeatState {
+    Passing,
+    /// The instance reported itself as failing.
+    Failing,
+    /// The TTL ran out. This is saved so that setting the clock back cannot revive the instance.
+    Missed,
+}
+
+impl TtlHeartbeat {
+    pub(super) fn is_missed(self) -> bool {
+        self.state == TtlHeartbeatState::Missed
+    }
+
+    /// Returns how much of `ttl` is left at `now_ms`. The result is at most `ttl`, even if the clock was set
+    /// back.
+    pub(super) fn remaining_ttl(self, ttl: Duration, now_ms: u64) -> Duration {
+        ttl.saturating_sub(Duration::from_millis(now_ms.saturating_sub(self.at_ms)))
+    }
+
+    /// Returns this heartbeat marked as missed if `ttl` has run out by `now_ms`, and unchanged otherwise.
+    pub(super) fn expire_if_overdue(self, ttl: Duration, now_ms: u64) -> Self {
+        if self.is_missed() || !self.remaining_ttl(ttl, now_ms).is_zero() {
+            return self;
+        }
+        Self { at_ms: self.at_ms.saturating_add(saturating_millis(ttl)), state: TtlHeartbeatState::Missed }
+    }
+}
+
+impl TtlHeartbeatState {
+    /// Converts this heartbeat state into the result of a health check.
+    pub(super) fn to_check_result(self, ttl: Duration) -> Result<(), CheckError> {
+        match self {
+            Self::Passing => Ok(()),
+            Self::Failing => Err(CheckError::new("reported as failing", "")),
+            Self::Missed => {
+                let ttl = humantime::format_duration(ttl);
+                Err(CheckError::new(format!("it was not registered again within {ttl}"), ""))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ttl_expires_by_wall_clock_and_is_not_extended_by_setting_the_clock_back() {
+        let ttl = Duration::from_secs(8);
+        let heartbeat = TtlHeartbeat { at_ms: 100_000, state: TtlHeartbeatState::Passing };
+        assert_eq!(heartbeat.remaining_ttl(ttl, 103_000), Duration::from_secs(5));
+        assert_eq!(heartbeat.expire_if_overdue(ttl, 107_999), heartbeat);
+        let missed = heartbeat.expire_if_overdue(ttl, 113_000);
+        assert_eq!(missed, TtlHeartbeat { at_ms: 108_000, state: TtlHeartbeatState::Missed });
+        // The clock is set back.
+        assert_eq!(heartbeat.remaining_ttl(ttl, 0), ttl);
+        assert_eq!(missed.expire_if_overdue(ttl, 0), missed);
+    }
+}

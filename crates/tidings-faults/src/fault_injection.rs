@@ -1,0 +1,399 @@
+//! Injects the planned faults into the test cluster, and records in the run's history when each fault is
+//! active.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::path::Path;
+use std::thread;
+
+use anyhow::Result;
+use fastrand::Rng;
+use rustix::process::Signal;
+
+use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::history::ClusterCondition::{
+    self, Ballast, Degraded, Healthy, Isolated, MaybeHealthy, PacketLoss, Paused, PreviousRelease, Replaced,
+    ReportedLoss,
+};
+use crate::history::{HOSTS, Node, Port, RequestOutcome};
+use crate::network::{Machine, with_packets_dropped};
+use crate::plan::{Fault, PlannedFault, TestService};
+use crate::process::{AgentProcess, data_dir, send_signal};
+use crate::run::{TestRun, sleep_secs};
+use crate::workload::{self, POD_SERVICES, send_until_acknowledged};
+
+/// The longest pause of an agent that must have no visible effect, in seconds. It is well below the two
+/// seconds that the failure detector waits by default (the `patience` setting).
+const MAX_HARMLESS_PAUSE_SECS: f64 = 1.5;
+const BALLAST_KEY_COUNT: u32 = 40;
+const DATA_FILES: [&str; 10] = [
+    "state-0",
+    "state-1",
+    "journal",
+    "journal.count",
+    "services",
+    "services.journal",
+    "services.count",
+    "peers",
+    "members",
+    "history",
+];
+
+/// Injects one planned fault, and returns once the fault has ended. This may move the calling thread into
+/// another network namespace.
+pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) -> Result<()> {
+    let PlannedFault { duration_secs, seed, .. } = *planned_fault;
+    let mut rng = Rng::with_seed(seed);
+    let wait_for_fault_end = || sleep_secs(duration_secs);
+    match planned_fault.fault {
+        Fault::Crash { host, under_load, kills_during_startup } => {
+            crash_agent(run, host, duration_secs, under_load, kills_during_startup, &mut rng)
+        }
+        Fault::Leave { host } => restart_agent(run, host, Signal::TERM, || {
+            wait_for_fault_end();
+            Ok(())
+        }),
+        Fault::PauseAgent { host } => {
+            pause_agent(run, host, duration_secs);
+            Ok(())
+        }
+        Fault::CorruptDataFile { host } => corrupt_data_dir(run, host, duration_secs, &mut rng),
+        Fault::KillService { host, service } => {
+            Machine::from_host(host).enter_namespace()?;
+            let mut service_process = run.lock_service(host, service);
+            service_process.kill(run)?;
+            wait_for_fault_end();
+            service_process.start(run)
+        }
+        Fault::PauseService { host, service } => {
+            run.lock_service(host, service).pause(run, duration_secs);
+            Ok(())
+        }
+        Fault::Drain { host, crashes_first } => drain_web_service(run, host, duration_secs, crashes_first),
+        Fault::Maintenance { host } => run_maintenance_window(run, host, duration_secs),
+        Fault::PodChurn { waves, pods_per_wave } => {
+            for _ in 0..waves {
+                run_short_lived_pods(run, pods_per_wave, duration_secs / f64::from(waves), &mut rng)?;
+            }
+            Ok(())
+        }
+        Fault::Partition { ref hosts, blocks_outgoing, blocks_incoming } => {
+            let isolated_addresses: Vec<_> =
+                hosts.iter().map(|&host| Machine::from_host(host).address().to_string()).collect();
+            let isolated_set = format!("{{ {} }}", isolated_addresses.join(", "));
+            let outgoing_rule =
+                blocks_outgoing.then(|| format!("ip saddr {isolated_set} ip daddr != {isolated_set}"));
+            let incoming_rule =
+                blocks_incoming.then(|| format!("ip daddr {isolated_set} ip saddr != {isolated_set}"));
+            let rules: Vec<_> = outgoing_rule.into_iter().chain(incoming_rule).collect();
+            with_conditions(run, hosts.iter().copied().map(Isolated), || {
+                with_packets_dropped(seed, &rules, wait_for_fault_end)
+            })
+        }
+        Fault::PacketLoss { percent } => {
+            let rule = format!("numgen random mod 100 < {percent}");
+            with_conditions(run, [PacketLoss], || with_packets_dropped(seed, &[rule], wait_for_fault_end))
+        }
+        Fault::LowMtu { host, max_packet_bytes } => {
+            let address = Machine::from_host(host).address();
+            let rules = ["saddr", "daddr"].map(|address_field| {
+                format!("ip {address_field} {address} meta length > {max_packet_bytes}")
+            });
+            with_conditions(run, [Degraded(host)], || with_packets_dropped(seed, &rules, wait_for_fault_end))
+        }
+        Fault::LowBandwidth { host, kbit_per_sec } => with_conditions(run, [Degraded(host)], || {
+            Machine::from_host(host).limit_bandwidth(Some(kbit_per_sec))?;
+            wait_for_fault_end();
+            Machine::from_host(host).limit_bandwidth(None)
+        }),
+        Fault::Ballast { host } => {
+            with_conditions(run, [Ballast(host)], || hold_ballast_keys(run, host, duration_secs))
+        }
+        Fault::StalledReaders { host, count } => open_connections_that_never_read(host, count, duration_secs, &mut rng),
+    }
+}
+
+/// Records that `conditions` hold while `action` runs.
+fn with_conditions(
+    run: &TestRun,
+    conditions: impl IntoIterator<Item = ClusterCondition>,
+    action: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let conditions: Vec<_> = conditions.into_iter().collect();
+    for &condition in &conditions {
+        run.recorder.begin_condition(condition);
+    }
+    action()?;
+    for condition in conditions {
+        run.recorder.end_condition(condition);
+    }
+    Ok(())
+}
+
+/// Stops a host's agent with `signal`, runs `while_stopped`, and starts the agent again with the binary under
+/// test.
+fn restart_agent(
+    run: &'static TestRun,
+    host: Node,
+    signal: Signal,
+    while_stopped: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    Machine::from_host(host).enter_namespace()?;
+    let mut agent = run.lock_agent(host);
+    let is_upgrade = run.recorder.is_active(PreviousRelease(host));
+    agent.stop(run, signal)?;
+    if is_upgrade {
+        // The previous release may not have saved the job's last TTL heartbeat.
+        run.recorder.end_condition(Healthy(run.service_port(host, TestService::WithTtlCheck)));
+    }
+    while_stopped()?;
+    *agent = AgentProcess::start(run, host, Machine::from_host(host), None)?;
+    Ok(())
+}
+
+fn crash_agent(
+    run: &'static TestRun,
+    host: Node,
+    duration_secs: f64,
+    under_load: bool,
+    kills_during_startup: u32,
+    rng: &mut Rng,
+) -> Result<()> {
+    Machine::from_host(host).enter_namespace()?;
+    if under_load && !run.recorder.is_active(PreviousRelease(host)) {
+        thread::spawn(move || workload::register_instance_burst(run, host));
+        sleep_secs(rng.f64() * 0.1);
+    }
+    restart_agent(run, host, Signal::KILL, || {
+        sleep_secs(duration_secs);
+        Ok(())
+    })?;
+    for _ in 0..kills_during_startup {
+        sleep_secs(rng.f64().powi(3) * 0.5);
+        restart_agent(run, host, Signal::KILL, || Ok(()))?;
+    }
+    Ok(())
+}
+
+fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
+    let agent = run.lock_agent(host);
+    let (pause_span, ()) = run.recorder.run_timed(|| {
+        send_signal(&agent.child, Signal::STOP);
+        sleep_secs(duration_secs);
+        send_signal(&agent.child, Signal::CONT);
+    });
+    let mut history = run.recorder.lock_history();
+    if pause_span.end - pause_span.start > MAX_HARMLESS_PAUSE_SECS {
+        history.add_span(Paused(host), pause_span.start, pause_span.end);
+    }
+    // A paused agent cannot receive TTL heartbeats, so it restarts any running TTL when it resumes.
+    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::WithTtlCheck));
+    if history.was_true_during(job_maybe_healthy, pause_span) {
+        history.add_span(
+            job_maybe_healthy,
+            pause_span.start,
+            pause_span.end + f64::from(workload::job_ttl_secs(host)),
+        );
+    }
+}
+
+/// Kills a host's agent, damages one file in its data directory, and restarts it. Like an operator, the test
+/// registers the host's services again only if the agent reports the damage.
+fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: &mut Rng) -> Result<()> {
+    if run.recorder.is_active(PreviousRelease(host)) {
+        // Files of the previous release have fewer checksums, so not all damage to them can be detected.
+        return crash_agent(run, host, duration_secs, false, 0, rng);
+    }
+    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let file_name = DATA_FILES[rng.usize(..DATA_FILES.len())];
+    let killed_at = run.recorder.now();
+    restart_agent(run, host, Signal::KILL, || {
+        let damage = corrupt_file(&data_dir(run, host).join(file_name), rng)?;
+        run.recorder.log_event(Some(host), format!("{file_name} of {host} {damage}"));
+        sleep_secs(duration_secs);
+        Ok(())
+    })?;
+    let _agent_guard = run.lock_agent(host);
+    send_until_acknowledged(run, host, "GET", HTTP_ADDRESS, "/v1/status", "");
+    let disk_status =
+        AgentClient::new().status().map_or_else(|error| error.to_string(), |status| status.disk);
+    run.recorder.log_event(Some(host), format!("{host} reports its disk as {disk_status}"));
+    if disk_status == "well" {
+        return Ok(());
+    }
+    if file_name == "journal" {
+        run.recorder.lock_history().add_span(ReportedLoss(host), killed_at, run.recorder.now());
+    }
+    run.recorder.end_condition(Healthy(run.service_port(host, TestService::WithTtlCheck)));
+    for service in TestService::ALL {
+        workload::register_service(run, host, service, run.service_port(host, service));
+    }
+    set_maintenance(run, host, web_process.port, "off");
+    expire_ballast_keys(run, host);
+    Ok(())
+}
+
+fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
+    let Ok(mut bytes) = fs::read(path) else { return Ok("does not exist".to_owned()) };
+    // The journal is preallocated, and damage to its unused part would test nothing.
+    let used_bytes = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last_index| last_index + 1);
+    let offset = rng.usize(..used_bytes.max(1));
+    let damage = match rng.u32(..5) {
+        0 => {
+            fs::remove_file(path)?;
+            return Ok("is deleted".to_owned());
+        }
+        1 => {
+            bytes.clear();
+            "is emptied".to_owned()
+        }
+        2 | 3 if used_bytes > 0 => {
+            bytes[offset] ^= 1 << rng.u8(..8);
+            format!("has a bit flipped at byte {offset} of {used_bytes}")
+        }
+        _ => {
+            bytes.truncate(offset);
+            format!("is truncated at byte {offset} of {used_bytes}")
+        }
+    };
+    fs::write(path, bytes)?;
+    Ok(damage)
+}
+
+/// Drains the host's `web` service and then restarts its process, which must put the instance back in
+/// service.
+fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_first: bool) -> Result<()> {
+    Machine::from_host(host).enter_namespace()?;
+    let mut web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    if run.recorder.is_active(PreviousRelease(host)) {
+        // The instance's own agent decides whether a drain ends by itself, so this cannot be tested on the
+        // previous release.
+        return Ok(());
+    }
+    run.recorder.end_condition(Healthy(web_process.port));
+    if crashes_first {
+        web_process.kill(run)?;
+    }
+    let path = format!("/v1/services/web/{}/drain?wait=1s", web_process.port);
+    if AgentClient::new().send_request("POST", HTTP_ADDRESS, &path, "") == RequestOutcome::Acknowledged {
+        run.recorder.end_condition(MaybeHealthy(web_process.port));
+    }
+    sleep_secs(duration_secs);
+    web_process.kill(run)?;
+    web_process.start(run)
+}
+
+fn run_maintenance_window(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
+    Machine::from_host(host).enter_namespace()?;
+    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let ends_at = run.recorder.now() + duration_secs;
+    run.recorder.end_condition(Healthy(web_process.port));
+    set_maintenance(run, host, web_process.port, "on");
+    run.recorder.end_condition(MaybeHealthy(web_process.port));
+    sleep_secs(ends_at - run.recorder.now());
+    run.recorder.begin_condition(MaybeHealthy(web_process.port));
+    set_maintenance(run, host, web_process.port, "off");
+    web_process.record_healthy(run);
+    Ok(())
+}
+
+fn set_maintenance(run: &TestRun, host: Node, port: Port, on_or_off: &str) {
+    send_until_acknowledged(
+        run,
+        host,
+        "PUT",
+        HTTP_ADDRESS,
+        &format!("/v1/services/web/{port}/maintenance"),
+        on_or_off,
+    );
+}
+
+/// Starts `pod_count` short-lived agents (pods) on random machines, and stops them after `lifetime_secs`.
+/// They are stopped with SIGKILL in three of four cases, and otherwise with SIGTERM.
+fn run_short_lived_pods(run: &'static TestRun, pod_count: usize, lifetime_secs: f64, rng: &mut Rng) -> Result<()> {
+    let mut machines: Vec<_> = (0..Machine::COUNT).skip(HOSTS.len()).map(Machine).collect();
+    rng.shuffle(&mut machines);
+    let service = POD_SERVICES[rng.usize(..POD_SERVICES.len())];
+    let mut pods = run.lock_pods();
+    let mut agents = Vec::new();
+    let mut replaced_conditions = Vec::new();
+    for &machine in &machines[..pod_count] {
+        let pod = Node(HOSTS.len() + pods.len());
+        replaced_conditions.extend(
+            pods.iter()
+                .filter(|(_, pod_machine)| *pod_machine == machine)
+                .map(|&(dead_pod, _)| Replaced(dead_pod)),
+        );
+        pods.push((pod, machine));
+        machine.enter_namespace()?;
+        agents.push(AgentProcess::start(run, pod, machine, None)?);
+        run.recorder.log_event(Some(pod), format!("{pod} starts at {}", machine.address()));
+        let rng = rng.fork();
+        thread::spawn(move || workload::run_service_lookups(run, pod, rng));
+        thread::spawn(move || workload::register_pod_instance(run, pod, service));
+    }
+    with_conditions(run, replaced_conditions, || {
+        sleep_secs(lifetime_secs);
+        Ok(())
+    })?;
+    let signal = if rng.u32(..4) == 0 { Signal::TERM } else { Signal::KILL };
+    for agent in &mut agents {
+        agent.stop(run, signal)?;
+    }
+    Ok(())
+}
+
+fn hold_ballast_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
+    Machine::from_host(host).enter_namespace()?;
+    let client = AgentClient::new();
+    for index in 0..BALLAST_KEY_COUNT {
+        client.send_request(
+            "PUT",
+            HTTP_ADDRESS,
+            &format!("/v1/kv/@self/ballast/{index}"),
+            &"x".repeat(60_000),
+        );
+    }
+    sleep_secs(duration_secs);
+    expire_ballast_keys(run, host);
+    Ok(())
+}
+
+/// Removes the host's ballast keys (filler that exists only to create load) by overwriting them with a short
+/// TTL. Unlike a deletion, this succeeds whether or not a key exists.
+fn expire_ballast_keys(run: &TestRun, host: Node) {
+    for index in 0..BALLAST_KEY_COUNT {
+        send_until_acknowledged(
+            run,
+            host,
+            "PUT",
+            HTTP_ADDRESS,
+            &format!("/v1/kv/@self/ballast/{index}?ttl=1s"),
+            "",
+        );
+    }
+}
+
+fn open_connections_that_never_read(host: Node, reader_count: u32, duration_secs: f64, rng: &mut Rng) -> Result<()> {
+    const STALLED_READER_REQUESTS: [(&str, &str); 5] = [
+        (HTTP_ADDRESS, "/v1/events"),
+        (HTTP_ADDRESS, "/v1/events"),
+        (HTTP_ADDRESS, "/v1/kv"),
+        (HTTP_ADDRESS, "/v1/topics/news?since=1m"),
+        (CONSUL_ADDRESS, "/v1/health/state/any"),
+    ];
+    Machine::from_host(host).enter_namespace()?;
+    let mut streams = Vec::new();
+    for _ in 0..reader_count {
+        let (server_address, path) = STALLED_READER_REQUESTS[rng.usize(..STALLED_READER_REQUESTS.len())];
+        // The agent may be down, or may close the connection at any time.
+        if let Ok(mut stream) = TcpStream::connect(server_address) {
+            let _ = stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
+            streams.push(stream);
+        }
+        sleep_secs(duration_secs / 2.0 / f64::from(reader_count));
+    }
+    sleep_secs(duration_secs / 2.0);
+    Ok(())
+}

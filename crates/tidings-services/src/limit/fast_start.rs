@@ -1,0 +1,170 @@
+//! Fast start: gives a node a share of a new rate limit without the usual wait of one second.
+//!
+//! First, the node takes a **provisional share** at once: the limit divided by the cluster size. These shares
+//! add up to at most the limit, however many nodes start together and however slow gossip is.
+//!
+//! Nodes that do not use the limit leave their shares free. If there is demand for that capacity, the node
+//! **claims** its part. It adds the part to its ledger (the gossiped record of its share). It uses the part
+//! only after all nodes have confirmed that they received this ledger.
+//!
+//! If a node sees the ledgers add up to more than the limit, it immediately gives up its unconfirmed claim
+//! and its provisional share. When two claims conflict, the node whose claim is confirmed later always sees
+//! the other claim. The two claims are therefore never both used.
+
+use tidings_core::Moment;
+
+use super::{FREE_CAPACITY_DELAY, PeerLedger, Quota, count_as_f64, round_amount};
+
+/// The state of a quota during its fast start, in which it takes capacity without the usual wait. The fast
+/// start lasts for two seconds, or until the node's claim to free capacity is decided.
+#[derive(Debug, Clone)]
+pub(super) struct FastStartState {
+    /// The number of nodes in the cluster.
+    cluster_size: usize,
+    /// When this node took its provisional share (its initial equal part of the rate limit), or `None` before
+    /// the first update.
+    started_at: Option<Moment>,
+    provisional_share: f64,
+    capacity_claim: Option<CapacityClaim>,
+}
+
+/// A part of the rate limit that no node held and that this node has announced it is taking. The node may not
+/// use this capacity until the other nodes have seen the announcement.
+#[derive(Debug, Clone, Copy)]
+struct CapacityClaim {
+    amount: f64,
+    claimed_at: Moment,
+    is_confirmed: bool,
+}
+
+impl Quota {
+    /// Lets the first [`update`](Self::update) take a share of the free capacity without the usual wait. This
+    /// provisional share is at most the limit divided by `cluster_size`.
+    ///
+    /// Call this only if the node has received every [`Ledger`](super::Ledger) that other nodes have
+    /// published so far. It has no effect after the first update.
+    pub fn enable_fast_start(&mut self, cluster_size: usize) {
+        if self.published_at.is_none() {
+            self.startup = Some(FastStartState {
+                cluster_size: cluster_size.max(1),
+                started_at: None,
+                provisional_share: 0.0,
+                capacity_claim: None,
+            });
+        }
+    }
+
+    /// Returns whether this node has announced that it is taking free capacity (a claim), but may not use
+    /// that capacity yet.
+    ///
+    /// The claim is in the record that [`update`](Self::update) last returned. The capacity becomes usable
+    /// after [`confirm_claim`](Self::confirm_claim), or after one second.
+    #[must_use]
+    pub fn has_unconfirmed_claim(&self) -> bool {
+        self.capacity_claim().is_some_and(|claim| !claim.is_confirmed)
+    }
+
+    /// Records that all live nodes have received this node's claim: the [`Ledger`](super::Ledger) in which it
+    /// announced that it is taking free capacity.
+    ///
+    /// The next [`update`](Self::update) makes the claimed capacity usable. Pass all ledgers that have
+    /// arrived by now to that call, so that it can detect conflicting claims.
+    pub fn confirm_claim(&mut self) {
+        if let Some(FastStartState { capacity_claim: Some(claim), .. }) = &mut self.startup {
+            claim.is_confirmed = true;
+        }
+    }
+
+    /// Returns the free capacity that this node has announced it is taking, but may not use yet.
+    pub(super) fn claimed_capacity(&self) -> f64 {
+        self.capacity_claim().map_or(0.0, |claim| claim.amount)
+    }
+
+    /// During the fast start, marks the newly acquired capacity `amount` as provisional, so that it is given
+    /// up on a conflict. Another node may have taken the same capacity in an update that has not arrived yet.
+    pub(super) fn add_provisional_share(&mut self, amount: f64) {
+        if let Some(startup) = &mut self.startup {
+            startup.provisional_share += amount;
+        }
+    }
+
+    fn capacity_claim(&self) -> Option<CapacityClaim> {
+        self.startup.as_ref()?.capacity_claim
+    }
+
+    /// Advances the fast start. The first call takes this node's provisional share of the limit. If all
+    /// nodes' shares add up to more than the limit, this node gives up capacity. Once the fast start is over,
+    /// its state is dropped.
+    pub(super) fn advance_fast_start(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) {
+        if self.startup.is_none() {
+            return;
+        }
+        let free_capacity = limit - self.total_capacity_held(active_peers);
+        let share = self.share();
+        let Some(startup) = &mut self.startup else { return };
+        let Some(started_at) = startup.started_at else {
+            startup.started_at = Some(now);
+            startup.provisional_share = (limit / count_as_f64(startup.cluster_size)).min(free_capacity).max(0.0);
+            self.ledger.start = round_amount(self.ledger.start + startup.provisional_share, limit);
+            return;
+        };
+        if free_capacity < -limit / 1_000.0 {
+            let surrendered = startup.surrender_excess_capacity(-free_capacity, share);
+            self.ledger.start = round_amount(self.ledger.start - surrendered, limit);
+            self.has_unpublished_change |= surrendered > 0.0;
+        }
+        let is_startup_over = match startup.capacity_claim {
+            Some(claim) => claim.is_confirmed || now.since(claim.claimed_at) >= FREE_CAPACITY_DELAY,
+            // Wait long enough to cover the first regular acquisition of free capacity.
+            None => now.since(started_at) >= 2 * FREE_CAPACITY_DELAY,
+        };
+        if is_startup_over {
+            self.startup = None;
+        }
+    }
+
+    /// If the nodes together demand more than they hold, announces that this node is taking its part of the
+    /// free capacity. Returns whether it made such a claim.
+    pub(super) fn claim_free_capacity(
+        &mut self,
+        limit: f64,
+        demand: f64,
+        active_peers: &[&PeerLedger],
+        now: Moment,
+    ) -> bool {
+        if self.startup.as_ref().is_none_or(|startup| startup.capacity_claim.is_some()) {
+            return false;
+        }
+        let total_held = self.total_capacity_held(active_peers);
+        let total_demand = demand + active_peers.iter().map(|peer| peer.ledger.demand).sum::<f64>();
+        if total_demand <= total_held
+            || self.imbalance.as_ref().is_none_or(|imbalance| imbalance.amount <= 0.0)
+        {
+            return false;
+        }
+        let amount = self.acquire_free_capacity(limit, active_peers, now);
+        if amount > 0.0
+            && let Some(startup) = &mut self.startup
+        {
+            startup.capacity_claim = Some(CapacityClaim { amount, claimed_at: now, is_confirmed: false });
+        }
+        amount > 0.0
+    }
+}
+
+impl FastStartState {
+    /// Gives up as much of the `excess` capacity as possible, and returns the amount given up.
+    ///
+    /// The capacity that is claimed but not yet usable goes first. The provisional share goes next, but by no
+    /// more than the node's current `share`.
+    fn surrender_excess_capacity(&mut self, excess: f64, share: f64) -> f64 {
+        let mut from_claim = 0.0;
+        if let Some(claim) = &mut self.capacity_claim {
+            from_claim = excess.min(claim.amount);
+            claim.amount -= from_claim;
+        }
+        let from_provisional = (excess - from_claim).min(self.provisional_share).min(share);
+        self.provisional_share -= from_provisional;
+        from_claim + from_provisional
+    }
+}

@@ -1,0 +1,81 @@
+//! The metadata that each node gossips about itself: release, zone, weight, addresses and encryption keys.
+//!
+//! It is stored as JSON under a reserved key, so that later releases can add fields.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use tidings_core::Value;
+
+/// The metadata that a node publishes about itself, such as its release and zone.
+///
+/// It is stored as JSON under a key that is reserved for the protocol. Nodes of earlier releases do not have
+/// that key.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeDescription {
+    /// The release of Tidings that the node runs.
+    #[serde(default)]
+    pub release: String,
+    /// The node's feature level, which increases with each release that answers a new kind of request. From
+    /// level 1, a node answers topic queries and requests for how it sees the cluster.
+    #[serde(default, skip_serializing_if = "is_level_zero")]
+    pub level: u16,
+    /// The node's failure domain, such as a rack, a site or a cloud availability zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// The node's weight in a [`Ring`](crate::Ring). A node owns keys in proportion to its weight. `None`
+    /// means 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u16>,
+    /// The address of the node's HTTP API, or `None` if other machines cannot reach one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<SocketAddr>,
+    /// The node's current gossip address, or `None` if the address has not changed since the node started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<SocketAddr>,
+    /// The fingerprints of the node's encryption keys. The node decrypts with any of them and encrypts with
+    /// the first. Empty if the node does not use encryption.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<String>,
+    /// The cluster's keyring, encrypted with one of the keys in it, for distribution to the other nodes.
+    /// `None` unless an operator has changed the encryption keys at run time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyring: Option<String>,
+    /// When the node's encryption keys last changed, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub keys_since: u64,
+    /// Whether the node's current encryption keys are missing from its key file, because saving is pending or
+    /// has failed. A restart would then bring back the previous keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keys_unsaved: bool,
+    /// Whether the node tried to save its encryption keys and failed. Nodes of earlier releases do not report
+    /// this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keys_save_failed: bool,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
+fn is_level_zero(level: &u16) -> bool {
+    *level == 0
+}
+
+impl NodeDescription {
+    /// Serialises the description as the JSON value that the node publishes.
+    #[must_use]
+    pub fn to_value(&self) -> Value {
+        Value::from(serde_json::to_vec(self).expect("text and numbers are JSON"))
+    }
+
+    /// Parses a published description. An invalid value yields the default description, in which all fields
+    /// are empty.
+    #[must_use]
+    pub fn from_value(value: &Value) -> Self {
+        serde_json::from_slice(value.as_bytes()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,145 @@
+//! The methods of [`Node`] that ask another node to change one of its keys.
+//!
+//! All of them end in `request_change`. The driver keeps the request pending until the owner responds, the
+//! timeout passes, or the caller is cancelled.
+
+use std::time::Duration;
+
+use tidings_core::{Key, NodeName, Request, RequestOutcome, Revision, Value, WriteError};
+
+use super::{Node, WRITE_RETRY_TIMEOUT};
+use crate::driver::Command;
+use crate::error::Error;
+
+/// How long a change request waits for the key owner's response by default. This spans several gossip rounds,
+/// because if rumors do not deliver the request and the response, both have to travel by anti-entropy.
+const DEFAULT_CHANGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// # Requests to other owners
+///
+/// Only its owner can change a key. These methods ask another node to change one of its keys.
+impl Node {
+    /// Asks the node `owner` to set one of its keys to `value`, whatever the key's current revision. This is
+    /// a shorthand for [`request`](Self::request).
+    ///
+    /// # Errors
+    /// Fails like [`request`](Self::request).
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the request, but the owner may still apply the change.
+    pub async fn request_set(
+        &self,
+        owner: &str,
+        key: impl AsRef<str>,
+        value: impl Into<Value>,
+    ) -> Result<RequestOutcome, Error> {
+        self.request_change(owner, Request::set(key, value)?, DEFAULT_CHANGE_REQUEST_TIMEOUT).await
+    }
+
+    /// Asks the node `owner` to delete one of its keys, whatever the key's current revision. This is a
+    /// shorthand for [`request`](Self::request).
+    ///
+    /// # Errors
+    /// Fails like [`request`](Self::request).
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the request, but the owner may still apply the change.
+    pub async fn request_delete(&self, owner: &str, key: impl AsRef<str>) -> Result<RequestOutcome, Error> {
+        self.request_change(owner, Request::delete(key)?, DEFAULT_CHANGE_REQUEST_TIMEOUT).await
+    }
+
+    /// Asks the node `owner` to set one of its keys to `value`, or to delete the key if `value` is `None`. If
+    /// `expected` is given, the owner does so only if the key has that revision. Returns the owner's
+    /// response, which may be a refusal.
+    ///
+    /// The owner applies a request at most once, and only if its [policy](crate::Builder::allow_requests)
+    /// allows it. The request and the response travel by gossip, so the two nodes need no direct connection.
+    /// The request is withdrawn if no response arrives within ten seconds. Use
+    /// [`request_change`](Self::request_change) for a different timeout.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::requests::RequestOutcome;
+    /// use tidings::testing::Network;
+    /// use tidings::Node;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// let network = Network::new();
+    /// let owner = Node::builder("api-1").network(&network).allow_requests(["config/*"]).start().await?;
+    /// let requester = Node::builder("api-2").network(&network).seeds(["api-1"]).start().await?;
+    /// requester.live_nodes().await?.wait_for(|nodes| nodes.len() == 2).await?;
+    ///
+    /// match requester.request("api-1", "config/color", Some("green".into()), None).await? {
+    ///     RequestOutcome::Applied((generation, version)) => println!("applied as {generation}:{version}"),
+    ///     RequestOutcome::Conflict(current) => println!("the key's revision is {current:?}"),
+    ///     refusal => println!("refused: {refusal:?}"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// - [`Error::Name`], [`Error::Request`] or [`Error::Write`] if the owner is invalid or unknown, too many
+    ///   requests are pending, or the request exceeds a limit. Nothing was sent.
+    /// - [`Error::Disk`] if the request could not be saved. Nothing was sent.
+    /// - [`Error::NoAnswer`] or [`Error::Stopped`] if no response arrived before the timeout, or before this
+    ///   node stopped. The owner may have applied the change, or may still apply it.
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the request, but the owner may still apply the change.
+    pub async fn request(
+        &self,
+        owner: &str,
+        key: impl AsRef<str>,
+        value: Option<Value>,
+        expected: Option<Revision>,
+    ) -> Result<RequestOutcome, Error> {
+        let key = Key::new(key.as_ref()).map_err(WriteError::Key)?;
+        let request = Request { expected, ..Request::new(key, value) };
+        self.request_change(owner, request, DEFAULT_CHANGE_REQUEST_TIMEOUT).await
+    }
+
+    /// Asks the node `owner` to apply `request`, and withdraws the request if no response arrives within
+    /// `timeout`.
+    ///
+    /// This is the general form of [`request`](Self::request): a [`Request`] can also give the value a
+    /// lifetime. If `owner` is this node, the [`change`](Self::change) is made directly.
+    ///
+    /// # Errors
+    /// Fails like [`request`](Self::request).
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the request, but the owner may still apply the change.
+    #[doc(alias = "request_within")]
+    pub async fn request_change(
+        &self,
+        owner: &str,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<RequestOutcome, Error> {
+        let owner = NodeName::new(owner)?;
+        if owner == self.name {
+            return match self.change(request).await {
+                Ok(revision) => Ok(RequestOutcome::Applied(revision)),
+                Err(Error::Write(WriteError::Conflict { current, .. })) => {
+                    Ok(RequestOutcome::Conflict(current))
+                }
+                Err(error) => Err(error),
+            };
+        }
+        let build_command = |reply| Command::RequestChange(owner.clone(), request.clone(), timeout, reply);
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT.min(timeout), build_command).await
+    }
+
+    /// Former name of [`request_change`](Self::request_change), with the timeout as the first argument.
+    #[doc(hidden)]
+    pub async fn request_within(
+        &self,
+        timeout: Duration,
+        owner: &str,
+        request: Request,
+    ) -> Result<RequestOutcome, Error> {
+        self.request_change(owner, request, timeout).await
+    }
+}

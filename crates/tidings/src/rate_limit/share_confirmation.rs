@@ -1,0 +1,65 @@
+//! Confirms that all live nodes know which share of a rate limit this node has claimed, so that the node can
+//! start to use that share.
+//!
+//! A node publishes its share in a key, called a ledger. The confirmation is a query, which is also stored as
+//! a key and is written after the ledgers. Any node that answers the query has therefore received the
+//! ledgers.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tidings_core::NodeView;
+use tokio::task::JoinHandle;
+
+use crate::driver::Command;
+use crate::error::Error;
+use crate::node::Node;
+use crate::queries;
+use crate::rate_limit::SharedRateLimit;
+
+/// How long to wait for all nodes to confirm a newly claimed share of a rate limit. After that time, the
+/// share is used without confirmation.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running query whose answers confirm that the other nodes know which shares of some rate limits this node
+/// has claimed.
+pub(super) struct ShareConfirmationQuery {
+    limits: Vec<Weak<SharedRateLimit>>,
+    query_task: JoinHandle<Vec<NodeView>>,
+}
+
+impl ShareConfirmationQuery {
+    /// Starts the query to all nodes. This node must already have published its claimed shares of `limits`.
+    pub(super) async fn begin(node: &Node, limits: &[Arc<SharedRateLimit>]) -> Result<Self, Error> {
+        let replies = node.call_driver(|reply| Command::QueryViews(CONFIRMATION_TIMEOUT, reply)).await??;
+        let limits = limits.iter().map(Arc::downgrade).collect();
+        Ok(Self { limits, query_task: tokio::spawn(replies.collect_membership_views()) })
+    }
+
+    /// Waits for the query to finish, and returns the answers. This method is cancel safe.
+    pub(super) async fn wait_for_answers(&mut self) -> Vec<NodeView> {
+        (&mut self.query_task).await.unwrap_or_default()
+    }
+
+    /// Marks this node's claimed rate limit shares as confirmed, if `views` (the query's answers) show that
+    /// every live node has this node's latest writes.
+    pub(super) async fn confirm_if_all_answered(
+        self,
+        node: &Node,
+        views: Vec<NodeView>,
+    ) -> Result<(), Error> {
+        let up_to_date = views.into_iter().filter(|view| !view.behind.contains_key(node.name()));
+        let responders = up_to_date.map(|view| view.node).collect();
+        let (silent_nodes, older_nodes) = node
+            .inspect_state(move |view| queries::classify_non_responders(view.core, view.now, &responders))
+            .await?;
+        if silent_nodes.is_empty() && older_nodes.is_empty() {
+            for limit in self.limits.iter().filter_map(Weak::upgrade) {
+                if let Some(quota) = &mut limit.lock_state().quota {
+                    quota.confirm_claim();
+                }
+            }
+        }
+        Ok(())
+    }
+}

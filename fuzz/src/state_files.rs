@@ -1,0 +1,96 @@
+//! Fuzzes the parsers for the files in the data directory, and starts a node from each state that parses.
+
+use tidings_core::{
+    Config, Generation, Gossiper, Identity, Key, Moment, NodeName, SavedState, Time, Value, WallClock,
+};
+
+use crate::format;
+use crate::harness::{CLUSTER_NAME, LOCAL_ADDRESS, PEER_ADDRESS};
+
+/// The length in bytes of the magic number that precedes the content of a file.
+const MAGIC_LEN: usize = 8;
+/// The length in bytes of the checksum that follows the content of a file.
+const CHECKSUM_LEN: usize = 4;
+
+/// Fixes up the magic number and the checksum of `bytes`, and parses them as a file of the data directory.
+/// Returns whether the content is a valid state, set of changes or list of peers.
+///
+/// # Panics
+/// Panics if the content does not round-trip, or if a node that restarts from it panics or reuses a
+/// generation or a version.
+pub fn fuzz_state(bytes: &[u8]) -> bool {
+    let _ = (format::verify_checksum(bytes), format::decode_slot(bytes));
+    let Some(content) = bytes.len().checked_sub(CHECKSUM_LEN).and_then(|end| bytes.get(MAGIC_LEN..end))
+    else {
+        return false;
+    };
+    let file = format::add_checksum(content);
+    let content = format::verify_checksum(&file).expect("the checksum was just added");
+    let peers = format::decode_peers(content);
+    if let Some(peers) = &peers {
+        assert_eq!(format::encode_peers(peers), content, "the peer list does not round-trip");
+    }
+    if let Some((sequence, records)) = format::decode_record_count(content) {
+        assert_eq!(
+            format::encode_record_count(sequence, records),
+            content,
+            "the record count does not round-trip"
+        );
+    }
+    let state = format::decode_state(content);
+    if let Some((name, saved)) = &state {
+        assert_eq!(format::encode_state(name, saved), content, "the state does not round-trip");
+        restart_from(name, saved);
+    }
+    let changes = format::decode_changes(content);
+    if let Some(changes) = &changes {
+        let name = NodeName::new("me").expect("the name is valid");
+        let record = format::encode_record(7, 2, &format::encode_changes(&name, changes));
+        let decoded = format::decode_record(&record, 7, 2).and_then(format::decode_changes);
+        assert_eq!(decoded.as_ref(), Some(changes), "the changes do not round-trip through a record");
+        restart_from(&name, &SavedState::default().with_changes([changes.clone()]));
+    }
+    peers.is_some() || state.is_some() || changes.is_some()
+}
+
+/// Starts a new incarnation of the node `name` from `saved`, and makes it write, delete and leave.
+fn restart_from(name: &NodeName, saved: &SavedState) {
+    let now = Time { moment: Moment::from_micros(5_000_000), wall: WallClock(1_799_999_100_000) };
+    let identity = Identity { name: name.clone(), address: LOCAL_ADDRESS, saved: Some(saved.clone()) };
+    let config = Config { durable: true, ..Config::new(CLUSTER_NAME) };
+    let mut node = Gossiper::new(config, identity, 1, now).expect("this configuration works");
+    save_and_verify(&mut node, now, name);
+    node.handle_seeds(now, vec![PEER_ADDRESS]);
+    node.handle_timeout(now);
+    let is_last_generation = saved.generation == Generation(u64::MAX);
+    assert!(is_last_generation || node.generation() > saved.generation, "a generation was reused");
+    if let Ok(version) = node.set(now, [(Key::new("new").expect("the key is valid"), Value::from("1"))]) {
+        assert!(version > saved.max, "a version was reused");
+    }
+    for (key, entry) in saved.entries.iter().filter(|(key, _)| !key.is_reserved()) {
+        let delete_result = node.delete(now, key.clone());
+        assert!(entry.value.is_some() || delete_result.is_err() || saved.entries.len() > 1);
+    }
+    save_and_verify(&mut node, now, name);
+    let _ = node.snapshot(now.moment);
+    node.leave(now);
+    save_and_verify(&mut node, now, name);
+    while node.poll_transmit().is_some() {}
+    while node.poll_event().is_some() {}
+}
+
+/// Completes every pending save of `node`, and asserts that the saved state round-trips through the file
+/// format.
+fn save_and_verify(node: &mut Gossiper, now: Time, name: &NodeName) {
+    while let Some(persist) = node.poll_persist() {
+        let slot = format::encode_slot(7, &format::encode_state(name, &persist.saved));
+        let decoded = format::decode_slot(&slot).and_then(|(_, content)| format::decode_state(content));
+        // The time of the save only matters, and is only stored, if an entry has a TTL.
+        let has_expiring_entry =
+            persist.saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);
+        let wall_clock = if has_expiring_entry { persist.saved.wall } else { WallClock::default() };
+        let saved = SavedState { wall: wall_clock, ..persist.saved };
+        assert_eq!(decoded, Some((name.clone(), saved)), "the saved state does not round-trip");
+        node.handle_persisted(now, persist.mark);
+    }
+}

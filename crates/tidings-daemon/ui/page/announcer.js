@@ -4,17 +4,18 @@
 const MIN_ANNOUNCEMENT_INTERVAL_MS = 5_000;
 
 /**
- * Creates a function that takes the current headline and returns the text that the live region should contain.
+ * Creates a function that throttles headlines for screen readers. That function takes the current headline, and returns the text
+ * to put in the ARIA live region.
  * @returns {(headline: string, now: number) => string}
  */
 export function createAnnouncer() {
-  let announced = "";
+  let announcedHeadline = "";
   let announcedAt = -Infinity;
   return (headline, now) => {
-    if (headline !== announced && now - announcedAt >= MIN_ANNOUNCEMENT_INTERVAL_MS) {
-      announced = headline;
+    if (headline !== announcedHeadline && now - announcedAt >= MIN_ANNOUNCEMENT_INTERVAL_MS) {
+      announcedHeadline = headline;
       announcedAt = now;
     }
-    return announced;
+    return announcedHeadline;
   };
 }

@@ -49,7 +49,7 @@ export async function fetchJson(path, signal) {
 }
 
 /**
- * Returns the API path of an owner's key.
+ * Returns the API path of the key `key` that the node `owner` has written.
  * @param {string} owner
  * @param {string} key
  */

@@ -19,7 +19,7 @@ const NODE_STATE_PHRASES = {
 };
 
 /**
- * Maps an instance's previous health to the phrase used when it starts passing.
+ * Maps an instance's previous health to the phrase that says that its health check now passes.
  * @type {Record<string, string>}
  */
 const PASSING_PHRASES = { failing: "passes again", maintenance: "is out of maintenance" };
@@ -38,8 +38,8 @@ function describeChange({ node, state = "", service, health = "", was = "", reas
 }
 
 /**
- * Returns the changes in the agent's timeline, oldest first. If the agent has no timeline, returns the node changes seen since
- * the page was opened.
+ * Returns the state changes of nodes and instances from `/v1/timeline`, oldest first. If the agent lacks that endpoint, returns
+ * the node changes seen since the page was opened.
  * @param {Pick<import("./main.js").App, "timeline" | "state">} app
  * @returns {TimelineChange[]}
  */
@@ -48,12 +48,12 @@ export function recentChanges({ timeline, state }) {
   /** @type {Map<string, string>} */
   const lastStateByNode = new Map();
   return [...state.changes].reverse().flatMap(({ at, node, type }) => {
-    const was = lastStateByNode.get(node) ?? ASSUMED_PREVIOUS_STATE[type];
+    const previousState = lastStateByNode.get(node) ?? ASSUMED_PREVIOUS_STATE[type];
     lastStateByNode.set(node, type);
     // The `live` event that follows a join or a restart adds nothing.
-    return type === "live" && was !== "unreachable" && was !== "departed"
+    return type === "live" && previousState !== "unreachable" && previousState !== "departed"
       ? []
-      : [{ at: new Date(at).toISOString(), node, state: type, was }];
+      : [{ at: new Date(at).toISOString(), node, state: type, was: previousState }];
   });
 }
 

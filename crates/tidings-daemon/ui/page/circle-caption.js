@@ -1,4 +1,7 @@
-/** Produces the caption in the centre of the cluster circle, which describes the latest writes or the write under the pointer. */
+/**
+ * Produces the caption in the centre of the cluster circle (the drawing of all nodes, with one ring per recent write). The
+ * caption describes the latest writes, or the write under the mouse pointer.
+ */
 
 import { formatNumber, pluralise, shortName, truncate } from "./format.js";
 import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
@@ -7,18 +10,19 @@ import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
 /** @import { App } from "./main.js" */
 /** @import { WriteBatch } from "./store.js" */
 
-/** The pointer selects a ring when it is within this distance of the ring's edge. */
+/** The mouse pointer selects a write's ring when it is within this distance of the ring's edge. */
 const HOVER_TOLERANCE_PX = 2.6;
 
 /**
- * Returns the circle's UI state: the rings that were last drawn, and the id of the ring under the pointer.
+ * Returns the UI state of the cluster circle: the write rings that were last drawn, and the id of the ring under the mouse
+ * pointer.
  * @param {App} app
  * @returns {{rings: {id: number, radius: number, thickness: number}[], hoveredId: number | null}}
  */
 export const circleState = (app) => (app.uiState.circle ??= { rings: [], hoveredId: null });
 
 /**
- * Returns the pointer handlers that track which ring is hovered.
+ * Returns the pointer event handlers that track which write's ring is under the mouse.
  * @param {App} app
  */
 export function ringHoverHandlers(app) {
@@ -49,7 +53,7 @@ export function ringHoverHandlers(app) {
  * @param {WriteBatch} write
  * @param {string} allNodesText a phrase for all live nodes, such as "all 7"
  */
-function describeHolders(app, liveNodes, write, allNodesText) {
+function describeNodesWithWrite(app, liveNodes, write, allNodesText) {
   const lackingNodes = liveNodes.filter((node) => !nodeHasWrite(app, write, node.name));
   const pronoun = write.writeCount > 1 ? "them" : "it";
   if (!lackingNodes.length) return `${allNodesText} have ${pronoun}`;
@@ -64,7 +68,8 @@ function describeHolders(app, liveNodes, write, allNodesText) {
 }
 
 /**
- * Returns the lines of the caption. For a single write they say who has it, and for many writes whether all nodes keep up.
+ * Returns the lines of text in the centre of the cluster circle. After a single write, they say which nodes have it. After many
+ * writes, they say whether all nodes keep up.
  * @param {App} app
  * @param {ClusterNode[]} orderedNodes
  */
@@ -95,6 +100,6 @@ export function captionLines(app, orderedNodes) {
   return [
     write.writeCount > 1 ? pluralise(write.writeCount, "write") : truncate(write.key, 18),
     ownerText,
-    !views ? null : describeHolders(app, liveNodes, write, allNodesText),
+    !views ? null : describeNodesWithWrite(app, liveNodes, write, allNodesText),
   ];
 }

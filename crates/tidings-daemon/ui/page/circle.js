@@ -8,7 +8,7 @@ import { groupByZone, listNodes } from "./cluster.js";
 import { statusShape } from "./components.js";
 import { h } from "./dom.js";
 import { shortName } from "./format.js";
-import { arcPath, findRuns, pointOnCircle, rumorHops } from "./geometry.js";
+import { arcPath, findIndexRanges, pointOnCircle, rumorHops } from "./geometry.js";
 import { SILENT_SEED_ATTEMPTS } from "./single-node.js";
 import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
 
@@ -17,41 +17,43 @@ import { PROPAGATION_GRACE_MS, nodeHasWrite } from "./views.js";
 /** @import { App } from "./main.js" */
 /** @import { WriteBatch } from "./store.js" */
 
-/** Rings are drawn at this radius and then scaled, so that they can be animated moving inwards. */
-const UNIT_RADIUS = 100;
-/** Arcs and gaps are at least this long, so that one node in a thousand is still visible. */
+/** The ring of each write is drawn at this radius and then scaled with a transform, so that it can be animated moving inwards. */
+const UNSCALED_RING_RADIUS = 100;
+/**
+ * The arcs of a write's ring, and the gaps between them, are at least this long, so that one node in a thousand is still visible.
+ */
 const MIN_ARC_PX = 5;
 /** Clusters of up to this many nodes show node names around the circle. */
 const MAX_LABELLED_NODES = 12;
-/** The views of clusters with more nodes than this are polled less often. */
+/** In a cluster with more nodes than this, the page polls `/v1/views` (which writes each node has) less often. */
 const LARGE_CLUSTER_NODES = 140;
 /** The animation of one gossip hop takes this long. */
 const HOP_ANIMATION_MS = 120;
 /** The animation of all hops of a write takes at most this long. */
 const MAX_ANIMATION_MS = 720;
-/** Adjacent rings are this far apart. */
+/** The rings of two consecutive writes are this far apart. */
 const RING_GAP_PX = 5.2;
-/** The outermost ring is this far from the rim. */
+/** The outermost write ring is this far inside the edge of the cluster circle. */
 const RIM_GAP_PX = 9;
-/** Each pair is a write size in bytes and the ring thickness used up to that size. Larger writes use `MAX_THICKNESS`. */
-const THICKNESS_BY_SIZE = [
+/** Each pair is a write size in bytes and the ring thickness used up to that size. Larger writes use the maximum. */
+const RING_THICKNESS_BY_WRITE_SIZE = [
   [256, 2.5],
   [2_048, 4],
   [16_384, 6],
 ];
-const MAX_THICKNESS = 11;
+const MAX_RING_THICKNESS = 11;
 
 /**
- * Maps the id of a write batch to the time when its ring was first drawn.
+ * Maps the id of a write batch (writes made close together in time) to the time when the batch's ring was first drawn.
  * @type {Map<number, number>}
  */
-const animationStarts = new Map();
+const animationStartByBatch = new Map();
 
 /**
  * Returns the thickness of the ring for a write of `size` bytes.
  * @param {number} size
  */
-const ringThickness = (size) => THICKNESS_BY_SIZE.find(([maxBytes]) => size <= maxBytes)?.[1] ?? MAX_THICKNESS;
+const ringThickness = (size) => RING_THICKNESS_BY_WRITE_SIZE.find(([maxBytes]) => size <= maxBytes)?.[1] ?? MAX_RING_THICKNESS;
 
 /**
  * Returns the SVG path of the arcs that cover the nodes that have a write. Very short gaps are widened so that they stay visible.
@@ -60,24 +62,25 @@ const ringThickness = (size) => THICKNESS_BY_SIZE.find(([maxBytes]) => size <= m
  * @param {number} radius in pixels
  */
 export function ringPath(nodeCount, hasWrite, radius) {
-  const gaps = findRuns(nodeCount, (index) => !hasWrite(index));
-  if (!gaps.length) return `M0 ${-UNIT_RADIUS}A${UNIT_RADIUS} ${UNIT_RADIUS} 0 1 1 -0.01 ${-UNIT_RADIUS}Z`;
-  const minTurns = MIN_ARC_PX / (2 * Math.PI * radius);
+  const gaps = findIndexRanges(nodeCount, (index) => !hasWrite(index));
+  if (!gaps.length)
+    return `M0 ${-UNSCALED_RING_RADIUS}A${UNSCALED_RING_RADIUS} ${UNSCALED_RING_RADIUS} 0 1 1 -0.01 ${-UNSCALED_RING_RADIUS}Z`;
+  const minArcTurns = MIN_ARC_PX / (2 * Math.PI * radius);
   const arcs = gaps.map(({ from, length }, i) => {
     const nextGap = gaps[(i + 1) % gaps.length];
     const to = nextGap.from + (i + 1 === gaps.length ? nodeCount : 0);
-    const gapPadding = (/** @type {number} */ gapLength) => Math.max(0, minTurns - gapLength / nodeCount) / 2;
+    const gapPadding = (/** @type {number} */ gapLength) => Math.max(0, minArcTurns - gapLength / nodeCount) / 2;
     return [(from + length) / nodeCount + gapPadding(length), to / nodeCount - gapPadding(nextGap.length)];
   });
   return arcs
     .filter(([from, to]) => to > from)
-    .map(([from, to]) => arcPath(from, to, UNIT_RADIUS))
+    .map(([from, to]) => arcPath(from, to, UNSCALED_RING_RADIUS))
     .join("");
 }
 
 /**
- * Returns, for each node, the delay in milliseconds before the animation shows the write there. The delays follow the rumor's
- * route along the ring of node ids.
+ * Returns, for each node, the delay in milliseconds before the animation shows the write arriving at that node. The delay grows
+ * with the number of gossip hops from the writer.
  * @param {App} app
  * @param {ClusterNode[]} orderedNodes
  * @param {WriteBatch} write
@@ -86,11 +89,11 @@ function animationDelays({ members }, orderedNodes, write) {
   const ringPositions = orderedNodes.map(({ name }) => members.get(name)?.place ?? -1);
   const ownerIndex = orderedNodes.findIndex(({ name }) => name === write.owner);
   if (ownerIndex < 0 || ringPositions.includes(-1)) return orderedNodes.map(() => 0);
-  const ranks = new Map([...ringPositions].sort((a, b) => a - b).map((position, rank) => [position, rank]));
-  const rankAt = (/** @type {number} */ index) => ranks.get(ringPositions[index]) ?? 0;
-  const hops = rumorHops(orderedNodes.length, rankAt(ownerIndex));
+  const rankByRingPosition = new Map([...ringPositions].sort((a, b) => a - b).map((position, rank) => [position, rank]));
+  const ringRankOfNode = (/** @type {number} */ index) => rankByRingPosition.get(ringPositions[index]) ?? 0;
+  const hops = rumorHops(orderedNodes.length, ringRankOfNode(ownerIndex));
   const msPerHop = Math.min(HOP_ANIMATION_MS, MAX_ANIMATION_MS / Math.max(1, ...hops));
-  return orderedNodes.map((_, index) => hops[rankAt(index)] * msPerHop);
+  return orderedNodes.map((_, index) => hops[ringRankOfNode(index)] * msPerHop);
 }
 
 /**
@@ -99,23 +102,25 @@ function animationDelays({ members }, orderedNodes, write) {
  * @param {ClusterNode[]} orderedNodes
  * @param {WriteBatch} write
  */
-function visibleHolders(app, orderedNodes, write) {
+function nodesDrawnWithWrite(app, orderedNodes, write) {
   const holdsWrite = orderedNodes.map((node) => nodeHasWrite(app, write, node.name));
-  const age = write.writtenAt === null ? Infinity : app.now - write.writtenAt;
-  if (age >= PROPAGATION_GRACE_MS || app.prefersReducedMotion) {
-    animationStarts.delete(write.id);
+  const writeAgeMs = write.writtenAt === null ? Infinity : app.now - write.writtenAt;
+  if (writeAgeMs >= PROPAGATION_GRACE_MS || app.prefersReducedMotion) {
+    animationStartByBatch.delete(write.id);
     return holdsWrite;
   }
-  const animationStart = animationStarts.get(write.id) ?? performance.now();
-  animationStarts.set(write.id, animationStart);
+  const animationStart = animationStartByBatch.get(write.id) ?? performance.now();
+  animationStartByBatch.set(write.id, animationStart);
   const elapsedMs = performance.now() - animationStart;
-  const isPending = animationDelays(app, orderedNodes, write).map((delay) => delay > elapsedMs);
-  if (isPending.some((isStillPending, index) => isStillPending && holdsWrite[index])) app.redrawAfter(HOP_ANIMATION_MS / 2);
-  return holdsWrite.map((isHolder, index) => isHolder && !isPending[index]);
+  const isAwaitingAnimation = animationDelays(app, orderedNodes, write).map((delay) => delay > elapsedMs);
+  if (isAwaitingAnimation.some((isStillPending, index) => isStillPending && holdsWrite[index]))
+    app.redrawAfter(HOP_ANIMATION_MS / 2);
+  return holdsWrite.map((isHolder, index) => isHolder && !isAwaitingAnimation[index]);
 }
 
 /**
- * Renders one ring per write batch, newest outermost, and records their positions for hit testing.
+ * Renders one ring per batch of writes, with the newest outermost. Records each ring's position, so that the ring under the mouse
+ * pointer can be found.
  * @param {App} app
  * @param {ClusterNode[]} orderedNodes
  * @param {number} radius
@@ -133,15 +138,15 @@ function renderWriteRings(app, orderedNodes, radius) {
     if ((write.writtenAt ?? 0) > viewsRequestedAt) continue;
     const thickness = ringThickness(write.totalBytes) * scale;
     if (outerRadius - thickness < minRadius) break;
-    const isHolderAt = visibleHolders(app, orderedNodes, write);
+    const nodeAtIndexHasWrite = nodesDrawnWithWrite(app, orderedNodes, write);
     const ringRadius = outerRadius - thickness / 2;
-    const style = { transform: `scale(${(ringRadius / UNIT_RADIUS).toFixed(4)})` };
+    const style = { transform: `scale(${(ringRadius / UNSCALED_RING_RADIUS).toFixed(4)})` };
     circleState(app).rings.push({ id: write.id, radius: ringRadius, thickness });
     paths.push(
       h("path", {
         key: write.id,
         class: circleState(app).hoveredId === write.id ? "ring hovered" : "ring",
-        d: ringPath(orderedNodes.length, (index) => isHolderAt[index], ringRadius),
+        d: ringPath(orderedNodes.length, (index) => nodeAtIndexHasWrite[index], ringRadius),
         "stroke-width": thickness,
         style,
       }),
@@ -152,7 +157,7 @@ function renderWriteRings(app, orderedNodes, radius) {
 }
 
 /**
- * Renders arcs on the rim at the positions of nodes that have a warning or an alarm.
+ * Renders an arc on the edge of the cluster circle at the position of each node that has a warning or an alarm.
  * @param {ClusterNode[]} orderedNodes
  * @param {number} radius
  */
@@ -160,7 +165,7 @@ function renderProblemArcs(orderedNodes, radius) {
   const nodeCount = orderedNodes.length;
   const thickness = Math.max(7, radius * 0.054);
   return /** @type {const} */ (["alarm", "warn"]).map((severity) =>
-    findRuns(nodeCount, (index) => orderedNodes[index].severity === severity).map(({ from, length }) => {
+    findIndexRanges(nodeCount, (index) => orderedNodes[index].severity === severity).map(({ from, length }) => {
       const padding = Math.max(0, MIN_ARC_PX / (2 * Math.PI * radius) - length / nodeCount) / 2;
       const startTurns = from / nodeCount - padding;
       const endTurns = (from + length) / nodeCount + padding;
@@ -206,7 +211,8 @@ function renderLabel(text, turns, radius, hasProblem) {
 }
 
 /**
- * Renders the node names of a small cluster, or else the zone names with a tick between adjacent zones.
+ * Renders the labels around the cluster circle. A small cluster shows node names. A larger one shows zone names, with a tick mark
+ * between adjacent zones.
  * @param {ClusterNode[]} orderedNodes
  * @param {import("./cluster.js").Zone[]} zones
  * @param {number} radius
@@ -273,14 +279,14 @@ export function renderClusterCircle(
 }
 
 /**
- * Renders a node that is alone, and the seed that it is trying to reach.
+ * Renders a node that has not joined a cluster yet, and the seed that the node is trying to reach.
  * @param {App} app
  * @param {{radius: number, label: string}} options
  */
 export function renderNodeAndSeed({ self, status }, { radius, label: ariaLabel }) {
   const seed = /** @type {import("./endpoints.js").Seed | undefined} */ (status?.seeds?.[0]);
-  const isSilent = (seed?.attempts ?? 0) >= SILENT_SEED_ATTEMPTS;
-  const size = radius * 2 + 62;
+  const isSeedSilent = (seed?.attempts ?? 0) >= SILENT_SEED_ATTEMPTS;
+  const drawingSize = radius * 2 + 62;
   const renderEndpoint = (/** @type {string} */ state, /** @type {number} */ y) =>
     h(
       "g",
@@ -295,9 +301,9 @@ export function renderNodeAndSeed({ self, status }, { radius, label: ariaLabel }
     {
       key: "circle",
       class: "circle",
-      width: size,
-      height: size,
-      viewBox: `${-size / 2} ${-size / 2} ${size} ${size}`,
+      width: drawingSize,
+      height: drawingSize,
+      viewBox: `${-drawingSize / 2} ${-drawingSize / 2} ${drawingSize} ${drawingSize}`,
       role: "img",
       "aria-label": ariaLabel,
     },
@@ -307,9 +313,13 @@ export function renderNodeAndSeed({ self, status }, { radius, label: ariaLabel }
     renderText(shortName(self, 20), 34 - radius, "first"),
     seed
       ? [
-          renderEndpoint(isSilent ? "alarm" : "live", radius),
+          renderEndpoint(isSeedSilent ? "alarm" : "live", radius),
           renderText(seed.address, radius - 78, "first"),
-          renderText(isSilent ? (seed.answered_at ? "no longer answers" : "never answered") : "no answer yet", radius - 58, null),
+          renderText(
+            isSeedSilent ? (seed.answered_at ? "no longer answers" : "never answered") : "no answer yet",
+            radius - 58,
+            null,
+          ),
         ]
       : null,
   );

@@ -82,7 +82,7 @@ export const worstSeverity = (items) => [...items].sort(compareBySeverity)[0]?.s
  * @param {{name: string, since: number | null}} node
  * @returns {number | null}
  */
-function stateSince({ members }, node) {
+function stateEnteredAt({ members }, node) {
   const member = members.get(node.name);
   const timestamp = Date.parse(member?.suspected_since ?? member?.since ?? "");
   return Number.isNaN(timestamp) ? node.since : timestamp;
@@ -108,7 +108,7 @@ export function listNodes(knowledge) {
 }
 
 /**
- * Combines the event stream, the member list and the nodes' views into one sorted list of nodes.
+ * Builds the sorted list of nodes from the event stream, the member list, and each node's report of the writes that it lacks.
  * @param {ClusterKnowledge} knowledge
  * @returns {ClusterNode[]}
  */
@@ -121,7 +121,7 @@ function buildNodes(knowledge) {
     const member = members.get(node.name);
     const isSuspected =
       node.state === "live" && node.name !== self && member?.state !== "unreachable" && member?.answers === false;
-    const since = stateSince(knowledge, node);
+    const since = stateEnteredAt(knowledge, node);
     const missingWrites = node.state === "live" ? (versionsBehind.get(node.name) ?? 0) : 0;
     const isCatchingUp = missingWrites > 0 && since !== null && knowledge.now - since < CATCH_UP_GRACE_MS;
     const displayState = /** @type {DisplayState} */ (isSuspected ? "suspected" : node.state);
@@ -160,8 +160,8 @@ export function groupByZone(nodes) {
 }
 
 /**
- * Groups instances by service, sorted by severity and then by name. An instance in maintenance was taken out on purpose, so it is
- * not a problem.
+ * Groups instances by service, and sorts the services by severity and then by name. An instance in maintenance does not raise the
+ * severity, because it was taken out on purpose.
  * @param {Instance[]} instances
  * @returns {Service[]}
  */

@@ -8,7 +8,10 @@ import { routeUrl } from "./routes.js";
 /** @import { Content } from "./dom.js" */
 /** @import { App } from "./main.js" */
 
-/** Maps each icon shape to the node states, instance states and severities that use it. All others use a plain ring. */
+/**
+ * Maps each icon shape to the node states, instance states and severities that are drawn with it. A state that is not listed is
+ * drawn as a plain ring.
+ */
 const STATES_BY_SHAPE = {
   alarm: ["alarm", "unreachable", "lost"],
   warn: ["warn", "suspected", "behind", "failing"],
@@ -26,8 +29,8 @@ export function statusShape(state) {
 }
 
 /**
- * Renders the icon for a state. A closed ring means healthy, a disc with a piece cut out an alarm, and a triangle a warning. A
- * dot means departed or in maintenance, and a dotted ring means unknown. The icon is always accompanied by text.
+ * Renders the icon for a state. A closed ring means healthy. A disc with a piece cut out means an alarm, and a triangle means a
+ * warning. A dot means departed or in maintenance, and a dotted ring means unknown. The icon is always accompanied by text.
  * @param {string} state a state or a severity
  */
 export const statusIcon = (state) =>
@@ -107,7 +110,7 @@ export function button(label, onclick, { isSelected, isPrimary = isSelected, isS
  */
 export function copyButton(app, label, text, isPrimary = false) {
   const uiState = (app.uiState.copied ??= { text: null, didSucceed: false });
-  const copy = async () => {
+  const copyToClipboard = async () => {
     const didSucceed = await (navigator.clipboard?.writeText(text) ?? Promise.reject()).then(
       () => true,
       () => false,
@@ -122,7 +125,7 @@ export function copyButton(app, label, text, isPrimary = false) {
   };
   const isLastCopied = uiState.text === text;
   return [
-    button(isLastCopied && uiState.didSucceed ? "Copied" : label, copy, { isPrimary }),
+    button(isLastCopied && uiState.didSucceed ? "Copied" : label, copyToClipboard, { isPrimary }),
     isLastCopied && !uiState.didSucceed ? h("code", { class: "copied", tabindex: 0 }, text) : null,
   ];
 }

@@ -7,7 +7,7 @@ import { formatList, pluralise } from "./format.js";
 /** @import { App } from "./main.js" */
 
 /**
- * @typedef Confirmation The texts and actions of one confirmation.
+ * @typedef Confirmation The texts and actions of the prompt that confirms a destructive action.
  * @property {string} openLabel the label of the button that opens the confirmation
  * @property {string} [hint] the text shown while the confirmation is closed
  * @property {string} title
@@ -19,7 +19,9 @@ import { formatList, pluralise } from "./format.js";
  * @property {boolean} [isLink] whether the opening button is styled as a link
  */
 
-/** The confirm button stays disabled for this long, because nobody can read the question faster. */
+/**
+ * The confirm button stays disabled for this long after the confirmation opens, so that the user has time to read the warning.
+ */
 const CONFIRM_DELAY_MS = 1_000;
 
 /**
@@ -53,7 +55,7 @@ export function renderDestructiveButton(app, id, confirmation) {
     key: "ask",
     type: "button",
     class: isLink ? "plain muted" : null,
-    disabled: isDisabled(app),
+    disabled: areButtonsDisabled(app),
     focus: prompt.lastClosedId === id,
     onclick: openPrompt,
   };
@@ -62,7 +64,7 @@ export function renderDestructiveButton(app, id, confirmation) {
     "div",
     { key: id, class: "confirmation", onkeydown: ignoreRepeatedEnter },
     hint ? h("div", { class: "confirmation-text" }, h("p", null, hint)) : null,
-    h("p", { class: "confirmation-buttons" }, h("button", props, openLabel), alternativeButton(app, id, confirmation)),
+    h("p", { class: "confirmation-buttons" }, h("button", props, openLabel), saferAlternativeButton(app, id, confirmation)),
     request.id === id ? renderError(request.error) : null,
   );
 }
@@ -91,7 +93,7 @@ function renderOpenPrompt(app, id, confirmation) {
     "Keep it",
   );
   const confirmButton = button(isConfirmDelayed ? `${confirmLabel}, in 1 s` : confirmLabel, () => closeAndRun(app, id, run), {
-    disabled: isDisabled(app) || isConfirmDelayed,
+    disabled: areButtonsDisabled(app) || isConfirmDelayed,
   });
   return h(
     "div",
@@ -101,32 +103,32 @@ function renderOpenPrompt(app, id, confirmation) {
       "p",
       { class: "confirmation-buttons" },
       keepButton,
-      alternativeButton(app, id, confirmation),
+      saferAlternativeButton(app, id, confirmation),
       h("span", { class: "confirm-action" }, confirmButton),
     ),
   );
 }
 
 /**
- * Renders the button for the milder alternative, if there is one.
+ * Renders the button that offers a reversible action instead of the destructive one, if the confirmation has such an action.
  * @param {App} app
  * @param {string} id
  * @param {Confirmation} confirmation
  */
-function alternativeButton(app, id, { alternative }) {
+function saferAlternativeButton(app, id, { alternative }) {
   if (!alternative) return null;
   const onclick = () => closeAndRun(app, id, alternative.run);
-  return h("button", { key: "mild", type: "button", disabled: isDisabled(app), onclick }, alternative.label);
+  return h("button", { key: "mild", type: "button", disabled: areButtonsDisabled(app), onclick }, alternative.label);
 }
 
 /**
- * Returns the UI state of the open confirmation, whose `id` is empty if none is open.
+ * Returns the UI state that records which confirmation is open. Its `id` is empty if none is open.
  * @param {App} app
  */
 const promptState = (app) => (app.uiState.confirmation ??= { id: "", lastClosedId: "", openedAt: 0, width: 0 });
 
 /**
- * Returns the UI state of the latest request that a confirmation started.
+ * Returns the UI state (in flight or failed) of the latest HTTP request that was sent from a confirmation.
  * @param {App} app
  */
 const requestState = (app) => (app.uiState.destructiveRequest ??= { id: "" });
@@ -135,10 +137,10 @@ const requestState = (app) => (app.uiState.destructiveRequest ??= { id: "" });
  * Returns whether the buttons are disabled, because the agent is unreachable or a request is in flight.
  * @param {App} app
  */
-const isDisabled = (app) => !app.connection.isOpen || Boolean(requestState(app).isBusy);
+const areButtonsDisabled = (app) => !app.connection.isOpen || Boolean(requestState(app).isBusy);
 
 /**
- * Closes the confirmation, which returns the focus to its opening button.
+ * Closes the confirmation, and returns the keyboard focus to the button that opened it.
  * @param {App} app
  * @param {string} id
  */
@@ -148,7 +150,7 @@ function closePrompt(app, id) {
 }
 
 /**
- * Closes the confirmation and runs `operation`. An error is shown below the opening button.
+ * Closes the confirmation and runs `operation`. If that fails, the error is shown below the button that opened the confirmation.
  * @param {App} app
  * @param {string} id
  * @param {() => Promise<unknown>} operation
@@ -161,7 +163,8 @@ function closeAndRun(app, id, operation) {
 }
 
 /**
- * Ignores the auto-repeat of a held Enter key, which is not a second decision.
+ * Ignores the repeated key events of a held Enter key, so that one long key press cannot also activate a button in the
+ * confirmation.
  * @param {KeyboardEvent} event
  */
 const ignoreRepeatedEnter = (event) => {

@@ -24,7 +24,8 @@ export const initialConnectionState = () => ({ isOpen: false, failedAttempts: 0,
  * @param {() => string} callbacks.lastEventId returns the id of the last event received
  * @param {(messages: import("./sse.js").SseMessage[]) => void} callbacks.onMessages
  * @param {() => void} callbacks.onStateChange
- * @param {(error: ApiError) => Promise<void>} callbacks.onUnauthorised resolves once another attempt is worthwhile
+ * @param {(error: ApiError) => Promise<void>} callbacks.onUnauthorised is called after the agent rejects the token; the next
+ *   attempt waits for its promise
  */
 export function connectToEvents(connection, { lastEventId, onMessages, onStateChange, onUnauthorised }) {
   const abortController = new AbortController();

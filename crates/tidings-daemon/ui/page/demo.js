@@ -1,5 +1,6 @@
 /**
- * Renders the parts that only the page of `tidings demo` has: the narration from the terminal, and buttons that inject faults.
+ * Renders the parts of the page that appear only under `tidings demo`: the narration that the demo also prints to the terminal,
+ * and buttons that inject faults.
  */
 
 import { button, renderError, runRequest } from "./components.js";
@@ -24,7 +25,7 @@ import { formatList, pluralise } from "./format.js";
  * @property {number} loss the fraction of datagrams that is dropped
  */
 
-/** The cluster of a demo has this name. The page polls `/v1/demo` only in such a cluster. */
+/** `tidings demo` gives its cluster this name. The page polls `/v1/demo` only if the cluster has this name. */
 export const DEMO_CLUSTER_NAME = "demo";
 
 /**
@@ -44,7 +45,7 @@ function actionHandler(app, action) {
  * Renders the same narration that the terminal shows.
  * @param {DemoState} demo
  */
-export function renderStory({ said: narration, steps }) {
+export function renderNarration({ said: narration, steps }) {
   const recentSteps = steps.slice(-4);
   return [
     h("p", { key: "said", class: "story" }, h("strong", null, narration)),
@@ -66,7 +67,7 @@ export function renderStory({ said: narration, steps }) {
 }
 
 /**
- * Formats how many rounds a step took, and how many the theory predicts.
+ * Formats how many gossip rounds a step of the demo took, and how many rounds were expected.
  * @param {DemoStep} step
  */
 function formatRounds({ rounds, expected_rounds: expectedRounds }) {

@@ -15,7 +15,7 @@ const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 const DOM_PROPERTIES = new Set(["value", "checked"]);
 
 /**
- * Maps each element to the description that it was last patched to match.
+ * Maps each DOM element to the virtual element that it was last updated to match.
  * @type {WeakMap<Node, VirtualElement>}
  */
 const lastRendered = new WeakMap();
@@ -59,8 +59,8 @@ export function patchChildren(parent, children) {
 }
 
 /**
- * Removes the unkeyed nodes before `target`, so that `target` need not be moved. A moved element loses its focus, and with it
- * whatever is being typed.
+ * Removes the DOM nodes without a `key` prop that come before `target`, so that `target` need not be moved. Moving an element
+ * would take away its focus and interrupt typing.
  * @param {ChildNode | null} nextNode
  * @param {ChildNode} target
  */
@@ -74,7 +74,8 @@ function removeUnkeyedBefore(nextNode, target) {
 }
 
 /**
- * Removes the children of `parent` whose key is no longer present, and returns the remaining keyed children by key.
+ * Removes each child of `parent` whose `key` prop is not among the new children. Returns the remaining children that have a
+ * `key`, indexed by it.
  * @param {Element} parent
  * @param {(VirtualElement | string)[]} desiredChildren
  */

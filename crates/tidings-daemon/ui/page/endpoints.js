@@ -45,7 +45,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {CheckResult} [check] present only if the request asked for checks
  *
  * @typedef CheckResult The latest health check of an instance.
- * @property {"answered" | "silent" | "none" | "older"} state whether the instance's node reported the result
+ * @property {"answered" | "silent" | "none" | "older"} state whether the instance's node answered the query for this result
  * @property {string} [at]
  * @property {boolean} [passed]
  * @property {number} [took_ms]
@@ -89,7 +89,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {number} sentBytes
  * @property {Record<string, number>} dropped
  *
- * @typedef EvidenceSample The failure evidence against the displayed node at one moment.
+ * @typedef EvidenceSample The failure detection data (such as failed probes) about the displayed node at one moment.
  * @property {number} sampledAt
  * @property {Evidence} evidence
  *
@@ -100,7 +100,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {number} [phi]
  * @property {{name: string, failed: number}[]} [accusers]
  * @property {number} [quiet_ms]
- * @property {string} [heard_through] the node that first heard from this node again
+ * @property {string} [heard_through] for a node that is live again, the peer that had contact with it
  */
 
 /**
@@ -110,7 +110,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
 const isLargeCluster = (app) => app.state.snapshot.nodes.size > 140;
 
 /**
- * Returns the definitions of all polled endpoints, keyed by feed name.
+ * Returns the definitions of all feeds (the API endpoints that the page polls), keyed by name.
  * @param {App} app
  * @returns {Record<string, import("./poller.js").Feed>}
  */
@@ -204,7 +204,8 @@ export function defineFeeds(app) {
 }
 
 /**
- * Returns the name of the first service with a failing instance, whose checks are the most informative, or an empty string.
+ * Returns the name of the first service with a failing instance, or an empty string if there is none. The page fetches the health
+ * check results of this service.
  * @param {App} app
  */
 export const firstFailingService = (app) => app.services?.find((instance) => instance.health === "failing")?.service ?? "";
@@ -222,7 +223,7 @@ function onMembers(app, members, requestedAt) {
 }
 
 /**
- * Stores the agent's status, and estimates the round interval from the last minute of samples.
+ * Stores the agent's status, and estimates the gossip round interval from the agent's round counter over the last minute.
  * @param {App} app
  * @param {any} status
  */
@@ -240,7 +241,8 @@ function onStatus(app, status) {
 }
 
 /**
- * Stores the evidence against suspected nodes, and keeps one minute of samples for the displayed node.
+ * Stores the agent's failure detection data (such as failed probes) about suspected nodes. For the node on screen, also keeps the
+ * last minute of that data.
  * @param {App} app
  * @param {{name: string, suspected: Evidence | null}[]} owners
  */
@@ -249,11 +251,11 @@ function onEvidence(app, owners) {
     suspected ? [/** @type {[string, Evidence]} */ ([name, suspected])] : [],
   );
   app.evidence = new Map(evidenceByNode);
-  const routeEvidence = app.evidence.get(app.route.name);
+  const displayedNodeEvidence = app.evidence.get(app.route.name);
   const now = Date.now() + app.clockOffset;
-  if (routeEvidence)
+  if (displayedNodeEvidence)
     app.evidenceSamples = [
       ...app.evidenceSamples.filter((sample) => sample.sampledAt > now - 60_000),
-      { sampledAt: now, evidence: routeEvidence },
+      { sampledAt: now, evidence: displayedNodeEvidence },
     ];
 }

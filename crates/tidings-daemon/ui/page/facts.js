@@ -1,16 +1,19 @@
-/** Collects the facts about the cluster from which `verdict.js` and its helpers derive their findings. */
+/**
+ * Collects facts about the cluster, such as which nodes are live. `verdict.js` uses them to decide which problems the Overview
+ * screen reports.
+ */
 
 import { groupByService, listNodes } from "./cluster.js";
 import { formatAgo, formatList, pluralise, shortName } from "./format.js";
 
 /**
- * @typedef Evidence The failure detector's evidence against a node.
+ * @typedef Evidence The observations that suggest that a node has failed, such as failed probes.
  * @property {number} phi
  * @property {number} threshold
  * @property {number} quiet_ms
  * @property {{name: string, failed: number}[]} accusers
  *
- * @typedef ClusterKnowledge The part of `App` from which findings are derived.
+ * @typedef ClusterKnowledge The part of `App` that describes the cluster, from which the page derives its problem reports.
  * @property {import("./store.js").StoreState} state
  * @property {string} self
  * @property {number} now
@@ -26,7 +29,7 @@ import { formatAgo, formatList, pluralise, shortName } from "./format.js";
  * @property {number} [clockOffset]
  * @property {() => void} [reconnect]
  *
- * @typedef ClusterFacts The nodes and services of the cluster, classified for the findings.
+ * @typedef ClusterFacts The nodes and services of the cluster, sorted into categories such as live and unreachable.
  * @property {ClusterKnowledge} knowledge
  * @property {import("./cluster.js").ClusterNode[]} presentNodes all nodes that have not departed
  * @property {import("./cluster.js").ClusterNode[]} unreachableNodes
@@ -35,7 +38,7 @@ import { formatAgo, formatList, pluralise, shortName } from "./format.js";
  */
 
 /**
- * Classifies the nodes and services in `knowledge`.
+ * Sorts the known nodes and services into categories, such as live, suspected and unreachable nodes.
  * @param {ClusterKnowledge} knowledge
  * @returns {ClusterFacts}
  */
@@ -52,11 +55,12 @@ export function collectFacts(knowledge) {
 }
 
 /**
- * Returns "agree" if every live node has answered and is up to date, and otherwise the weaker claim "are live".
+ * Returns the verb phrase for a headline such as "All 7 nodes agree". It is "agree" if every live node has reported that it is up
+ * to date, and "are live" otherwise.
  * @param {ClusterFacts} facts
  * @returns {"agree" | "are live"}
  */
-export function agreementPhrase({ knowledge, liveNodes }) {
+export function agreeOrLivePhrase({ knowledge, liveNodes }) {
   const hasAnswered = (/** @type {string} */ name) =>
     name === knowledge.self || knowledge.views?.nodes.get(name)?.state === "answered";
   return liveNodes.every((node) => !node.severity && !node.isCatchingUp && hasAnswered(node.name)) ? "agree" : "are live";
@@ -68,14 +72,14 @@ export function agreementPhrase({ knowledge, liveNodes }) {
  * @param {string} name
  * @returns {string[]}
  */
-export function describeProbes({ evidence, members, now }, name) {
+export function describeContactAndFailedProbes({ evidence, members, now }, name) {
   const nodeEvidence = evidence.get(name);
   const lastContactAt = members.get(name)?.lastContactAt;
-  const quietMs = nodeEvidence?.quiet_ms ?? (lastContactAt === undefined ? undefined : now - lastContactAt);
+  const msSinceLastContact = nodeEvidence?.quiet_ms ?? (lastContactAt === undefined ? undefined : now - lastContactAt);
   const failedProbes = (nodeEvidence?.accusers ?? []).reduce((sum, accuser) => sum + accuser.failed, 0);
-  const accuserNames = (nodeEvidence?.accusers ?? []).map((accuser) => shortName(accuser.name));
+  const failedProberNames = (nodeEvidence?.accusers ?? []).map((accuser) => shortName(accuser.name));
   return [
-    quietMs === undefined ? "" : `Last contact ${formatAgo(quietMs)}.`,
-    failedProbes ? `Since then, ${pluralise(failedProbes, "probe")} by ${formatList(accuserNames)} failed.` : "",
+    msSinceLastContact === undefined ? "" : `Last contact ${formatAgo(msSinceLastContact)}.`,
+    failedProbes ? `Since then, ${pluralise(failedProbes, "probe")} by ${formatList(failedProberNames)} failed.` : "",
   ].filter(Boolean);
 }

@@ -1,7 +1,7 @@
-/** Produces the findings about services whose instances are failing or not live. */
+/** Produces the Overview's warnings and alarms about services whose instances are failing or not live. */
 
 import { h } from "./dom.js";
-import { agreementPhrase } from "./facts.js";
+import { agreeOrLivePhrase } from "./facts.js";
 import { formatAgo, formatDuration, formatList, formatNumber, formatTime, pluralise, shortName, toSentence } from "./format.js";
 
 /** @import { Content } from "./dom.js" */
@@ -9,11 +9,11 @@ import { formatAgo, formatDuration, formatList, formatNumber, formatTime, plural
 /** @import { ClusterFacts } from "./facts.js" */
 /** @import { Finding } from "./verdict.js" */
 
-/** A finding names at most this many instances. */
+/** A warning or an alarm about services names at most this many instances. */
 const MAX_LISTED_INSTANCES = 4;
 
 /**
- * Returns the action that opens a service's screen.
+ * Returns the definition of a button that opens a service's screen.
  * @param {string} name
  */
 const openServiceAction = (name) => ({ label: `Open ${name}`, href: `#/services/${encodeURIComponent(name)}` });
@@ -22,7 +22,7 @@ const openServiceAction = (name) => ({ label: `Open ${name}`, href: `#/services/
  * Returns the failing instances on live nodes, for services that still have a live instance.
  * @param {ClusterFacts} facts
  */
-function failingOnLiveNodes({ liveNodes, services }) {
+function failingInstancesOnLiveNodes({ liveNodes, services }) {
   const liveNames = new Set(liveNodes.map((node) => node.name));
   return services
     .filter((service) => service.severity === "warn")
@@ -51,7 +51,7 @@ export function findServicesDown(facts) {
       downServices.length === 1
         ? [describeLocation(facts, firstService)]
         : [`They are ${formatList(downNames, MAX_LISTED_INSTANCES)}.`],
-    adviceRows: downServices.length === 1 ? reasonRows(firstService.instances) : [],
+    adviceRows: downServices.length === 1 ? notLiveReasonRows(firstService.instances) : [],
     actions: [
       downServices.length === 1 ? openServiceAction(firstService.name) : { label: "Show the services", href: "#/services" },
     ],
@@ -80,7 +80,7 @@ function describeLocation({ unreachableNodes }, { name, instances }) {
  * @param {Instance[]} instances
  * @returns {[string, Content][]}
  */
-function reasonRows(instances) {
+function notLiveReasonRows(instances) {
   return instances
     .filter((instance) => !instance.live)
     .slice(0, MAX_LISTED_INSTANCES)
@@ -93,7 +93,7 @@ function reasonRows(instances) {
  * @returns {Finding | null}
  */
 export function findFailingInstances(facts) {
-  const failingInstances = failingOnLiveNodes(facts);
+  const failingInstances = failingInstancesOnLiveNodes(facts);
   if (!failingInstances.length) return null;
   const [firstInstance] = failingInstances;
   const serviceNames = [...new Set(failingInstances.map((instance) => instance.service))];
@@ -133,7 +133,7 @@ export function findFailingInstances(facts) {
     details: [failingSince ? `Since ${formatTime(failingSince, facts.knowledge.now)}.` : "", describeRestOfCluster(facts)].filter(
       Boolean,
     ),
-    adviceRows: checkRows(facts, firstInstance),
+    adviceRows: healthCheckAdviceRows(facts, firstInstance),
     actions: [openServiceAction(firstInstance.service)],
     problemSince: failingSince,
   };
@@ -149,16 +149,16 @@ function describeRestOfCluster(facts) {
   const isAnySuspected = liveNodes.some((node) => node.state === "suspected");
   return unreachableNodes.length || isAnySuspected || liveNodes.length < 2
     ? ""
-    : `All ${formatNumber(liveNodes.length)} nodes ${agreementPhrase(facts)}, and ${pluralise(liveInstanceCount, "other instance is", "other instances are")} live.`;
+    : `All ${formatNumber(liveNodes.length)} nodes ${agreeOrLivePhrase(facts)}, and ${pluralise(liveInstanceCount, "other instance is", "other instances are")} live.`;
 }
 
 /**
- * Returns rows that show an instance's health check, its last output, and what to do.
+ * Returns the advice rows that show a failing instance's health check, the check's last output, and a suggested fix.
  * @param {ClusterFacts} facts
  * @param {Instance} instance
  * @returns {[string, Content][]}
  */
-function checkRows({ knowledge }, instance) {
+function healthCheckAdviceRows({ knowledge }, instance) {
   const { service, node, id } = instance;
   const check = knowledge.checks?.find(
     (instance) => instance.service === service && instance.node === node && instance.id === id,

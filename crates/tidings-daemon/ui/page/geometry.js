@@ -1,8 +1,8 @@
-/** Computes the geometry of the circular drawings: the order of nodes, runs of neighbours, points and arcs. */
+/** Computes the geometry of the circular drawings: the order of the nodes, ranges of adjacent nodes, points and arcs. */
 
 /**
- * A run of adjacent positions on the circle, given by its first index and its length.
- * @typedef {{from: number, length: number}} IndexRun
+ * A range of adjacent positions on the circle, given by its first index and its length.
+ * @typedef {{from: number, length: number}} IndexRange
  */
 
 /**
@@ -18,38 +18,38 @@ export function orderOnRing(nodes, unreachableNames) {
   const sorted = [...nodes].sort((a, b) => (a.place ?? 0) - (b.place ?? 0) || compare(a.name, b.name));
   if (!unreachableNames?.size) return sorted;
   const firstUnreachable = sorted.findIndex((node) => unreachableNames.has(node.name));
-  const before = sorted.slice(0, firstUnreachable).filter((node) => !unreachableNames.has(node.name));
-  const after = sorted.slice(firstUnreachable).filter((node) => !unreachableNames.has(node.name));
-  return [...before, ...sorted.filter((node) => unreachableNames.has(node.name)), ...after];
+  const nodesBefore = sorted.slice(0, firstUnreachable).filter((node) => !unreachableNames.has(node.name));
+  const nodesAfter = sorted.slice(firstUnreachable).filter((node) => !unreachableNames.has(node.name));
+  return [...nodesBefore, ...sorted.filter((node) => unreachableNames.has(node.name)), ...nodesAfter];
 }
 
 /**
- * Returns the runs of adjacent indices that satisfy `predicate`. A run may wrap around from the last index to the first.
+ * Returns the ranges of adjacent indices that satisfy `predicate`. A range may wrap around from the last index to the first.
  * @param {number} nodeCount
  * @param {(index: number) => boolean} predicate
- * @returns {IndexRun[]}
+ * @returns {IndexRange[]}
  */
-export function findRuns(nodeCount, predicate) {
-  /** @type {IndexRun[]} */
-  const runs = [];
+export function findIndexRanges(nodeCount, predicate) {
+  /** @type {IndexRange[]} */
+  const ranges = [];
   for (let index = 0; index < nodeCount; index++) {
     if (!predicate(index)) continue;
-    const last = runs[runs.length - 1];
+    const last = ranges[ranges.length - 1];
     if (last && last.from + last.length === index) last.length++;
-    else runs.push({ from: index, length: 1 });
+    else ranges.push({ from: index, length: 1 });
   }
-  const first = runs[0];
-  const last = runs[runs.length - 1];
-  if (runs.length > 1 && first.from === 0 && last.from + last.length === nodeCount) {
+  const first = ranges[0];
+  const last = ranges[ranges.length - 1];
+  if (ranges.length > 1 && first.from === 0 && last.from + last.length === nodeCount) {
     last.length += first.length;
-    runs.shift();
+    ranges.shift();
   }
-  return runs;
+  return ranges;
 }
 
 /**
- * Returns, for each ring position, how many hops a rumor from `origin` needs to get there. Each node forwards the rumor 1, 4, 16,
- * … positions away in both directions.
+ * Returns, for each position on the ring of node ids, how many hops a rumor (a pushed write) needs to get there from `origin`.
+ * Each node forwards the rumor 1, 4, 16, … positions away in both directions.
  * @param {number} nodeCount
  * @param {number} origin
  * @returns {number[]}
@@ -74,7 +74,7 @@ export function rumorHops(nodeCount, origin) {
 }
 
 /**
- * Returns the point on a circle at an angle given in turns, clockwise from the top.
+ * Returns the point on a circle at an angle measured clockwise from the top, in turns (1 is a full circle).
  * @param {number} turns
  * @param {number} radius
  * @returns {[number, number]}
@@ -85,7 +85,7 @@ export function pointOnCircle(turns, radius) {
 }
 
 /**
- * Returns the SVG path of a clockwise arc between two angles given in turns.
+ * Returns the SVG path of a clockwise arc between two angles, given in turns (1 is a full circle).
  * @param {number} from
  * @param {number} to
  * @param {number} radius

@@ -23,7 +23,7 @@ const MAX_CONCURRENT_FETCHES = 4;
 const MAX_BULK_FETCH_BYTES = 1 << 20;
 
 /**
- * Returns a string that identifies a key across all owners.
+ * Returns a unique id for a key, built from the key's name and the name of the node that owns it.
  * @param {{owner: string, key: string}} entry
  */
 export const entryId = (entry) => `${entry.owner} ${entry.key}`;
@@ -41,7 +41,8 @@ export const entryId = (entry) => `${entry.owner} ${entry.key}`;
 const metadataCache = (app) => (app.uiState.keyMetadata ??= { byEntryId: new Map(), isRequested: false, isLoaded: false });
 
 /**
- * Returns a function that looks up a key's metadata. The first call fetches the metadata of all keys, unless they are too large.
+ * Returns a function that looks up a key's metadata. The first call fetches the metadata of all keys, unless the total size of
+ * the keys is too large.
  * @param {App} app
  * @returns {(entry: KeyEntry) => KeyMetadata | null}
  */
@@ -63,12 +64,12 @@ function fetchAllMetadata(app, cache) {
     app.redraw();
   };
   if (allEntries(app.state.snapshot).reduce((sum, entry) => sum + entry.sizeBytes, 0) > MAX_BULK_FETCH_BYTES) return markLoaded();
-  const storeAll = (/** @type {{body: {entries: any[]}[]}} */ { body }) => {
+  const cacheAllMetadata = (/** @type {{body: {entries: any[]}[]}} */ { body }) => {
     for (const entry of body.flatMap((node) => node.entries)) cache.byEntryId.set(entryId(entry), parseMetadata(app, entry));
   };
   // If this request fails, `refreshMetadata` fetches the keys one by one.
   fetchJson("v1/kv")
-    .then(storeAll)
+    .then(cacheAllMetadata)
     .catch(() => {})
     .then(markLoaded);
 }

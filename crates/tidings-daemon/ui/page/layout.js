@@ -16,7 +16,7 @@ import { computeVerdict } from "./verdict.js";
 /** @import { App } from "./main.js" */
 
 /**
- * Each entry is a screen, its label, and whether a phone shows it under "More".
+ * Each menu item consists of a screen name, a label, and a flag that moves the item into the "More" submenu on a phone.
  * @type {[string, string, boolean][]}
  */
 const MENU_ITEMS = [
@@ -33,7 +33,7 @@ const MENU_ITEMS = [
  * @type {Record<string, string>}
  */
 const PARENT_SCREENS = { node: "nodes", service: "services" };
-/** The list behind "seen by" links to at most this many other agents. */
+/** The header's "seen by" popover, which switches to another agent's page, links to at most this many agents. */
 const MAX_AGENT_LINKS = 12;
 
 const THEME_STORAGE_KEY = "tidings theme";
@@ -196,7 +196,7 @@ function renderThemePicker(app) {
 const LOADING_DELAY_MS = 300;
 
 /**
- * Renders the placeholder that is shown until the first snapshot has arrived from the agent.
+ * Renders the placeholder that is shown until the agent has sent the initial state of the cluster.
  * @param {App} app
  */
 export function renderLoading(app) {

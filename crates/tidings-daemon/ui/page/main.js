@@ -41,7 +41,8 @@ import * as traceScreen from "./screens/trace.js";
  * @property {Map<string, import("./endpoints.js").Member>} members
  * @property {Map<string, import("./facts.js").Evidence>} evidence
  * @property {import("./endpoints.js").EvidenceSample[]} evidenceSamples
- * @property {import("./views.js").ClusterViews | null | undefined} views `null` if the agent cannot query the other nodes
+ * @property {import("./views.js").ClusterViews | null | undefined} views each node's report of the writes that it lacks; `null`
+ *   if the agent cannot query the other nodes
  * @property {Map<number, Set<string>>} confirmedWrites the nodes that have confirmed each write batch, by batch id
  * @property {import("./endpoints.js").HistoryEntry[] | null} history
  * @property {import("./endpoints.js").Topic[] | null} topics
@@ -60,12 +61,12 @@ import * as traceScreen from "./screens/trace.js";
  * @property {(params: Record<string, string>) => void} setRouteParams updates parameters in the URL; an empty value removes its
  *   parameter
  * @property {(ms: number) => void} redrawAfter schedules a redraw after a delay
- * @property {(name: string) => void} refreshFeed polls a feed immediately
+ * @property {(name: string) => void} refreshFeed polls the named API endpoint immediately
  * @property {() => void} reconnect
  * @property {(method: string, path: string, body?: BodyInit, headers?: Record<string, string>) => Promise<any>} mutate
  *
  * @typedef Screen The exports of a module in `screens/`.
- * @property {(app: App) => string[]} requiredFeeds returns the feeds to poll while the screen is shown
+ * @property {(app: App) => string[]} requiredFeeds returns the names of the API endpoints to poll while the screen is shown
  * @property {(app: App) => import("./dom.js").Content} render
  * @property {(app: App) => void} [onLeave] stops the screen's background activity
  */
@@ -91,7 +92,7 @@ const DETAIL_SCREENS = { nodes: "node", services: "service" };
 
 const reducedMotionQuery = matchMedia("(prefers-reduced-motion: reduce)");
 const announce = createAnnouncer();
-/** Writes that arrive within this time share one redraw. */
+/** After a key is written, the page waits this long before it redraws, so that a burst of writes causes only one redraw. */
 const WRITE_REDRAW_DELAY_MS = 100;
 let isRedrawScheduled = false;
 /** Records when the last frame was drawn and how long that took, in milliseconds. */
@@ -182,18 +183,19 @@ const tabGroup = createTabGroup(`tidings ${import.meta.url}`, {
 let retryConnection = () => {};
 
 /**
- * Applies events and the connection state, whether this tab read them or the leader tab forwarded them.
+ * Applies a batch of events and the connection state to `app`. They come either from this tab's own event stream, or from the
+ * browser tab that reads the stream for all tabs.
  * @param {{events: import("./store.js").ClusterEvent[], id: string, connection: import("./connection.js").ConnectionState}} update
  */
 function onStreamUpdate({ events, id, connection }) {
-  const wasOpen = app.uiState.wasOpen;
+  const wasStreamConnected = app.uiState.wasStreamConnected;
   Object.assign(app.connection, connection);
-  app.uiState.wasOpen = connection.isOpen;
+  app.uiState.wasStreamConnected = connection.isOpen;
   // After a restart, the agent may be running another release.
-  if (connection.isOpen && !wasOpen) poller.resetUnsupported();
+  if (connection.isOpen && !wasStreamConnected) poller.resetUnsupported();
   applyEvents(app.state, events);
   app.state.lastEventId = id;
-  if (!events.length && connection.isOpen === wasOpen) return;
+  if (!events.length && connection.isOpen === wasStreamConnected) return;
   const hasNodeEvents = events.some((event) => event.key === undefined);
   if (hasNodeEvents) for (const name of ["members", "services", "timeline"]) poller.refresh(name);
   if (events.some((event) => event.key !== undefined)) scheduleViewsPoll();
@@ -208,10 +210,13 @@ function onStreamUpdate({ events, id, connection }) {
 /** @type {ReturnType<typeof setTimeout> | undefined} */
 let writeRedrawTimer;
 
-/** This is the time of the next poll of the views that a write has triggered. */
+/** When a write triggers an extra poll of `/v1/views` (which writes each node has), this holds the time of that poll. */
 let nextViewsPollAt = 0;
 
-/** Polls the nodes' views shortly after a write, when most nodes will have it. Such polls happen at most once per second. */
+/**
+ * Schedules a poll of `/v1/views` (which writes each node has) shortly after a write, when most nodes will have received it. Such
+ * polls happen at most once per second.
+ */
 function scheduleViewsPoll() {
   const now = Date.now();
   if (nextViewsPollAt > now || app.state.snapshot.nodes.size > 140) return;
@@ -240,7 +245,10 @@ function setRouteParams(params) {
   redraw();
 }
 
-/** Schedules a redraw. Slow frames are drawn less often, which leaves most of the time for handling user input. */
+/**
+ * Schedules a redraw. The longer the last redraw took, the longer the delay, so that most of the time is left for handling user
+ * input.
+ */
 function redraw() {
   if (isRedrawScheduled || document.hidden) return;
   isRedrawScheduled = true;
@@ -258,7 +266,7 @@ function renderTimedFrame() {
   lastFrame = { endedAt: now, durationMs: now - startedAt };
 }
 
-/** Renders the current screen, and starts polling the feeds that it needs. */
+/** Renders the current screen, and starts polling the API endpoints that the screen needs. */
 function renderPage() {
   app.now = Date.now() + app.clockOffset;
   app.self = app.state.self || app.status?.name || "";
@@ -267,13 +275,13 @@ function renderPage() {
   const isSynced = app.state.isSynced;
   const className = isSynced ? app.route.screen || "overview" : "waiting";
   const isStale = !app.connection.isOpen && app.connection.failedAttempts > 0;
-  const main = h(
+  const mainElement = h(
     "main",
     { key: "main", class: isStale ? `${className} stale` : className },
     isSynced ? [isStale && app.route.screen ? renderStaleBanner(app) : null, screen.render(app)] : renderLoading(app),
   );
   const liveRegion = h("p", { key: "spoken", class: "sr-only", role: "status" }, app.uiState.announcedHeadline ?? "");
-  patchChildren(document.body, [renderHeader(app), main, isSynced ? renderTokenDialog(app) : null, liveRegion]);
+  patchChildren(document.body, [renderHeader(app), mainElement, isSynced ? renderTokenDialog(app) : null, liveRegion]);
   const headline = announce(document.querySelector("h1")?.textContent?.trim() ?? "", performance.now());
   if (headline !== app.uiState.announcedHeadline) {
     app.uiState.announcedHeadline = headline;

@@ -1,4 +1,7 @@
-/** Builds the rows of the Overview's timeline chart: zones, services, and the seeds of a node that is alone. */
+/**
+ * Builds the rows of the Overview's timeline chart: one per zone and service, and one per seed if the node has not joined a
+ * cluster yet.
+ */
 
 import { groupByService, groupByZone, listNodes, worstSeverity } from "./cluster.js";
 import { formatDuration, formatNumber, pluralise, shortName } from "./format.js";
@@ -11,7 +14,7 @@ import { buildTrack, instanceHistory, nodeHistory, summariseInstances, summarise
 /** @import { SubjectHistory, TimeWindow } from "./timeline.js" */
 
 /**
- * @typedef RowGroup A zone, service or node that gets its own row if there is space.
+ * @typedef RowGroup A zone, service or node that gets its own row in the timeline chart if there is space.
  * @property {string} name
  * @property {import("./cluster.js").Severity} severity
  * @property {SubjectHistory[]} histories
@@ -22,7 +25,7 @@ import { buildTrack, instanceHistory, nodeHistory, summariseInstances, summarise
  * @property {string} href
  */
 
-/** A section has at most this many rows. */
+/** Each section of the timeline chart, such as the zones or the services, has at most this many rows. */
 const MAX_ROWS_PER_SECTION = 4;
 
 /**
@@ -73,35 +76,38 @@ export function overviewSections(app, timeWindow) {
     : zoneGroups;
   nodeGroups[nodeGroups.length - 1].histories.push(...departedHistories.filter(({ steps }) => steps.length > 1));
   return [
-    { name: "Nodes", rows: groupRows(timeWindow, nodeGroups, summariseNodes, "#/nodes") },
+    { name: "Nodes", rows: chartRowsForGroups(timeWindow, nodeGroups, summariseNodes, "#/nodes") },
     ...(serviceGroups.length
-      ? [{ name: "Services", rows: groupRows(timeWindow, serviceGroups, summariseInstances, "#/services") }]
+      ? [{ name: "Services", rows: chartRowsForGroups(timeWindow, serviceGroups, summariseInstances, "#/services") }]
       : []),
   ];
 }
 
 /**
- * Turns groups into rows. If there are too many, groups with problems or events get their own rows and the rest share one.
+ * Returns one chart row per group (a zone, a service or a node). If there are too many groups, only those with problems or events
+ * get their own row, and the rest share one row.
  * @param {TimeWindow} timeWindow
  * @param {RowGroup[]} groups
  * @param {typeof summariseNodes} summarise
- * @param {string} href the link target of a shared row
+ * @param {string} href the link target of a row that merges several groups
  * @returns {ChartRow[]}
  */
-function groupRows(timeWindow, groups, summarise, href) {
-  const trackedGroups = groups.map((group) => ({ ...group, track: buildTrack(timeWindow, group.histories, summarise) }));
-  if (trackedGroups.length <= MAX_ROWS_PER_SECTION) return trackedGroups.map((group) => groupRow(group));
-  const eventfulGroups = trackedGroups.filter((group) => group.severity || group.track.blocks.length || group.track.marks.length);
-  const quietGroups = trackedGroups.filter((group) => !eventfulGroups.includes(group));
-  const availableRows = quietGroups.length ? MAX_ROWS_PER_SECTION - 1 : MAX_ROWS_PER_SECTION;
-  const shownGroups = eventfulGroups.length > availableRows ? eventfulGroups.slice(0, availableRows - 1) : eventfulGroups;
-  const mergeIntoRow = (/** @type {typeof trackedGroups} */ mergedGroups) => {
-    if (mergedGroups.length < 2) return mergedGroups.map((group) => groupRow(group));
+function chartRowsForGroups(timeWindow, groups, summarise, href) {
+  const groupsWithTracks = groups.map((group) => ({ ...group, track: buildTrack(timeWindow, group.histories, summarise) }));
+  if (groupsWithTracks.length <= MAX_ROWS_PER_SECTION) return groupsWithTracks.map((group) => chartRowForGroup(group));
+  const groupsWithEvents = groupsWithTracks.filter(
+    (group) => group.severity || group.track.blocks.length || group.track.marks.length,
+  );
+  const groupsWithoutEvents = groupsWithTracks.filter((group) => !groupsWithEvents.includes(group));
+  const availableRows = groupsWithoutEvents.length ? MAX_ROWS_PER_SECTION - 1 : MAX_ROWS_PER_SECTION;
+  const shownGroups = groupsWithEvents.length > availableRows ? groupsWithEvents.slice(0, availableRows - 1) : groupsWithEvents;
+  const mergeIntoRow = (/** @type {typeof groupsWithTracks} */ mergedGroups) => {
+    if (mergedGroups.length < 2) return mergedGroups.map((group) => chartRowForGroup(group));
     const histories = mergedGroups.flatMap((group) => group.histories);
     const liveCount = mergedGroups.reduce((sum, group) => sum + group.liveCount, 0);
     const suspectedCount = mergedGroups.reduce((sum, group) => sum + (group.suspectedCount ?? 0), 0);
     return [
-      groupRow({
+      chartRowForGroup({
         name: `${formatNumber(mergedGroups.length)} more`,
         severity: worstSeverity(mergedGroups),
         histories,
@@ -114,9 +120,9 @@ function groupRows(timeWindow, groups, summarise, href) {
     ];
   };
   return [
-    ...shownGroups.map((group) => groupRow(group)),
-    ...mergeIntoRow(eventfulGroups.slice(shownGroups.length)),
-    ...mergeIntoRow(quietGroups),
+    ...shownGroups.map((group) => chartRowForGroup(group)),
+    ...mergeIntoRow(groupsWithEvents.slice(shownGroups.length)),
+    ...mergeIntoRow(groupsWithoutEvents),
   ];
 }
 
@@ -127,7 +133,8 @@ function groupRows(timeWindow, groups, summarise, href) {
 const countSuspected = (nodes) => nodes.filter((node) => node.state === "suspected").length;
 
 /**
- * Returns how many of the nodes are suspected or else behind, as text, or `undefined` if none are.
+ * Returns a text that says how many of the nodes are suspected. If none are, the text says how many lack writes. Returns
+ * `undefined` if neither applies.
  * @param {import("./cluster.js").ClusterNode[]} nodes
  */
 function describeWarnings(nodes) {
@@ -141,11 +148,11 @@ function describeWarnings(nodes) {
 }
 
 /**
- * Returns the chart row of a group, with a status such as "2 of 3 live".
+ * Returns the timeline chart's row for a zone, a service or a node, with a status such as "2 of 3 live".
  * @param {RowGroup & {track: import("./timeline.js").Track}} group
  * @returns {ChartRow}
  */
-function groupRow({ name, severity, histories, liveCount, suspectedCount = 0, isChecked, note, href, track }) {
+function chartRowForGroup({ name, severity, histories, liveCount, suspectedCount = 0, isChecked, note, href, track }) {
   const presentCount = histories.filter(({ steps }) => steps[steps.length - 1].condition !== "absent").length;
   let statusText = `${formatNumber(liveCount - suspectedCount)} of ${formatNumber(presentCount)} live`;
   if (liveCount === presentCount && !isChecked) statusText = pluralise(presentCount, "instance");
@@ -154,7 +161,7 @@ function groupRow({ name, severity, histories, liveCount, suspectedCount = 0, is
 }
 
 /**
- * Returns the chart row of a node that is alone.
+ * Returns the timeline chart's row for the only node of a single-node cluster.
  * @param {App} app
  * @param {TimeWindow} timeWindow
  * @param {import("./cluster.js").ClusterNode} node
@@ -174,7 +181,7 @@ function singleNodeRow(app, timeWindow, node) {
 }
 
 /**
- * Returns a section with one row per seed, or no section if there are no seeds.
+ * Returns the timeline chart's section for the seeds, with one row per seed. The result is empty if there are no seeds.
  * @param {App} app
  * @param {TimeWindow} timeWindow
  * @returns {ChartSection[]}

@@ -3,18 +3,19 @@
 import { ApiError, fetchJson } from "./api.js";
 
 /**
- * @typedef Feed An endpoint that is polled.
+ * @typedef Feed An API endpoint that the page polls, with its interval and its response handler.
  * @property {() => string} path
  * @property {() => number} intervalMs returns the delay between a response and the next request
  * @property {(body: any, requestedAt: number) => void} onResponse
  * @property {() => void} [onUnsupported] is called if the agent does not have this route
  */
 
-/** A refresh that was requested during a poll starts this long after the response. */
+/** If a refresh is requested while a poll is in flight, the next poll starts this long after the response. */
 const REFRESH_DELAY_MS = 200;
 
 /**
- * Creates a poller for the given feeds. No feed is polled until `setActiveFeeds` names it.
+ * Creates a poller for the given feeds (API endpoints that are fetched periodically). No feed is polled until `setActiveFeeds`
+ * names it.
  * @param {Record<string, Feed>} feeds
  * @param {{onUpdate: () => void, onError: (error: ApiError) => void, onServerDate: (date: number) => void}} callbacks
  */
@@ -67,7 +68,7 @@ export function createPoller(feeds, callbacks) {
 
   return {
     /**
-     * Polls exactly the named feeds, and stops all others.
+     * Starts polling the named API endpoints, and stops polling all others.
      * @param {string[]} names
      */
     setActiveFeeds(names) {
@@ -78,7 +79,7 @@ export function createPoller(feeds, callbacks) {
       }
     },
     /**
-     * Polls a feed immediately, or soon after the response if a request is in flight.
+     * Polls the named API endpoint immediately. If a request to it is in flight, polls again soon after the response.
      * @param {string} name
      */
     refresh(name) {
@@ -86,7 +87,7 @@ export function createPoller(feeds, callbacks) {
       if (activePoll?.timer) poll(name);
       else if (activePoll) activePoll.isRefreshPending = true;
     },
-    /** Forgets which routes were missing, because the agent may have restarted with another release. */
+    /** Forgets which API endpoints the agent did not support, because the agent may have restarted with another release. */
     resetUnsupported: () => unsupportedFeeds.clear(),
   };
 }

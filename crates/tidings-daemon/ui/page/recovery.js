@@ -1,7 +1,7 @@
 /** Describes the most recent outage of a cluster that is healthy now: when it ended, what failed, and for how long. */
 
 import { formatAgo, formatDuration, formatRoughDuration, pluralise, shortName } from "./format.js";
-import { COINCIDENCE_MS } from "./timeline.js";
+import { SAME_EVENT_WINDOW_MS } from "./timeline.js";
 
 /** @import { Timeline, TimelineChange } from "./endpoints.js" */
 
@@ -11,14 +11,16 @@ import { COINCIDENCE_MS } from "./timeline.js";
  * @property {string} state
  * @property {number | null} from `null` if the timeline does not contain the start
  * @property {number} to
- * @property {string | null} outcome the state that ended it; `null` if the timeline, which is polled, does not contain the end yet
+ * @property {string | null} outcome the state that ended the fault; `null` if the last polled timeline does not contain the end
+ *   yet
  */
 
 const HOUR = 3_600_000;
-/** These states count as faults. The most severe comes first. */
+/** A node or an instance in one of these states has a fault. The most severe state comes first. */
 const FAULT_STATES = ["unreachable", "suspected", "failing"];
 /**
- * Maps each state that ends a fault without a recovery to the phrase that describes it.
+ * A fault can end because the node or instance is removed, rather than because it recovers. This maps each such final state to
+ * the phrase that describes it.
  * @type {Record<string, string>}
  */
 const REMOVAL_PHRASES = {
@@ -29,9 +31,11 @@ const REMOVAL_PHRASES = {
 };
 /** A starting agent takes about this long to meet its peers. */
 const STARTUP_MS = 5_000;
-/** An instance is `failing` with this reason until its first check. */
+/** An instance is `failing` with this reason until its first health check has run. */
 const NOT_CHECKED_REASON = "it was not checked yet";
-/** Waiting for the first check is not a fault if the check passes within this time. */
+/**
+ * A new instance is `failing` until its first health check passes. That does not count as a fault if it lasts at most this long.
+ */
 const FIRST_CHECK_GRACE_MS = 2_000;
 /** Faults whose durations differ by less than this are reported with a single duration. */
 const SIMILAR_DURATION_MS = 5_000;
@@ -43,7 +47,7 @@ const SIMILAR_DURATION_MS = 5_000;
 const faultSubjectKey = ({ node, service, id }) => JSON.stringify([node, service, id]);
 
 /**
- * Describes the last outage and when it ended, or else says for how long nothing is known to have failed.
+ * Describes the last outage and when it ended. If no outage is known, says how long the cluster has run without one.
  * @param {Pick<import("./facts.js").ClusterKnowledge, "timeline" | "now" | "self">} knowledge
  * @returns {string} empty if the agent cannot tell
  */
@@ -64,11 +68,12 @@ export function describeRecovery({ timeline, now, self }) {
   const groups = FAULT_STATES.map((state) => reportedFaults.filter((fault) => fault.state === state)).filter(
     (faults) => faults.length,
   );
-  return [describeEnd(outage, now), ...groups.map(describeFaults)].join(" ");
+  return [describeOutageEnd(outage, now), ...groups.map(describeFaults)].join(" ");
 }
 
 /**
- * Pairs the changes that start faults with those that end them.
+ * Returns the faults (periods in which a node or an instance was unhealthy), by pairing the state change that starts each fault
+ * with the one that ends it.
  * @param {Timeline} timeline
  * @param {number} now
  * @returns {Fault[]}
@@ -80,14 +85,14 @@ function findFaults({ changes, began }, now) {
   /** @type {Map<string, Fault>} */
   const openFaults = new Map();
   for (const change of changes) {
-    const at = Date.parse(change.at);
+    const changedAt = Date.parse(change.at);
     // An earlier run of the agent saved this change, and nobody watched the cluster between the two runs.
-    if (at < startedAt) continue;
+    if (changedAt < startedAt) continue;
     const state = change.state ?? change.health ?? "";
     const previousState = change.was ?? "";
     // Right after its start, the agent only learns that a fault from its earlier run ended at some unknown time.
-    if (!openFaults.has(faultSubjectKey(change)) && FAULT_STATES.includes(previousState) && at - startedAt > STARTUP_MS) {
-      faults.push({ change, state: previousState, from: null, to: at, outcome: state });
+    if (!openFaults.has(faultSubjectKey(change)) && FAULT_STATES.includes(previousState) && changedAt - startedAt > STARTUP_MS) {
+      faults.push({ change, state: previousState, from: null, to: changedAt, outcome: state });
     }
     // The instances of a node disappear with it, without changes of their own.
     const isNodeGone = change.service === undefined && state in REMOVAL_PHRASES;
@@ -96,11 +101,11 @@ function findFaults({ changes, began }, now) {
       : [openFaults.get(faultSubjectKey(change))];
     for (const fault of endedFaults) {
       if (!fault) continue;
-      Object.assign(fault, { to: at, outcome: state });
+      Object.assign(fault, { to: changedAt, outcome: state });
       openFaults.delete(faultSubjectKey(fault.change));
     }
     if (FAULT_STATES.includes(state)) {
-      const fault = { change, state, from: at, to: now, outcome: null };
+      const fault = { change, state, from: changedAt, to: now, outcome: null };
       faults.push(fault);
       openFaults.set(faultSubjectKey(change), fault);
     }
@@ -112,28 +117,29 @@ function findFaults({ changes, began }, now) {
 }
 
 /**
- * Returns the fault that ended last, and all that are linked to it by overlaps or short gaps. The latest end comes first.
+ * Returns the faults that make up the last outage: the fault that ended last, and all faults connected to it by overlaps or short
+ * gaps in time. They are sorted by end time, latest first.
  * @param {Fault[]} faults
  * @returns {Fault[]}
  */
 function findLastOutage(faults) {
   const outage = [];
-  let start = Infinity;
+  let outageStart = Infinity;
   for (const fault of [...faults].sort((a, b) => b.to - a.to)) {
-    if (outage.length && fault.to < start - COINCIDENCE_MS) break;
+    if (outage.length && fault.to < outageStart - SAME_EVENT_WINDOW_MS) break;
     outage.push(fault);
-    start = Math.min(start, fault.from ?? fault.to);
+    outageStart = Math.min(outageStart, fault.from ?? fault.to);
   }
   return outage;
 }
 
 /**
  * Says when an outage ended. Removing a failed node or instance ends an outage, but is not a recovery.
- * @param {Fault[]} outage the latest end first
+ * @param {Fault[]} outage the faults of the outage, sorted by end time, latest first
  * @param {number} now
  * @returns {string}
  */
-function describeEnd(outage, now) {
+function describeOutageEnd(outage, now) {
   const [{ to, outcome }] = outage;
   if (outcome === null) return "The last failure ended moments ago.";
   const ageText = now - to < 60_000 ? formatAgo(now - to) : `${formatRoughDuration(now - to)} ago`;
@@ -144,7 +150,7 @@ function describeEnd(outage, now) {
 
 /**
  * Describes which nodes or instances were in one state, and for how long: "4 nodes were unreachable for 38 s."
- * @param {Fault[]} faults all with the same state, the latest end first
+ * @param {Fault[]} faults faults with the same state, sorted by end time, latest first
  * @returns {string}
  */
 function describeFaults(faults) {
@@ -155,8 +161,8 @@ function describeFaults(faults) {
     return `${pluralise(subjectCount, isNode ? "node" : "instance")} were ${state}${describeDuration(faults)}.`;
   const name = isNode ? shortName(change.node) : `${change.service} on ${shortName(change.node)}`;
   const repeatText = faults.length > 1 ? ` ${faults.length} times` : "";
-  const removal = REMOVAL_PHRASES[outcome ?? ""];
-  return `${name} was ${state}${repeatText}${describeDuration(faults)}${removal ? `, and then ${removal}` : ""}.`;
+  const removalPhrase = REMOVAL_PHRASES[outcome ?? ""];
+  return `${name} was ${state}${repeatText}${describeDuration(faults)}${removalPhrase ? `, and then ${removalPhrase}` : ""}.`;
 }
 
 /**
@@ -170,6 +176,6 @@ function describeDuration(faults) {
   const durations = faults.map(({ from, to }) => to - (from ?? to));
   const longestMs = Math.max(...durations);
   // The agent samples suspicions, so it notices the end of one up to ten seconds late.
-  const isExact = faults[0].state !== "suspected" && longestMs - Math.min(...durations) < SIMILAR_DURATION_MS;
-  return ` for ${isExact ? "" : "up to "}${formatDuration(longestMs)}`;
+  const hasSingleDuration = faults[0].state !== "suspected" && longestMs - Math.min(...durations) < SIMILAR_DURATION_MS;
+  return ` for ${hasSingleDuration ? "" : "up to "}${formatDuration(longestMs)}`;
 }

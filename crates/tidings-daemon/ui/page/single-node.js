@@ -1,4 +1,6 @@
-/** Produces the findings and advice for a node that knows no other node, including one whose seeds do not answer. */
+/**
+ * Produces the Overview's messages and advice for a node that knows no other node, for example because its seeds do not answer.
+ */
 
 import { h } from "./dom.js";
 import { formatDuration, formatList, formatTime, shortName, toSentence } from "./format.js";
@@ -7,11 +9,11 @@ import { formatDuration, formatList, formatTime, shortName, toSentence } from ".
 /** @import { ClusterFacts } from "./facts.js" */
 /** @import { Finding } from "./verdict.js" */
 
-/** A seed counts as silent after this many unanswered attempts. */
+/** A seed is reported as not answering after this many unanswered attempts to contact it. */
 export const SILENT_SEED_ATTEMPTS = 3;
 
 /**
- * Returns an alarm if this node is alone and all of its seeds are silent.
+ * Returns an alarm if this node knows no other node and none of its seeds answers.
  * @param {ClusterFacts} facts
  * @returns {Finding | null}
  */
@@ -20,7 +22,7 @@ export function findSilentSeeds({ knowledge, presentNodes }) {
   if (presentNodes.length > 1 || !seeds.length || seeds.some((seed) => seed.attempts < SILENT_SEED_ATTEMPTS)) return null;
   const [{ address, source }] = seeds;
   const startedAt = Date.parse(knowledge.timeline?.began ?? knowledge.members.get(knowledge.self)?.since ?? "") || null;
-  const sinceStart = startedAt === null ? "" : ` since it started, ${formatDuration(knowledge.now - startedAt)} ago`;
+  const sinceStartText = startedAt === null ? "" : ` since it started, ${formatDuration(knowledge.now - startedAt)} ago`;
   const command = `tidings doctor --seed ${quoteForShell(address)}`;
   const selfName = shortName(knowledge.self);
   const answeredSeed = seeds.find((seed) => seed.answered_at);
@@ -41,14 +43,14 @@ export function findSilentSeeds({ knowledge, presentNodes }) {
                 4,
               ),
             ),
-            `${sinceStart}, and goes on trying.`,
+            `${sinceStartText}, and goes on trying.`,
           ],
     ],
     adviceRows: [
       [
         seeds.length === 1 ? "Is the address right?" : "Are they right?",
         source
-          ? ["It comes from ", renderBackticks(source), "."]
+          ? ["It comes from ", renderInlineCode(source), "."]
           : ["This says where it comes from: ", h("code", null, "tidings config show")],
       ],
       [
@@ -83,8 +85,8 @@ const isLoopback = (address) => /^(127\.|\[::1\]|localhost:)/.test(address);
 const quoteForShell = (address) => (address.startsWith("[") ? `'${address}'` : address);
 
 /**
- * Returns an advice row for the most common reason why a running seed on another machine is silent: it listens on loopback only.
- * The result is empty if all seeds are on this machine.
+ * Returns advice that a seed on another machine may be listening on loopback only, which is the most common reason why a running
+ * seed does not answer. The result is empty if all seeds are on this machine.
  * @param {(import("./endpoints.js").Seed & {found?: string[]})[]} seeds
  * @returns {[string, Content][]}
  */
@@ -105,8 +107,8 @@ function loopbackAdvice(seeds) {
 }
 
 /**
- * Renders a notice that other machines cannot join, with the flag that changes that. A user who chose loopback sees the notice
- * only until a second node joins.
+ * Renders a notice that other machines cannot join because the agent listens on loopback only, with the command-line flags that
+ * fix this. If the user chose loopback explicitly, the notice appears only until a second node joins.
  * @param {{chosen: boolean, flags?: string, message: string} | undefined} loopback the `loopback` field of the agent's status
  * @param {boolean} isAlone
  * @returns {Content}
@@ -128,10 +130,10 @@ export function loopbackNotice(loopback, isAlone) {
 }
 
 /**
- * Renders the parts of `text` between backticks, which name settings in a file, as code.
+ * Renders `text` with the parts between backticks, such as the names of settings, formatted as code.
  * @param {string} text
  */
-const renderBackticks = (text) => text.split("`").map((part, i) => (i % 2 ? h("code", null, part) : part));
+const renderInlineCode = (text) => text.split("`").map((part, i) => (i % 2 ? h("code", null, part) : part));
 
 /**
  * Describes a healthy single-node cluster, or returns `null` if there are more nodes.

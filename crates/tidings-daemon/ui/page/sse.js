@@ -6,8 +6,8 @@
  */
 
 /**
- * Creates a parser that accepts the stream's text in arbitrary chunks and returns the complete messages. Named events are about
- * the stream itself, so only their id is kept.
+ * Creates a parser that accepts the stream's text in arbitrary chunks and returns the complete messages. A message with an
+ * `event:` field carries no cluster data, so only its id is kept.
  * @returns {(text: string) => SseMessage[]}
  */
 export function createSseParser() {

@@ -29,7 +29,7 @@
  * @property {number} writeCount
  * @property {number} totalBytes
  * @property {number | null} writtenAt
- * @property {Map<string, number>} versionByOwner the highest version of each owner in the batch
+ * @property {Map<string, number>} versionByOwner the highest version in the batch, for each node that wrote
  *
  * @typedef NodeChange A state change of a node.
  * @property {number} at
@@ -40,7 +40,7 @@
  *
  * @typedef ClusterSnapshot The nodes and keys of the cluster at one time.
  * @property {Map<string, StreamNode>} nodes
- * @property {Map<string, Map<string, KeyEntry>>} keys by owner
+ * @property {Map<string, Map<string, KeyEntry>>} keys the keys, by the name of the node that wrote them
  *
  * @typedef StoreState The whole store. It holds plain data only, so that it can be posted to another tab.
  * @property {string} lastEventId
@@ -50,21 +50,22 @@
  * @property {ClusterSnapshot | null} pendingSnapshot a snapshot that is still arriving; it replaces `snapshot` once complete
  * @property {WriteBatch[]} writeBatches newest first
  * @property {NodeChange[]} changes newest first
- * @property {Map<string, [version: number, at: number][]>} recentWrites each owner's writes of the last few seconds
+ * @property {Map<string, [version: number, at: number][]>} recentWrites the versions and times of each node's writes in the last
+ *   few seconds
  *
  * @typedef {{type: string, node: string, generation: number, at: string, key?: string, value?: string,
  *   value_base64?: string, version?: number, changed?: boolean, phi?: number, cause?: string}} ClusterEvent
  */
 
-/** The store keeps at most this many write batches. */
+/** The store keeps at most this many write batches (groups of writes made close together in time). */
 const MAX_WRITE_BATCHES = 40;
 /** The store keeps at most this many node changes. */
 const MAX_CHANGES = 500;
 /** Values are truncated to this many characters. */
 const MAX_VALUE_CHARS = 300;
-/** Writes within this time form one batch. */
+/** Writes within this time of each other form one batch, which the page draws as a single ring. */
 const WRITE_BATCH_MS = 500;
-/** The times of an owner's writes are remembered for this long. */
+/** The store remembers the time of each write for this long. */
 const RECENT_WRITES_MS = 10_000;
 
 /**
@@ -126,8 +127,8 @@ function commitSnapshot(state) {
     return isUnchanged;
   };
   const newEntries = allEntries(newSnapshot).filter((entry) => !carryOverIfUnchanged(entry));
-  const laterKeyCounts = countLaterKeys(newEntries);
-  newEntries.sort((a, b) => (laterKeyCounts.get(b) ?? 0) - (laterKeyCounts.get(a) ?? 0));
+  const newerKeyCounts = countNewerKeysOfSameOwner(newEntries);
+  newEntries.sort((a, b) => (newerKeyCounts.get(b) ?? 0) - (newerKeyCounts.get(a) ?? 0));
   for (const entry of newEntries.slice(-MAX_WRITE_BATCHES)) recordWrite(state, entry, null);
   state.snapshot = newSnapshot;
   state.pendingSnapshot = null;
@@ -135,19 +136,19 @@ function commitSnapshot(state) {
 }
 
 /**
- * Returns, for each entry, how many later keys its owner has. This count stands in for age, because nothing else orders the
- * writes of different owners.
+ * Returns, for each entry, how many keys of the same node have a higher version. The count serves as an estimate of the entry's
+ * age, because versions from different nodes cannot be compared.
  * @param {KeyEntry[]} entries
  */
-function countLaterKeys(entries) {
+function countNewerKeysOfSameOwner(entries) {
   /** @type {Map<string, number>} */
   const countByOwner = new Map();
   const byVersion = [...entries].sort((a, b) => b.version - a.version);
   return new Map(
     byVersion.map((entry) => {
-      const laterCount = countByOwner.get(entry.owner) ?? 0;
-      countByOwner.set(entry.owner, laterCount + 1);
-      return [entry, laterCount];
+      const newerKeyCount = countByOwner.get(entry.owner) ?? 0;
+      countByOwner.set(entry.owner, newerKeyCount + 1);
+      return [entry, newerKeyCount];
     }),
   );
 }
@@ -198,7 +199,8 @@ function entryFromEvent(event) {
 }
 
 /**
- * Applies one event to a snapshot. `timestamp` is `null` for the events that make up the snapshot itself.
+ * Applies one event to a snapshot of the cluster. `timestamp` is `null` if the event only describes the initial state, rather
+ * than a new change.
  * @param {ClusterSnapshot} snapshot
  * @param {ClusterEvent} event
  * @param {number | null} timestamp
@@ -236,7 +238,7 @@ function applyToSnapshot(snapshot, event, timestamp) {
 }
 
 /**
- * Adds a write to the latest batch, or starts a new batch.
+ * Records a write. It is added to the latest batch of writes if it is close enough in time, and otherwise starts a new batch.
  * @param {StoreState} state
  * @param {KeyEntry} entry
  * @param {number | null} timestamp
@@ -270,7 +272,7 @@ function recordWrite(state, entry, timestamp, isRemoval = false) {
 }
 
 /**
- * Returns the keys of all owners.
+ * Returns the key-value entries of all nodes.
  * @param {ClusterSnapshot} snapshot
  * @returns {KeyEntry[]}
  */
@@ -279,7 +281,7 @@ export function allEntries(snapshot) {
 }
 
 /**
- * Returns how many versions an owner has written since `time`.
+ * Returns how many writes the node `owner` has made since `time`.
  * @param {StoreState} state
  * @param {string} owner
  * @param {number} time

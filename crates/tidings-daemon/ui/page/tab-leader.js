@@ -8,7 +8,8 @@
  */
 
 /**
- * The callbacks through which the election controls a tab.
+ * The callbacks through which the leader election tells a browser tab to read the event stream, or to apply the leader tab's
+ * updates.
  * @typedef TabCallbacks
  * @property {() => () => void} startStreaming starts reading the event stream, and returns a function that stops it
  * @property {() => unknown} exportState returns the tab's whole state, for a new follower
@@ -24,13 +25,14 @@
  *   | {kind: "update", from: string, update: unknown}} TabMessage
  */
 
-/** The leader announces itself at this interval. */
+/** The leader tab announces itself to the other browser tabs at this interval. */
 const HEARTBEAT_INTERVAL_MS = 2_000;
-/** Followers start an election after this long without a message from the leader. */
+/** The other browser tabs start an election after this long without a message from the leader tab. */
 const LEADER_TIMEOUT_MS = 5_000;
 
 /**
- * Creates this tab's end of the election. The tab takes part once `join` is called.
+ * Creates the object through which this browser tab takes part in electing a leader tab. The tab takes part once `join` is
+ * called.
  * @param {string} channelName
  * @param {TabCallbacks} callbacks
  * @param {number} [replyTimeoutMs] how long to wait for a leader to reply
@@ -41,7 +43,7 @@ export function createTabGroup(channelName, callbacks, replyTimeoutMs = 120) {
   const tabId = Math.random().toString(36).slice(2);
   /** @type {TabRole} */
   let role = "inactive";
-  /** Identifies the leader whose state this follower has. Updates from another leader would not match that state. */
+  /** Identifies the leader tab from which this tab copied its state. Updates from any other leader would not match that state. */
   let leaderId = "";
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let timer;
@@ -60,7 +62,7 @@ export function createTabGroup(channelName, callbacks, replyTimeoutMs = 120) {
     if (onTimeout) timer = setTimeout(onTimeout, timeoutMs);
   }
   /**
-   * Asks for the leader's state, and becomes the leader if none arrives within `timeoutMs`.
+   * Asks the leader tab for its state. If no reply arrives within `timeoutMs`, this tab becomes the leader.
    * @param {number} [timeoutMs]
    */
   function seekLeader(timeoutMs = replyTimeoutMs * (1 + Math.random())) {
@@ -126,7 +128,7 @@ export function createTabGroup(channelName, callbacks, replyTimeoutMs = 120) {
     broadcast(update) {
       if (role === "leader") post({ kind: "update", from: tabId, update });
     },
-    /** Makes the leader reconnect immediately. */
+    /** Makes the leader tab reconnect to the agent's event stream immediately. */
     retryNow: () => (role === "leader" ? callbacks.retryNow() : post({ kind: "retryNow", from: tabId })),
     close() {
       setRole("inactive");

@@ -30,9 +30,9 @@ export function chooseTicks(from, to) {
   const tickInterval =
     TICK_INTERVALS.find((candidate) => candidate * MAX_TICKS >= to - from) ?? TICK_INTERVALS[TICK_INTERVALS.length - 1];
   // A round time in UTC need not be round locally, and the offset can change within the span, so each candidate is tested.
-  const stride = Math.min(tickInterval, MINUTE);
+  const candidateStepMs = Math.min(tickInterval, MINUTE);
   const ticks = [];
-  for (let at = Math.ceil(from / stride) * stride; at < to; at += stride) {
+  for (let at = Math.ceil(from / candidateStepMs) * candidateStepMs; at < to; at += candidateStepMs) {
     const date = new Date(at);
     const clockParts = [date.getHours(), date.getMinutes(), date.getSeconds()];
     if ((clockParts[0] * HOUR + clockParts[1] * MINUTE + clockParts[2] * SECOND) % tickInterval !== 0) continue;

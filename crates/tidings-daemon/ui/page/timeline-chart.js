@@ -1,13 +1,13 @@
 /**
- * Draws the timeline chart, with one track per zone, service, node or instance. A track is an unbroken line while its subject is
- * healthy. The data comes from `timeline.js`.
+ * Draws the timeline chart, with one track (a horizontal line along the time axis) per zone, service, node or instance. Blocks on
+ * a track show the periods with problems. The data comes from `timeline.js`.
  */
 
 import { severityBadge, statusIcon } from "./components.js";
 import { h } from "./dom.js";
 import { formatNumber, formatTime } from "./format.js";
 import { chooseTicks } from "./ticks.js";
-import { COINCIDENCE_MS } from "./timeline.js";
+import { SAME_EVENT_WINDOW_MS } from "./timeline.js";
 
 /** @import { App } from "./main.js" */
 /** @import { TimeWindow, Track } from "./timeline.js" */
@@ -24,11 +24,11 @@ import { COINCIDENCE_MS } from "./timeline.js";
  * @typedef {{name: string, rows: ChartRow[]}} ChartSection
  */
 
-/** The labels to the left of the tracks take up this width. */
+/** The column of row labels on the left of the timeline chart is this wide. */
 const LABEL_COLUMN_PX = 352;
-/** This is the estimated width of one character on a track. */
+/** This is the estimated width of one character of a label in the timeline chart. */
 const CHAR_WIDTH_PX = 7;
-/** The bars of the write rate are at least this far apart. */
+/** The bars in the chart of writes per second are at least this far apart. */
 const MIN_BAR_SPACING_PX = 5.5;
 const MINUTE = 60_000;
 /** A chart with more rows than this uses a smaller row height. */
@@ -41,20 +41,20 @@ const DENSE_ROW_THRESHOLD = 6;
 const uiStateFor = (app) => (app.uiState.timelineChart ??= { hoveredTime: null });
 
 /**
- * Returns the width of a track, in pixels.
+ * Returns the width in pixels of a track, which is the part of a chart row that runs along the time axis.
  * @param {App} app
  */
 const trackWidth = ({ width }) => (width < 1000 ? 110 : width - 96 - LABEL_COLUMN_PX);
 
 /**
- * Returns the position of a time within the window, as a CSS percentage.
+ * Returns the position of a time within the period that the chart shows, as a CSS percentage.
  * @param {TimeWindow} timeWindow
  * @param {number} at
  */
 const percentOffset = ({ from, to }, at) => `${(((Math.min(to, Math.max(from, at)) - from) / (to - from)) * 100).toFixed(2)}%`;
 
 /**
- * Renders a track with its blocks and marks.
+ * Renders the timeline of one chart row, with a block for each period of problems and a mark for each event, such as a restart.
  * @param {TimeWindow} timeWindow
  * @param {Track} track
  * @param {number} width in pixels; labels are omitted if they do not fit
@@ -64,7 +64,8 @@ export function renderTrack(timeWindow, track, width) {
   const toPixels = (/** @type {number} */ ms) => (ms / (timeWindow.to - timeWindow.from)) * width;
   const textWidth = (/** @type {string} */ text) => text.length * CHAR_WIDTH_PX + 14;
   /**
-   * These pixel ranges are taken by blocks, marks and labels. A new label is placed only where it overlaps none of them.
+   * These horizontal pixel ranges of the chart row are already drawn on. A new label is placed only where it overlaps none of
+   * them.
    * @type {[number, number][]}
    */
   const occupiedRanges = [
@@ -79,11 +80,11 @@ export function renderTrack(timeWindow, track, width) {
   const placeLabel = (/** @type {string} */ text, /** @type {number} */ from, /** @type {number} */ to) => {
     const rightEdge = toPixels(to - timeWindow.from) + 4;
     const leftEdge = toPixels(from - timeWindow.from) - 4;
-    const isFree = (/** @type {number} */ left) =>
+    const isSpaceFree = (/** @type {number} */ left) =>
       left >= 0 &&
       left + textWidth(text) <= width &&
       occupiedRanges.every(([start, end]) => end <= left || start >= left + textWidth(text));
-    const left = [rightEdge + 4, leftEdge - textWidth(text) - 4].find(isFree);
+    const left = [rightEdge + 4, leftEdge - textWidth(text) - 4].find(isSpaceFree);
     if (left === undefined || width < 300) return null;
     occupiedRanges.push([left, left + textWidth(text)]);
     return left > leftEdge
@@ -115,7 +116,7 @@ export function renderTrack(timeWindow, track, width) {
 }
 
 /**
- * Renders one row of the chart: its icon, name, status and track.
+ * Renders one row of the timeline chart: its icon, name, status text and timeline.
  * @param {TimeWindow} timeWindow
  * @param {number} width
  * @param {ChartRow} row
@@ -211,13 +212,13 @@ function renderTimeAxis(timeWindow, width, now, cursorTime) {
   // A label at the very start would reach into the column beside the axis.
   const ticks = chooseTicks(timeWindow.from, timeWindow.to).filter(({ at }) => at - timeWindow.from > pixelsToMs(16));
   // A label that would overlap "now" or the cursor's label is omitted.
-  const isFree = (/** @type {number} */ at) =>
+  const isSpaceFree = (/** @type {number} */ at) =>
     timeWindow.to - at > pixelsToMs(54) && (cursorTime === null || Math.abs(at - cursorTime) > pixelsToMs(60));
   return h(
     "div",
     { key: "axis", class: "axis", "aria-hidden": "true" },
     ticks.map(({ at, label }) =>
-      h("span", { key: at, class: "time", style: { left: percentOffset(timeWindow, at) } }, isFree(at) ? label : ""),
+      h("span", { key: at, class: "time", style: { left: percentOffset(timeWindow, at) } }, isSpaceFree(at) ? label : ""),
     ),
     cursorTime !== null && timeWindow.to - cursorTime < pixelsToMs(66) ? null : h("span", { key: "now", class: "now" }, "now"),
     cursorTime === null
@@ -254,7 +255,9 @@ export function renderTimelineChart(app, timeWindow, sections, { problemSince = 
     const bounds = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
     const fraction = (event.clientX - bounds.left - LABEL_COLUMN_PX) / (bounds.width - LABEL_COLUMN_PX);
     const at = timeWindow.from + fraction * (timeWindow.to - timeWindow.from);
-    setHoveredTime(fraction < 0 || event.pointerType !== "mouse" ? null : Math.round(at / COINCIDENCE_MS) * COINCIDENCE_MS);
+    setHoveredTime(
+      fraction < 0 || event.pointerType !== "mouse" ? null : Math.round(at / SAME_EVENT_WINDOW_MS) * SAME_EVENT_WINDOW_MS,
+    );
   };
   const windowNames = { [MINUTE]: "minute", [10 * MINUTE]: "10 minutes", [60 * MINUTE]: "hour", [1440 * MINUTE]: "day" };
   return h(

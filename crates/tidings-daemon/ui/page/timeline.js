@@ -1,6 +1,6 @@
 /**
- * Turns the agent's timeline into tracks for `timeline-chart.js`. A track shows when a node, zone or service had a problem, and
- * when something joined, left or restarted.
+ * Turns the state changes from `/v1/timeline` into tracks, the rows that `timeline-chart.js` draws. A track shows when a node,
+ * zone or service had a problem, and when something joined, left or restarted.
  */
 
 import { recentChanges } from "./changes.js";
@@ -14,25 +14,25 @@ import { formatNumber, shortName } from "./format.js";
 /**
  * @typedef {"live" | "suspected" | "failing" | "unreachable" | "maintenance" | "absent"} Condition
  *
- * @typedef SubjectHistory The conditions over time of one node or instance on a track.
+ * @typedef SubjectHistory The states that one node or instance went through, for the timeline chart.
  * @property {string} name
  * @property {{at: number, condition: Condition, reason?: string}[]} steps oldest first
  * @property {TrackMark[]} marks
  *
- * @typedef TrackBlock A period during which there was a problem or maintenance.
+ * @typedef TrackBlock A period with a problem or maintenance, drawn as a block in a row of the timeline chart.
  * @property {number} from
  * @property {number} to
  * @property {Severity | "maintenance"} severity
  * @property {string[]} labels alternative descriptions, longest first
  * @property {string} [sideLabel] the label shown next to the block if none fits inside it
  *
- * @typedef TrackMark A point event, drawn as a ring for an arrival and as a dot for a departure.
+ * @typedef TrackMark An event in the timeline chart, drawn as a ring for an arrival and as a dot for a departure.
  * @property {number} at
  * @property {boolean} isRemoval
  * @property {string} name
  * @property {string} verb
  *
- * @typedef Track The history of one chart row.
+ * @typedef Track The problem periods and events that one row of the timeline chart shows.
  * @property {number} from the start of the known history
  * @property {TrackBlock[]} blocks
  * @property {{at: number, isRemoval: boolean, text: string}[]} marks
@@ -40,7 +40,8 @@ import { formatNumber, shortName } from "./format.js";
  * @typedef TimeWindow The period that the chart shows, with the changes in it.
  * @property {number} from
  * @property {number} to
- * @property {number} knownSince when the agent, or else this page, began observing
+ * @property {number} knownSince when the agent began observing the cluster; when the page was opened, if the agent keeps no
+ *   timeline
  * @property {string} startedNode the name of the agent's node if the agent started within the window; otherwise empty
  * @property {Map<string, TimedChange[]>} changes keyed by node name, or by service and node, such as `pay api-6`
  *
@@ -51,13 +52,13 @@ const SECOND = 1_000;
 const MINUTE = 60_000;
 const HOUR = 3_600_000;
 const DAY = 86_400_000;
-/** A block shorter than this is merged into an adjacent block. */
-const MIN_BLOCK_MS = 10 * SECOND;
+/** A problem period shorter than this is merged into the adjacent period on the timeline. */
+const MIN_BLOCK_DURATION_MS = 10 * SECOND;
 /** Events within this time of each other are treated as one event. */
-export const COINCIDENCE_MS = 10 * SECOND;
+export const SAME_EVENT_WINDOW_MS = 10 * SECOND;
 
 /**
- * Maps a node's state to its condition.
+ * Maps a node's state to the `Condition` that the timeline chart shows for it.
  * @type {Record<string, Condition>}
  */
 const CONDITION_BY_NODE_STATE = {
@@ -70,25 +71,26 @@ const CONDITION_BY_NODE_STATE = {
   forgotten: "absent",
 };
 /**
- * Maps an instance's health to its condition.
+ * Maps an instance's health to the `Condition` that the timeline chart shows for it.
  * @type {Record<string, Condition>}
  */
 const CONDITION_BY_HEALTH = { passing: "live", failing: "failing", maintenance: "maintenance", deregistered: "absent" };
 
 /**
- * Returns the key under which a change is stored in `TimeWindow.changes`.
+ * Returns the map key for `TimeWindow.changes`, which identifies the node or instance that a change is about.
  * @param {import("./endpoints.js").TimelineChange} change
  */
 const subjectKey = ({ service, node }) => (service === undefined ? node : `${service} ${node}`);
 
 /**
- * Returns the window to show: the last hour, or the last day if the user chose that, or less if the agent started recently.
+ * Returns the period that the timeline chart shows. This is the last hour, or the last day if the user chose that. The period is
+ * shorter if the agent started recently.
  * @param {App} app
  * @returns {TimeWindow}
  */
 export function currentTimeWindow(app) {
   // The window advances in steps of ten seconds.
-  const to = Math.ceil(app.now / COINCIDENCE_MS) * COINCIDENCE_MS;
+  const to = Math.ceil(app.now / SAME_EVENT_WINDOW_MS) * SAME_EVENT_WINDOW_MS;
   const observedSince = app.timeline ? Date.parse(app.timeline.began) : app.openedAt;
   const selectedMs = app.route.params.span === "day" ? DAY : HOUR;
   const durationMs = [MINUTE, 10 * MINUTE, HOUR].find((candidateMs) => to - observedSince <= candidateMs) ?? selectedMs;
@@ -123,7 +125,7 @@ function initialCondition(firstChange, currentCondition, since, knownSince) {
 }
 
 /**
- * Returns the history of a node within the window.
+ * Returns the states that a node went through during the period that the chart shows.
  * @param {TimeWindow} timeWindow
  * @param {import("./cluster.js").ClusterNode} node
  * @returns {SubjectHistory}
@@ -149,7 +151,8 @@ export function nodeHistory({ changes, knownSince, startedNode }, node) {
 }
 
 /**
- * Returns the history of an instance, which follows its health check except while its node is unreachable.
+ * Returns the states that an instance went through. They come from the instance's health check, except while the instance's node
+ * is unreachable.
  * @param {TimeWindow} timeWindow
  * @param {Instance} instance
  * @param {import("./cluster.js").ClusterNode | undefined} node
@@ -186,17 +189,18 @@ export function instanceHistory(timeWindow, instance, node) {
     .map(({ at }) => ({ at, isRemoval: false, name: shortName(instance.node), verb: "registered" }));
   return {
     name: shortName(instance.node),
-    steps: node ? combineSteps(checkSteps, nodeHistory(timeWindow, node).steps) : checkSteps,
+    steps: node ? mergeCheckAndNodeHistories(checkSteps, nodeHistory(timeWindow, node).steps) : checkSteps,
     marks,
   };
 }
 
 /**
- * Combines the histories of an instance's check and of its node into the history of the instance.
+ * Merges two sequences of state changes, those of an instance's health check and those of its node, into one sequence for the
+ * instance.
  * @param {SubjectHistory["steps"]} checkSteps
  * @param {SubjectHistory["steps"]} nodeSteps
  */
-function combineSteps(checkSteps, nodeSteps) {
+function mergeCheckAndNodeHistories(checkSteps, nodeSteps) {
   const mergedSteps = [
     ...checkSteps.map((step) => ({ ...step, isNode: false })),
     ...nodeSteps.map((step) => ({ ...step, isNode: true })),
@@ -219,7 +223,7 @@ function combineSteps(checkSteps, nodeSteps) {
 }
 
 /**
- * Builds one track from the histories of several nodes or instances.
+ * Builds the timeline of one chart row from the state histories of several nodes or instances.
  * @param {TimeWindow} timeWindow
  * @param {SubjectHistory[]} histories
  * @param {(tally: ConditionTally) => BlockSummary} summarise returns the severity and labels for the conditions at one time
@@ -265,15 +269,15 @@ export function buildTrack({ from, to, knownSince }, histories, summarise) {
  */
 
 /**
- * Appends a block, or merges it into the previous one if they have the same severity or one of them is brief. Nodes often fail or
- * recover a moment after each other.
+ * Appends a block (a period with a problem) to a timeline. The block is merged into the previous block if both have the same
+ * severity, or if either is brief. This avoids slivers when nodes fail or recover moments apart.
  * @param {TrackBlock[]} blocks
  * @param {TrackBlock} block
  * @param {boolean} isOngoing
  */
 function appendBlock(blocks, block, isOngoing) {
   const previous = blocks[blocks.length - 1];
-  const isBrief = (/** @type {TrackBlock} */ candidate) => candidate.to - candidate.from < MIN_BLOCK_MS;
+  const isBrief = (/** @type {TrackBlock} */ candidate) => candidate.to - candidate.from < MIN_BLOCK_DURATION_MS;
   const isTransient = !isOngoing && isBrief(block);
   const shouldMerge =
     previous &&
@@ -283,7 +287,7 @@ function appendBlock(blocks, block, isOngoing) {
 }
 
 /**
- * Merges marks of the same kind that occur at about the same time.
+ * Merges timeline events of the same kind, such as joins, that occur at about the same time into one mark.
  * @param {TrackMark[]} marks
  */
 function mergeMarks(marks) {
@@ -291,7 +295,7 @@ function mergeMarks(marks) {
   const groups = [];
   for (const mark of marks.sort((a, b) => a.at - b.at)) {
     const previous = groups.findLast((group) => group.verb === mark.verb);
-    if (previous && mark.at - previous.at < COINCIDENCE_MS) previous.names.push(mark.name);
+    if (previous && mark.at - previous.at < SAME_EVENT_WINDOW_MS) previous.names.push(mark.name);
     else groups.push({ ...mark, names: [mark.name] });
   }
   return groups.map(({ at, isRemoval, names, verb }) => {
@@ -305,7 +309,7 @@ function mergeMarks(marks) {
 }
 
 /**
- * Returns the severity and labels of a block for a group of nodes.
+ * Returns the severity and labels that describe a group of nodes during one period of the timeline.
  * @param {ConditionTally} tally
  * @returns {BlockSummary}
  */
@@ -322,7 +326,7 @@ export function summariseNodes({ counts, subjectsIn }) {
 }
 
 /**
- * Returns the severity and labels of a block for a group of instances.
+ * Returns the severity and labels that describe a group of service instances during one period of the timeline.
  * @param {ConditionTally} tally
  * @returns {BlockSummary}
  */

@@ -54,7 +54,8 @@ export function followTopic(app, topic) {
 }
 
 /**
- * Reads the topic, resuming after the last message or else starting one minute ago.
+ * Starts reading the topic's messages. It resumes after the last message received, or starts with the messages of the last minute
+ * if there is none.
  * @param {App} app
  * @param {Subscription} subscription
  */
@@ -82,7 +83,8 @@ function subscribe(app, subscription) {
 }
 
 /**
- * Converts an event from a topic's stream into a message. A gap becomes a note about the missed messages.
+ * Converts an event from a topic's stream into a message to display. An event that reports missed messages becomes a note about
+ * them.
  * @param {string} id
  * @param {{node: string, seq?: number, at?: string, value?: string, missed?: number | null}} data
  * @returns {TopicMessage}

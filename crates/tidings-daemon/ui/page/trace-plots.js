@@ -1,6 +1,6 @@
 /**
- * Draws the two plots of a traced write: when each node received it, and how the measured coverage compares with the expected
- * one.
+ * Draws the two plots of a traced write. One shows when each node received the write. The other compares the measured and the
+ * expected number of nodes reached over time.
  */
 
 import { h } from "./dom.js";
@@ -19,10 +19,12 @@ import { orderOnRing, pointOnCircle } from "./geometry.js";
 const MAX_LABELLED_NODES = 12;
 /** Nodes get individual markers in clusters of up to this size. */
 const MAX_MARKED_NODES = 140;
-/** Timing errors smaller than this get no error bar. */
+/** An arrival time gets no error bar if its uncertainty is smaller than this. */
 const MIN_ERROR_BAR_MS = 5;
-/** At most this many nodes that are off the scale or did not answer are labelled. */
-const MAX_LISTED_MISSING = 8;
+/**
+ * The plot labels at most this many of the nodes that did not answer, or whose arrival time is beyond the end of the time axis.
+ */
+const MAX_LABELLED_MISSING_NODES = 8;
 
 /**
  * Formats a latency, such as "2.4 ms", "812 ms" or "12 s".
@@ -43,8 +45,8 @@ export const reachedNodes = (trace) =>
  * @param {Trace} trace
  */
 export function timeAxisEnd(trace) {
-  const reached = reachedNodes(trace);
-  const p98Ms = reached[Math.max(1, Math.ceil(reached.length * 0.98)) - 1]?.afterMs ?? 0;
+  const nodesWithWrite = reachedNodes(trace);
+  const p98Ms = nodesWithWrite[Math.max(1, Math.ceil(nodesWithWrite.length * 0.98)) - 1]?.afterMs ?? 0;
   const expectedMs = trace.expected[trace.expected.length - 1]?.after_ms ?? 0;
   return Math.max(1, 1.1 * Math.max(p98Ms, expectedMs));
 }
@@ -54,8 +56,8 @@ export function timeAxisEnd(trace) {
  * @param {number} maxMs
  */
 function scaleTicks(maxMs) {
-  const unit = 10 ** Math.floor(Math.log10(maxMs / 4));
-  const step = [1, 2, 5, 10].map((factor) => factor * unit).find((candidate) => maxMs / candidate <= 7) ?? 10 * unit;
+  const powerOfTen = 10 ** Math.floor(Math.log10(maxMs / 4));
+  const step = [1, 2, 5, 10].map((factor) => factor * powerOfTen).find((candidate) => maxMs / candidate <= 7) ?? 10 * powerOfTen;
   return Array.from({ length: Math.floor(maxMs / step) }, (_, i) => (i + 1) * step);
 }
 
@@ -119,7 +121,7 @@ const plotRadius = ({ width, height }, nodeCount) =>
   Math.max(40, Math.min(width / 2 - (width >= 500 ? 112 : nodeCount <= MAX_LABELLED_NODES ? 72 : 60), height / 2 - 44));
 
 /**
- * Renders the nodes before any write has been traced.
+ * Renders a placeholder plot that shows only the nodes, for use before any write has been traced.
  * @param {App} app
  * @param {{width: number, height: number}} size
  */
@@ -160,7 +162,8 @@ export function renderEmptyPlot(app, size) {
 }
 
 /**
- * Renders each node at its ring position, at a distance from the centre that is proportional to when it received the write.
+ * Renders the radial plot of a traced write. A node's angle is its position on the ring of node ids. Its distance from the centre
+ * is proportional to the time that the write took to arrive.
  * @param {App} app
  * @param {Trace} trace
  * @param {PlotFrame} frame
@@ -183,7 +186,7 @@ export function renderRadialPlot(app, trace, frame) {
     };
   });
   const arrivedPoints = points.filter(({ hasArrived, node }) => hasArrived && node.by !== "own");
-  const missingPoints = points.filter(({ isOnScale }) => !isOnScale).slice(0, MAX_LISTED_MISSING);
+  const missingPoints = points.filter(({ isOnScale }) => !isOnScale).slice(0, MAX_LABELLED_MISSING_NODES);
   const maxChars = maxLabelChars(width);
   return renderPlot(
     frame,
@@ -194,7 +197,10 @@ export function renderRadialPlot(app, trace, frame) {
     h("path", { key: "shape", class: "shape", d: `M${points.map(({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L")}Z` }),
     orderedNodes.length > MAX_MARKED_NODES
       ? null
-      : arrivedPoints.map(({ node, turns, x, y }) => [renderErrorBar(node, turns, radiusAt), renderRouteMarker(node, x, y)]),
+      : arrivedPoints.map(({ node, turns, x, y }) => [
+          renderErrorBar(node, turns, radiusAt),
+          renderDeliveryMethodMarker(node, x, y),
+        ]),
     scaleTicks(maxMs).map((ms, i, ticks) => {
       // The tick labels sit between two nodes, where they cannot cover a node's line.
       const [x, y] = pointOnCircle(0.5 / orderedNodes.length, radiusAt(ms));
@@ -222,12 +228,13 @@ export function renderRadialPlot(app, trace, frame) {
 }
 
 /**
- * Renders a marker whose shape shows how the write reached the node: by rumor, in a round, or by stream.
+ * Renders a node's marker, whose shape shows how the write arrived: pushed as a rumor, in a periodic gossip round, or over a TCP
+ * stream.
  * @param {TracedNode} node
  * @param {number} x
  * @param {number} y
  */
-function renderRouteMarker({ name, by }, x, y) {
+function renderDeliveryMethodMarker({ name, by }, x, y) {
   const markerProps = { key: `way ${name}`, transform: `translate(${x.toFixed(1)} ${y.toFixed(1)})` };
   if (by === "round") return h("rect", { ...markerProps, x: -4, y: -4, width: 8, height: 8 });
   if (by === "stream") return h("path", { ...markerProps, d: "M0 -5.5L5 4H-5Z" });
@@ -268,8 +275,8 @@ function renderCurveLabel(name, x, y, direction) {
 }
 
 /**
- * Renders the number of nodes that had the write over time. The measured curve is thick. The expected curve is dashed, with a
- * band that covers nearly all runs.
+ * Renders the number of nodes that had the write over time. The measured curve is thick. The expected curve is dashed, and a band
+ * around it shows the range in which nearly all writes should fall.
  * @param {Trace} trace
  * @param {PlotFrame} frame
  */
@@ -282,8 +289,8 @@ export function renderCoverageCurve(trace, frame) {
   const nodeCount = trace.nodes.length;
   const xAt = (/** @type {number} */ ms) => left + (Math.min(ms, maxMs) / maxMs) * (right - left);
   const yAt = (/** @type {number} */ reachedCount) => bottom - (reachedCount / nodeCount) * (bottom - top);
-  const reached = reachedNodes(trace).filter((node) => node.afterMs <= elapsedMs);
-  const measuredPath = reached
+  const nodesWithWrite = reachedNodes(trace).filter((node) => node.afterMs <= elapsedMs);
+  const measuredPath = nodesWithWrite
     .map((node, i) => `${i ? "H" : "M"}${xAt(node.afterMs).toFixed(1)}${i ? "V" : " "}${yAt(i + 1).toFixed(1)}`)
     .join("");
   const expectedPoints = (/** @type {"after_ms" | "least_ms" | "most_ms"} */ field) =>
@@ -291,12 +298,12 @@ export function renderCoverageCurve(trace, frame) {
   const gridCounts = nodeCount > 3 ? [0, Math.round(nodeCount / 2), nodeCount] : [0, nodeCount];
   const ticks = scaleTicks(maxMs);
   const expectedAnchor = trace.expected[Math.floor(trace.expected.length * 0.25)];
-  const measuredAnchor = reached[Math.floor(reached.length * 0.62)];
+  const measuredAnchor = nodesWithWrite[Math.floor(nodesWithWrite.length * 0.62)];
   return renderPlot(
     frame,
     0,
     0,
-    `${pluralise(reached.length, "node")} of ${formatNumber(nodeCount)} had it after ${formatLatency(reached[reached.length - 1]?.afterMs ?? 0)}`,
+    `${pluralise(nodesWithWrite.length, "node")} of ${formatNumber(nodeCount)} had it after ${formatLatency(nodesWithWrite[nodesWithWrite.length - 1]?.afterMs ?? 0)}`,
     h("text", { class: "strong", x: left, y: 14 }, "Nodes that have it"),
     gridCounts.map((count) => [
       h("path", { key: `level ${count}`, class: "scale", d: `M${left} ${yAt(count)}H${right}` }),
@@ -321,7 +328,7 @@ export function renderCoverageCurve(trace, frame) {
       : null,
     measuredPath ? h("path", { key: "measured", class: "measured", d: `${measuredPath}H${xAt(elapsedMs).toFixed(1)}` }) : null,
     width > 500 && elapsedMs >= maxMs && measuredAnchor && xAt(measuredAnchor.afterMs) > left + 190
-      ? renderCurveLabel("measured", xAt(measuredAnchor.afterMs), yAt(reached.indexOf(measuredAnchor) + 1), -1)
+      ? renderCurveLabel("measured", xAt(measuredAnchor.afterMs), yAt(nodesWithWrite.indexOf(measuredAnchor) + 1), -1)
       : null,
     width > 500 && expectedAnchor && nodeCount > MAX_LABELLED_NODES
       ? renderCurveLabel(

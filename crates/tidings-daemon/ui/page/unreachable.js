@@ -1,23 +1,23 @@
 /**
- * Produces the finding about unreachable nodes. A crash, a power cut and a network partition look the same from one agent, so the
- * finding explains how to tell them apart.
+ * Produces the Overview's alarm about unreachable nodes. A crash, a power cut and a network partition look the same from one
+ * agent, so the alarm explains how to tell them apart.
  */
 
 import { compareByName, groupByZone } from "./cluster.js";
 import { h } from "./dom.js";
-import { agreementPhrase, describeProbes } from "./facts.js";
+import { agreeOrLivePhrase, describeContactAndFailedProbes } from "./facts.js";
 import { formatList, formatNumber, formatTime, pluralise, shortName } from "./format.js";
 import { memberPageUrl } from "./routes.js";
-import { COINCIDENCE_MS } from "./timeline.js";
+import { SAME_EVENT_WINDOW_MS } from "./timeline.js";
 
 /** @import { ClusterNode } from "./cluster.js" */
 /** @import { Content } from "./dom.js" */
 /** @import { ClusterFacts } from "./facts.js" */
 /** @import { Finding } from "./verdict.js" */
 
-/** The finding names at most this many nodes. */
+/** The alarm about unreachable nodes names at most this many of them. */
 const MAX_LISTED_NODES = 4;
-/** The finding links to the pages of at most this many nodes. */
+/** The alarm about unreachable nodes links to the web pages of at most this many nodes. */
 const MAX_PAGE_LINKS = 3;
 /** This command shows whether the agent on a host is running. */
 const STATUS_COMMAND = "systemctl status tidings";
@@ -36,7 +36,7 @@ export function findUnreachableNodes(facts) {
   );
   const isZoneOutage = unreachableZones.length > 0 && zones.length > unreachableZones.length;
   // If at least half of the nodes are unreachable, this side may be the one that is cut off.
-  const isHalfOrMore = unreachableNodes.length >= liveNodes.length;
+  const areHalfOrMoreUnreachable = unreachableNodes.length >= liveNodes.length;
   const [firstNode] = unreachableNodes;
   const groups = groupByFailureTime(unreachableNodes);
   let text = `${formatNumber(unreachableNodes.length)} of ${formatNumber(presentNodes.length)} nodes are unreachable.`;
@@ -47,12 +47,13 @@ export function findUnreachableNodes(facts) {
     text = `${shortName(firstNode.name)} is unreachable.`;
   }
   const answeringCount = liveNodes.filter((node) => node.state === "live").length;
-  const stillLive = `${formatNumber(answeringCount)} of ${pluralise(presentNodes.length, "node")} ${answeringCount === 1 ? "is" : "are"} still live.`;
+  const stillLiveSentence = `${formatNumber(answeringCount)} of ${pluralise(presentNodes.length, "node")} ${answeringCount === 1 ? "is" : "are"} still live.`;
   let othersText = "";
-  if (answeringCount < liveNodes.length) othersText = stillLive;
-  else if (liveNodes.length > 1) othersText = `The other ${formatNumber(liveNodes.length)} ${agreementPhrase(facts)}.`;
-  const secondHeadline = isHalfOrMore && presentNodes.length > 2 ? stillLive : unreachableNodes.length === 1 && othersText;
-  const minorityHint = isHalfOrMore
+  if (answeringCount < liveNodes.length) othersText = stillLiveSentence;
+  else if (liveNodes.length > 1) othersText = `The other ${formatNumber(liveNodes.length)} ${agreeOrLivePhrase(facts)}.`;
+  const secondHeadline =
+    areHalfOrMoreUnreachable && presentNodes.length > 2 ? stillLiveSentence : unreachableNodes.length === 1 && othersText;
+  const minorityHint = areHalfOrMoreUnreachable
     ? `That is ${unreachableNodes.length > liveNodes.length ? "more than half" : "half of the nodes"}: perhaps it is this side that is cut off.`
     : "";
   const zoneName = isZoneOutage && unreachableZones.length === 1 ? unreachableZones[0].name : "";
@@ -60,25 +61,28 @@ export function findUnreachableNodes(facts) {
     text,
     tabTitle: `${formatNumber(unreachableNodes.length)} unreachable`,
     severity: "alarm",
-    keepsSecondHeadline: isHalfOrMore,
+    keepsSecondHeadline: areHalfOrMoreUnreachable,
     secondHeadline: secondHeadline || undefined,
     details: [
       describeFailureTimes(facts, groups, isZoneOutage),
       isZoneOutage
-        ? describeOutsideZones(
+        ? describeFailuresInOtherZones(
             unreachableNodes,
             unreachableZones.flatMap((zone) => zone.nodes),
           )
         : describeWorstZone(unreachableNodes),
-      unreachableNodes.length === 1 ? describeProbes(knowledge, firstNode.name) : "",
+      unreachableNodes.length === 1 ? describeContactAndFailedProbes(knowledge, firstNode.name) : "",
       secondHeadline === othersText ? "" : othersText,
       minorityHint,
       describeServiceImpact(facts),
     ]
       .flat()
       .filter(Boolean),
-    adviceRows: [...seenLiveByRows(facts), ...(isHalfOrMore ? partitionRows(facts, zoneName) : causeRows(facts, zoneName))],
-    note: isHalfOrMore || zoneName ? null : "From here, these look the same.",
+    adviceRows: [
+      ...stillSeenLiveAdviceRows(facts),
+      ...(areHalfOrMoreUnreachable ? partitionAdviceRows(facts, zoneName) : failureCauseAdviceRows(facts, zoneName)),
+    ],
+    note: areHalfOrMoreUnreachable || zoneName ? null : "From here, these look the same.",
     actions: [
       unreachableNodes.length === 1
         ? { label: `Open ${shortName(firstNode.name, 16)}`, href: `#/nodes/${encodeURIComponent(firstNode.name)}` }
@@ -93,8 +97,8 @@ export function findUnreachableNodes(facts) {
 }
 
 /**
- * Groups nodes that became unreachable at about the same time, latest group first. If the agent keeps no timestamps, nodes that
- * failed before the page was opened form a group without times.
+ * Groups nodes that became unreachable at about the same time, with the latest group first. Nodes whose failure time is unknown
+ * form one group. That happens if they failed before the page was opened and the agent keeps no timestamps.
  * @param {ClusterNode[]} unreachableNodes
  */
 function groupByFailureTime(unreachableNodes) {
@@ -106,7 +110,7 @@ function groupByFailureTime(unreachableNodes) {
     const belongsToLastGroup =
       lastGroup &&
       (lastGroup.from === failedAt ||
-        (lastGroup.from !== null && failedAt !== null && lastGroup.from - failedAt < COINCIDENCE_MS));
+        (lastGroup.from !== null && failedAt !== null && lastGroup.from - failedAt < SAME_EVENT_WINDOW_MS));
     if (belongsToLastGroup) Object.assign(lastGroup, { from: failedAt, nodes: [...lastGroup.nodes, node] });
     else groups.push({ nodes: [node], from: failedAt, to: failedAt });
   }
@@ -114,7 +118,8 @@ function groupByFailureTime(unreachableNodes) {
 }
 
 /**
- * Returns sentences that say which nodes have been unreachable since when, for the two latest groups.
+ * Returns sentences that say which nodes are unreachable and since when. They cover the two most recent groups of nodes that
+ * failed together.
  * @param {ClusterFacts} facts
  * @param {ReturnType<typeof groupByFailureTime>} groups
  * @param {boolean} isZoneOutage
@@ -141,11 +146,11 @@ function describeFailureTimes({ knowledge, presentNodes, unreachableNodes }, gro
 }
 
 /**
- * Returns a sentence that names the unreachable nodes outside the fully unreachable zones.
+ * When whole zones are unreachable, returns a sentence that names the unreachable nodes in the other zones.
  * @param {ClusterNode[]} unreachableNodes
  * @param {ClusterNode[]} nodesInUnreachableZones
  */
-function describeOutsideZones(unreachableNodes, nodesInUnreachableZones) {
+function describeFailuresInOtherZones(unreachableNodes, nodesInUnreachableZones) {
   const otherNames = unreachableNodes
     .filter((node) => !nodesInUnreachableZones.includes(node))
     .map((node) => shortName(node.name));
@@ -178,19 +183,20 @@ function describeServiceImpact({ unreachableNodes, services }) {
 }
 
 /**
- * Returns a row that names the nodes that still see the only unreachable node as live, which shows that its agent is running.
+ * If exactly one node is unreachable, returns an advice row that names the peers that still see it as live. Such peers show that
+ * the node's agent is still running.
  * @param {ClusterFacts} facts
  * @returns {[string, Content][]}
  */
-function seenLiveByRows({ knowledge, unreachableNodes }) {
+function stillSeenLiveAdviceRows({ knowledge, unreachableNodes }) {
   if (unreachableNodes.length > 1) return [];
   const [{ name, since: failedAt }] = unreachableNodes;
-  const dissentingViews = [...(knowledge.views?.nodes.values() ?? [])].filter(
+  const viewsSeeingNodeLive = [...(knowledge.views?.nodes.values() ?? [])].filter(
     (view) => view.state === "answered" && !(name in (view.not_live ?? {})),
   );
   // The verdict takes a moment to reach all nodes.
-  if (!dissentingViews.length || failedAt === null || knowledge.now - failedAt < 3 * COINCIDENCE_MS) return [];
-  const names = dissentingViews.map((view) => shortName(view.name));
+  if (!viewsSeeingNodeLive.length || failedAt === null || knowledge.now - failedAt < 3 * SAME_EVENT_WINDOW_MS) return [];
+  const names = viewsSeeingNodeLive.map((view) => shortName(view.name));
   return [
     [
       `Live for ${formatList(names, 2)}`,
@@ -214,7 +220,7 @@ function gossipPortText({ knowledge, unreachableNodes }) {
  * @param {string} zoneName
  * @returns {[string, Content][]}
  */
-function causeRows(facts, zoneName) {
+function failureCauseAdviceRows(facts, zoneName) {
   const portText = gossipPortText(facts);
   const statusHint = [h("br", null), "There: ", h("code", null, STATUS_COMMAND)];
   if (zoneName) {
@@ -241,7 +247,7 @@ function causeRows(facts, zoneName) {
  * @param {string} zoneName
  * @returns {[string, Content][]}
  */
-function partitionRows({ knowledge, presentNodes, unreachableNodes, liveNodes }, zoneName) {
+function partitionAdviceRows({ knowledge, presentNodes, unreachableNodes, liveNodes }, zoneName) {
   const pageLinks = unreachableNodes.flatMap((node) => {
     const href = memberPageUrl(knowledge.members.get(node.name));
     return href ? [h("a", { href }, shortName(node.name))] : [];

@@ -1,10 +1,10 @@
 /**
- * Computes the cluster's verdict: a headline that names the worst problem, followed by what is known about it. The verdict claims
- * only what the agent's observations prove.
+ * Computes the verdict, which is the summary of the cluster's health on the Overview screen: a headline that names the worst
+ * problem, followed by details. The verdict states only what the agent's observations prove.
  */
 
 import { CATCH_UP_GRACE_MS } from "./cluster.js";
-import { agreementPhrase, collectFacts, describeProbes } from "./facts.js";
+import { agreeOrLivePhrase, collectFacts, describeContactAndFailedProbes } from "./facts.js";
 import { findFailingInstances, findServicesDown } from "./failing-services.js";
 import { formatDuration, formatList, formatNumber, formatTime, pluralise, shortName, toSentence } from "./format.js";
 import { describeRecovery } from "./recovery.js";
@@ -34,7 +34,7 @@ import { findUnreachableNodes } from "./unreachable.js";
  * @property {FindingAction[]} [actions]
  * @property {number | null} [problemSince]
  *
- * @typedef Verdict The findings combined for display.
+ * @typedef Verdict The Overview's summary of the cluster's health, which combines all detected problems.
  * @property {{text: string, severity: Severity}[]} headline
  * @property {Content[]} details
  * @property {[string, Content][]} adviceRows
@@ -45,11 +45,11 @@ import { findUnreachableNodes } from "./unreachable.js";
  * @property {boolean} isHealthy
  */
 
-/** The verdict shows at most this many buttons. */
+/** The Overview shows at most this many buttons for suggested actions below its headline. */
 const MAX_ACTIONS = 3;
 
 /**
- * Collects all findings in order of importance, and combines them into the verdict.
+ * Collects all detected problems in order of importance, and combines them into the Overview's headline, details and advice.
  * @param {ClusterKnowledge} knowledge
  * @returns {Verdict}
  */
@@ -131,7 +131,7 @@ function findSuspectedNodes(facts) {
     suspectedNodes.length > 2
       ? `${formatNumber(suspectedNodes.length)} nodes are suspected.`
       : `${formatList(names)} ${suspectedNodes.length === 1 ? "is" : "are"} suspected.`;
-  const isHalfOrMore = suspectedNodes.length >= otherCount;
+  const areHalfOrMoreSuspected = suspectedNodes.length >= otherCount;
   return {
     text,
     tabTitle: `${formatNumber(suspectedNodes.length)} suspected`,
@@ -139,10 +139,10 @@ function findSuspectedNodes(facts) {
     secondHeadline: otherCount > 1 ? `The other ${formatNumber(otherCount)} nodes are live.` : undefined,
     details:
       suspectedNodes.length === 1
-        ? describeProbes(knowledge, firstNode.name)
+        ? describeContactAndFailedProbes(knowledge, firstNode.name)
         : [
             `${formatList(names, 4)} did not answer.`,
-            isHalfOrMore ? "That is half of the nodes or more: perhaps it is this machine or its network." : "",
+            areHalfOrMoreSuspected ? "That is half of the nodes or more: perhaps it is this machine or its network." : "",
           ],
     actions: [
       {
@@ -155,8 +155,8 @@ function findSuspectedNodes(facts) {
 }
 
 /**
- * Returns a warning about live nodes whose latest answers did not arrive. Once that can no longer be chance, the agent warns
- * about their links instead.
+ * Returns a warning about live nodes whose most recent replies to this node did not arrive. Returns `null` if the agent already
+ * warns about nodes that do not answer.
  * @param {ClusterFacts} facts
  * @returns {Finding | null}
  */
@@ -215,16 +215,16 @@ function findLaggingNodes(facts) {
 }
 
 /**
- * Returns the agent's warnings, except those that are outdated or that another finding already covers.
+ * Returns the agent's warnings, except those that are outdated or that describe a problem which the Overview already reports.
  * @param {ClusterFacts} facts
  * @returns {string[]}
  */
 function relevantWarnings({ knowledge, presentNodes, liveNodes }) {
   // An agent contacts each node about once in as many rounds as there are nodes, so a warning about a node that has just come
   // back may predate its return.
-  const recentThreshold = knowledge.now - Math.max(CATCH_UP_GRACE_MS, 2 * liveNodes.length * knowledge.roundIntervalMs);
+  const recentReturnCutoff = knowledge.now - Math.max(CATCH_UP_GRACE_MS, 2 * liveNodes.length * knowledge.roundIntervalMs);
   const isOutdated = (/** @type {string} */ text) =>
-    liveNodes.some((node) => text.startsWith(`${node.name} `) && (node.since ?? 0) > recentThreshold);
+    liveNodes.some((node) => text.startsWith(`${node.name} `) && (node.since ?? 0) > recentReturnCutoff);
   const isAnyNodeDown = presentNodes.some((node) => ["suspected", "unreachable"].includes(node.state));
   const isCoveredElsewhere = (/** @type {string} */ text) =>
     (isAnyNodeDown && / do(es)? not answer: check whether|^no other node answers/.test(text)) ||
@@ -238,7 +238,8 @@ function relevantWarnings({ knowledge, presentNodes, liveNodes }) {
 }
 
 /**
- * Turns each relevant warning of the agent into a finding, with the text after its last colon as the advice.
+ * Converts each relevant warning from the agent into a problem for the Overview to show. The text after the warning's last colon
+ * becomes the advice.
  * @param {ClusterFacts} facts
  * @returns {Finding[]}
  */
@@ -269,13 +270,13 @@ function describeHealthyCluster(facts) {
     ? ["passes", "pass"]
     : ["is live", "are live"];
   const verb = activeCount === 1 ? singularVerb : pluralVerb;
-  const quantify = (/** @type {number} */ count, /** @type {string} */ noun) =>
+  const formatAllOfCount = (/** @type {number} */ count, /** @type {string} */ noun) =>
     count === 1 ? `The only ${noun}` : count === 2 ? `Both ${noun}s` : `All ${formatNumber(count)} ${noun}s`;
-  const subject = inMaintenance.length ? pluralise(activeCount, "instance") : quantify(activeCount, "instance");
+  const subject = inMaintenance.length ? pluralise(activeCount, "instance") : formatAllOfCount(activeCount, "instance");
   const catchingUpNames = liveNodes.filter((node) => node.isCatchingUp).map((node) => shortName(node.name));
   const olderReleaseCount = liveNodes.filter((node) => knowledge.views?.nodes.get(node.name)?.state === "older").length;
   return {
-    text: `${quantify(liveNodes.length, "node")} ${liveNodes.length === 1 ? "is live" : agreementPhrase(facts)}.`,
+    text: `${formatAllOfCount(liveNodes.length, "node")} ${liveNodes.length === 1 ? "is live" : agreeOrLivePhrase(facts)}.`,
     severity: "",
     secondHeadline: activeCount ? `${subject} ${verb}.` : undefined,
     details: [

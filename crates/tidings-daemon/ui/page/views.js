@@ -1,6 +1,6 @@
 /**
- * Interprets `/v1/views`, in which each node reports its own state, to work out which nodes have which writes and which are
- * behind.
+ * Interprets `/v1/views`, which holds each node's view: its own report of the writes that it lacks and the peers that it
+ * considers not live. From these reports, the module works out which nodes have which writes.
  */
 
 import { versionsWrittenSince } from "./store.js";
@@ -8,7 +8,7 @@ import { versionsWrittenSince } from "./store.js";
 /** @import { StoreState, WriteBatch } from "./store.js" */
 
 /**
- * @typedef NodeView One node's answer.
+ * @typedef NodeView One node's report of the writes that it lacks and the peers that it considers not live.
  * @property {string} name
  * @property {"answered" | "silent" | "older"} state `older` means that the node's release does not support the query
  * @property {boolean} [agrees]
@@ -16,11 +16,11 @@ import { versionsWrittenSince } from "./store.js";
  * @property {Record<string, string>} [not_live] the states of the nodes that this node does not consider live
  * @property {number} [lastHeardAt] when the node answered
  *
- * @typedef ClusterViews The answers of all nodes to one query.
+ * @typedef ClusterViews The reports of all nodes, from one request to `/v1/views`.
  * @property {number} requestedAt when the agent sent the query
  * @property {Map<string, NodeView>} nodes
  *
- * @typedef ReplicaLag The versions of one owner that a node lacks.
+ * @typedef ReplicaLag The number of writes made by the node `owner` that `node` has not received.
  * @property {string} node
  * @property {string} owner
  * @property {number} versions
@@ -30,11 +30,11 @@ import { versionsWrittenSince } from "./store.js";
 /** A write younger than this is still propagating, so a node that lacks it does not count as behind. */
 export const PROPAGATION_GRACE_MS = 2_000;
 
-/** A node's previous answer stays valid for this long if the node is silent, because a single datagram may be lost. */
-const VIEW_VALIDITY_MS = 7_000;
+/** If a node does not answer a query, its previous answer stays valid for this long, because a single datagram may be lost. */
+const PREVIOUS_ANSWER_VALIDITY_MS = 7_000;
 
 /**
- * Parses a response, keeping the recent previous answer of each node that was silent.
+ * Parses a response from `/v1/views`. A node that did not answer this time keeps its previous answer, if that answer is recent.
  * @param {{at: string, nodes: NodeView[]}} body
  * @param {ClusterViews | null} [previousViews]
  * @returns {ClusterViews}
@@ -43,7 +43,11 @@ export function parseViews(body, previousViews) {
   const requestedAt = Date.parse(body.at);
   const nodes = body.nodes.map((view) => {
     const previousView = previousViews?.nodes.get(view.name);
-    if (view.state === "silent" && previousView?.lastHeardAt && requestedAt - previousView.lastHeardAt < VIEW_VALIDITY_MS)
+    if (
+      view.state === "silent" &&
+      previousView?.lastHeardAt &&
+      requestedAt - previousView.lastHeardAt < PREVIOUS_ANSWER_VALIDITY_MS
+    )
       return previousView;
     return view.state === "silent" ? view : { ...view, lastHeardAt: requestedAt };
   });
@@ -51,12 +55,12 @@ export function parseViews(body, previousViews) {
 }
 
 /**
- * Returns one lag for each node and each owner whose versions that node lacks.
+ * Returns one entry for each pair of nodes in which one node lacks writes made by the other.
  * @param {ClusterViews} views
  * @param {StoreState} state
  * @returns {ReplicaLag[]}
  */
-export function listLags(views, state) {
+export function listReplicaLags(views, state) {
   return [...views.nodes.values()].flatMap((view) =>
     Object.entries(view.behind ?? {}).map(([owner, versions]) => {
       const isRecent = versions <= versionsWrittenSince(state, owner, views.requestedAt - PROPAGATION_GRACE_MS);
@@ -66,21 +70,21 @@ export function listLags(views, state) {
 }
 
 /**
- * Returns the total number of missing versions for each node that is behind.
+ * Returns the total number of missing writes for each node that lacks any. Writes that may still be in flight are not counted.
  * @param {ClusterViews | null | undefined} views
  * @param {StoreState} state
  * @returns {Map<string, number>}
  */
 export function versionsBehindByNode(views, state) {
   const totals = new Map();
-  for (const lag of views ? listLags(views, state) : []) {
+  for (const lag of views ? listReplicaLags(views, state) : []) {
     if (!lag.isRecent) totals.set(lag.node, (totals.get(lag.node) ?? 0) + lag.versions);
   }
   return totals;
 }
 
 /**
- * Records which nodes have confirmed each write batch, and forgets batches that are no longer shown.
+ * Records which nodes have reported that they have each batch of writes. Drops the records of batches that are no longer shown.
  * @param {Map<number, Set<string>>} confirmedWrites node names by batch id
  * @param {ClusterViews} views
  * @param {StoreState} state
@@ -114,8 +118,8 @@ export function recordConfirmedWrites(confirmedWrites, views, state) {
 }
 
 /**
- * Returns whether a node has a write batch. A node that is not live has none, because it can be neither queried nor read from. A
- * live node that does not support the query is assumed to have everything.
+ * Returns whether a node has received a batch of writes. The result is `false` for a node that is not live, because that node
+ * cannot be queried. It is `true` for a live node whose release does not support the query.
  * @param {{state: StoreState, self: string, views: ClusterViews | null | undefined, confirmedWrites: Map<number, Set<string>>}} app
  * @param {WriteBatch} batch
  * @param {string} name

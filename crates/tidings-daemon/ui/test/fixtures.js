@@ -1,4 +1,7 @@
-/** Builds the page's knowledge of a cluster, for unit tests of the texts derived from it. */
+/**
+ * Builds `ClusterKnowledge` values (everything that the page knows about a cluster), for unit tests of the texts derived from
+ * them.
+ */
 
 import { applyEvents, createStore } from "../page/store.js";
 import { parseViews } from "../page/views.js";
@@ -8,8 +11,8 @@ import { parseViews } from "../page/views.js";
 export const NOW = Date.parse("2026-01-01T00:01:00Z");
 
 /**
- * Builds the knowledge of a page served by the first node. Nodes that are not live failed about twenty seconds ago, one second
- * apart.
+ * Builds the `ClusterKnowledge` of a page that the first node in `nodeStates` serves. Nodes that are not live failed about twenty
+ * seconds ago, one second apart.
  * @param {Record<string, string>} nodeStates `live`, `suspected`, `unreachable` or `departed`, by node name
  * @param {object} [options]
  * @param {import("../page/views.js").NodeView[]} [options.views] the nodes' answers; by default, all nodes agree

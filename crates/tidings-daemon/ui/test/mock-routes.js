@@ -14,7 +14,8 @@ const toIsoTime = (/** @type {number} */ at) => new Date(at).toISOString();
 export const seededRandom = (seed, limit) => Math.floor(((((Math.sin(seed * 12.9898) * 43_758.5453) % 1) + 1) % 1) * limit);
 
 /**
- * Returns the trace of a write by the first node. The fourth node receives the write late, in a round.
+ * Returns a mock response that says when a write by the first node reached each other node. The fourth node receives the write
+ * late, in a periodic gossip round.
  * @param {MockCluster} cluster
  */
 function mockTrace({ nodeNames, unreachable }) {
@@ -142,7 +143,7 @@ function mockInstances(cluster) {
 }
 
 /**
- * Returns the instances of a service with their latest checks.
+ * Returns the instances of a service with the results of their latest health checks.
  * @param {MockCluster} cluster
  * @param {string} service
  */

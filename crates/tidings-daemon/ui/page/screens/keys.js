@@ -10,7 +10,7 @@ import { routeUrl } from "../routes.js";
 import { allEntries } from "../store.js";
 import { columnWidths, compareNaturally, searchRows } from "../tables/columns.js";
 import { keyColumns } from "../tables/key-columns.js";
-import { isNarrowScreen, renderTable, resortButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
+import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
 import { timeContext } from "../tables/timestamps.js";
 import { searchField } from "../tables/toolbar.js";
 
@@ -32,7 +32,7 @@ import { searchField } from "../tables/toolbar.js";
 
 /** The table shows at most this many keys. */
 const MAX_ROWS = 1_000;
-/** Metadata is fetched for at most this many rows from the top. */
+/** Metadata, such as the write time and the time to live, is fetched only for this many keys at the top of the table. */
 const MAX_METADATA_ROWS = 60;
 
 export const requiredFeeds = () => [];
@@ -80,7 +80,7 @@ export function render(app) {
       "div",
       { class: "toolbar" },
       searchField(app, "Key, owner, value"),
-      resortButton(app, "keys", movedCount),
+      sortAgainButton(app, "keys", movedCount),
       isNarrowScreen(app) ? null : h("p", { class: "grouping" }, writeButton),
     ),
     uiState.form.isOpen ? renderKeyForm(app, uiState.form) : null,

@@ -1,33 +1,36 @@
-/** Implements the Lag screen, which shows the nodes that are behind and the nodes whose liveness is disputed. */
+/**
+ * Implements the Lag screen. It shows the nodes that lack writes, and the nodes that some peers see as live and others as
+ * unreachable.
+ */
 
 import { groupBy, listNodes } from "../cluster.js";
 import { nodeUrl, renderHeadline, severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
 import { formatList, formatNumber, pluralise, shortName } from "../format.js";
 import {
-  describeAgreement,
+  describeLivenessAgreement,
   disputedNodes,
   formatLagByOwner,
-  formatOldestMissing,
+  formatOldestMissingWriteAge,
   lagHeadline,
   laggingNodes,
   unansweredNodes,
 } from "../tables/lag-analysis.js";
 import { renderLagMatrix } from "../tables/lag-matrix.js";
 import { isNarrowScreen, renderTable } from "../tables/table.js";
-import { listLags } from "../views.js";
+import { listReplicaLags } from "../views.js";
 
 /** @import { Content } from "../dom.js" */
 /** @import { App } from "../main.js" */
 /** @import { TableRow } from "../tables/table.js" */
 
-/** Clusters with at least this many nodes also get a matrix of all pairs. */
+/** In a cluster with at least this many nodes, the screen also shows a matrix of which node lacks which other node's writes. */
 const MIN_MATRIX_NODES = 13;
-/** Up to this many nodes that did not answer get a row each. */
+/** If at most this many nodes did not answer the query for their lag, each gets its own table row. */
 const MAX_UNANSWERED_ROWS = 8;
-/** A row that groups nodes that did not answer names at most this many. */
+/** When the nodes that did not answer share one table row, that row lists at most this many names. */
 const MAX_LISTED_NAMES = 12;
-/** The screen gives advice once a node has been the furthest behind for this long. */
+/** The screen shows troubleshooting advice once the same node has had the largest replication lag for this long. */
 const ADVICE_DELAY_MS = 30_000;
 
 export const requiredFeeds = () => ["views"];
@@ -36,7 +39,7 @@ export const requiredFeeds = () => ["views"];
  * Renders column headers that do not sort the table.
  * @param {string[]} titles
  */
-const plainHeaders = (...titles) => titles.map((title) => h("th", { key: title, scope: "col" }, title));
+const unsortableHeaders = (...titles) => titles.map((title) => h("th", { key: title, scope: "col" }, title));
 
 /**
  * Renders a node's name as a link to its screen.
@@ -59,7 +62,7 @@ export function render(app) {
   const disputed = disputedNodes(app, presentNodes);
   const upToDateCount =
     presentNodes.length - unanswered.length - lagging.filter(({ name }) => !unanswered.some((node) => node.name === name)).length;
-  const lags = listLags(views, app.state).filter((lag) => !lag.isRecent);
+  const lags = listReplicaLags(views, app.state).filter((lag) => !lag.isRecent);
   return [
     renderHeadline(lagHeadline(lagging, unanswered, upToDateCount)),
     renderWorstLag(app, lagging),
@@ -67,9 +70,9 @@ export function render(app) {
       ? renderLagTable(app, lagging, unanswered, upToDateCount)
       : h("p", null, "Each has all writes that are older than 2 s."),
     disputed.length
-      ? renderDisputeTable(app, disputed)
+      ? renderLivenessDisagreements(app, disputed)
       : presentNodes.length > 1
-        ? h("p", { class: "muted" }, describeAgreement(presentNodes.length - unanswered.length, unanswered.length))
+        ? h("p", { class: "muted" }, describeLivenessAgreement(presentNodes.length - unanswered.length, unanswered.length))
         : null,
     lags.length && presentNodes.length >= MIN_MATRIX_NODES
       ? [
@@ -90,7 +93,8 @@ export function render(app) {
 }
 
 /**
- * Renders which owner's writes the worst node lacks most, with advice if the lag persists.
+ * Renders a note about the node that is furthest behind, naming the peer whose writes it lacks most. Adds advice if the lag
+ * persists.
  * @param {App} app
  * @param {import("../tables/lag-analysis.js").LaggingNode[]} lagging
  */
@@ -113,7 +117,7 @@ function renderWorstLag(app, lagging) {
 }
 
 /**
- * Renders the table of nodes that are behind or did not answer.
+ * Renders the table of nodes that lack writes, or that did not answer the query for their lag.
  * @param {App} app
  * @param {import("../tables/lag-analysis.js").LaggingNode[]} lagging
  * @param {import("../tables/lag-analysis.js").UnansweredNode[]} unanswered
@@ -126,9 +130,9 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
     key,
     cells: () => (isPhone ? [cells[0], cells[1]] : cells).map((cell, i) => h("td", { key: i }, cell)),
   });
-  const unansweredOnly = unanswered.filter(({ name }) => !lagging.some((node) => node.name === name));
+  const unansweredWithoutLag = unanswered.filter(({ name }) => !lagging.some((node) => node.name === name));
   /** @type {(state: string, nodes: {name: string}[]) => TableRow} */
-  const stateGroupRow = (state, nodes) => {
+  const unansweredGroupRow = (state, nodes) => {
     const names = nodes.map(({ name }) => shortName(name));
     const description = `${state === "silent" ? "no answer" : state}: ${formatList(names, MAX_LISTED_NAMES)}`;
     return tableRow(state, [
@@ -144,12 +148,12 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
         [statusIcon("behind"), nodeLink(node.name)],
         severityBadge("warn", pluralise(node.missingWrites, "write")),
         formatLagByOwner(node),
-        formatOldestMissing(node),
+        formatOldestMissingWriteAge(node),
       ]),
     ),
-    ...(unansweredOnly.length > MAX_UNANSWERED_ROWS
-      ? groupBy(unansweredOnly, (node) => node.state).map(([state, nodes]) => stateGroupRow(state, nodes))
-      : unansweredOnly.map(({ name, state, reason }) =>
+    ...(unansweredWithoutLag.length > MAX_UNANSWERED_ROWS
+      ? groupBy(unansweredWithoutLag, (node) => node.state).map(([state, nodes]) => unansweredGroupRow(state, nodes))
+      : unansweredWithoutLag.map(({ name, state, reason }) =>
           tableRow(name, [[statusIcon(state), nodeLink(name)], isPhone ? reason : "not known", reason, ""]),
         )),
     ...(upToDateCount
@@ -157,7 +161,7 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
           tableRow("agree", [
             [
               statusIcon("live"),
-              lagging.length || unansweredOnly.length ? `${formatNumber(upToDateCount)} more` : formatNumber(upToDateCount),
+              lagging.length || unansweredWithoutLag.length ? `${formatNumber(upToDateCount)} more` : formatNumber(upToDateCount),
             ],
             "nothing",
             "",
@@ -173,7 +177,7 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
     renderTable(app, {
       id: "behind",
       label: "Nodes that are behind",
-      headers: plainHeaders(...(isPhone ? titles.slice(0, 2) : titles)),
+      headers: unsortableHeaders(...(isPhone ? titles.slice(0, 2) : titles)),
       widths: isPhone ? undefined : [17, 17, 44, 22],
       rows,
     }),
@@ -185,7 +189,7 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
  * @param {App} app
  * @param {import("../tables/lag-analysis.js").DisputedNode[]} disputed
  */
-function renderDisputeTable(app, disputed) {
+function renderLivenessDisagreements(app, disputed) {
   const formatNames = (/** @type {string[]} */ names) =>
     formatList(
       names.map((name) => shortName(name)),
@@ -209,7 +213,7 @@ function renderDisputeTable(app, disputed) {
     renderTable(app, {
       id: "disputed",
       label: "Nodes that others disagree about",
-      headers: plainHeaders("Node", "Seen as unreachable by", "Seen as live by"),
+      headers: unsortableHeaders("Node", "Seen as unreachable by", "Seen as live by"),
       widths: isNarrowScreen(app) ? undefined : [17, 50, 33],
       rows,
     }),

@@ -1,4 +1,7 @@
-/** Implements the screen of one node: its state, the evidence for that state, its services and keys, and its timeline. */
+/**
+ * Implements the screen of one node: its state, the observations behind that state (such as failed probes), its services and
+ * keys, and its timeline.
+ */
 
 import { listNodes } from "../cluster.js";
 import { copyButton, definitionList, renderHeadline } from "../components.js";
@@ -7,7 +10,7 @@ import { renderNodeDemoControls } from "../demo.js";
 import { h } from "../dom.js";
 import { formatDuration, formatTime, pluralise, shortName } from "../format.js";
 import { memberPageUrl, routeUrl } from "../routes.js";
-import { describeStateAgreement, evidenceRows } from "../tables/evidence.js";
+import { describeStateAgreement, livenessFactRows } from "../tables/evidence.js";
 import { STATE_LABELS } from "../tables/node-columns.js";
 import { renderNodeHistory } from "../tables/node-history.js";
 import { renderNodeKeys, renderNodeServices } from "../tables/node-resources.js";
@@ -20,10 +23,11 @@ import { buildTrack, currentTimeWindow, instanceHistory, nodeHistory, summariseN
 /** @import { App } from "../main.js" */
 
 /** The timeline shows at most this many of the node's services. */
-const MAX_SERVICE_TRACKS = 6;
+const MAX_TIMELINE_SERVICES = 6;
 
 /**
- * Returns the feeds to poll. A forgotten node has only a history.
+ * Returns the names of the API endpoints to poll for this screen. For a node that the cluster has forgotten, only its history is
+ * available.
  * @param {App} app
  */
 export const requiredFeeds = (app) => ["history", ...(app.state.snapshot.nodes.has(app.route.name) ? ["evidence", "views"] : [])];
@@ -57,7 +61,7 @@ export function render(app) {
         null,
         renderHeadline([nodeHeadline(node)], "name"),
         h("p", null, describeState(app, node, nodes)),
-        definitionList(evidenceRows(app, node, nodes)),
+        definitionList(livenessFactRows(app, node, nodes)),
         renderNodeActions(app, node),
         app.demo ? renderNodeDemoControls(app, app.demo, name) : null,
       ),
@@ -74,7 +78,7 @@ export function render(app) {
 }
 
 /**
- * Returns the headline that states a node's state, or how far it is behind.
+ * Returns the headline of a node's screen, which gives the node's state or the number of writes that it lacks.
  * @param {ClusterNode} node
  */
 function nodeHeadline({ name, state, missingWrites, severity }) {
@@ -122,7 +126,7 @@ function renderNodeActions(app, { name, state }) {
  */
 function renderNodeTimeline(app, node) {
   const timeWindow = currentTimeWindow(app);
-  const instances = (app.services ?? []).filter((instance) => instance.node === node.name).slice(0, MAX_SERVICE_TRACKS);
+  const instances = (app.services ?? []).filter((instance) => instance.node === node.name).slice(0, MAX_TIMELINE_SERVICES);
   const nodeStates = new Map([[node.name, node.state]]);
   const serviceRows = instances.map((instance) => {
     const { state, label, severity } = displayHealth(instance, nodeStates);

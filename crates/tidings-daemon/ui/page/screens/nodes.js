@@ -1,14 +1,14 @@
 /** Implements the Nodes screen, a table of all nodes that is grouped by zone in larger clusters. */
 
 import { renderHeadline } from "../components.js";
-import { renderDemoControls, renderStory } from "../demo.js";
+import { renderDemoControls, renderNarration } from "../demo.js";
 import { h } from "../dom.js";
 import { columnWidths, searchRows } from "../tables/columns.js";
 import { groupRowsByName, groupingMode, isGroupExpanded } from "../tables/grouping.js";
 import { STATE_LABELS, describeFailedProbes, nodeColumns, nodeRows, nodesHeadline, zoneColumn } from "../tables/node-columns.js";
-import { mergeFailedRuns, nodeTableRow, phoneColumns } from "../tables/node-rows.js";
+import { mergeRowsOfSimultaneousFailures, nodeTableRow, phoneColumns } from "../tables/node-rows.js";
 import { renderSidebar, sidebarFeeds } from "../tables/nodes-sidebar.js";
-import { isNarrowScreen, renderTable, resortButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
+import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
 import { timelineColumn } from "../tables/timeline-column.js";
 import { filterButtons, groupingToggle, searchField } from "../tables/toolbar.js";
 import { buildTrack, currentTimeWindow, nodeHistory, summariseNodes } from "../timeline.js";
@@ -28,17 +28,17 @@ import { formatNumber } from "../format.js";
  */
 
 /**
- * Returns the feeds that the Nodes screen has to poll.
+ * Returns the names of the API endpoints that the Nodes screen has to poll.
  * @param {App} app
  */
-export const requiredFeeds = (app) => ["views", ...(needsEvidence(app) ? ["evidence"] : []), ...sidebarFeeds(app)];
+export const requiredFeeds = (app) => ["views", ...(shouldPollFailureEvidence(app) ? ["evidence"] : []), ...sidebarFeeds(app)];
 
 /**
- * Returns whether the evidence has to be polled: some node does not answer, or the agent is of an earlier release that reports
- * the last contact only there.
+ * Returns whether the screen has to poll the agent's failure detection data. It does if some node is not answering. It also does
+ * if the agent runs an earlier release, whose member list lacks the time of the last contact.
  * @param {App} app
  */
-const needsEvidence = ({ members, self }) =>
+const shouldPollFailureEvidence = ({ members, self }) =>
   [...members.values()].some((member) => member.name !== self && (!member.answers || member.last_contact_ms === undefined));
 
 /**
@@ -71,7 +71,7 @@ export function render(app) {
     (row) => row.name,
   );
   const isFiltered = Boolean(state || query);
-  const troubledRows = allRows.filter((row) => row.state === "unreachable" || row.state === "suspected");
+  const failingNodeRows = allRows.filter((row) => row.state === "unreachable" || row.state === "suspected");
   const stateCounts = ["unreachable", "suspected", "left"].map(
     (label) => /** @type {const} */ ([label, allRows.filter((row) => STATE_LABELS[row.state] === label).length]),
   );
@@ -85,9 +85,9 @@ export function render(app) {
       "section",
       { "aria-label": "Nodes" },
       renderHeadline(nodesHeadline(allRows)),
-      app.demo ? renderStory(app.demo) : null,
-      troubledRows.length === 1
-        ? h("p", null, describeFailedProbes(troubledRows[0].contactAgeMs, app.evidence.get(troubledRows[0].name)))
+      app.demo ? renderNarration(app.demo) : null,
+      failingNodeRows.length === 1
+        ? h("p", null, describeFailedProbes(failingNodeRows[0].contactAgeMs, app.evidence.get(failingNodeRows[0].name)))
         : null,
       isLargeTable || isFiltered
         ? h(
@@ -95,7 +95,7 @@ export function render(app) {
             { class: "toolbar" },
             searchField(app, "Name, address, service"),
             filterButtons(app, "state", allRows.length, stateCounts),
-            resortButton(app, "nodes", movedCount),
+            sortAgainButton(app, "nodes", movedCount),
             isLargeTable && hasZones ? groupingToggle(app, "by", "zone", "name") : null,
           )
         : null,
@@ -127,8 +127,9 @@ function renderFlatTable(app, { allRows, rows, columns, sort }) {
   const visibleColumns = isNarrowScreen(app) ? phoneColumns(columns, sort) : columns;
   const widthPercents = columnWidths(allRows, columns);
   // Long names and zones can squeeze fixed columns until their texts overlap. The browser's own layout wraps the names instead.
-  const isCrowded = (widthPercents[columns.findIndex(({ id }) => id === "state")] / 100) * tableWidth(app) < MIN_STATE_COLUMN_PX;
-  const widths = isNarrowScreen(app) || isCrowded ? undefined : widthPercents;
+  const isStateColumnTooNarrow =
+    (widthPercents[columns.findIndex(({ id }) => id === "state")] / 100) * tableWidth(app) < MIN_STATE_COLUMN_PX;
+  const widths = isNarrowScreen(app) || isStateColumnTooNarrow ? undefined : widthPercents;
   return renderTable(app, {
     id: "nodes",
     label: "Nodes",
@@ -143,7 +144,7 @@ function renderFlatTable(app, { allRows, rows, columns, sort }) {
  * @param {NodeColumn[]} columns
  * @param {string} title
  */
-const withNameTitle = (columns, title) => columns.map((column) => (column.id === "name" ? { ...column, title } : column));
+const withNameColumnTitle = (columns, title) => columns.map((column) => (column.id === "name" ? { ...column, title } : column));
 
 /**
  * Renders the nodes grouped by zone. A very large cluster gets a second table with the nodes that are not live.
@@ -151,7 +152,7 @@ const withNameTitle = (columns, title) => columns.map((column) => (column.id ===
  * @param {NodeListing} renderListing
  */
 function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
-  const uiState = (app.uiState.nodes ??= { expandedZones: {}, expandedRuns: {} });
+  const uiState = (app.uiState.nodes ??= { expandedZones: {}, expandedMergedRows: {} });
   const tableWidthPx = tableWidth(app);
   const visibleColumns = isNarrowScreen(app) ? phoneColumns(columns, sort) : columns;
   const zones = groupRowsByName(rows, (row) => row.zone).map((zone) => {
@@ -193,7 +194,7 @@ function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
             renderTable(app, {
               id: `zone ${zone.name}`,
               label: `Nodes of ${zone.name}`,
-              headers: sortableHeaders(app, withNameTitle(visibleColumns, zone.name), sort, "name"),
+              headers: sortableHeaders(app, withNameColumnTitle(visibleColumns, zone.name), sort, "name"),
               rows: memberRows(zone),
             }),
           ),
@@ -204,30 +205,35 @@ function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
         widths,
         rows: zones.flatMap((zone) => [zoneRow(zone), ...memberRows(zone)]),
       });
-  const troubledRows = rows.filter((row) => row.state === "unreachable" || row.state === "suspected");
-  if (groupingMode(allRows.length) !== "folded" || isFiltered || !troubledRows.length) return tables;
+  const failingNodeRows = rows.filter((row) => row.state === "unreachable" || row.state === "suspected");
+  if (groupingMode(allRows.length) !== "folded" || isFiltered || !failingNodeRows.length) return tables;
   return [
     tables,
-    renderNotLiveTable(app, troubledRows, { allRows, columns, visibleColumns, expandedRuns: uiState.expandedRuns }),
+    renderNotLiveTable(app, failingNodeRows, {
+      allRows,
+      columns,
+      visibleColumns,
+      expandedMergedRows: uiState.expandedMergedRows,
+    }),
   ];
 }
 
 /**
  * Renders the table of nodes that are not live, in which nodes that failed together share a row.
  * @param {App} app
- * @param {NodeRow[]} troubledRows
- * @param {{allRows: NodeRow[], columns: NodeColumn[], visibleColumns: NodeColumn[], expandedRuns: Record<string, boolean>}} options
+ * @param {NodeRow[]} failingNodeRows
+ * @param {{allRows: NodeRow[], columns: NodeColumn[], visibleColumns: NodeColumn[], expandedMergedRows: Record<string, boolean>}} options
  */
-function renderNotLiveTable(app, troubledRows, { allRows, columns, visibleColumns, expandedRuns }) {
+function renderNotLiveTable(app, failingNodeRows, { allRows, columns, visibleColumns, expandedMergedRows }) {
   const headers = visibleColumns.map(({ id, title }) => h("th", { key: id, scope: "col" }, id === "name" ? "Not live" : title));
   // The address column has to fit ranges such as "10.6.0.51 to .74".
   const widenedColumns = columns.map((column) => (column.id === "address" ? { ...column, widthChars: 19 } : column));
-  troubledRows.sort((a, b) => a.nameIndex - b.nameIndex);
+  failingNodeRows.sort((a, b) => a.nameIndex - b.nameIndex);
   return renderTable(app, {
     id: "not-live",
     label: "Nodes that are not live",
     headers,
     widths: isNarrowScreen(app) ? undefined : columnWidths(allRows, widenedColumns),
-    rows: mergeFailedRuns(app, visibleColumns, troubledRows, expandedRuns),
+    rows: mergeRowsOfSimultaneousFailures(app, visibleColumns, failingNodeRows, expandedMergedRows),
   });
 }

@@ -10,7 +10,7 @@ import { overviewSections } from "../overview-rows.js";
 import { routeUrl } from "../routes.js";
 import { loopbackNotice } from "../single-node.js";
 import { renderTimelineChart } from "../timeline-chart.js";
-import { COINCIDENCE_MS, currentTimeWindow } from "../timeline.js";
+import { SAME_EVENT_WINDOW_MS, currentTimeWindow } from "../timeline.js";
 import { computeVerdict } from "../verdict.js";
 
 /** @import { App } from "../main.js" */
@@ -21,7 +21,8 @@ const MAX_RECENT_CHANGES = 4;
 const MAX_LISTED_CHANGES = 200;
 
 /**
- * Returns the feeds to poll. Evidence and checks are polled only while a node or an instance is failing.
+ * Returns the names of the API endpoints to poll for this screen. Failed probes and health check results are polled only while a
+ * node or an instance is failing.
  * @param {App} app
  */
 export function requiredFeeds(app) {
@@ -83,7 +84,7 @@ export function render(app) {
 }
 
 /**
- * Renders one of the verdict's actions as a button or a link.
+ * Renders one of the suggested actions below the headline, as a button or a link.
  * @param {App} app
  * @param {import("../verdict.js").FindingAction} renderAction
  * @param {boolean} isPrimary
@@ -116,7 +117,8 @@ function renderRecentChanges(app) {
 }
 
 /**
- * Returns the footer's text: the changes around the time under the pointer, or else a legend for the drawings.
+ * Returns the footer's text. While the mouse pointer is over the timeline chart, the text lists the state changes near that time.
+ * Otherwise it is a legend for the drawings.
  * @param {App} app
  */
 function footerText(app) {
@@ -126,7 +128,7 @@ function footerText(app) {
   const nearbyChanges =
     hoveredTime === null
       ? []
-      : describeChanges(recentChanges(app)).filter((change) => Math.abs(change.at - hoveredTime) <= COINCIDENCE_MS);
+      : describeChanges(recentChanges(app)).filter((change) => Math.abs(change.at - hoveredTime) <= SAME_EVENT_WINDOW_MS);
   if (nearbyChanges.length)
     return nearbyChanges.slice(0, 4).map((change) => [h("strong", null, formatTime(change.at, now)), ` ${change.text}. `]);
   return "One circle is one write, the newest outside and thick if it is large. It closes when every node has it. A line of the last hour is whole while all is well.";

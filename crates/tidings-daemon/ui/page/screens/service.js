@@ -12,7 +12,7 @@ import {
   formatCheckOutput,
   instanceColumns,
   instanceRows,
-  summariseCheck,
+  summariseHealthCheck,
 } from "../tables/instance-columns.js";
 import { serviceHeadline } from "../tables/service-columns.js";
 import { isNarrowScreen, renderTable, sortableHeaders } from "../tables/table.js";
@@ -26,12 +26,12 @@ import { buildTrack, currentTimeWindow, instanceHistory } from "../timeline.js";
 /** @import { InstanceRow } from "../tables/instance-columns.js" */
 /** @import { TableRow } from "../tables/table.js" */
 
-/** At most this many failing instances are expanded initially. */
-const MAX_AUTO_EXPANDED = 3;
+/** When the screen opens, at most this many failing instances have their details expanded. */
+const MAX_AUTO_EXPANDED_INSTANCES = 3;
 /** The footer links to the pages of at most this many other agents. */
 const MAX_PAGE_LINKS = 6;
 /** The timeline shows at most this many instances. */
-const MAX_INSTANCE_TRACKS = 12;
+const MAX_TIMELINE_INSTANCES = 12;
 
 export const requiredFeeds = () => ["checks"];
 
@@ -57,7 +57,7 @@ export function render(app) {
   const { sort = "health" } = params;
   const columns = instanceColumns(timeContext(app));
   const visibleColumns = isNarrowScreen(app) ? columns.filter(({ id }) => id === "node" || id === "check") : columns;
-  const autoExpandedRows = rows.filter((row) => row.iconState === "failing").slice(0, MAX_AUTO_EXPANDED);
+  const autoExpandedRows = rows.filter((row) => row.iconState === "failing").slice(0, MAX_AUTO_EXPANDED_INSTANCES);
   const tableRows = sortRows(rows, columns, sort).flatMap((row) =>
     instanceTableRows(app, row, {
       columns: visibleColumns,
@@ -123,21 +123,21 @@ function instanceTableRows(app, row, { columns, isAutoExpanded, instanceCount })
       h(
         "td",
         { colspan: columns.length },
-        h("div", { class: "details" }, renderLastCheck(row, app.now), renderInstanceActions(app, row, instanceCount)),
+        h("div", { class: "details" }, renderLastHealthCheck(row, app.now), renderInstanceActions(app, row, instanceCount)),
       ),
   };
   return isOpen ? [mainRow, detailRow] : [mainRow];
 }
 
 /**
- * Renders the full output of an instance's latest check, or the reason why it is unknown.
+ * Renders the full output of an instance's latest health check, or the reason why the output is unavailable.
  * @param {InstanceRow} row
  * @param {number} now
  */
-function renderLastCheck(row, now) {
+function renderLastHealthCheck(row, now) {
   const { check } = row;
   if (check?.state !== "answered") {
-    if (check || row.checked === false) return h("p", null, `Its last check is not known: ${summariseCheck(row, now)}.`);
+    if (check || row.checked === false) return h("p", null, `Its last check is not known: ${summariseHealthCheck(row, now)}.`);
     return h("p", null, row.reason ? `Not live: ${row.reason}.` : "Nothing is known of its checks.");
   }
   return h(
@@ -188,14 +188,14 @@ function renderInstanceActions(app, row, instanceCount) {
 }
 
 /**
- * Renders the timeline chart with one track per instance.
+ * Renders the timeline chart with one row per instance.
  * @param {App} app
  * @param {InstanceRow[]} rows
  */
 function renderServiceTimeline(app, rows) {
   const timeWindow = currentTimeWindow(app);
   const nodeByName = new Map(listNodes(app).map((node) => [node.name, node]));
-  const chartRows = rows.slice(0, MAX_INSTANCE_TRACKS).map((row) => {
+  const chartRows = rows.slice(0, MAX_TIMELINE_INSTANCES).map((row) => {
     const track = buildTrack(timeWindow, [instanceHistory(timeWindow, row, nodeByName.get(row.node))], summariseSingleInstance);
     return {
       name: row.name,
@@ -213,7 +213,8 @@ function renderServiceTimeline(app, rows) {
 }
 
 /**
- * Renders links to the agents on which the remote instances can be changed.
+ * Renders links to the pages of the other agents that run instances of the service, because an instance can be changed only on
+ * its own agent.
  * @param {App} app
  * @param {InstanceRow[]} rows
  */

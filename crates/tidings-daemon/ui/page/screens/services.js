@@ -13,7 +13,7 @@ import {
   serviceRows,
   servicesHeadline,
 } from "../tables/service-columns.js";
-import { isNarrowScreen, renderTable, resortButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
+import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableHeaders } from "../tables/table.js";
 import { timelineColumn } from "../tables/timeline-column.js";
 import { timeContext } from "../tables/timestamps.js";
 import { filterButtons, groupingToggle, searchField } from "../tables/toolbar.js";
@@ -74,7 +74,7 @@ export function render(app) {
       { class: "toolbar" },
       searchField(app, "Service, node, tag"),
       filterButtons(app, "health", allRows.length, filterCounts),
-      resortButton(app, "services", movedCount),
+      sortAgainButton(app, "services", movedCount),
       groupingToggle(app, "sort", "health", "service"),
     ),
     rows.length

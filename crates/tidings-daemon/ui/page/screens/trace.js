@@ -23,7 +23,7 @@ import {
  * @property {number} [error_ms]
  * @property {number} [copies]
  *
- * @typedef Trace A trace, as the agent returns it.
+ * @typedef Trace The agent's record of when one write reached each node.
  * @property {string} owner
  * @property {string} key
  * @property {number} copies
@@ -78,7 +78,7 @@ export function render(app) {
 }
 
 /**
- * Returns the size available to each of the two plots.
+ * Returns the size available to each of the Trace screen's two plots.
  * @param {App} app
  */
 function plotSize(app) {
@@ -87,27 +87,27 @@ function plotSize(app) {
 }
 
 /**
- * Returns the headline and the paragraphs that summarise a trace.
+ * Returns the headline and the paragraphs that summarise how a traced write spread through the cluster.
  * @param {Trace} trace
  */
 function summariseTrace(trace) {
-  const reached = reachedNodes(trace);
-  const lastNode = reached[reached.length - 1];
-  const lateNodes = reached.filter((node) => node.afterMs > timeAxisEnd(trace));
-  const timelyNodes = reached.slice(0, reached.length - lateNodes.length);
+  const nodesWithWrite = reachedNodes(trace);
+  const lastNode = nodesWithWrite[nodesWithWrite.length - 1];
+  const lateNodes = nodesWithWrite.filter((node) => node.afterMs > timeAxisEnd(trace));
+  const onTimeNodes = nodesWithWrite.slice(0, nodesWithWrite.length - lateNodes.length);
   const namesInState = (/** @type {string} */ state) =>
     trace.nodes.filter((node) => node.state === state).map((node) => shortName(node.name));
   const silentNames = namesInState("silent");
   const olderReleaseNames = namesInState("older");
-  const expectedForAll = trace.expected[trace.expected.length - 1];
+  const expectedFullCoverage = trace.expected[trace.expected.length - 1];
   const writeSentence = [`${shortName(trace.owner)} wrote `, h("strong", null, truncate(trace.key, 60)), "."];
   if (trace.nodes.length < 2)
     return {
       headline: "No other node is there.",
       paragraphs: [writeSentence, "With a second node, you see when it has the write."],
     };
-  let subject = timelyNodes.length === 2 ? "Both nodes" : `All ${formatNumber(timelyNodes.length)} nodes`;
-  if (timelyNodes.length < trace.nodes.length) subject = pluralise(timelyNodes.length, "node");
+  let subject = onTimeNodes.length === 2 ? "Both nodes" : `All ${formatNumber(onTimeNodes.length)} nodes`;
+  if (onTimeNodes.length < trace.nodes.length) subject = pluralise(onTimeNodes.length, "node");
   const exceptions = [
     ...lateNodes
       .map(
@@ -121,22 +121,22 @@ function summariseTrace(trace) {
       : "",
   ];
   return {
-    headline: `${subject} had it after ${formatLatency((timelyNodes[timelyNodes.length - 1] ?? lastNode).afterMs)}.`,
+    headline: `${subject} had it after ${formatLatency((onTimeNodes[onTimeNodes.length - 1] ?? lastNode).afterMs)}.`,
     paragraphs: [
-      [...writeSentence, ` ${[...exceptions, describeRoutes(reached, lateNodes)].filter(Boolean).join(" ")}`],
-      expectedForAll
-        ? `Expected are ${formatLatency(expectedForAll.after_ms)} for all, and nearly always ${formatLatency(expectedForAll.least_ms)} to ${formatLatency(expectedForAll.most_ms)}.`
+      [...writeSentence, ` ${[...exceptions, describeDeliveryMethods(nodesWithWrite, lateNodes)].filter(Boolean).join(" ")}`],
+      expectedFullCoverage
+        ? `Expected are ${formatLatency(expectedFullCoverage.after_ms)} for all, and nearly always ${formatLatency(expectedFullCoverage.least_ms)} to ${formatLatency(expectedFullCoverage.most_ms)}.`
         : null,
     ],
   };
 }
 
 /**
- * Describes which nodes received the write by rumor, in a round, or by stream.
+ * Describes how the traced write reached the nodes: pushed as a rumor, in a periodic gossip round, or over a TCP stream.
  * @param {ReturnType<typeof reachedNodes>} reached
  * @param {TracedNode[]} lateNodes the nodes that are already described individually
  */
-function describeRoutes(reached, lateNodes) {
+function describeDeliveryMethods(reached, lateNodes) {
   const phrases = /** @type {const} */ ([
     ["round", "in a round"],
     ["stream", "by stream"],
@@ -190,7 +190,8 @@ function renderTraceForm(app, uiState) {
 }
 
 /**
- * Renders both plots. They replay the trace in slow motion, and then stay on the final state.
+ * Renders the two plots of a traced write: the arrival time per node, and the coverage over time. They replay the write's spread
+ * in slow motion, and then show the final state.
  * @param {App} app
  * @param {TraceScreenState} uiState
  * @param {Trace} trace

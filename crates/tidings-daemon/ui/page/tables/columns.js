@@ -1,4 +1,4 @@
-/** Defines table columns, and sorts, searches and sizes a table by them. */
+/** Defines the type of a table column, and the functions that sort and search rows and compute column widths. */
 
 /**
  * @template T
@@ -98,31 +98,32 @@ export function keepRowOrder(rows, previousIds, getId) {
   const sortedIndexByRow = new Map(rows.map((row, i) => [row, i]));
   return {
     rows: stableRows,
-    movedCount: rows.length - longestIncreasingLength(stableRows.map((row) => sortedIndexByRow.get(row) ?? 0)),
+    movedCount: rows.length - longestIncreasingSubsequenceLength(stableRows.map((row) => sortedIndexByRow.get(row) ?? 0)),
   };
 }
 
 /**
- * Returns the length of the longest increasing subsequence, which is the number of rows that need not move.
+ * Returns the length of the longest increasing subsequence of `numbers`. For a list of row positions, this is the number of rows
+ * that can stay in place when the table is sorted.
  * @param {number[]} numbers
  */
-function longestIncreasingLength(numbers) {
+function longestIncreasingSubsequenceLength(numbers) {
   /**
    * Entry `i` is the smallest number that ends an increasing subsequence of length `i + 1`.
    * @type {number[]}
    */
-  const tails = [];
+  const smallestTailByLength = [];
   for (const number of numbers) {
     let low = 0;
-    let high = tails.length;
+    let high = smallestTailByLength.length;
     while (low < high) {
       const middle = (low + high) >> 1;
-      if (tails[middle] < number) low = middle + 1;
+      if (smallestTailByLength[middle] < number) low = middle + 1;
       else high = middle;
     }
-    tails[low] = number;
+    smallestTailByLength[low] = number;
   }
-  return tails.length;
+  return smallestTailByLength.length;
 }
 
 /**

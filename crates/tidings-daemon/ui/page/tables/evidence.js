@@ -1,6 +1,6 @@
 /**
- * Describes the evidence about one node: how other nodes see it, its last contact, its failed probes, and which nodes failed with
- * it.
+ * Describes what is known about one node's liveness: how other nodes see it, its last contact, the failed probes of it, and which
+ * nodes failed at the same time.
  */
 
 import { nodeUrl } from "../components.js";
@@ -13,12 +13,13 @@ import { STATE_LABELS, msSinceContact } from "./node-columns.js";
 /** @import { App } from "../main.js" */
 
 /** Nodes that failed within this time of each other may have failed for the same reason. */
-const SAME_FAILURE_MS = 10_000;
+const FAILED_TOGETHER_WINDOW_MS = 10_000;
 /** A list names at most this many nodes. */
 const MAX_LISTED_NODES = 6;
 
 /**
- * Returns a sentence that says whether the nodes that answered see `node` in the same state as this agent does.
+ * Returns a sentence that says whether the other nodes see `node` in the same state as this agent does. Only the nodes that
+ * answered the agent's query count.
  * @param {Pick<App, "views" | "self">} app
  * @param {ClusterNode} node
  * @param {ClusterNode[]} nodes
@@ -30,47 +31,47 @@ export function describeStateAgreement({ views, self }, node, nodes) {
   const answeredNodes = observers.filter((node) => node.name === self || views.nodes.get(node.name)?.state === "answered");
   const stateSeenBy = (/** @type {string} */ name) =>
     name === self ? localState : (views.nodes.get(name)?.not_live?.[node.name] ?? "live");
-  const dissenters = answeredNodes.filter((node) => stateSeenBy(node.name) !== localState);
+  const disagreeingNodes = answeredNodes.filter((node) => stateSeenBy(node.name) !== localState);
   if (answeredNodes.length < 2) return "";
   // A view does not say whom its sender suspects, so it can neither confirm a suspicion nor show that the node is live.
-  if (!dissenters.length && node.state === "suspected")
+  if (!disagreeingNodes.length && node.state === "suspected")
     return `None of the ${formatNumber(answeredNodes.length)} nodes that answered has marked it unreachable yet.`;
   const observerKind = node.state === "live" ? "other" : "live";
-  if (!dissenters.length)
+  if (!disagreeingNodes.length)
     return answeredNodes.length === observers.length
       ? `All ${formatNumber(answeredNodes.length)} ${observerKind} nodes see it so.`
       : `All ${formatNumber(answeredNodes.length)} nodes that answered see it so.`;
-  const [state] = new Set(dissenters.map((node) => stateSeenBy(node.name)));
+  const [state] = new Set(disagreeingNodes.map((node) => stateSeenBy(node.name)));
   const label =
     state === "live" && node.state === "unreachable"
       ? "live or suspected"
       : (STATE_LABELS[/** @type {keyof typeof STATE_LABELS} */ (state)] ?? state);
-  return `${formatList(dissenters.map((node) => shortName(node.name)))} ${dissenters.length === 1 ? "sees" : "see"} it as ${label}.`;
+  return `${formatList(disagreeingNodes.map((node) => shortName(node.name)))} ${disagreeingNodes.length === 1 ? "sees" : "see"} it as ${label}.`;
 }
 
 /**
- * Returns the nodes whose probes of `node` have failed. The agent reports them only briefly, so earlier samples and the node's
- * history serve as fallbacks.
+ * Returns the nodes that have reported failed probes of `node`. The agent keeps these reports only briefly, so the function falls
+ * back on earlier responses and on the node's history.
  * @param {Pick<App, "evidence" | "evidenceSamples" | "history">} app
  * @param {ClusterNode} node
  */
-export function findAccusers({ evidence, evidenceSamples, history }, { name, state }) {
-  const currentAccusers = evidence.get(name)?.accusers ?? [];
-  if (currentAccusers.length || state !== "unreachable") return currentAccusers;
-  const sampledAccusers = evidenceSamples.findLast((sample) => sample.evidence.accusers.length)?.evidence.accusers;
-  return sampledAccusers ?? history?.findLast((change) => change.state === "unreachable")?.accusers ?? [];
+export function findFailedProbeReporters({ evidence, evidenceSamples, history }, { name, state }) {
+  const currentProbeReporters = evidence.get(name)?.accusers ?? [];
+  if (currentProbeReporters.length || state !== "unreachable") return currentProbeReporters;
+  const earlierProbeReporters = evidenceSamples.findLast((sample) => sample.evidence.accusers.length)?.evidence.accusers;
+  return earlierProbeReporters ?? history?.findLast((change) => change.state === "unreachable")?.accusers ?? [];
 }
 
 /**
- * Returns the labelled facts that the screen of a node lists.
+ * Returns the label and value of each liveness fact on a node's screen, such as the last contact and the failed probes.
  * @param {App} app
  * @param {ClusterNode} node
  * @param {ClusterNode[]} nodes
  * @returns {[string, Content][]}
  */
-export function evidenceRows(app, node, nodes) {
+export function livenessFactRows(app, node, nodes) {
   const contactAgeMs = msSinceContact(app, node);
-  const accusers = [...findAccusers(app, node)].sort((a, b) => b.failed - a.failed);
+  const accusers = [...findFailedProbeReporters(app, node)].sort((a, b) => b.failed - a.failed);
   const member = app.members.get(node.name);
   const failedProbes = accusers.reduce((sum, accuser) => sum + accuser.failed, 0);
   const isUnreachable = node.state === "unreachable";
@@ -86,8 +87,11 @@ export function evidenceRows(app, node, nodes) {
   if (node.name !== app.self && node.state !== "departed")
     rows.push(["Last contact", node.state === "live" ? `${contactText}. It answers.` : contactText]);
   if (failedProbes) {
-    const probesByAccuser = accusers.map((accuser) => `${shortName(accuser.name)} ${accuser.failed}`);
-    rows.push(["Failed probes", `${formatNumber(failedProbes)} since then: ${formatList(probesByAccuser, MAX_LISTED_NODES)}`]);
+    const failedProbesByReporter = accusers.map((accuser) => `${shortName(accuser.name)} ${accuser.failed}`);
+    rows.push([
+      "Failed probes",
+      `${formatNumber(failedProbes)} since then: ${formatList(failedProbesByReporter, MAX_LISTED_NODES)}`,
+    ]);
   } else if (node.state === "live" && node.name !== app.self) {
     rows.push(["Failed probes", "none"]);
   }
@@ -123,10 +127,10 @@ function failedTogetherRows(node, nodes) {
       otherNode.name !== node.name &&
       otherNode.state === "unreachable" &&
       otherNode.since !== null &&
-      Math.abs(otherNode.since - since) <= SAME_FAILURE_MS,
+      Math.abs(otherNode.since - since) <= FAILED_TOGETHER_WINDOW_MS,
   );
   if (!failedTogether.length) return [["Failed with it", "no other node"]];
-  const spreadMs = Math.max(1_000, ...failedTogether.map((node) => Math.abs((node.since ?? since) - since)));
+  const failureTimeSpreadMs = Math.max(1_000, ...failedTogether.map((node) => Math.abs((node.since ?? since) - since)));
   const links = failedTogether
     .slice(0, MAX_LISTED_NODES)
     .flatMap(({ name }, i) => [
@@ -140,7 +144,7 @@ function failedTogetherRows(node, nodes) {
       [
         links,
         omittedCount > 0 ? ` and ${formatNumber(omittedCount)} more` : "",
-        `, within ${formatDuration(Math.ceil(spreadMs / 1_000) * 1_000)}`,
+        `, within ${formatDuration(Math.ceil(failureTimeSpreadMs / 1_000) * 1_000)}`,
       ],
     ],
   ];

@@ -1,4 +1,4 @@
-/** Groups table rows, decides which groups start expanded, and merges runs of similar rows. */
+/** Groups table rows, decides which groups start expanded, and finds sequences of adjacent similar rows. */
 
 import { compareByName, groupBy } from "../cluster.js";
 
@@ -15,7 +15,8 @@ const MAX_AUTO_EXPANDED_ROWS = 200;
  */
 
 /**
- * Returns how a table of this size is shown initially: without groups, with problem groups open, or with all groups folded.
+ * Returns how a table with this many rows is shown initially: without groups, with only the groups that have a problem expanded,
+ * or with all groups collapsed.
  * @param {number} rowCount
  * @returns {"flat" | "open" | "folded"}
  */
@@ -37,29 +38,30 @@ export function groupRowsByName(rows, getName) {
 }
 
 /**
- * Returns whether a group is expanded. Unless the user has chosen, it is expanded if it has a problem and the table is not too
- * large.
+ * Returns whether a group of rows is expanded. The user's choice takes precedence. By default, a group is expanded if it has a
+ * problem and the table is not too large.
  * @param {{userChoice: boolean | undefined, hasProblem: boolean, rowCount: number}} group
  */
 export const isGroupExpanded = ({ userChoice, hasProblem, rowCount }) =>
   userChoice ?? (hasProblem && groupingMode(rowCount) !== "folded");
 
 /**
- * Splits rows into runs of consecutive rows for which `continuesRun` holds.
+ * Splits rows into sequences of adjacent rows. A row joins the current sequence if `belongsToSequence` returns true, and
+ * otherwise starts a new one.
  * @template T
  * @param {T[]} rows
- * @param {(previous: T, row: T) => boolean} continuesRun
+ * @param {(previous: T, row: T) => boolean} belongsToSequence
  * @returns {T[][]}
  */
-export function splitIntoRuns(rows, continuesRun) {
+export function splitIntoSequences(rows, belongsToSequence) {
   /** @type {T[][]} */
-  const runs = [];
+  const sequences = [];
   for (const row of rows) {
-    const lastRun = runs[runs.length - 1];
-    if (lastRun && continuesRun(lastRun[lastRun.length - 1], row)) lastRun.push(row);
-    else runs.push([row]);
+    const lastSequence = sequences[sequences.length - 1];
+    if (lastSequence && belongsToSequence(lastSequence[lastSequence.length - 1], row)) lastSequence.push(row);
+    else sequences.push([row]);
   }
-  return runs;
+  return sequences;
 }
 
 /**

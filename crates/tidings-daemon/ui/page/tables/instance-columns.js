@@ -1,4 +1,4 @@
-/** Defines the rows and columns of the table of a service's instances, and formats their latest checks. */
+/** Defines the rows and columns of the table of a service's instances, and formats the results of their latest health checks. */
 
 import { compareBySeverity } from "../cluster.js";
 import { formatDuration, formatRoughDuration, pluralise, shortName, truncate } from "../format.js";
@@ -12,7 +12,7 @@ import { formatTimestamp } from "./timestamps.js";
  * @typedef {Instance & {name: string, iconState: string, label: string, severity: import("../cluster.js").Severity, isSelf: boolean}} InstanceRow
  */
 
-/** A table cell shows at most this many characters of a check's output. */
+/** A table cell shows at most this many characters of a health check's output. */
 const MAX_OUTPUT_CHARS = 80;
 
 /**
@@ -41,11 +41,11 @@ export function instanceRows(instances, nodeStates, self) {
 const formatEndpoint = ({ address, port }) => `${address.includes(":") ? `[${address}]` : address}:${port}`;
 
 /**
- * Summarises the result of an instance's latest check in one line.
+ * Summarises the result of an instance's latest health check in one line.
  * @param {InstanceRow} row
  * @param {number} now
  */
-export function summariseCheck({ check, reason, checked, health }, now) {
+export function summariseHealthCheck({ check, reason, checked, health }, now) {
   if (checked === false || check?.state === "none") return "no check";
   if (check?.state === "silent") return "its node did not answer";
   if (check?.state === "older") return "its release can't be asked";
@@ -59,7 +59,7 @@ export function summariseCheck({ check, reason, checked, health }, now) {
 }
 
 /**
- * Formats a check's target, its failure reason and its output as preformatted text.
+ * Formats a health check's target (such as its URL), failure reason and output as preformatted text.
  * @param {CheckResult} check
  * @param {string} [reason]
  */
@@ -71,7 +71,7 @@ export function formatCheckOutput({ what: target = "", took_ms: tookMs, output =
 }
 
 /**
- * Describes how often a check runs, and how many times in a row it has failed.
+ * Describes how often a health check runs, and how many times in a row it has failed.
  * @param {CheckResult} check
  */
 export function describeCheckSchedule({ every_ms: intervalMs, failures }) {
@@ -99,7 +99,7 @@ export const instanceColumns = (timeContext) => [
     text: (row) => formatTimestamp(row.since, timeContext),
     sortValue: (row) => row.since,
   },
-  { id: "check", title: "Last check", text: (row) => summariseCheck(row, timeContext.now) },
+  { id: "check", title: "Last check", text: (row) => summariseHealthCheck(row, timeContext.now) },
   { id: "address", title: "Address", text: formatEndpoint, isNoWrap: true },
   { id: "zone", title: "Zone", text: (row) => row.zone ?? "" },
   { id: "tags", title: "Tags", text: (row) => formatTags(row).join(", ") },

@@ -12,7 +12,7 @@ import { formatTimestamp } from "./timestamps.js";
  */
 
 /** A write younger than this is shown as an age rather than as a time of day. */
-const RELATIVE_TIME_MS = 60_000;
+const MAX_RELATIVE_AGE_MS = 60_000;
 
 /**
  * Formats when a key was written, as an age if that was recent.
@@ -22,7 +22,7 @@ const RELATIVE_TIME_MS = 60_000;
 function formatWriteTime(row, timeContext) {
   const timestamp = writtenAt(row, row.metadata);
   if (timestamp === null) return row.metadata ? formatTimestamp(timestamp, timeContext) : "";
-  return timeContext.now - timestamp < RELATIVE_TIME_MS
+  return timeContext.now - timestamp < MAX_RELATIVE_AGE_MS
     ? `${formatRoughDuration(timeContext.now - timestamp)} ago`
     : formatTimestamp(timestamp, timeContext);
 }

@@ -1,14 +1,17 @@
-/** Works out from the nodes' views who is behind on whose writes, who did not answer, and whose liveness is disputed. */
+/**
+ * Analyses the nodes' answers in `/v1/views`. It finds the nodes that lack writes, the nodes that did not answer, and the nodes
+ * that some peers see as live and others as unreachable.
+ */
 
 import { formatList, formatNumber, formatRoughDuration, formatTime, pluralise, shortName } from "../format.js";
-import { PROPAGATION_GRACE_MS, listLags } from "../views.js";
+import { PROPAGATION_GRACE_MS, listReplicaLags } from "../views.js";
 
 /** @import { ClusterNode } from "../cluster.js" */
 /** @import { App } from "../main.js" */
 /** @import { StoreState } from "../store.js" */
 
 /**
- * @typedef LaggingNode A node that is behind.
+ * @typedef LaggingNode A node that lacks writes that should have reached it.
  * @property {string} name
  * @property {number} missingWrites
  * @property {[string, number][]} owners the number of missing writes per owner, largest first
@@ -21,13 +24,14 @@ import { PROPAGATION_GRACE_MS, listLags } from "../views.js";
  */
 
 /**
- * Returns the age of the oldest of an owner's last `missingCount` writes. Write times are known only for the last few seconds.
+ * Returns the age of the oldest write that a node lacks, given that it lacks the last `missingCount` writes of the node `owner`.
+ * Write times are known only for the last few seconds.
  * @param {StoreState} state
  * @param {string} owner
  * @param {number} missingCount
  * @param {number} now
  */
-function oldestMissingAge(state, owner, missingCount, now) {
+function oldestMissingWriteAge(state, owner, missingCount, now) {
   const recentWrites = state.recentWrites.get(owner) ?? [];
   const maxVersion = recentWrites.reduce((max, [version]) => Math.max(max, version), 0);
   const oldestMissing = recentWrites.find(([version]) => version > maxVersion - missingCount);
@@ -36,7 +40,7 @@ function oldestMissingAge(state, owner, missingCount, now) {
 }
 
 /**
- * Returns the nodes that are behind, furthest first.
+ * Returns the nodes that lack writes, starting with the node that lacks the most.
  * @param {Pick<App, "views" | "state" | "now">} app
  * @returns {LaggingNode[]}
  */
@@ -44,11 +48,11 @@ export function laggingNodes({ views, state, now }) {
   if (!views) return [];
   /** @type {Map<string, [string, number][]>} */
   const ownersByNode = new Map();
-  for (const { node, owner, versions, isRecent } of listLags(views, state))
+  for (const { node, owner, versions, isRecent } of listReplicaLags(views, state))
     if (!isRecent) ownersByNode.set(node, [...(ownersByNode.get(node) ?? []), [owner, versions]]);
   const lagging = [...ownersByNode].map(([name, owners]) => {
     const ages = owners
-      .map(([owner, writeCount]) => oldestMissingAge(state, owner, writeCount, now))
+      .map(([owner, writeCount]) => oldestMissingWriteAge(state, owner, writeCount, now))
       .filter((age) => age !== null);
     const oldest = ages.sort((a, b) => b.ms - a.ms)[0] ?? null;
     return {
@@ -62,7 +66,7 @@ export function laggingNodes({ views, state, now }) {
 }
 
 /**
- * Returns the nodes whose view is unavailable, each with the reason.
+ * Returns the nodes that did not report which writes they have, each with the reason.
  * @param {Pick<App, "views" | "self" | "members" | "now">} app
  * @param {ClusterNode[]} nodes
  * @returns {UnansweredNode[]}
@@ -93,9 +97,9 @@ export function unansweredNodes({ views, self, members, now }, nodes) {
  */
 export function disputedNodes({ views, self }, nodes) {
   const answeredViews = [...(views?.nodes.values() ?? [])].filter((view) => view.state === "answered");
-  const unreachableHere = nodes.filter((node) => node.state === "unreachable").map((node) => node.name);
+  const locallyUnreachableNames = nodes.filter((node) => node.state === "unreachable").map((node) => node.name);
   const candidateNames = new Set([
-    ...unreachableHere,
+    ...locallyUnreachableNames,
     ...answeredViews.flatMap((view) =>
       Object.entries(view.not_live ?? {}).flatMap(([name, state]) => (state === "unreachable" ? [name] : [])),
     ),
@@ -104,11 +108,11 @@ export function disputedNodes({ views, self }, nodes) {
     const otherViews = answeredViews.filter((view) => view.name !== name && view.name !== self);
     const seesUnreachable = (/** @type {typeof answeredViews[0]} */ view) => view.not_live?.[name] === "unreachable";
     const seenUnreachableBy = [
-      ...(unreachableHere.includes(name) ? [self] : []),
+      ...(locallyUnreachableNames.includes(name) ? [self] : []),
       ...otherViews.filter(seesUnreachable).map((view) => view.name),
     ];
     const seenLiveBy = [
-      ...(unreachableHere.includes(name) || name === self ? [] : [self]),
+      ...(locallyUnreachableNames.includes(name) || name === self ? [] : [self]),
       ...otherViews.filter((view) => !(name in (view.not_live ?? {}))).map((view) => view.name),
     ];
     return seenUnreachableBy.length && seenLiveBy.length ? [{ name, seenUnreachableBy, seenLiveBy }] : [];
@@ -143,13 +147,13 @@ export function lagHeadline(lagging, unanswered, upToDateCount) {
 }
 
 /**
- * Returns a sentence saying that no disagreement about liveness was found. Nodes that did not answer may well disagree, as they
- * do in a partition.
+ * Returns a sentence saying that the nodes agree about which nodes are live. The sentence covers only the nodes that answered,
+ * because the others may disagree, for example across a partition.
  * @param {number} answeredCount how many nodes answered, including this one
  * @param {number} unansweredCount how many could not be asked
  * @returns {string}
  */
-export function describeAgreement(answeredCount, unansweredCount) {
+export function describeLivenessAgreement(answeredCount, unansweredCount) {
   if (!unansweredCount)
     return `${answeredCount === 2 ? "Both" : `All ${formatNumber(answeredCount)}`} nodes agree on who is live.`;
   if (answeredCount < 2) return "No other node answered, so there is no view to compare with this agent's.";
@@ -160,13 +164,13 @@ export function describeAgreement(answeredCount, unansweredCount) {
  * Formats the age of the oldest write that a node lacks.
  * @param {LaggingNode} node
  */
-export function formatOldestMissing({ oldest }) {
+export function formatOldestMissingWriteAge({ oldest }) {
   if (oldest === null) return "not known";
   return `${oldest.isLowerBound ? "more than " : ""}${formatRoughDuration(Math.max(oldest.ms, PROPAGATION_GRACE_MS))} ago`;
 }
 
 /**
- * Lists the owners whose writes a node lacks, each with the number of writes.
+ * Formats a node's missing writes as a list of the nodes that wrote them, each with a count.
  * @param {LaggingNode} node
  * @param {number} [maxNames]
  */

@@ -1,6 +1,6 @@
 /**
- * Draws the lag matrix, with a row for each replica, a column for each owner, and a square where the replica lacks the owner's
- * writes.
+ * Draws the lag matrix, which has a row and a column for each node. A square in a cell means that the row's node lacks writes
+ * made by the column's node.
  */
 
 import { h } from "../dom.js";
@@ -21,17 +21,18 @@ const MAX_CELLS_PER_SIDE = 140;
 const MAX_NAME_CHARS = 22;
 
 /**
- * Returns the side length of the square for a number of missing writes.
+ * Returns the side length of the square that represents a number of missing writes in a cell of the lag matrix.
  * @param {number} missingWrites
  */
 const squareSize = (missingWrites) => (missingWrites < 2 ? 3.4 : missingWrites < 10 ? 5 : missingWrites < 100 ? 7 : 9.4);
 
 /**
- * Returns the names with their offsets, omitting those that would overlap the previous label.
+ * Returns the node names to show along an axis of the matrix, with their pixel offsets. A name that would overlap the previous
+ * one is omitted.
  * @param {Map<string, number>} offsetByName
  * @param {string[]} names
  */
-function spacedLabels(offsetByName, names) {
+function nonOverlappingLabels(offsetByName, names) {
   const candidates = [...new Set(names)].map((name) => ({ name, at: offsetByName.get(name) ?? -1 })).filter(({ at }) => at >= 0);
   const labels = [];
   let previousAt = -Infinity;
@@ -97,11 +98,11 @@ export function renderLagMatrix(app, nodeNames, lags) {
     h("defs", null, gridPattern),
     h("rect", { fill: "url(#dots)", width: matrixSize, height: matrixSize }),
     squares,
-    spacedLabels(
+    nonOverlappingLabels(
       offsetByName,
       lags.map((lag) => lag.node),
     ).map(({ name, at }) => h("text", { key: `row ${name}`, x: -8, y: at + 4, "text-anchor": "end" }, shortName(name, maxChars))),
-    spacedLabels(
+    nonOverlappingLabels(
       offsetByName,
       lags.map((lag) => lag.owner),
     ).map(({ name, at }) =>

@@ -48,8 +48,8 @@ export function nodeRows(app) {
 }
 
 /**
- * Returns the time since the last contact with a node. For a live node the agent's value is not extrapolated, because there may
- * have been another contact since.
+ * Returns the time since the last contact with a node. For a live node, this is the value that the agent last reported. The time
+ * since that report is not added, because there may have been another contact.
  * @param {App} app
  * @param {ClusterNode} node
  */
@@ -130,17 +130,18 @@ export function nodesHeadline(nodes) {
       : `${formatNumber(affectedNodes.length)} of ${pluralise(presentNodes.length, "node")} are ${state}.`;
   return [
     { text, severity: /** @type {Severity} */ (severity) },
-    ...describeExtent(presentNodes, affectedNodes, unreachableNodes.length ? suspectedNodes : []),
+    ...describeFailureScope(presentNodes, affectedNodes, unreachableNodes.length ? suspectedNodes : []),
   ];
 }
 
 /**
- * Returns a sentence that names the zone with most of the affected nodes, or else describes the remaining nodes.
+ * Returns a sentence that names the zone with most of the failed nodes. If there is no such zone, the sentence describes the
+ * other nodes.
  * @param {ClusterNode[]} presentNodes
  * @param {ClusterNode[]} affectedNodes
  * @param {ClusterNode[]} suspectedNodes
  */
-function describeExtent(presentNodes, affectedNodes, suspectedNodes) {
+function describeFailureScope(presentNodes, affectedNodes, suspectedNodes) {
   const [[zone, affectedInZone]] = groupBy(affectedNodes, (node) => node.zone).sort((a, b) => b[1].length - a[1].length);
   const zoneSize = presentNodes.filter((node) => node.zone === zone).length;
   if (zone && affectedNodes.length > 1 && zoneSize < presentNodes.length) {
@@ -166,7 +167,7 @@ function describeExtent(presentNodes, affectedNodes, suspectedNodes) {
 }
 
 /**
- * Describes the last contact with a node, and which nodes have probed it in vain since.
+ * Describes the last contact with a node, and which nodes have had their probes of it fail since then.
  * @param {number | null} contactAgeMs
  * @param {Evidence | undefined} evidence
  */

@@ -17,7 +17,7 @@ const MAX_SUMMARY_CHANGES = 3;
 /** The expanded list shows at most this many changes. */
 const MAX_LISTED_CHANGES = 16;
 /** A `live` event within this time after a join or restart is part of that change. */
-const JOIN_TO_LIVE_MS = 1_000;
+const MAX_JOIN_TO_LIVE_DELAY_MS = 1_000;
 
 /**
  * Returns a node's state changes, newest first. They come from the agent's history, or else from the events that this page has
@@ -37,12 +37,12 @@ export function nodeTransitions({ history, state }, name) {
     (transition, i) =>
       transition.state !== "live" ||
       !["joined", "restarted"].includes(transitions[i + 1]?.state) ||
-      transition.at - transitions[i + 1].at > JOIN_TO_LIVE_MS,
+      transition.at - transitions[i + 1].at > MAX_JOIN_TO_LIVE_DELAY_MS,
   );
 }
 
 /**
- * Returns the evidence for a state change, worded as in `tidings why`.
+ * Returns the reasons for a node's state change, such as failed probes, in the same words as the `tidings why` command.
  * @param {string} name
  * @param {Pick<HistoryEntry, "cause" | "quiet_ms" | "accusers" | "heard_through">} change
  */
@@ -65,13 +65,15 @@ export function transitionReasons(name, { cause, quiet_ms, accusers = [], heard_
  */
 export function summariseTransitions(transitions) {
   return transitions.flatMap((transition, i) => {
-    const following = transitions[i - 1];
+    const nextTransition = transitions[i - 1];
     const label = STATE_LABELS[/** @type {keyof typeof STATE_LABELS} */ (transition.state)] ?? transition.state;
     // A recovery is already implied by the duration of its fault.
     if (transition.state === "live" && ["unreachable", "suspected"].includes(transitions[i + 1]?.state)) return [];
-    if (!following && !["live", "joined", "restarted"].includes(transition.state)) return [];
+    if (!nextTransition && !["live", "joined", "restarted"].includes(transition.state)) return [];
     const isFault = ["unreachable", "suspected"].includes(transition.state);
-    return [{ at: transition.at, text: isFault ? `${label} for ${formatRoughDuration(following.at - transition.at)}` : label }];
+    return [
+      { at: transition.at, text: isFault ? `${label} for ${formatRoughDuration(nextTransition.at - transition.at)}` : label },
+    ];
   });
 }
 

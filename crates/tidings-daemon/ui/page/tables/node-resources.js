@@ -1,4 +1,7 @@
-/** Renders the tables of what one node owns: its service instances, with the health of each service as a whole, and its keys. */
+/**
+ * Renders two tables on a node's screen: the node's service instances, and the node's keys. Each instance is shown with the
+ * overall health of its service.
+ */
 
 import { groupByService } from "../cluster.js";
 import { serviceUrl, severityBadge, statusIcon } from "../components.js";
@@ -35,13 +38,13 @@ export function renderNodeServices(app, node) {
   const serviceByName = new Map(groupByService(app.services ?? []).map((service) => [service.name, service]));
   const nodeStates = new Map([[node.name, node.state]]);
   const isNodeDown = node.state !== "live";
-  const times = timeContext(app);
+  const referenceTimes = timeContext(app);
   const rows = instances.slice(0, MAX_ROWS).map((instance) => {
     const { state, label, severity } = displayHealth(instance, nodeStates);
     const service = serviceByName.get(instance.service);
     const lastKnownHealth =
       instance.health === "passing" && instance.checked === false ? HEALTH_LABELS.unchecked : HEALTH_LABELS[instance.health];
-    const since = formatTimestamp(instance.since, times);
+    const since = formatTimestamp(instance.since, referenceTimes);
     const liveBadge =
       service &&
       severityBadge(service.severity, `${formatNumber(service.liveCount)} of ${formatNumber(service.instances.length)} live`);
@@ -82,7 +85,7 @@ export function renderNodeKeys(app, node) {
   const userKeys = entries.filter(({ key }) => !key.startsWith("service/"));
   const shownEntries = userKeys.slice(0, MAX_ROWS);
   const lookUpMetadata = metadataLookup(app);
-  const times = timeContext(app);
+  const referenceTimes = timeContext(app);
   refreshMetadata(app, shownEntries);
   const forgottenInMs = app.members.get(node.name)?.forgotten_in_ms;
   const rows = shownEntries.map((entry) => ({
@@ -99,7 +102,9 @@ export function renderNodeKeys(app, node) {
         "td",
         { class: "number" },
         [
-          lookUpMetadata(entry) || entry.writtenAt ? formatTimestamp(writtenAt(entry, lookUpMetadata(entry)), times) : "",
+          lookUpMetadata(entry) || entry.writtenAt
+            ? formatTimestamp(writtenAt(entry, lookUpMetadata(entry)), referenceTimes)
+            : "",
           formatTimeLeft(lookUpMetadata(entry), app.now),
         ]
           .filter(Boolean)

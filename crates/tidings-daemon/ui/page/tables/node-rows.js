@@ -1,9 +1,9 @@
-/** Renders nodes as table rows. Consecutive nodes that failed together can be merged into one row. */
+/** Renders nodes as table rows. Adjacent nodes that failed at about the same time can be merged into one row. */
 
 import { nodeUrl, statusIcon } from "../components.js";
 import { h } from "../dom.js";
 import { formatList, formatTime, shortName } from "../format.js";
-import { formatRange, splitIntoRuns } from "./grouping.js";
+import { formatRange, splitIntoSequences } from "./grouping.js";
 import { STATE_LABELS } from "./node-columns.js";
 import { rowHoverHandlers } from "./nodes-sidebar.js";
 import { isNarrowScreen } from "./table.js";
@@ -14,7 +14,7 @@ import { isNarrowScreen } from "./table.js";
 /** @import { TableRow } from "./table.js" */
 
 /** Nodes that failed within this time of each other count as having failed together. */
-const SAME_FAILURE_MS = 5_000;
+const FAILED_TOGETHER_WINDOW_MS = 5_000;
 /** Node names are shortened to this many characters. */
 const MAX_NAME_CHARS = 24;
 
@@ -41,7 +41,8 @@ const CELL_RENDERERS = {
 const rowStateLabel = (row) => (row.state === "live" && row.missingWrites ? "behind" : STATE_LABELS[row.state]);
 
 /**
- * Returns the columns shown on a phone: the name, the zone if it has a column, and the column that the table is sorted by.
+ * Returns the columns shown on a phone: the name, the zone (if the full table shows it), and the column that the table is sorted
+ * by.
  * @param {NodeColumn[]} columns
  * @param {string} sort
  */
@@ -72,25 +73,26 @@ export function nodeTableRow(app, columns, row) {
 }
 
 /**
- * Returns table rows in which each run of nodes that failed together is merged into one row, until the user expands it.
+ * Returns the table rows for the nodes. Adjacent nodes that failed at about the same time share one row, until the user expands
+ * that row.
  * @param {App} app
  * @param {NodeColumn[]} columns
  * @param {NodeRow[]} rows
- * @param {Record<string, boolean>} expandedRuns keyed by the name of the run's first node
+ * @param {Record<string, boolean>} expandedMergedRows the merged rows that the user has expanded, by first node name
  */
-export function mergeFailedRuns(app, columns, rows, expandedRuns) {
+export function mergeRowsOfSimultaneousFailures(app, columns, rows, expandedMergedRows) {
   const failedTogether = (/** @type {NodeRow} */ a, /** @type {NodeRow} */ b) =>
     b.nameIndex === a.nameIndex + 1 &&
     a.state === b.state &&
     a.release === b.release &&
     a.zone === b.zone &&
-    Math.abs((a.since ?? 0) - (b.since ?? 0)) < SAME_FAILURE_MS;
-  return splitIntoRuns(rows, failedTogether).flatMap((run) => {
-    const { name } = run[0];
-    if (run.length === 1 || expandedRuns[name]) return run.map((row) => nodeTableRow(app, columns, row));
+    Math.abs((a.since ?? 0) - (b.since ?? 0)) < FAILED_TOGETHER_WINDOW_MS;
+  return splitIntoSequences(rows, failedTogether).flatMap((adjacentRows) => {
+    const { name } = adjacentRows[0];
+    if (adjacentRows.length === 1 || expandedMergedRows[name]) return adjacentRows.map((row) => nodeTableRow(app, columns, row));
     return [
-      mergedRunRow(app, columns, run, () => {
-        expandedRuns[name] = true;
+      rowForNodesFailedTogether(app, columns, adjacentRows, () => {
+        expandedMergedRows[name] = true;
         app.redraw();
       }),
     ];
@@ -98,17 +100,18 @@ export function mergeFailedRuns(app, columns, rows, expandedRuns) {
 }
 
 /**
- * Returns one row for a run of nodes, with ranges of names, times and addresses.
+ * Returns a single table row for several adjacent nodes that failed together. Its cells show ranges of names, times and
+ * addresses.
  * @param {App} app
  * @param {NodeColumn[]} columns
- * @param {NodeRow[]} run
+ * @param {NodeRow[]} adjacentRows
  * @param {() => void} expand
  * @returns {TableRow}
  */
-function mergedRunRow(app, columns, run, expand) {
-  const first = run[0];
-  const last = run[run.length - 1];
-  const failureTimes = run.map((row) => row.since ?? 0).sort((a, b) => a - b);
+function rowForNodesFailedTogether(app, columns, adjacentRows, expand) {
+  const first = adjacentRows[0];
+  const last = adjacentRows[adjacentRows.length - 1];
+  const failureTimes = adjacentRows.map((row) => row.since ?? 0).sort((a, b) => a - b);
   const hostAddress = (/** @type {NodeRow} */ row) => row.address.replace(/:\d+$/, "");
   const nameRange = [shortName(first.name, MAX_NAME_CHARS), h("small", null, ` to ${shortName(last.name, MAX_NAME_CHARS)}`)];
   /** @type {Record<string, () => Content>} */
@@ -118,7 +121,7 @@ function mergedRunRow(app, columns, run, expand) {
       h("button", { type: "button", class: "expand-toggle", "aria-expanded": "false", onclick: expand }, nameRange),
     ],
     since: () => formatRange(formatTime(failureTimes[0], app.now), formatTime(failureTimes[failureTimes.length - 1], app.now)),
-    services: () => formatList([...new Set(run.flatMap((row) => row.services))].sort()),
+    services: () => formatList([...new Set(adjacentRows.flatMap((row) => row.services))].sort()),
     address: () => formatRange(hostAddress(first), hostAddress(last)),
   };
   const renderCell = (/** @type {NodeColumn} */ column) =>

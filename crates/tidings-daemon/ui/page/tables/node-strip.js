@@ -1,50 +1,55 @@
-/** Draws a group of nodes as a strip, with a thin stroke for each healthy node and a block for each node with a problem. */
+/**
+ * Draws a group of nodes as a horizontal strip that resembles a barcode. Each healthy node is a thin vertical line, and each node
+ * with a problem is a block.
+ */
 
 import { h } from "../dom.js";
 
 /** @typedef {{state: string, severity: import("../cluster.js").Severity}} StripNode */
 
-/** Strokes are at most this far apart. */
+/** The vertical lines that represent nodes are at most this far apart. */
 const MAX_SPACING_PX = 14;
-/** Strokes are at least this far apart. */
+/** The vertical lines that represent nodes are at least this far apart. */
 const MIN_SPACING_PX = 4;
-/** The strip has this height. */
+/** The drawing that shows each node as a vertical line is this tall. */
 const HEIGHT_PX = 20;
 
 /**
- * Reduces `nodes` to at most `maxCount` by keeping the worst node of each bucket of neighbours.
+ * Reduces `nodes` to at most `maxCount`. It splits them into buckets of adjacent nodes, and keeps the node with the most severe
+ * problem from each bucket.
  * @param {StripNode[]} nodes
  * @param {number} maxCount
  */
-export function downsampleToWorst(nodes, maxCount) {
+export function downsampleKeepingWorstNodes(nodes, maxCount) {
   const bucketSize = Math.ceil(nodes.length / maxCount);
-  const rank = (/** @type {StripNode} */ { severity, state }) => {
+  const severityRank = (/** @type {StripNode} */ { severity, state }) => {
     if (severity === "alarm") return 0;
     if (severity === "warn") return 1;
     return state === "departed" ? 3 : 2;
   };
   return Array.from(
     { length: Math.ceil(nodes.length / bucketSize) },
-    (_, i) => nodes.slice(i * bucketSize, (i + 1) * bucketSize).sort((a, b) => rank(a) - rank(b))[0],
+    (_, i) => nodes.slice(i * bucketSize, (i + 1) * bucketSize).sort((a, b) => severityRank(a) - severityRank(b))[0],
   );
 }
 
 /**
- * Renders the strip for `nodes`, in their given order.
+ * Renders `nodes` from left to right as a barcode-like strip, with a line for each healthy node and a block for each node with a
+ * problem.
  * @param {StripNode[]} nodes
  * @param {number} width the available width, in pixels
  */
 export function renderNodeStrip(nodes, width) {
-  const shownNodes = downsampleToWorst(nodes, Math.floor(width / MIN_SPACING_PX));
+  const shownNodes = downsampleKeepingWorstNodes(nodes, Math.floor(width / MIN_SPACING_PX));
   const spacing = Math.min(MAX_SPACING_PX, width / shownNodes.length);
   const strokeWidth = Math.min(3, spacing / 2.6);
-  const offsetsWhere = (/** @type {(node: StripNode) => boolean} */ predicate) =>
+  const offsetsOfMatchingNodes = (/** @type {(node: StripNode) => boolean} */ predicate) =>
     shownNodes.flatMap((node, i) => (predicate(node) ? [i * spacing] : []));
   const blocksPath = (/** @type {string} */ severity) =>
-    offsetsWhere((node) => node.severity === severity)
+    offsetsOfMatchingNodes((node) => node.severity === severity)
       .map((x) => `M${(x + 0.6).toFixed(1)} 1h${(spacing - 1.2).toFixed(1)}v18h${(1.2 - spacing).toFixed(1)}z`)
       .join("");
-  const livePath = offsetsWhere((node) => !node.severity && node.state !== "departed")
+  const livePath = offsetsOfMatchingNodes((node) => !node.severity && node.state !== "departed")
     .map((x) => `M${(x + (spacing - strokeWidth) / 2).toFixed(1)} 3h${strokeWidth.toFixed(1)}v14h${(-strokeWidth).toFixed(1)}z`)
     .join("");
   return h(
@@ -53,7 +58,7 @@ export function renderNodeStrip(nodes, width) {
     h("path", { d: livePath }),
     h("path", { class: "alarm", d: blocksPath("alarm") }),
     h("path", { class: "warn", d: blocksPath("warn") }),
-    offsetsWhere((node) => !node.severity && node.state === "departed").map((x) =>
+    offsetsOfMatchingNodes((node) => !node.severity && node.state === "departed").map((x) =>
       h("circle", { class: "dot", cx: x + spacing / 2, cy: HEIGHT_PX / 2, r: Math.min(2.5, spacing / 3) }),
     ),
   );

@@ -1,4 +1,7 @@
-/** Renders the sidebar of the Nodes screen: the cluster circle, showing either writes or gossip exchanges. */
+/**
+ * Renders the sidebar of the Nodes screen. It draws the nodes on a circle, with either the recent writes or the recent gossip
+ * exchanges.
+ */
 
 import { renderClusterCircle } from "../circle.js";
 import { h } from "../dom.js";
@@ -9,7 +12,9 @@ import { shortName } from "../format.js";
 
 /** The circle has at most this radius. */
 const MAX_RADIUS_PX = 130;
-/** In clusters larger than this, the circle also shows this node's first rumor targets. */
+/**
+ * In a cluster with more nodes than this, the sidebar's drawing also shows the peers to which this node pushes a new write first.
+ */
 const LARGE_CLUSTER_NODES = 140;
 
 /**
@@ -20,13 +25,15 @@ const LARGE_CLUSTER_NODES = 140;
 const uiStateFor = (app) => (app.uiState.sidebar ??= { showsExchanges: undefined, hoveredNode: "" });
 
 /**
- * Returns whether the circle shows exchanges rather than writes. Exchanges are the default only in a demo.
+ * Returns whether the sidebar's drawing shows gossip exchanges rather than writes. Exchanges are the default only under `tidings
+ * demo`.
  * @param {App} app
  */
-const showsExchanges = (app) => uiStateFor(app).showsExchanges ?? Boolean(app.demo);
+const shouldShowGossipExchanges = (app) => uiStateFor(app).showsExchanges ?? Boolean(app.demo);
 
 /**
- * Returns the mouse handlers of a table row. Hovering over a row limits the displayed exchanges to that node.
+ * Returns the mouse handlers of a node's table row. While the row is hovered, the sidebar shows only that node's gossip
+ * exchanges.
  * @param {App} app
  * @param {string} name
  */
@@ -35,15 +42,15 @@ export function rowHoverHandlers(app, name) {
     uiStateFor(app).hoveredNode = hoveredNode;
     app.redraw();
   };
-  return showsExchanges(app) ? { onmouseenter: hoverSetter(name), onmouseleave: hoverSetter("") } : {};
+  return shouldShowGossipExchanges(app) ? { onmouseenter: hoverSetter(name), onmouseleave: hoverSetter("") } : {};
 }
 
 /**
- * Returns the feeds that the sidebar has to poll.
+ * Returns the names of the API endpoints that the sidebar has to poll.
  * @param {App} app
  * @returns {string[]}
  */
-export const sidebarFeeds = (app) => (showsExchanges(app) ? ["exchanges"] : []);
+export const sidebarFeeds = (app) => (shouldShowGossipExchanges(app) ? ["exchanges"] : []);
 
 /**
  * Renders the sidebar, with the demo's `controls` below the circle.
@@ -53,7 +60,7 @@ export const sidebarFeeds = (app) => (showsExchanges(app) ? ["exchanges"] : []);
  */
 export function renderSidebar(app, label, controls) {
   if (app.state.snapshot.nodes.size < 2) return controls ? h("aside", { "aria-label": "Controls" }, controls) : null;
-  const isShowingExchanges = showsExchanges(app);
+  const isShowingExchanges = shouldShowGossipExchanges(app);
   const toggle = () => {
     uiStateFor(app).showsExchanges = !isShowingExchanges;
     app.redraw();

@@ -14,11 +14,12 @@ import { formatTimestamp } from "./timestamps.js";
 
 /** The table shows at most this many characters of failure reasons. */
 const MAX_REASON_CHARS = 80;
-/** Maps each health to its label. An instance without a check is never labelled as passing. */
+/** Maps each health state of an instance to its label. An instance without a health check is never labelled as passing. */
 export const HEALTH_LABELS = { passing: "passing", failing: "failing", maintenance: "in maintenance", unchecked: "no check" };
 
 /**
- * Returns the health to display for an instance. If its node is not live, the node's state overrides the last check result.
+ * Returns the health to display for an instance. If the instance's node is not live, the node's state overrides the last health
+ * check result.
  * @param {Instance} instance
  * @param {Map<string, string>} nodeStates states by node name
  * @returns {{state: string, label: string, severity: Severity}}
@@ -65,7 +66,7 @@ export const formatTags = ({ tags }) => Object.entries(tags ?? {}).map(([key, va
 const distinctSorted = (values) => [...new Set(values.filter(Boolean))].sort(compareNaturally);
 
 /**
- * Summarises why instances are not live, or are not known to pass.
+ * Summarises the problems of a service's instances, such as failing health checks, unreachable nodes or unknown health.
  * @param {Instance[]} instances
  * @param {Map<string, string>} nodeStates
  */
@@ -76,18 +77,20 @@ export function describeProblems(instances, nodeStates) {
     const nodeCount = new Set(instancesInState(state).map((instance) => instance.node)).size;
     return nodeCount ? [`${pluralise(nodeCount, "node")} ${label}`] : [];
   };
-  const failing = instancesInState("failing");
+  const failingInstances = instancesInState("failing");
   const inMaintenance = instancesInState("maintenance");
   const unchecked = instancesInState("unchecked");
-  const reasons = distinctSorted(failing.map((instance) => instance.reason ?? ""));
-  const failingPhrases = failing.length
+  const reasons = distinctSorted(failingInstances.map((instance) => instance.reason ?? ""));
+  const failingPhrases = failingInstances.length
     ? [
-        `${formatNumber(failing.length)} ${failing.length === 1 ? "fails" : "fail"}${reasons.length ? `: ${truncate(formatList(reasons, 2), MAX_REASON_CHARS)}` : ""}`,
+        `${formatNumber(failingInstances.length)} ${failingInstances.length === 1 ? "fails" : "fail"}${reasons.length ? `: ${truncate(formatList(reasons, 2), MAX_REASON_CHARS)}` : ""}`,
       ]
     : [];
-  const doubtful = instancesInState("unknown");
-  const doubtfulPhrases = doubtful.length
-    ? [`${formatNumber(doubtful.length)} doubtful: ${truncate(doubtful[0].reason ?? "", MAX_REASON_CHARS)}`]
+  const unknownHealthInstances = instancesInState("unknown");
+  const unknownHealthPhrases = unknownHealthInstances.length
+    ? [
+        `${formatNumber(unknownHealthInstances.length)} doubtful: ${truncate(unknownHealthInstances[0].reason ?? "", MAX_REASON_CHARS)}`,
+      ]
     : [];
   const maintenancePhrases = inMaintenance.length ? [`${formatNumber(inMaintenance.length)} in maintenance`] : [];
   const uncheckedPhrases = unchecked.length
@@ -97,7 +100,7 @@ export function describeProblems(instances, nodeStates) {
     ...nodePhrases("unreachable", "unreachable"),
     ...nodePhrases("suspected", "suspected"),
     ...failingPhrases,
-    ...doubtfulPhrases,
+    ...unknownHealthPhrases,
     ...nodePhrases("departed", "left"),
     ...maintenancePhrases,
     ...uncheckedPhrases,
@@ -105,7 +108,8 @@ export function describeProblems(instances, nodeStates) {
 }
 
 /**
- * Formats how many instances are live. For a service without checks that is unknown, so only the instances are counted.
+ * Formats how many of a service's instances are live. A service without health checks shows only its total number of instances,
+ * because their health is unknown.
  * @param {Service} row
  */
 export function formatLiveCount({ instances, liveCount, isChecked, severity }) {
@@ -167,7 +171,7 @@ export const SERVICE_FILTERS = [
  * Returns "Both" for a count of two, and otherwise a phrase such as "All 5".
  * @param {number} count
  */
-const bothOrAll = (count) => (count === 2 ? "Both" : `All ${formatNumber(count)}`);
+const formatBothOrAll = (count) => (count === 2 ? "Both" : `All ${formatNumber(count)}`);
 
 /**
  * Returns the headline of the Services screen.
@@ -203,7 +207,7 @@ export function servicesHeadline(rows) {
       `${formatNumber(liveCount)} of ${pluralise(instances.length, "instance")} ${liveCount === 1 ? "is" : "are"} live.`,
       `${formatNumber(instances.length - liveCount)} ${instances.length - liveCount === 1 ? "is" : "are"} in maintenance.`,
     ];
-  return [instances.length === 1 ? `${rows[0].name} is live.` : `${bothOrAll(instances.length)} instances are live.`];
+  return [instances.length === 1 ? `${rows[0].name} is live.` : `${formatBothOrAll(instances.length)} instances are live.`];
 }
 
 /**
@@ -240,7 +244,7 @@ export function serviceHeadline(name, instances, nodeStates) {
     };
   if (instances.length === 1) return { text: `${name} is live at ${shortName(instances[0].node)}.`, severity };
   return {
-    text: `${bothOrAll(instances.length)} instances of ${name} ${countInState("unchecked") ? "are live" : "pass"}.`,
+    text: `${formatBothOrAll(instances.length)} instances of ${name} ${countInState("unchecked") ? "are live" : "pass"}.`,
     severity,
   };
 }

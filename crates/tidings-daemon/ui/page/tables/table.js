@@ -71,8 +71,8 @@ export function sortableHeaders(app, columns, sortKey, defaultSortKey) {
 export function sortRowsStably(app, tableId, rows, columns, sortKey, getRowId) {
   const uiState = uiStateFor(app, tableId);
   const sortedRows = sortRows(rows, columns, sortKey);
-  const isFrozen = uiState.isHovered && uiState.sortKey === sortKey;
-  const { rows: shownRows, movedCount } = isFrozen
+  const isRowOrderFrozen = uiState.isHovered && uiState.sortKey === sortKey;
+  const { rows: shownRows, movedCount } = isRowOrderFrozen
     ? keepRowOrder(sortedRows, uiState.rowIds, getRowId)
     : { rows: sortedRows, movedCount: 0 };
   Object.assign(uiState, { sortKey, rowIds: shownRows.map(getRowId) });
@@ -80,12 +80,13 @@ export function sortRowsStably(app, tableId, rows, columns, sortKey, getRowId) {
 }
 
 /**
- * Renders a button that re-sorts the table, if rows were kept out of order under the mouse.
+ * Renders a button that sorts the table again. It appears only if rows are out of order because sorting was paused while the
+ * mouse was over the table.
  * @param {App} app
  * @param {string} tableId
  * @param {number} movedCount
  */
-export function resortButton(app, tableId, movedCount) {
+export function sortAgainButton(app, tableId, movedCount) {
   if (!movedCount) return null;
   return h(
     "button",

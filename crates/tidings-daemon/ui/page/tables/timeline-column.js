@@ -1,4 +1,4 @@
-/** Defines the "Last hour" table column, which shows a small timeline track for each row. */
+/** Defines the "Last hour" table column, which shows a miniature timeline of each row's problems. */
 
 import { renderTrack } from "../timeline-chart.js";
 import { summariseInstances } from "../timeline.js";
@@ -9,7 +9,7 @@ const WIDTH_CHARS = 13;
 const WIDTH_PX = 112;
 
 /**
- * Returns the timeline column. Sorting by it orders the rows by how long they had a problem.
+ * Returns the "Last hour" table column. Sorting by this column orders the rows by the total duration of their problems.
  * @template T
  * @param {TimeWindow} timeWindow
  * @param {(row: T) => Track} getTrack
@@ -29,8 +29,8 @@ export function timelineColumn(timeWindow, getTrack) {
 }
 
 /**
- * Returns the severity and labels of a block for a single instance. A failing check is only a warning, because other instances
- * may serve. An unreachable node is an alarm.
+ * Returns the severity and labels for a period in the timeline of one service instance. A failing health check is only a warning,
+ * because other instances may still serve. An unreachable node is an alarm.
  * @param {import("../timeline.js").ConditionTally} tally
  */
 export function summariseSingleInstance(tally) {

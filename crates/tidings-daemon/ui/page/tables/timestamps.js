@@ -15,7 +15,7 @@ import { formatTime } from "../format.js";
 export const timeContext = ({ now, timeline }) => ({ now, agentStartedAt: Date.parse(timeline?.began ?? "") || null });
 
 /**
- * Formats a timestamp. A missing one is shown as "before" the time when the agent started.
+ * Formats a timestamp. A `null` timestamp is shown as "before" followed by the agent's start time.
  * @param {string | number | null | undefined} at
  * @param {TimeContext} context
  */

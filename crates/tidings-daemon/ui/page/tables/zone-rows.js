@@ -1,4 +1,6 @@
-/** Renders zones as table rows, each with its number of live nodes and a strip that shows every node. */
+/**
+ * Renders zones as table rows. Each row shows the number of live nodes in the zone, and a small drawing with one mark per node.
+ */
 
 import { severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
@@ -14,18 +16,18 @@ import { isNarrowScreen } from "./table.js";
  * @typedef {import("./grouping.js").NamedGroup<NodeRow>} ZoneGroup
  */
 
-/** The node strip has this width on a phone. */
-const PHONE_STRIP_PX = 136;
+/** On a phone, the drawing of a zone's nodes (one mark per node) is this wide. */
+const PHONE_NODE_DRAWING_WIDTH_PX = 136;
 /** The column with a zone's state has this width. */
 const STATE_COLUMN_PX = 150;
-/** The node strip spans this many columns. */
-const STRIP_COLUMN_SPAN = 6;
+/** The drawing of a zone's nodes (one mark per node) spans this many table columns. */
+const NODE_DRAWING_COLUMN_SPAN = 6;
 
 /** These headers are shown while all zones are collapsed. */
 export const collapsedHeaders = [
   ["Zone", 1],
   ["State", 1],
-  ["Nodes, by name: a line is live, a block is not", STRIP_COLUMN_SPAN],
+  ["Nodes, by name: a line is live, a block is not", NODE_DRAWING_COLUMN_SPAN],
 ].map(([title, colspan]) => h("th", { scope: "col", colspan }, title));
 
 /**
@@ -40,7 +42,7 @@ export function collapsedColumnWidths(zones, tableWidth) {
   return [
     nameWidth,
     stateWidth,
-    ...Array.from({ length: STRIP_COLUMN_SPAN }, () => (100 - nameWidth - stateWidth) / STRIP_COLUMN_SPAN),
+    ...Array.from({ length: NODE_DRAWING_COLUMN_SPAN }, () => (100 - nameWidth - stateWidth) / NODE_DRAWING_COLUMN_SPAN),
   ];
 }
 
@@ -69,7 +71,8 @@ function summariseZone(rows, isCompact) {
  * Returns the table row of a zone, with a button that expands or collapses it.
  * @param {App} app
  * @param {ZoneGroup} zone
- * @param {{isOpen: boolean, toggle: () => void, stripWidth: number}} options `stripWidth` is in pixels
+ * @param {{isOpen: boolean, toggle: () => void, stripWidth: number}} options `stripWidth` is the width of the drawing of the
+ *   zone's nodes, in pixels
  * @returns {import("./table.js").TableRow}
  */
 export function zoneTableRow(app, { name, rows }, { isOpen, toggle, stripWidth }) {
@@ -84,11 +87,11 @@ export function zoneTableRow(app, { name, rows }, { isOpen, toggle, stripWidth }
   const renderStrip = () =>
     renderNodeStrip(
       [...rows].sort((a, b) => a.nameIndex - b.nameIndex),
-      isNarrowScreen(app) ? PHONE_STRIP_PX : stripWidth,
+      isNarrowScreen(app) ? PHONE_NODE_DRAWING_WIDTH_PX : stripWidth,
     );
   const cells = () =>
     isNarrowScreen(app)
       ? [h("td", null, icon, toggleButton), h("td", null, h("span", { class: "status-and-strip" }, status, renderStrip()))]
-      : [h("td", null, toggleButton), h("td", null, icon, status), h("td", { colspan: STRIP_COLUMN_SPAN }, renderStrip())];
+      : [h("td", null, toggleButton), h("td", null, icon, status), h("td", { colspan: NODE_DRAWING_COLUMN_SPAN }, renderStrip())];
   return { key: `zone ${name}`, className: isOpen ? "group open" : "group", cells };
 }

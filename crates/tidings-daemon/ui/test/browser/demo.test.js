@@ -12,7 +12,8 @@ let page;
 let demo;
 
 /**
- * Returns a state from the middle of the demo's narration, or its final state if this machine was too busy to catch one.
+ * Returns the response of `/v1/demo` from the middle of the demo's narration. If the machine was too busy to poll in time,
+ * returns the response from after the narration.
  * @returns {Promise<import("../../page/demo.js").DemoState>}
  */
 async function captureNarration() {

@@ -1,4 +1,7 @@
-/** Tests the Nodes, node and Lag screens with mock clusters, in sizes and states that one machine cannot produce. */
+/**
+ * Tests the Nodes screen, the screen of a single node, and the Lag screen. The tests use mock clusters, in sizes and states that
+ * one machine cannot produce.
+ */
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";

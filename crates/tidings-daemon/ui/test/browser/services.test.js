@@ -129,9 +129,9 @@ test("the confirm button never appears under the pointer, and a held key or a do
       await page.close();
     }
   }
-  const remaining = await (await fetch(`http://${soloAgent.api}/v1/kv`)).json();
+  const remainingKeys = await (await fetch(`http://${soloAgent.api}/v1/kv`)).json();
   assert.deepEqual(
-    remaining[0].entries.map((/** @type {{key: string}} */ entry) => entry.key),
+    remainingKeys[0].entries.map((/** @type {{key: string}} */ entry) => entry.key),
     ["color", "service/web/1"],
   );
 });

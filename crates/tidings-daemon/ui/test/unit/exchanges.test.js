@@ -10,7 +10,7 @@ const NOW = Date.parse("2026-01-01T00:01:00Z");
 const isoTimeAgo = (/** @type {number} */ ms) => new Date(NOW - ms).toISOString();
 
 /**
- * Returns the number of curves in each rendered path, with its kind.
+ * Returns the kind of each rendered SVG path, and the number of curves in it.
  * @param {import("../../page/exchanges.js").Exchange[]} exchanges
  * @param {string} [focusNode]
  */

@@ -4,11 +4,11 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { ringPath } from "../../page/circle.js";
-import { findRuns, orderOnRing, rumorHops } from "../../page/geometry.js";
+import { findIndexRanges, orderOnRing, rumorHops } from "../../page/geometry.js";
 
 test("a run wraps around from the last index to the first", () => {
   const runsIn = (/** @type {string} */ pattern) =>
-    findRuns(pattern.length, (index) => pattern[index] === "x").map(({ from, length }) => [from, length]);
+    findIndexRanges(pattern.length, (index) => pattern[index] === "x").map(({ from, length }) => [from, length]);
   assert.deepEqual(runsIn("xx.x"), [[3, 3]]);
   assert.deepEqual(runsIn(".xx.x."), [
     [1, 2],

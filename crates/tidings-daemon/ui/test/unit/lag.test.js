@@ -1,19 +1,19 @@
-/** Tests the lag analysis, the headline of the Nodes screen, and the node strip. */
+/** Tests the analysis of replication lag, the headline of the Nodes screen, and the drawing that shows one mark per node. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { createStore } from "../../page/store.js";
 import {
-  describeAgreement,
+  describeLivenessAgreement,
   disputedNodes,
-  formatOldestMissing,
+  formatOldestMissingWriteAge,
   lagHeadline,
   laggingNodes,
   unansweredNodes,
 } from "../../page/tables/lag-analysis.js";
 import { describeFailedProbes, nodesHeadline } from "../../page/tables/node-columns.js";
-import { downsampleToWorst } from "../../page/tables/node-strip.js";
+import { downsampleKeepingWorstNodes } from "../../page/tables/node-strip.js";
 import { parseViews } from "../../page/views.js";
 
 const NOW = Date.parse("2026-01-01T00:01:00Z");
@@ -65,8 +65,8 @@ test("a node is behind only if it lacks writes older than the grace period, and 
       0,
     ],
   );
-  assert.equal(formatOldestMissing(worstNode), "5 s ago");
-  assert.equal(formatOldestMissing({ ...worstNode, oldest: null }), "not known");
+  assert.equal(formatOldestMissingWriteAge(worstNode), "5 s ago");
+  assert.equal(formatOldestMissingWriteAge({ ...worstNode, oldest: null }), "not known");
 });
 
 test("nodes that did not answer are listed and not counted as agreeing", () => {
@@ -120,10 +120,10 @@ test("this agent is named once in a disagreement, although its own view is among
 });
 
 test("agreement on who is live is claimed only for the nodes that answered", () => {
-  assert.equal(describeAgreement(3, 4), "The 3 nodes that answered agree on who is live.");
-  assert.match(describeAgreement(1, 6), /^No other node answered/);
-  assert.equal(describeAgreement(7, 0), "All 7 nodes agree on who is live.");
-  assert.equal(describeAgreement(2, 0), "Both nodes agree on who is live.");
+  assert.equal(describeLivenessAgreement(3, 4), "The 3 nodes that answered agree on who is live.");
+  assert.match(describeLivenessAgreement(1, 6), /^No other node answered/);
+  assert.equal(describeLivenessAgreement(7, 0), "All 7 nodes agree on who is live.");
+  assert.equal(describeLivenessAgreement(2, 0), "Both nodes agree on who is live.");
 });
 
 test("the headline of the Nodes screen counts the affected nodes and names their zone", () => {
@@ -156,8 +156,8 @@ test("a strip that is too narrow for all nodes shows the worst node of each buck
     severity: /** @type {"alarm" | ""} */ (i === 5 ? "alarm" : ""),
   }));
   assert.deepEqual(
-    downsampleToWorst(nodes, 4).map((node) => node.state),
+    downsampleKeepingWorstNodes(nodes, 4).map((node) => node.state),
     ["live", "unreachable", "live", "live"],
   );
-  assert.equal(downsampleToWorst(nodes, 10).length, 10);
+  assert.equal(downsampleKeepingWorstNodes(nodes, 10).length, 10);
 });

@@ -1,4 +1,4 @@
-/** Tests the history and the evidence shown on the screen of one node. */
+/** Tests the state history and the liveness details, such as failed probes, on the screen of one node. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -44,15 +44,15 @@ test("nodes that could not be asked are not counted as agreeing", () => {
   const buildNode = (/** @type {string} */ name, state = "live") =>
     /** @type {any} */ ({ name, state, zone: "", since: 0, missingWrites: 0, severity: "" });
   const allNodes = [buildNode("a"), buildNode("b"), buildNode("c"), buildNode("d", "unreachable")];
-  const agreementGiven = (/** @type {Record<string, string>} */ notLiveAtC) => {
+  const agreementTextFor = (/** @type {Record<string, string>} */ notLiveAtC) => {
     const nodes = new Map([
       ["b", { name: "b", state: "answered", not_live: { d: "unreachable" } }],
       ["c", { name: "c", state: "answered", not_live: notLiveAtC }],
     ]);
     return describeStateAgreement(/** @type {any} */ ({ self: "a", views: { nodes } }), allNodes[3], allNodes);
   };
-  assert.equal(agreementGiven({ d: "unreachable" }), "All 3 live nodes see it so.");
-  assert.equal(agreementGiven({}), "c sees it as live or suspected.");
+  assert.equal(agreementTextFor({ d: "unreachable" }), "All 3 live nodes see it so.");
+  assert.equal(agreementTextFor({}), "c sees it as live or suspected.");
   const viewsWithSilentNode = new Map([
     ["b", { name: "b", state: "answered", not_live: { d: "unreachable" } }],
     ["c", { name: "c", state: "silent" }],

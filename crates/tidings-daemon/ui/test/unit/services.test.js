@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { describeOwnedData } from "../../page/confirmation.js";
-import { describeCheckSchedule, formatCheckOutput, summariseCheck } from "../../page/tables/instance-columns.js";
+import { describeCheckSchedule, formatCheckOutput, summariseHealthCheck } from "../../page/tables/instance-columns.js";
 import {
   abbreviateCommonPrefix,
   describeProblems,
@@ -110,7 +110,7 @@ test("the check summary shows whatever the instance's node reported", () => {
   const now = Date.parse("2026-01-01T00:01:00Z");
   const at = new Date(now - 3_000).toISOString();
   const summaryFor = (/** @type {any} */ check, overrides = {}) =>
-    summariseCheck(/** @type {any} */ ({ ...buildInstance("web a"), check, ...overrides }), now);
+    summariseHealthCheck(/** @type {any} */ ({ ...buildInstance("web a"), check, ...overrides }), now);
   assert.equal(
     summaryFor({ state: "answered", at, passed: false, output: "503 Service Unavailable\n\ndb" }),
     "3 s ago: 503 Service Unavailable",

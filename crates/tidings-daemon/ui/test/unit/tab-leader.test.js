@@ -6,12 +6,12 @@ import { setImmediate } from "node:timers/promises";
 
 import { createTabGroup } from "../../page/tab-leader.js";
 
-/** This is longer than a tab waits for a leader before it becomes the leader itself. */
-const PAST_ELECTION_TIMEOUT_MS = 100;
+/** This delay is longer than the election timeout, after which a browser tab without a leader becomes the leader itself. */
+const LONGER_THAN_ELECTION_TIMEOUT_MS = 100;
 
 /**
- * Freezes the timers, which then advance only through `tick`, so that no message can be late. Returns `tick` and a factory for
- * tabs.
+ * Replaces the timers with mock timers that advance only through `tick`, so that no election times out by accident. Returns
+ * `tick`, and a function that creates mock browser tabs.
  * @param {import("node:test").TestContext} context
  */
 function mockBrowser(context) {
@@ -19,7 +19,7 @@ function mockBrowser(context) {
   let lastRandom = 0;
   context.mock.method(Math, "random", () => (lastRandom = (lastRandom + 0.37) % 1));
   /**
-   * Creates a tab that logs its callbacks. Its `waitForLog` waits for a given entry.
+   * Creates a mock browser tab that logs each call of its callbacks. The tab's `waitForLog` waits for a given log entry.
    * @param {string} name
    */
   const openTab = (name) => {
@@ -50,7 +50,7 @@ test("one tab becomes the leader, and another takes over when it leaves", { time
   const { openTab, tick } = mockBrowser(context);
   const [a, b, c] = ["a", "b", "c"].map(openTab);
   a.join();
-  tick(PAST_ELECTION_TIMEOUT_MS);
+  tick(LONGER_THAN_ELECTION_TIMEOUT_MS);
   await a.waitForLog("reads");
   b.join();
   c.join();
@@ -76,7 +76,7 @@ test("one of two simultaneous leaders steps down", { timeout: 20_000 }, async (c
   a.join();
   b.join();
   // Neither tab has heard of the other when it becomes the leader.
-  tick(PAST_ELECTION_TIMEOUT_MS);
+  tick(LONGER_THAN_ELECTION_TIMEOUT_MS);
   assert.deepEqual([a.role(), b.role()], ["leader", "leader"]);
   await Promise.race([a.waitForLog("ends"), b.waitForLog("ends")]);
   const [leader, follower] = a.role() === "leader" ? [a, b] : [b, a];
@@ -89,7 +89,7 @@ test("a follower that hears from a different leader requests that leader's state
   const channel = new BroadcastChannel(context.name);
   context.after(() => channel.close());
   /**
-   * Waits until the tab asks for the leader, and replies as the leader `from`.
+   * Waits until the browser tab under test asks for a leader, and then replies as a leader tab with the id `from`.
    * @param {string} from
    */
   const replyAsLeader = async (from) => {

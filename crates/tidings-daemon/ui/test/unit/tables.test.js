@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { columnWidths, keepRowOrder, nextSortKey, searchRows, sortRows } from "../../page/tables/columns.js";
-import { formatRange, groupRowsByName, groupingMode, isGroupExpanded, splitIntoRuns } from "../../page/tables/grouping.js";
+import { formatRange, groupRowsByName, groupingMode, isGroupExpanded, splitIntoSequences } from "../../page/tables/grouping.js";
 import { visibleRowRange } from "../../page/tables/virtual-scroll.js";
 
 /** @typedef {{name: string, since: number | null}} SampleRow */
@@ -82,7 +82,7 @@ test("a group with a problem starts expanded unless the table is very large or t
 
 test("consecutive rows are merged into runs, and ranges omit their common prefix", () => {
   assert.deepEqual(
-    splitIntoRuns([1, 2, 3, 5, 6, 9], (previous, row) => row === previous + 1),
+    splitIntoSequences([1, 2, 3, 5, 6, 9], (previous, row) => row === previous + 1),
     [[1, 2, 3], [5, 6], [9]],
   );
   assert.equal(formatRange("10.6.0.51", "10.6.0.74"), "10.6.0.51 to .74");

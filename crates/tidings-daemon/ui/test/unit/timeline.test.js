@@ -1,4 +1,4 @@
-/** Tests how the agent's timeline is turned into tracks. */
+/** Tests how the state changes from `/v1/timeline` become the rows of the timeline chart. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -45,7 +45,7 @@ const buildNode = (/** @type {string} */ name, state = "live", /** @type {number
     severity: "",
   });
 /**
- * Returns a track's blocks with their times in minutes before now.
+ * Returns the problem periods of a chart row, with their start and end in minutes before now.
  * @param {import("../../page/timeline.js").Track} track
  */
 const blocksInMinutes = ({ blocks }) =>

@@ -16,11 +16,11 @@ const headlineText = (/** @type {KnowledgeFixture} */ knowledge) =>
 const detailsText = (/** @type {KnowledgeFixture} */ knowledge) =>
   computeVerdict(knowledge).details.map(textContent).filter(Boolean).join(" ");
 /**
- * Returns the verdict's advice, keyed by the label of its row.
+ * Returns the Overview's advice texts, keyed by the label of each advice row.
  * @param {KnowledgeFixture} knowledge
  * @returns {Record<string, string>}
  */
-const adviceByCase = (knowledge) =>
+const adviceByRowLabel = (knowledge) =>
   Object.fromEntries(computeVerdict(knowledge).adviceRows.map(([name, advice]) => [name, textContent(advice)]));
 const answeredView = (/** @type {string} */ name, behind = {}, not_live = {}) => ({
   name,
@@ -109,7 +109,7 @@ test("missing answers are reported before the agent knows their cause", () => {
   const unansweredStatus = { unanswered: [{ name: "c", answers: 3, since: new Date(NOW - 6_000).toISOString() }] };
   const beforeWarning = buildKnowledge(fiveLiveNodes, { status: unansweredStatus });
   assert.equal(headlineText(beforeWarning), "3 answers in a row from c did not arrive. Others reach it.");
-  assert.deepEqual(adviceByCase(beforeWarning), { "If that lasts": "UDP between c and a does not get through." });
+  assert.deepEqual(adviceByRowLabel(beforeWarning), { "If that lasts": "UDP between c and a does not get through." });
   const warnings = ["c runs, but does not answer this node: let UDP through both ways between the machines"];
   assert.equal(
     headlineText(buildKnowledge(fiveLiveNodes, { status: { ...unansweredStatus, warnings } })),
@@ -128,16 +128,16 @@ test("missing answers are reported before the agent knows their cause", () => {
 });
 
 /**
- * Returns the whole text of the verdict, so that tests can search it for unprovable claims.
+ * Returns the Overview's whole summary as one text, so that tests can check that it states nothing that the agent cannot know.
  * @param {KnowledgeFixture} knowledge
  */
 const fullText = (knowledge) =>
-  [headlineText(knowledge), detailsText(knowledge), ...Object.entries(adviceByCase(knowledge)).flat()].join(" ");
+  [headlineText(knowledge), detailsText(knowledge), ...Object.entries(adviceByRowLabel(knowledge)).flat()].join(" ");
 const UNPROVABLE_CLAIMS = /crashed|dead|split|has failed because|power is out/i;
 
 test("with several unreachable nodes, the advice points to their agents if the hosts answer", () => {
   const twoCrashed = buildKnowledge({ ...fiveLiveNodes, d: "unreachable", e: "unreachable" });
-  assert.match(adviceByCase(twoCrashed)["If their hosts answer"], /^the agents don't run, or UDP 8434 is blocked\./);
+  assert.match(adviceByRowLabel(twoCrashed)["If their hosts answer"], /^the agents don't run, or UDP 8434 is blocked\./);
   assert.match(
     detailsText(twoCrashed),
     new RegExp(`^d and e since ${formatTime(NOW - 17_000, NOW)}, within 1 s of each other\\. The other 3 agree\\.`),
@@ -148,8 +148,8 @@ test("with several unreachable nodes, the advice points to their agents if the h
 test("an unreachable zone is attributed to neither power nor network alone", () => {
   const zones = { a: "rack 1", b: "rack 1", c: "rack 1", d: "rack 2", e: "rack 2" };
   const rackDown = buildKnowledge({ ...fiveLiveNodes, d: "unreachable", e: "unreachable" }, { zones });
-  assert.match(adviceByCase(rackDown)["If none does"], /^the zone is down, or the network to it is/);
-  assert.match(adviceByCase(rackDown)["If hosts of rack 2 answer"], /agents don't run, or UDP 8434 to the zone is blocked/);
+  assert.match(adviceByRowLabel(rackDown)["If none does"], /^the zone is down, or the network to it is/);
+  assert.match(adviceByRowLabel(rackDown)["If hosts of rack 2 answer"], /agents don't run, or UDP 8434 to the zone is blocked/);
   assert.doesNotMatch(fullText(rackDown), UNPROVABLE_CLAIMS);
 });
 
@@ -158,9 +158,9 @@ test("neither side of a partition claims that the other side is down", () => {
   const minority = buildKnowledge({ a: "live", b: "live", ...unreachableStates });
   assert.equal(headlineText(minority), "3 of 5 nodes are unreachable. 2 of 5 nodes are still live.");
   assert.match(detailsText(minority), /That is more than half: perhaps it is this side that is cut off\./);
-  assert.match(adviceByCase(minority)["If it shows this side as lost"], /Remove no node\.$/);
+  assert.match(adviceByRowLabel(minority)["If it shows this side as lost"], /Remove no node\.$/);
   const majority = buildKnowledge({ c: "live", d: "live", e: "live", a: "unreachable", b: "unreachable" });
-  assert.match(adviceByCase(majority)["If they do not"], /or the network to them is/);
+  assert.match(adviceByRowLabel(majority)["If they do not"], /or the network to them is/);
   const evenSplit = buildKnowledge({ a: "live", b: "unreachable" });
   assert.match(detailsText(evenSplit), /That is half of the nodes: perhaps it is this side/);
   for (const side of [minority, majority, evenSplit]) assert.doesNotMatch(fullText(side), UNPROVABLE_CLAIMS);
@@ -168,33 +168,36 @@ test("neither side of a partition claims that the other side is down", () => {
 
 test("the advice for one unreachable node allows for a paused host", () => {
   const hostPaused = buildKnowledge({ ...fiveLiveNodes, e: "unreachable" });
-  assert.equal(adviceByCase(hostPaused)["If it does not"], "the host is down or paused, or the network to it is cut.");
+  assert.equal(adviceByRowLabel(hostPaused)["If it does not"], "the host is down or paused, or the network to it is cut.");
 });
 
 test("a node that others still see as live points to blocked UDP", () => {
   const since = new Date(NOW - 60_000).toISOString();
   const views = [answeredView("b", {}, { e: "unreachable" }), answeredView("c"), answeredView("d", {}, { e: "unreachable" })];
   const udpBlocked = buildKnowledge({ ...fiveLiveNodes, e: "unreachable" }, { views, members: { e: { since } } });
-  assert.equal(adviceByCase(udpBlocked)["Live for c"], "If that lasts, e runs, and UDP between it and a does not get through.");
+  assert.equal(
+    adviceByRowLabel(udpBlocked)["Live for c"],
+    "If that lasts, e runs, and UDP between it and a does not get through.",
+  );
   // Right after a crash, some nodes have not noticed it yet.
   const justFailed = buildKnowledge(
     { ...fiveLiveNodes, e: "unreachable" },
     { views, members: { e: { since: new Date(NOW - 3_000).toISOString() } } },
   );
-  assert.equal(adviceByCase(justFailed)["Live for c"], undefined);
+  assert.equal(adviceByRowLabel(justFailed)["Live for c"], undefined);
 });
 
 test("the advice for a silent seed covers a wrong address, a stopped agent, and being the first node", () => {
   const seed = { address: "10.0.0.70:8434", attempts: 9, source: "`seed` in agent.toml, line 4" };
   const withSilentSeed = buildKnowledge({ a: "live" }, { status: { seeds: [seed] } });
   assert.equal(headlineText(withSilentSeed), "No seed answers. a is alone.");
-  assert.deepEqual(Object.keys(adviceByCase(withSilentSeed)), [
+  assert.deepEqual(Object.keys(adviceByRowLabel(withSilentSeed)), [
     "Is the address right?",
     "Does an agent run there?",
     "Can other machines join it?",
     "Is a the first node?",
   ]);
-  assert.equal(adviceByCase(withSilentSeed)["Is the address right?"], "It comes from seed in agent.toml, line 4.");
+  assert.equal(adviceByRowLabel(withSilentSeed)["Is the address right?"], "It comes from seed in agent.toml, line 4.");
   for (const seedStatus of [
     { ...seed, attempts: 1 },
     { ...seed, attempts: 0, answered_at: new Date(NOW).toISOString() },
@@ -211,7 +214,7 @@ test("the advice for a silent seed covers a wrong address, a stopped agent, and 
 
 test("a failing check is reported only while the instance's node is reachable", () => {
   const failing = buildKnowledge(fiveLiveNodes, { services: ["pay a", "pay b failing timeout"] });
-  assert.equal(adviceByCase(failing)["Its check says"], "Timeout.");
+  assert.equal(adviceByRowLabel(failing)["Its check says"], "Timeout.");
   const nodeDown = buildKnowledge({ ...fiveLiveNodes, b: "unreachable" }, { services: ["pay a", "pay b failing timeout"] });
   assert.doesNotMatch(fullText(nodeDown), /failing|timeout/);
   assert.match(detailsText(nodeDown), /Each service still has a live instance\./);
@@ -230,7 +233,7 @@ test("an agent's warning about a full disk becomes the headline, with its advice
     },
   });
   assert.deepEqual(
-    [headlineText(diskFull), adviceByCase(diskFull), computeVerdict(diskFull).isHealthy],
+    [headlineText(diskFull), adviceByRowLabel(diskFull), computeVerdict(diskFull).isHealthy],
     [
       "The state cannot be saved (No space left), and writes are refused.",
       { "What to do": "Check the disk and its free space." },

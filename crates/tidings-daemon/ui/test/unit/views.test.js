@@ -1,4 +1,4 @@
-/** Tests how the nodes' views confirm that writes have arrived. */
+/** Tests how the nodes' answers in `/v1/views` confirm that writes have reached them. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

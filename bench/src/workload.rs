@@ -12,10 +12,10 @@ mod idle_exchange;
 pub(crate) mod instructions;
 mod join;
 mod largest_cluster;
-mod write_load;
 mod memory;
 mod ring;
 mod update;
+mod write_load;
 
 use std::num::NonZero;
 use std::sync::Mutex;

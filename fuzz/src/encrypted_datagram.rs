@@ -230,7 +230,10 @@ impl AttackScenario {
                 self.deliver(datagram);
             }
         }
-        assert!(self.undelivered_plaintexts[1 - node].is_empty(), "the nodes can't reach each other any more");
+        assert!(
+            self.undelivered_plaintexts[1 - node].is_empty(),
+            "the nodes can't reach each other any more"
+        );
     }
 }
 

@@ -28,7 +28,9 @@ pub fn fuzz_sealed_stream(bytes: &[u8]) -> bool {
     if unchunked.1.is_none() {
         assert_eq!(unchunked.0, chunked.0, "chunks of {chunk_len} bytes give different output");
         assert!(
-            decrypt_in_chunks(&mut unchunked_receiver, &[0; OVERSIZED_RECORD_LEN], OVERSIZED_RECORD_LEN / 8).1.is_some(),
+            decrypt_in_chunks(&mut unchunked_receiver, &[0; OVERSIZED_RECORD_LEN], OVERSIZED_RECORD_LEN / 8)
+                .1
+                .is_some(),
             "the receiver buffers without limit"
         );
     }

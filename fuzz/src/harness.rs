@@ -68,7 +68,8 @@ impl NodeHarness {
     pub(crate) fn new(mode: Mode) -> Self {
         let now = Time { moment: Moment::from_micros(5_000_000), wall: START_WALL_CLOCK };
         let identity = Identity { name: node_name("me"), address: LOCAL_ADDRESS, saved: None };
-        let config = Config { mode, max_keys: 64, max_bytes: 1 << 16, max_nodes: 64, ..Config::new(CLUSTER_NAME) };
+        let config =
+            Config { mode, max_keys: 64, max_bytes: 1 << 16, max_nodes: 64, ..Config::new(CLUSTER_NAME) };
         let config = Config { requests: RequestPolicy::Keys(vec!["asked/*".to_owned()]), ..config };
         let node = Gossiper::new(config, identity, 1, now).expect("this configuration works");
         let mut harness = Self {
@@ -165,7 +166,9 @@ impl NodeHarness {
         for _ in 0..1_000 {
             let Some(stream) = output.streams_with_unconfirmed_frames.pop() else { return };
             self.node.handle_stream_written(self.now, stream);
-            output.streams_with_unconfirmed_frames.extend(self.drain_output().streams_with_unconfirmed_frames);
+            output
+                .streams_with_unconfirmed_frames
+                .extend(self.drain_output().streams_with_unconfirmed_frames);
         }
         panic!("the response on a stream never ends");
     }
@@ -215,7 +218,9 @@ impl NodeHarness {
                     self.checked_encoded_len(&message, self.node.config().max_stream_message_len());
                     output.streams_with_unconfirmed_frames.push(stream);
                 }
-                Transmit::Close { stream } => output.streams_with_unconfirmed_frames.retain(|written| *written != stream),
+                Transmit::Close { stream } => {
+                    output.streams_with_unconfirmed_frames.retain(|written| *written != stream);
+                }
             }
         }
         while self.node.poll_event().is_some() {}

@@ -6,11 +6,11 @@
 
 mod cassandra;
 mod datagram;
+mod encrypted_datagram;
+mod encrypted_stream;
 mod harness;
 mod key_files;
 mod mutate;
-mod encrypted_datagram;
-mod encrypted_stream;
 mod seeds;
 mod state_files;
 mod stream;
@@ -23,10 +23,10 @@ use std::path::{Path, PathBuf};
 
 pub use cassandra::fuzz_cassandra;
 pub use datagram::fuzz_datagram;
-pub use key_files::fuzz_keys;
-pub use mutate::{InputShape, mutate};
 pub use encrypted_datagram::fuzz_sealed;
 pub use encrypted_stream::fuzz_sealed_stream;
+pub use key_files::fuzz_keys;
+pub use mutate::{InputShape, mutate};
 pub use seeds::generate_seeds;
 pub use state_files::fuzz_state;
 pub use stream::fuzz_stream;

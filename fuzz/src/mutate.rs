@@ -35,8 +35,12 @@ pub fn mutate(rng: &mut Rng, shape: InputShape, pool: &[Vec<u8>]) -> Vec<u8> {
     for _ in 0..=rng.random_below(4) {
         let splice_source = rng.pick(pool).expect("the pool is not empty").clone();
         match shape {
-            InputShape::Message if rng.random_ratio(3, 4) => bytes = mutate_message(rng, &bytes, &splice_source),
-            InputShape::FramedMessages if rng.random_ratio(7, 8) => bytes = mutate_frames(rng, &bytes, &splice_source),
+            InputShape::Message if rng.random_ratio(3, 4) => {
+                bytes = mutate_message(rng, &bytes, &splice_source);
+            }
+            InputShape::FramedMessages if rng.random_ratio(7, 8) => {
+                bytes = mutate_frames(rng, &bytes, &splice_source);
+            }
             InputShape::Message | InputShape::FramedMessages | InputShape::Unstructured => {
                 mutate_bytes(rng, &mut bytes, &splice_source);
             }

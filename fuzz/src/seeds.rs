@@ -10,10 +10,10 @@ use tidings_core::{
     Version, WallClock,
 };
 
+use crate::encrypted_datagram::step;
 use crate::harness::{CLUSTER_NAME, message_from_peer};
 use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
-use crate::encrypted_datagram::step;
-use crate::{cassandra, format, encrypted_stream};
+use crate::{cassandra, encrypted_stream, format};
 
 /// Returns the seeds of the target `target_name`, each with its file name.
 ///
@@ -55,8 +55,9 @@ fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
         let message = golden.iter().find(|(golden_name, _)| golden_name == name);
         message.map_or_else(Vec::new, |(_, bytes)| frame(bytes))
     };
-    let final_frame =
-        frame(&MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
+    let final_frame = frame(
+        &MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))),
+    );
     Ok(vec![
         ("ask".to_owned(), framed("fetch")),
         ("answer".to_owned(), [framed("ack2"), framed("ack2"), final_frame].concat()),
@@ -109,8 +110,9 @@ fn encrypted_datagram_seeds() -> Vec<(String, Vec<u8>)> {
     let forged_handshake = inject(&[&[b'E', 2], &fingerprint[..], &[1; 48]].concat());
     let message = inject(&[&[b'E', 1], &fingerprint[..], &[1; 60]].concat());
     let forged_key_hint = inject(&[b'E', 3, 1, 2, 3, 4]);
-    let plaintext =
-        inject(&MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))));
+    let plaintext = inject(
+        &MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))),
+    );
     let disturbances = [
         &[
             step::LOSE,
@@ -134,8 +136,16 @@ fn encrypted_datagram_seeds() -> Vec<(String, Vec<u8>)> {
         ][..],
     ];
     let flood = [&[with_argument(step::INJECT, 5)], &plaintext[1..]].concat();
-    let steps =
-        [&handshake, &disturbances.concat(), &forged_handshake, &message, &forged_key_hint, &plaintext, &flood, &handshake];
+    let steps = [
+        &handshake,
+        &disturbances.concat(),
+        &forged_handshake,
+        &message,
+        &forged_key_hint,
+        &plaintext,
+        &flood,
+        &handshake,
+    ];
     let steps = steps.map(Vec::as_slice).concat();
     let modes = [("encrypted", 0), ("accepted", 3), ("mixed", 1)];
     modes.map(|(name, plaintext_flags)| (name.to_owned(), [&[plaintext_flags][..], &steps].concat())).into()

@@ -215,8 +215,9 @@ impl Cluster for ChitchatCluster {
         self.poll_live_nodes();
         let is_up: Vec<_> = self.handles.iter().map(Option::is_some).collect();
         let sees_all_live = |observer: usize| {
-            (0..is_up.len())
-                .all(|subject| subject == observer || !is_up[subject] || self.liveness_by_observer[observer][subject])
+            (0..is_up.len()).all(|subject| {
+                subject == observer || !is_up[subject] || self.liveness_by_observer[observer][subject]
+            })
         };
         (0..is_up.len()).filter(|&observer| is_up[observer]).all(sees_all_live)
     }

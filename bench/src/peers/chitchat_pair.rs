@@ -112,7 +112,10 @@ impl ChitchatPair {
         let _ = self.handles[0].gossip(data::node_address(1));
         self.run_until_idle();
         let after = self.total_traffic();
-        PairTraffic { message_count: after.message_count - before.message_count, total_bytes: after.total_bytes - before.total_bytes }
+        PairTraffic {
+            message_count: after.message_count - before.message_count,
+            total_bytes: after.total_bytes - before.total_bytes,
+        }
     }
 
     /// Runs an exchange and returns whether it completed. With too many members, the digest exceeds a

@@ -184,8 +184,11 @@ impl Cluster for FocaCluster {
             starts_with_full_membership: setup.starts_with_full_membership,
         };
         for number in 0..setup.node_count {
-            let start_at =
-                if setup.starts_with_full_membership { cluster.random_duration(ROUND_INTERVAL) } else { Duration::ZERO };
+            let start_at = if setup.starts_with_full_membership {
+                cluster.random_duration(ROUND_INTERVAL)
+            } else {
+                Duration::ZERO
+            };
             cluster.schedule(start_at, number, NodeEvent::Start);
         }
         if setup.starts_with_full_membership {

@@ -42,14 +42,25 @@ impl NodeGroup {
         let now = prebuilt::start_time();
         let codec = MessageCodec::new("bench");
         let stream_ends = BTreeMap::new();
-        Self { nodes, now, codec, impersonation: None, remote_end_by_stream_end: stream_ends, exchange_count: 0, total_bytes: 0 }
+        Self {
+            nodes,
+            now,
+            codec,
+            impersonation: None,
+            remote_end_by_stream_end: stream_ends,
+            exchange_count: 0,
+            total_bytes: 0,
+        }
     }
 
     /// Creates a group of nodes 0 and 1 of an idle `cluster`. The two nodes send messages to each other under
     /// the ids of all the other members, so that every member's heartbeat advances.
     pub(crate) fn impersonating_pair(cluster: &PrebuiltCluster) -> Self {
         let impersonation = Some(Impersonation::new(cluster.node_count));
-        Self { impersonation, ..Self::new([(0, cluster.node_with_full_state(0)), (1, cluster.node_with_full_state(1))]) }
+        Self {
+            impersonation,
+            ..Self::new([(0, cluster.node_with_full_state(0)), (1, cluster.node_with_full_state(1))])
+        }
     }
 
     /// Creates a group like [`Self::impersonating_pair`], but in which node 1 knows no members and has node 0
@@ -159,7 +170,9 @@ impl NodeGroup {
                 }
             }
             Transmit::Frame { stream, message } => {
-                let Some(&(to, remote_stream)) = self.remote_end_by_stream_end.get(&(from, stream)) else { return };
+                let Some(&(to, remote_stream)) = self.remote_end_by_stream_end.get(&(from, stream)) else {
+                    return;
+                };
                 let bytes = self.codec.encode(&message);
                 self.total_bytes += bytes.len() as u64;
                 self.deliver(to, &bytes, MessageSource::Stream { stream: remote_stream, len: bytes.len() });

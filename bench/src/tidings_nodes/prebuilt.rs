@@ -92,8 +92,8 @@ fn full_delta(node: &Gossiper) -> Delta {
 /// Starts node `number` without seeds, runs it through its startup, and writes its keys.
 fn start_isolated_node(config: &Config, number: usize, keys_per_node: usize) -> Gossiper {
     let identity = Identity { name: node_name(number), address: data::node_address(number), saved: None };
-    let mut node =
-        Gossiper::new(config.clone(), identity, number as u64 + 1, time_from_micros(0)).expect("the configuration works");
+    let mut node = Gossiper::new(config.clone(), identity, number as u64 + 1, time_from_micros(0))
+        .expect("the configuration works");
     // The node needs this time to check that its name is unused and to start its first round.
     for tick in 1..=STARTUP_TICKS {
         node.handle_timeout(time_from_micros(tick * 100_000));

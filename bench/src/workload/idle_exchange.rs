@@ -62,8 +62,9 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
             let Some(pair) = pair else { continue };
             let exchange_count =
                 if node_count > 500 { exchanges_per_batch.div_ceil(4) } else { exchanges_per_batch };
-            let (sent_bytes, cpu_time) =
-                measure_cpu_time(|| (0..exchange_count).map(|_| pair.run_exchange().total_bytes).sum::<u64>());
+            let (sent_bytes, cpu_time) = measure_cpu_time(|| {
+                (0..exchange_count).map(|_| pair.run_exchange().total_bytes).sum::<u64>()
+            });
             their_cpu_micros[index].push(as_micros_f64(cpu_time) / exchange_count as f64);
             their_bytes[index] = Some(sent_bytes as f64 / exchange_count as f64);
         }

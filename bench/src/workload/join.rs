@@ -29,7 +29,8 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in bench.full_or_quick(vec![128, 1_000], vec![8]) {
         bench.report_progress(&format!("join, {node_count} nodes"));
-        let setup = ClusterSetup { starts_with_full_membership: false, ..ClusterSetup::warm_start(node_count, 1) };
+        let setup =
+            ClusterSetup { starts_with_full_membership: false, ..ClusterSetup::warm_start(node_count, 1) };
         let ours = measure_join::<TidingsCluster>(&setup);
         let mut peer_results = Vec::new();
         if node_count < 500 || bench.includes_slow {

@@ -49,7 +49,8 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         ));
         if keys_per_node == 0 {
             rows.push(
-                row(keys_per_node, ours, versions::foca_label(), foca_bytes_per_node(node_count)).not_comparable(),
+                row(keys_per_node, ours, versions::foca_label(), foca_bytes_per_node(node_count))
+                    .not_comparable(),
             );
         }
     }

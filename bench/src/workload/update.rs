@@ -192,7 +192,10 @@ fn comparison_rows(
             metric(theirs),
             resolution,
         );
-        let row = row.with_param("our runs", ours.run_count).with_param("their runs", theirs.run_count).with_goal(goal);
+        let row = row
+            .with_param("our runs", ours.run_count)
+            .with_param("their runs", theirs.run_count)
+            .with_goal(goal);
         match (is_comparable, theirs.run_count) {
             (true, 0) => row.with_note(SLOW_ONLY_NOTE),
             (true, _) => row,

@@ -13,7 +13,7 @@ const MAX_CYCLE_FILES: usize = 10;
 
 /// The top-level modules of the core, from the lowest layer up. Each string lists the modules of one layer.
 const CORE_LAYERS: &[&str] =
-    &["planted", "types", "wire", "state", "protocol", "programs gossiper", "serde_impls"];
+    &["planted", "types", "wire", "state", "protocol", "programs gossiper", "compat serde_impls"];
 
 /// The top-level modules of the daemon, from the lowest layer up. Each string lists the modules of one layer.
 const DAEMON_LAYERS: &[&str] = &[
@@ -106,7 +106,11 @@ fn find_modules(folder: &Path, parent: &[String], files: &mut BTreeMap<ModulePat
 
 /// Returns the module that `path` refers to when `path` appears in `module`, or `None` if `path` points
 /// outside the crate.
-fn resolve_import(module: &ModulePath, path: &[String], files: &BTreeMap<ModulePath, PathBuf>) -> Option<ModulePath> {
+fn resolve_import(
+    module: &ModulePath,
+    path: &[String],
+    files: &BTreeMap<ModulePath, PathBuf>,
+) -> Option<ModulePath> {
     let super_count = path.iter().take_while(|segment| *segment == "super").count();
     let (base, rest) = match path[0].as_str() {
         "crate" => (&module[..0], &path[1..]),

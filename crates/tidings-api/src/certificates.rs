@@ -70,7 +70,11 @@ pub fn load_identity(certificate_path: &Path, key_path: &Path) -> Result<TlsIden
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
     let file_error = |message: String| {
         let suggested_fix = "give a PEM file, which has a line -----BEGIN CERTIFICATE-----";
-        CliError::new(ExitKind::Failed, format!("the certificate file {} {message}", path.display()), suggested_fix)
+        CliError::new(
+            ExitKind::Failed,
+            format!("the certificate file {} {message}", path.display()),
+            suggested_fix,
+        )
     };
     let pem = fs::read(path).map_err(|error| file_error(format!("can't be read: {error}")))?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(strip_bom(&pem)).collect();

@@ -113,9 +113,10 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), In
         {
             Ok((Some(Host::Hostname(host.to_owned())), port))
         }
-        Err(_) => {
-            Err(InstanceDefinitionError::new(format!("{host:?} is no host"), format!("give {ADDRESS_EXAMPLES}")))
-        }
+        Err(_) => Err(InstanceDefinitionError::new(
+            format!("{host:?} is no host"),
+            format!("give {ADDRESS_EXAMPLES}"),
+        )),
     }
 }
 
@@ -159,9 +160,12 @@ impl Host {
         };
         let suggested_fix = "give a name that this machine finds, or an IP address";
         let addresses = (name.as_str(), 0).to_socket_addrs();
-        let addresses = addresses
-            .map_err(|error| InstanceDefinitionError::new(format!("the host {name} is not found ({error})"), suggested_fix))?;
+        let addresses = addresses.map_err(|error| {
+            InstanceDefinitionError::new(format!("the host {name} is not found ({error})"), suggested_fix)
+        })?;
         let preferred_ip = addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
-        preferred_ip.ok_or_else(|| InstanceDefinitionError::new(format!("the host {name} has no address"), suggested_fix))
+        preferred_ip.ok_or_else(|| {
+            InstanceDefinitionError::new(format!("the host {name} has no address"), suggested_fix)
+        })
     }
 }

@@ -156,7 +156,10 @@ impl EvidenceBody {
                 .iter()
                 .map(|accuser| format!("{} by {}", accuser.failed, accuser.name))
                 .collect();
-            phrases.push(format!("failed probes: {}", format_truncated_list(&failed_probes_by_node, MAX_LISTED_ACCUSERS)));
+            phrases.push(format!(
+                "failed probes: {}",
+                format_truncated_list(&failed_probes_by_node, MAX_LISTED_ACCUSERS)
+            ));
         }
         if let Some(quiet_ms) = self.quiet_ms {
             phrases.push(format!("last contact {:.1} s earlier", quiet_ms as f64 / 1_000.0));
@@ -167,8 +170,11 @@ impl EvidenceBody {
             None => {}
         }
         if verbose || phrases.is_empty() {
-            phrases
-                .extend(self.cause.as_deref().map(|cause| format!("decided by {}", describe_unreachable_cause(cause))));
+            phrases.extend(
+                self.cause
+                    .as_deref()
+                    .map(|cause| format!("decided by {}", describe_unreachable_cause(cause))),
+            );
             phrases.extend(self.phi.map(|phi| format!("phi {phi:.1}")));
         }
         phrases

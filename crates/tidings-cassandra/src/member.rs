@@ -375,7 +375,10 @@ impl Member {
                 .application_states
                 .get(state_id)
                 .is_none_or(|(_, stored_version)| version > stored_version);
-            if is_newer && STORED_APPLICATION_STATES.contains(state_id) && text.len() <= MAX_APPLICATION_STATE_BYTES {
+            if is_newer
+                && STORED_APPLICATION_STATES.contains(state_id)
+                && text.len() <= MAX_APPLICATION_STATE_BYTES
+            {
                 self.state.application_states.insert(*state_id, (text.clone(), *version));
             }
         }

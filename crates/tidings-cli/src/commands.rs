@@ -87,8 +87,9 @@ pub fn run_state(node: Option<&str>, live_only: bool, client_args: &ClientArgs) 
 /// A terminal gets the value as an escaped line. A pipe or a file gets the raw bytes and nothing else.
 pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client(client_args)?;
-    let (_, body) = client
-        .request_resolving_short_name(owner.unwrap_or("@self"), |owner| client.get(&key_url_path(owner, key)))?;
+    let (_, body) = client.request_resolving_short_name(owner.unwrap_or("@self"), |owner| {
+        client.get(&key_url_path(owner, key))
+    })?;
     if !client_args.output_args.output.is_human_readable() {
         return output::print_line(&body);
     }
@@ -175,7 +176,11 @@ fn write_request_path(write_args: &WriteArgs, key: &str, lifetime: &KeyLifetimeA
         |duration| percent_encode(&humantime::format_duration(duration).to_string()).to_string();
     let ttl = lifetime.ttl.map_or_else(String::new, |ttl| format!("&ttl={}", encode_duration(ttl)));
     let ephemeral = if lifetime.ephemeral { "&ephemeral=true" } else { "" };
-    format!("{}?wait={}{ttl}{ephemeral}", key_url_path(&write_args.owner, key), encode_duration(write_args.wait))
+    format!(
+        "{}?wait={}{ttl}{ephemeral}",
+        key_url_path(&write_args.owner, key),
+        encode_duration(write_args.wait)
+    )
 }
 
 /// Reads a value from stdin. Fails if the input is longer than [`Value::MAX_LEN`].
@@ -275,7 +280,10 @@ fn format_status_table(status: &StatusBody, verbose: bool) -> String {
         departed: status.departed,
     };
     let mut rows = vec![
-        ("node", format!("{} in cluster {}{encryption_suffix}", status.name, escape_for_terminal(&status.cluster))),
+        (
+            "node",
+            format!("{} in cluster {}{encryption_suffix}", status.name, escape_for_terminal(&status.cluster)),
+        ),
         ("members", member_counts.to_string()),
         ("gossip", loopback::describe_gossip_address(status.gossip, status.loopback.as_ref())),
         ("api", format_api_addresses(status)),

@@ -423,8 +423,9 @@ mod tests {
     #[test]
     fn views_command_lists_the_nodes_it_could_not_ask_during_a_partition() {
         let far_side = [("c", MemberStateBody::Unreachable), ("d", MemberStateBody::Unreachable)];
-        let mut cluster_views =
-            views_collected_by_node_a(["a", "b"].map(|name| reported_cluster_view(name, &far_side, &[])).to_vec());
+        let mut cluster_views = views_collected_by_node_a(
+            ["a", "b"].map(|name| reported_cluster_view(name, &far_side, &[])).to_vec(),
+        );
         expect![[r#"
             the 2 nodes that answered agree: c is unreachable, d is unreachable
             not asked, because unreachable from a: c, d"#]]
@@ -440,13 +441,16 @@ mod tests {
     #[test]
     fn identical_views_are_summarised_in_one_line() {
         let converged_views = |names: &[&str]| {
-            views_collected_by_node_a(names.iter().map(|name| reported_cluster_view(name, &[], &[])).collect())
+            views_collected_by_node_a(
+                names.iter().map(|name| reported_cluster_view(name, &[], &[])).collect(),
+            )
         };
         expect!["3 nodes agree: all are live, and no updates are missing"]
             .assert_eq(&format_view_comparison(&converged_views(&["a", "b", "c"]), &[]));
         let departed = [("d", MemberStateBody::Departed)];
-        let cluster_views =
-            views_collected_by_node_a(["a", "b"].map(|name| reported_cluster_view(name, &departed, &[])).to_vec());
+        let cluster_views = views_collected_by_node_a(
+            ["a", "b"].map(|name| reported_cluster_view(name, &departed, &[])).to_vec(),
+        );
         expect!["2 nodes agree: d is departed"].assert_eq(&format_view_comparison(&cluster_views, &[]));
     }
 

@@ -43,8 +43,11 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
     let mut older_nodes = BTreeSet::new();
     for id in ids {
         let remaining = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-        let path =
-            format!("{}/drain?wait={}ms", instance_url_path(&selector.name, &id), saturating_millis(remaining));
+        let path = format!(
+            "{}/drain?wait={}ms",
+            instance_url_path(&selector.name, &id),
+            saturating_millis(remaining)
+        );
         let body = client.post(&path)?;
         let result: DrainResultBody = output::parse_response(&body)?;
         output::print_object(selector.client_args.output_args.output, &body, |result| {

@@ -64,7 +64,8 @@ fn format_member_table(
         .iter()
         .find(|member| member.is_self)
         .map_or("an agent that is no member", |member| &member.name);
-    let lines: Vec<_> = table.lines().map(|line| colourise_member_state(line.trim_end(), use_colour)).collect();
+    let lines: Vec<_> =
+        table.lines().map(|line| colourise_member_state(line.trim_end(), use_colour)).collect();
     let forgotten_count = if include_forgotten {
         format!(" · {} forgotten", members.len() - known_members.len())
     } else {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
 use tidings::services::{BalancingStrategy, Label};
-use tidings_api::body::{KeyAssigneeBody, InstanceBody, InstanceName};
+use tidings_api::body::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::check::{HealthCheckResultBody, InstanceWithHealthCheck};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::instance::parse_required_port;
@@ -237,7 +237,9 @@ fn for_each_local_instance(
 
 /// Creates a client, and returns it with the instance IDs that `selector` matches. That is the ID given by
 /// `--id` or, without that flag, the IDs of all instances of the service on the agent's node.
-pub(crate) fn select_local_instances(selector: &InstanceSelector) -> Result<(AgentClient, Vec<String>), CliError> {
+pub(crate) fn select_local_instances(
+    selector: &InstanceSelector,
+) -> Result<(AgentClient, Vec<String>), CliError> {
     let client = new_client(&selector.client_args)?;
     if let Some(id) = &selector.id {
         return Ok((client, vec![id.clone()]));
@@ -290,14 +292,12 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
     let client = new_client(&args.client_args)?;
     if !args.watch {
         let path = if args.checks { format!("{path}&checks=true") } else { path };
-        return output::print_list(
-            format,
-            &client.get(&path)?,
-            |instances: Vec<InstanceWithHealthCheck>| match &args.name {
+        return output::print_list(format, &client.get(&path)?, |instances: Vec<InstanceWithHealthCheck>| {
+            match &args.name {
                 Some(name) if instances.is_empty() => describe_no_match(name, &client),
                 _ => Ok(format_instance_table(&instances)),
-            },
-        );
+            }
+        });
     }
     let client = client.with_timeout(BLOCKING_QUERY_WAIT + REQUEST_TIMEOUT);
     let path = format!("{path}&wait={}s", BLOCKING_QUERY_WAIT.as_secs());
@@ -406,7 +406,8 @@ fn format_instance_address(instance: &InstanceBody) -> String {
 fn describe_instance(instance: &InstanceBody) -> String {
     let InstanceBody { service, id, node, health, check, every, error, checked, .. } = instance;
     let error = error.as_ref().map_or_else(String::new, |error| format!(": {}", escape_for_terminal(error)));
-    let interval_text = every.as_ref().map_or_else(String::new, |interval_text| format!(" every {interval_text}"));
+    let interval_text =
+        every.as_ref().map_or_else(String::new, |interval_text| format!(" every {interval_text}"));
     let health_check_text = match check {
         Some(check) => format!("its check is {}{interval_text}", escape_for_terminal(check)),
         None if *checked == Some(true) => "its checks came by Consul's API".to_owned(),
@@ -483,7 +484,9 @@ fn format_last_health_check(check: &HealthCheckResultBody) -> String {
 
 /// Formats the output of an instance's last health check, under a heading that names the check and the
 /// instance. Returns `None` if there is no output.
-fn format_health_check_output(InstanceWithHealthCheck { instance, check }: &InstanceWithHealthCheck) -> Option<String> {
+fn format_health_check_output(
+    InstanceWithHealthCheck { instance, check }: &InstanceWithHealthCheck,
+) -> Option<String> {
     let check = check.as_ref()?;
     let output = check.output.as_deref()?;
     let lines: String = output.lines().map(|line| format!("  {}\n", escape_for_terminal(line))).collect();

@@ -52,7 +52,8 @@ mod tests {
         let threshold = 8.0;
         let quiet_ms = 1_250;
         let phi = failed_probe_phi.max(silence);
-        let suspicion = Some(SuspicionBody { phi, silence, attempts: failed_probe_phi, threshold, quiet_ms, accusers });
+        let suspicion =
+            Some(SuspicionBody { phi, silence, attempts: failed_probe_phi, threshold, quiet_ms, accusers });
         let name = name.to_owned();
         NodeStateBody {
             name,

@@ -58,8 +58,11 @@ fn format_trace_table(trace: &TraceBody) -> String {
         Column::RightAligned("COPIES"),
     ];
     let reporting_nodes: Vec<_> = trace.nodes.iter().filter(|node| node.state == "answered").collect();
-    let omitted_rows =
-        if reporting_nodes.len() > MAX_ROWS_BEFORE_TRUNCATION { reporting_nodes.len() - ROWS_WHEN_TRUNCATED } else { 0 };
+    let omitted_rows = if reporting_nodes.len() > MAX_ROWS_BEFORE_TRUNCATION {
+        reporting_nodes.len() - ROWS_WHEN_TRUNCATED
+    } else {
+        0
+    };
     let to_row = |node: &&TracedNode| {
         let after_ms = node.after_ms.unwrap_or_default();
         let error_ms = node.error_ms.unwrap_or_default();
@@ -77,7 +80,8 @@ fn format_trace_table(trace: &TraceBody) -> String {
             node.copies.map_or_else(String::new, |copies| copies.to_string()),
         ]
     };
-    let mut lines = vec![output::format_table(&columns, reporting_nodes.iter().skip(omitted_rows).map(to_row))];
+    let mut lines =
+        vec![output::format_table(&columns, reporting_nodes.iter().skip(omitted_rows).map(to_row))];
     if omitted_rows > 0 {
         lines.push(format!("and {} before them; -o json has all", format_count(omitted_rows, "node")));
     }
@@ -90,9 +94,10 @@ fn format_trace_table(trace: &TraceBody) -> String {
         }
     }
     let half_node_count = trace.nodes.len().div_ceil(2);
-    for (label, node_count) in
-        [(format!("half of {} nodes", trace.nodes.len()), half_node_count), ("all".to_owned(), trace.nodes.len())]
-    {
+    for (label, node_count) in [
+        (format!("half of {} nodes", trace.nodes.len()), half_node_count),
+        ("all".to_owned(), trace.nodes.len()),
+    ] {
         let measured_ms = reporting_nodes.get(node_count.wrapping_sub(1)).and_then(|node| node.after_ms);
         let expected = trace.expected.iter().find(|estimate| estimate.nodes >= node_count);
         if let (Some(measured_ms), Some(ExpectedSpreadBody { after_ms, .. })) = (measured_ms, expected) {

@@ -199,9 +199,15 @@ fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<Cond
             Err(RequestError::Refused(problem)) if problem.kind.ends_with(":starting") => 0,
             Err(error) => return Err(error.into()),
         };
-        let actual_text = format!("{} of {}", format_count(live_count, "live instance"), escape_for_terminal(name));
-        let expected_text = format!("{} of {}", format_count(*min_count, "live instance"), escape_for_terminal(name));
-        conditions.push(ConditionResult { asked: expected_text, holds: live_count >= *min_count, found: actual_text });
+        let actual_text =
+            format!("{} of {}", format_count(live_count, "live instance"), escape_for_terminal(name));
+        let expected_text =
+            format!("{} of {}", format_count(*min_count, "live instance"), escape_for_terminal(name));
+        conditions.push(ConditionResult {
+            asked: expected_text,
+            holds: live_count >= *min_count,
+            found: actual_text,
+        });
     }
     for condition in &args.keys {
         conditions.push(evaluate_key_condition(condition, client)?);
@@ -226,10 +232,13 @@ fn readiness_condition(problem: Option<ProblemBody>) -> ConditionResult {
     }
 }
 
-fn evaluate_key_condition(condition: &KeyCondition, client: &AgentClient) -> Result<ConditionResult, CliError> {
-    let value = match client
-        .request_resolving_short_name(&condition.owner, |owner| client.get(&key_url_path(owner, &condition.key)))
-    {
+fn evaluate_key_condition(
+    condition: &KeyCondition,
+    client: &AgentClient,
+) -> Result<ConditionResult, CliError> {
+    let value = match client.request_resolving_short_name(&condition.owner, |owner| {
+        client.get(&key_url_path(owner, &condition.key))
+    }) {
         Ok((_, body)) => Some(output::parse_response::<KeyEntryBody>(&body)?.value),
         Err(RequestError::Refused(problem)) if problem.status == 404 => None,
         Err(error) => return Err(error.into()),

@@ -49,7 +49,11 @@ enum StreamPhase {
 
 /// Prints an event in human-readable form, with headings that separate the snapshot from later changes.
 /// `phase` is `None` before the first event.
-fn print_event(event: &EventBody, client: &AgentClient, phase: &mut Option<StreamPhase>) -> Result<(), CliError> {
+fn print_event(
+    event: &EventBody,
+    client: &AgentClient,
+    phase: &mut Option<StreamPhase>,
+) -> Result<(), CliError> {
     if phase.is_none() || event.kind == "gap" {
         if event.kind == "gap" {
             output::print_line(&format_event(event))?;

@@ -254,9 +254,10 @@ impl Directory {
         &'a self,
         service_name: Option<&str>,
     ) -> Vec<(&'a str, &'a Host, &'a CatalogInstance)> {
-        let with_host = |((node, _), (_, instance)): (&'a NodeAndRegistrationKey, &'a (u64, CatalogInstance))| {
-            Some((node.as_str(), self.hosts.get(node)?, instance))
-        };
+        let with_host =
+            |((node, _), (_, instance)): (&'a NodeAndRegistrationKey, &'a (u64, CatalogInstance))| {
+                Some((node.as_str(), self.hosts.get(node)?, instance))
+            };
         match service_name {
             None => self.instances.iter().filter_map(with_host).collect(),
             Some(service_name) => {
@@ -304,8 +305,10 @@ impl CatalogInstance {
     /// because no Consul client registered the instance.
     fn from_consul_field(consul_field: &Value) -> Option<Self> {
         let service = ConsulService::deserialize(consul_field).ok()?;
-        let checks =
-            consul_field.get("Checks").map_or(Ok(Vec::new()), Vec::<GossipedHealthCheckResult>::deserialize).ok()?;
+        let checks = consul_field
+            .get("Checks")
+            .map_or(Ok(Vec::new()), Vec::<GossipedHealthCheckResult>::deserialize)
+            .ok()?;
         Some(Self { service, uses_node_address: false, checks })
     }
 
@@ -373,7 +376,13 @@ mod tests {
     fn lists_both_native_and_consul_registrations() {
         let mut directory = directory_with_two_hosts();
         directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
-        directory.apply_key_update("b", "service/user-rpc/u-1", 2, Some(USER_SERVICE_CONSUL_REGISTRATION), 1_100);
+        directory.apply_key_update(
+            "b",
+            "service/user-rpc/u-1",
+            2,
+            Some(USER_SERVICE_CONSUL_REGISTRATION),
+            1_100,
+        );
         directory.apply_key_update("b", "service/web/80/load", 3, Some(b"7"), 1_100);
         assert_eq!(
             get_json(&directory, "catalog/services"),
@@ -381,7 +390,10 @@ mod tests {
         );
         let web_entry = &get_json(&directory, "health/service/web")[0];
         assert_eq!(web_entry["Service"]["Address"], "10.0.0.2", "the instance has its node's address");
-        assert_eq!((&web_entry["Service"]["ID"], &web_entry["Service"]["Meta"]["zone"]), (&json!("web:80"), &json!("a")));
+        assert_eq!(
+            (&web_entry["Service"]["ID"], &web_entry["Service"]["Meta"]["zone"]),
+            (&json!("web:80"), &json!("a"))
+        );
         assert_eq!(
             (&web_entry["Checks"][0]["CheckID"], &web_entry["Checks"][1]["Status"]),
             (&json!("serfHealth"), &json!("passing"))
@@ -425,7 +437,13 @@ mod tests {
         directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 500);
         assert!(has_index_advanced(&directory), "although the clock was put back");
         directory.apply_key_update("b", "service/web/80", 2, Some(NATIVE_WEB_REGISTRATION), 2_000);
-        directory.apply_key_update("b", "service/user-rpc/u-1", 3, Some(USER_SERVICE_CONSUL_REGISTRATION), 2_000);
+        directory.apply_key_update(
+            "b",
+            "service/user-rpc/u-1",
+            3,
+            Some(USER_SERVICE_CONSUL_REGISTRATION),
+            2_000,
+        );
         assert!(!has_index_advanced(&directory), "nothing has changed");
         directory.apply_key_update("b", "service/web/80", 4, None, 3_000);
         assert!(has_index_advanced(&directory) && get_json(&directory, "health/service/web") == json!([]));

@@ -141,7 +141,9 @@ impl Operator {
             (Self::Equals(text), FieldType::Integer, _) => {
                 text.parse() == Ok(value.as_i64().unwrap_or_default())
             }
-            (Self::Equals(text), FieldType::Bool, _) => json_fields::parse_go_bool(text) == Some(value == true),
+            (Self::Equals(text), FieldType::Bool, _) => {
+                json_fields::parse_go_bool(text) == Some(value == true)
+            }
             (Self::Equals(text), ..) => value_text == text,
             (Self::Contains(text), _, Value::Array(items)) => items.iter().any(|item| item == text),
             (Self::Contains(text), _, Value::Object(entries)) => entries.contains_key(text),

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_services::{Health, Label, Registration};
 
-use crate::health_check::{Check, Status};
 use crate::error::RequestError;
+use crate::health_check::{Check, Status};
 use crate::json_fields::JsonFields;
 use crate::name_conversion;
 
@@ -266,7 +266,10 @@ impl Instance {
     /// registers the instance.
     #[must_use]
     pub fn labels(&self) -> (Label, Label) {
-        (name_conversion::service_name_to_label(&self.service.name), name_conversion::service_id_to_label(&self.service.id))
+        (
+            name_conversion::service_name_to_label(&self.service.name),
+            name_conversion::service_id_to_label(&self.service.id),
+        )
     }
 
     /// Builds the Tidings registration for this instance.

@@ -6,20 +6,20 @@
 //! the Consul-specific data. The [`Directory`] indexes the registrations of all nodes and answers each
 //! [`ReadRequest`].
 
-mod health_check;
 mod compat;
 mod directory;
 mod error;
-mod json_fields;
 mod filter;
+mod health_check;
 mod instance;
+mod json_fields;
 mod name_conversion;
 mod request;
 mod response;
 
-pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
 pub use directory::{Directory, Host, WatchScope};
 pub use error::RequestError;
+pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
 pub use instance::{Instance, parse_check_service_id};
 pub use request::{ApiRequest, ReadRequest, WriteRequest};
 

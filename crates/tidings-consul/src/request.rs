@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::health_check::Status;
 use crate::directory::{WatchScope, fold_case};
 use crate::error::RequestError;
-use crate::json_fields::{self, JsonFields};
 use crate::filter::Filter;
 use crate::filter::schema::{self, FieldType};
+use crate::health_check::Status;
+use crate::json_fields::{self, JsonFields};
 
 /// A parsed request to the Consul API.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
+use crate::directory::{CatalogInstance, Directory, GossipedHealthCheckResult, Host};
 use crate::health_check::Status;
-use crate::directory::{CatalogInstance, GossipedHealthCheckResult, Directory, Host};
 use crate::name_conversion;
 use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
 
@@ -205,7 +205,8 @@ impl Directory {
     }
 
     fn checks_json(&self, request: &ReadRequest, selector: &HealthCheckSelector) -> Value {
-        let name = if let HealthCheckSelector::ByService(name) = selector { Some(name.as_str()) } else { None };
+        let name =
+            if let HealthCheckSelector::ByService(name) = selector { Some(name.as_str()) } else { None };
         let node_checks = self.hosts.iter().filter(|_| name.is_none() && !request.has_node_meta_filter);
         let node_checks = node_checks.map(|(name, host)| serf_health_check_json(name, host));
         let instances = self.matching_instances(request, name);
@@ -243,7 +244,11 @@ fn serf_health_check_json(node: &str, host: &Host) -> Value {
     };
     let id = "serfHealth".to_owned();
     let name = "Serf Health Status".to_owned();
-    check_json(node, &GossipedHealthCheckResult { id, name, status, output: output.to_owned(), notes: String::new() }, None)
+    check_json(
+        node,
+        &GossipedHealthCheckResult { id, name, status, output: output.to_owned(), notes: String::new() },
+        None,
+    )
 }
 
 fn check_json(node: &str, check: &GossipedHealthCheckResult, instance: Option<&CatalogInstance>) -> Value {

@@ -244,7 +244,7 @@ async fn serve(
         state: &state,
         registry: Arc::clone(&registry),
         flags,
-        log_handle: log_handle,
+        log_handle,
         running_config: settings.config,
     };
     let should_leave = handle_signals(&mut signals, &mut reloader).await;
@@ -404,7 +404,15 @@ fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul
     let api_address = state.api_address();
     let api_address_text = api_address.to_string();
     let api_socket = api_address.socket_url();
-    let ready_body = ReadyBody { ready: true, name, gossip: gossip_address, api: api_address_text, api_socket, dns, consul };
+    let ready_body = ReadyBody {
+        ready: true,
+        name,
+        gossip: gossip_address,
+        api: api_address_text,
+        api_socket,
+        dns,
+        consul,
+    };
     tracing::info!(name = %ready_body.name, gossip = %ready_body.gossip, api = %ready_body.api, "started");
     if let Some(url) = state.ui_url() {
         tracing::info!("the web page is at {url}");

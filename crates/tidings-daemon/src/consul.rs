@@ -16,13 +16,13 @@ use crate::config::AgentConfig;
 use crate::http::state::AppState;
 use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
 use crate::services::{ServiceCatalog, ServiceRegistry};
-use check_runner::RunningChecks;
 use catalog_view::CatalogView;
+use check_runner::RunningChecks;
 
+mod catalog_view;
 mod check_runner;
 mod probe;
 mod routes;
-mod catalog_view;
 mod writes;
 
 /// The listener for the Consul API. It is bound early in startup, but serves nothing until [`Self::serve`] is

@@ -63,7 +63,11 @@ impl DnsSockets {
             let address = udp.local_addr().map_err(bind_error)?;
             match bind_tcp(address).and_then(TcpListener::from_std) {
                 Ok(tcp) => {
-                    return Ok(Self { udp_socket: DnsUdpSocket::new(udp).map_err(bind_error)?, tcp_listener: tcp, address });
+                    return Ok(Self {
+                        udp_socket: DnsUdpSocket::new(udp).map_err(bind_error)?,
+                        tcp_listener: tcp,
+                        address,
+                    });
                 }
                 Err(_) if retries < 32 && address.port() != 0 => retries += 1,
                 Err(error) => return Err(bind_error(error)),

@@ -18,17 +18,21 @@ pub(crate) use startup_gate::StartupGate;
 
 pub mod access;
 mod admission;
+mod agent_handlers;
+mod auth_middleware;
+mod cluster_views_cache;
 mod connection_limit;
-mod stall_timeouts;
+#[cfg(feature = "consul")]
+pub(crate) mod consul_server;
 mod diagnostics;
 mod drain;
 pub mod event_log;
 pub(crate) mod events;
-pub mod gossip_exchanges;
+mod exempt_paths;
 mod extractors;
 mod fallback;
+pub mod gossip_exchanges;
 pub mod gossip_timing;
-mod auth_middleware;
 pub(crate) mod join_progress;
 mod keyring;
 mod kv_read;
@@ -37,27 +41,23 @@ mod listeners;
 mod members;
 mod memory_budget;
 mod metrics;
-mod agent_handlers;
 mod not_found;
 mod openapi;
-mod exempt_paths;
 mod preconditions;
 pub mod problem;
 mod prometheus_sd;
+pub(crate) mod propagation_trace;
 mod route;
 mod routes;
-#[cfg(feature = "consul")]
-pub(crate) mod consul_server;
 mod server;
 mod services;
+mod stall_timeouts;
 mod startup_gate;
 pub mod state;
 mod timeline;
 mod topics;
-pub(crate) mod propagation_trace;
 mod ui;
 mod unanswered_exchanges;
-mod cluster_views_cache;
 
 /// Serves `routes` until `shutdown` completes, and then finishes the responses in progress. That includes
 /// responses on connections that were accepted before this call and are tracked by `connections`.

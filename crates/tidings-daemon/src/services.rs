@@ -4,12 +4,11 @@
 //! saves them for the next start. [`ServiceCatalog`] answers lookups about the instances of all nodes.
 
 pub(crate) mod catalog;
-mod health_check;
 mod definition;
 mod detached_tasks;
 mod draining;
+mod health_check;
 mod health_state;
-mod ttl_heartbeat;
 mod registry;
 mod remote_checks;
 mod restart_detection;
@@ -17,15 +16,16 @@ mod saved_files;
 mod saver;
 mod startup;
 mod store;
+mod ttl_heartbeat;
 mod warnings;
 
 pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
-#[cfg(feature = "consul")]
-pub(crate) use health_check::{CheckError, http, sleep_restarting_on_pause, tcp};
-pub(crate) use health_check::{CheckSchedule, HealthCheck};
 pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition, parse_service_tables};
 #[cfg(feature = "consul")]
 pub(crate) use detached_tasks::DetachedTasks;
+#[cfg(feature = "consul")]
+pub(crate) use health_check::{CheckError, http, sleep_restarting_on_pause, tcp};
+pub(crate) use health_check::{CheckSchedule, HealthCheck};
 #[cfg(feature = "consul")]
 pub(crate) use registry::UpdateEffect;
 pub use registry::{LocalInstanceStatus, ServiceRegistry};

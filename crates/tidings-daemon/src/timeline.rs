@@ -18,13 +18,13 @@ use tidings_api::time::{format_timestamp, timestamp_now};
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tokio::sync::{mpsc, watch};
 
-use crate::timeline::change_history::{ChangeHistory, ChangeSubject, InstanceDetail, TimelineChange};
 use crate::timeline::activity_counts::{ActivityCounts, NodeCounts};
+use crate::timeline::change_history::{ChangeHistory, ChangeSubject, InstanceDetail, TimelineChange};
 use crate::timeline::logger::{NodeChangeCounts, NodeChangeRecord};
 use crate::timeline::store::SavedHistory;
 
-mod change_history;
 mod activity_counts;
+mod change_history;
 mod liveness_evidence;
 pub(crate) mod logger;
 mod store;
@@ -112,7 +112,8 @@ impl Timeline {
         };
         let (node_changed, change_receiver) = watch::channel(());
         let (done_sender, saver_done) = watch::channel(());
-        let timeline = Arc::new(Self { inner: Mutex::new(inner), node_change_sender: node_changed, saver_done });
+        let timeline =
+            Arc::new(Self { inner: Mutex::new(inner), node_change_sender: node_changed, saver_done });
         timeline.apply_snapshot(node, snapshot).await;
         timeline.lock().is_loading_initial_state = false;
         tokio::spawn(Arc::clone(&timeline).monitor_suspected_nodes(node.clone()));
@@ -144,8 +145,13 @@ impl Timeline {
 
     async fn apply_event(&self, node: &Node, event: &Event) {
         let Some(change) = self.lock().record_event(event) else { return };
-        let evidence =
-            liveness_evidence::gather_evidence_for_event(node, &event.node, &event.kind, change.previous_state).await;
+        let evidence = liveness_evidence::gather_evidence_for_event(
+            node,
+            &event.node,
+            &event.kind,
+            change.previous_state,
+        )
+        .await;
         self.lock().record_node_change(TimelineChange { liveness_evidence: evidence, ..change });
         self.node_change_sender.send_replace(());
     }
@@ -328,7 +334,9 @@ impl TimelineState {
 
     /// Stores a node change, and updates the log and the counts.
     fn record_node_change(&mut self, change: TimelineChange) {
-        let TimelineChange { changed_at, subject, state, previous_state, liveness_evidence: evidence, .. } = &change;
+        let TimelineChange {
+            changed_at, subject, state, previous_state, liveness_evidence: evidence, ..
+        } = &change;
         let node = subject.node.clone();
         let has_recovered = *previous_state == Some(NodeOrInstanceState::Unreachable) && state.is_live();
         let unreachable_since = self.node_changes.state_since(subject).filter(|_| has_recovered);
@@ -421,10 +429,14 @@ impl TimelineState {
             .iter()
             .map(|event| ChangeSubject { node: event.node.clone(), instance_key: event_key(event) })
             .collect();
-        for subject in self.instance_changes.present_subjects().filter(|subject| !present_subjects.contains(subject)) {
+        for subject in
+            self.instance_changes.present_subjects().filter(|subject| !present_subjects.contains(subject))
+        {
             self.record_instance_change(TimelineChange::new(now, subject, NodeOrInstanceState::Deregistered));
         }
-        for subject in self.node_changes.present_subjects().filter(|subject| !present_subjects.contains(subject)) {
+        for subject in
+            self.node_changes.present_subjects().filter(|subject| !present_subjects.contains(subject))
+        {
             self.record_node_change(TimelineChange::new(now, subject, NodeOrInstanceState::Forgotten));
         }
     }

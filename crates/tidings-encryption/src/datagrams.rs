@@ -229,8 +229,10 @@ impl DatagramCipher {
         let is_fresh = |confirmed_at: Moment| {
             !self.accepts_plaintext || now.since(confirmed_at) < MIXED_MODE_SESSION_TTL
         };
-        if let Some(&(peer_session_id, _)) =
-            self.peer_sessions.get(&pack_socket_addr(peer)).filter(|(_, confirmed_at)| is_fresh(*confirmed_at))
+        if let Some(&(peer_session_id, _)) = self
+            .peer_sessions
+            .get(&pack_socket_addr(peer))
+            .filter(|(_, confirmed_at)| is_fresh(*confirmed_at))
         {
             let bytes = self.seal(KIND_MESSAGE, peer_session_id, &content);
             self.outbox.push_back((peer, bytes));
@@ -581,7 +583,10 @@ mod tests {
 
     /// Delivers all pending datagrams between two nodes at ports 1 and 2. Returns the contents that each node
     /// received, and every datagram with its destination port.
-    fn deliver_all(nodes: &mut [DatagramCipher; 2], now: Moment) -> ([ReceivedPayloads; 2], Vec<(u16, Vec<u8>)>) {
+    fn deliver_all(
+        nodes: &mut [DatagramCipher; 2],
+        now: Moment,
+    ) -> ([ReceivedPayloads; 2], Vec<(u16, Vec<u8>)>) {
         let mut contents = [Vec::new(), Vec::new()];
         let mut datagrams = Vec::new();
         loop {

@@ -14,11 +14,11 @@ use crate::history::ClusterCondition::{
 use crate::history::{ElapsedSecs, History, Node, Span};
 
 mod key_reads;
-mod service_lookups;
-mod topic_messages;
 mod resource_usage;
+mod service_lookups;
 #[cfg(test)]
 mod tests;
+mod topic_messages;
 
 pub(crate) use resource_usage::resource_trends;
 
@@ -143,7 +143,12 @@ pub(crate) fn is_inconclusive(history: &History) -> bool {
 ///
 /// Returns `None` if no time bound applies. That is the case if one of the two agents was paused, if the test
 /// machine stalled, or if megabytes of filler keys (ballast) had to cross a degraded or lossy link.
-fn failure_detection_window(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
+fn failure_detection_window(
+    history: &History,
+    observer: Node,
+    owner: Node,
+    request_span: Span,
+) -> Option<Span> {
     let short_window = request_span.extend_back(PROPAGATION_WINDOW_SECS);
     let long_window = request_span.extend_back(DEGRADED_LINK_WINDOW_SECS);
     let is_degraded = observer != owner
@@ -161,7 +166,12 @@ fn failure_detection_window(history: &History, observer: Node, owner: Node, requ
 /// It can be longer than the [`failure_detection_window`], because an update may have to wait behind a large
 /// value. Large values travel over TCP, which is slow under packet loss. Any host may also relay them, and
 /// that host's degraded link may be busy with filler keys (ballast).
-fn update_delivery_window(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
+fn update_delivery_window(
+    history: &History,
+    observer: Node,
+    owner: Node,
+    request_span: Span,
+) -> Option<Span> {
     let short_window = failure_detection_window(history, observer, owner, request_span)?;
     let long_window = request_span.extend_back(DEGRADED_LINK_WINDOW_SECS);
     let is_relay_congested = history.was_true_on_any_host(Degraded, short_window)
@@ -192,7 +202,12 @@ fn is_reachable(history: &History, observer: Node, owner: Node, window: Span) ->
 
 /// Returns the [`update_delivery_window`] if both agents ran and could reach each other throughout that
 /// window, and `None` otherwise.
-fn delivery_window_if_connected(history: &History, observer: Node, owner: Node, request_span: Span) -> Option<Span> {
+fn delivery_window_if_connected(
+    history: &History,
+    observer: Node,
+    owner: Node,
+    request_span: Span,
+) -> Option<Span> {
     update_delivery_window(history, observer, owner, request_span).filter(|&window| {
         history.was_true_throughout(Running(observer), window)
             && is_reachable(history, observer, owner, window)

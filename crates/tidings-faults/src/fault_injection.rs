@@ -110,7 +110,9 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
         Fault::Ballast { host } => {
             with_conditions(run, [Ballast(host)], || hold_ballast_keys(run, host, duration_secs))
         }
-        Fault::StalledReaders { host, count } => open_connections_that_never_read(host, count, duration_secs, &mut rng),
+        Fault::StalledReaders { host, count } => {
+            open_connections_that_never_read(host, count, duration_secs, &mut rng)
+        }
     }
 }
 
@@ -145,7 +147,7 @@ fn restart_agent(
     agent.stop(run, signal)?;
     if is_upgrade {
         // The previous release may not have saved the job's last TTL heartbeat.
-        run.recorder.end_condition(Healthy(run.service_port(host, TestService::WithTtlCheck)));
+        run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
     }
     while_stopped()?;
     *agent = AgentProcess::start(run, host, Machine::from_host(host), None)?;
@@ -188,7 +190,7 @@ fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
         history.add_span(Paused(host), pause_span.start, pause_span.end);
     }
     // A paused agent cannot receive TTL heartbeats, so it restarts any running TTL when it resumes.
-    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::WithTtlCheck));
+    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::NativeTtl));
     if history.was_true_during(job_maybe_healthy, pause_span) {
         history.add_span(
             job_maybe_healthy,
@@ -205,7 +207,7 @@ fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: 
         // Files of the previous release have fewer checksums, so not all damage to them can be detected.
         return crash_agent(run, host, duration_secs, false, 0, rng);
     }
-    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let web_process = run.lock_service(host, TestService::NativeHttp);
     let file_name = DATA_FILES[rng.usize(..DATA_FILES.len())];
     let killed_at = run.recorder.now();
     restart_agent(run, host, Signal::KILL, || {
@@ -225,7 +227,7 @@ fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: 
     if file_name == "journal" {
         run.recorder.lock_history().add_span(ReportedLoss(host), killed_at, run.recorder.now());
     }
-    run.recorder.end_condition(Healthy(run.service_port(host, TestService::WithTtlCheck)));
+    run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
     for service in TestService::ALL {
         workload::register_service(run, host, service, run.service_port(host, service));
     }
@@ -265,7 +267,7 @@ fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
 /// service.
 fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_first: bool) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let mut web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let mut web_process = run.lock_service(host, TestService::NativeHttp);
     if run.recorder.is_active(PreviousRelease(host)) {
         // The instance's own agent decides whether a drain ends by itself, so this cannot be tested on the
         // previous release.
@@ -286,7 +288,7 @@ fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_firs
 
 fn run_maintenance_window(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let web_process = run.lock_service(host, TestService::NativeHttp);
     let ends_at = run.recorder.now() + duration_secs;
     run.recorder.end_condition(Healthy(web_process.port));
     set_maintenance(run, host, web_process.port, "on");
@@ -311,7 +313,12 @@ fn set_maintenance(run: &TestRun, host: Node, port: Port, on_or_off: &str) {
 
 /// Starts `pod_count` short-lived agents (pods) on random machines, and stops them after `lifetime_secs`.
 /// They are stopped with SIGKILL in three of four cases, and otherwise with SIGTERM.
-fn run_short_lived_pods(run: &'static TestRun, pod_count: usize, lifetime_secs: f64, rng: &mut Rng) -> Result<()> {
+fn run_short_lived_pods(
+    run: &'static TestRun,
+    pod_count: usize,
+    lifetime_secs: f64,
+    rng: &mut Rng,
+) -> Result<()> {
     let mut machines: Vec<_> = (0..Machine::COUNT).skip(HOSTS.len()).map(Machine).collect();
     rng.shuffle(&mut machines);
     let service = POD_SERVICES[rng.usize(..POD_SERVICES.len())];
@@ -375,7 +382,12 @@ fn expire_ballast_keys(run: &TestRun, host: Node) {
     }
 }
 
-fn open_connections_that_never_read(host: Node, reader_count: u32, duration_secs: f64, rng: &mut Rng) -> Result<()> {
+fn open_connections_that_never_read(
+    host: Node,
+    reader_count: u32,
+    duration_secs: f64,
+    rng: &mut Rng,
+) -> Result<()> {
     const STALLED_READER_REQUESTS: [(&str, &str); 5] = [
         (HTTP_ADDRESS, "/v1/events"),
         (HTTP_ADDRESS, "/v1/events"),

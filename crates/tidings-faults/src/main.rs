@@ -22,10 +22,10 @@ use crate::plan::FaultPlan;
 use crate::report::TestRunReport;
 use crate::run::TestRun;
 
-mod check;
 mod agent_client;
-mod history;
+mod check;
 mod fault_injection;
+mod history;
 mod network;
 mod plan;
 mod process;

@@ -23,21 +23,21 @@ const LAST_NEVER_RESTARTED_HOST: Node = HOSTS[1];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TestService {
     /// A service that is registered through the native API, with an HTTP check.
-    NativeWithHttpCheck,
+    NativeHttp,
     /// A service that is registered through the Consul API, with an HTTP check.
-    ConsulWithHttpCheck,
+    ConsulHttp,
     /// A service with a TTL check, which the test keeps passing by sending heartbeats.
-    WithTtlCheck,
+    NativeTtl,
 }
 
 impl TestService {
-    pub(crate) const ALL: [Self; 3] = [Self::NativeWithHttpCheck, Self::ConsulWithHttpCheck, Self::WithTtlCheck];
+    pub(crate) const ALL: [Self; 3] = [Self::NativeHttp, Self::ConsulHttp, Self::NativeTtl];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::NativeWithHttpCheck => "web",
-            Self::ConsulWithHttpCheck => "pay",
-            Self::WithTtlCheck => "job",
+            Self::NativeHttp => "web",
+            Self::ConsulHttp => "pay",
+            Self::NativeTtl => "job",
         }
     }
 }
@@ -171,13 +171,16 @@ impl Fault {
             }
             // Damage may undo a drain or maintenance, after which the expected health would be unknown.
             Self::CorruptDataFile { host } => {
-                vec![ExclusiveResource::Agent(host), ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck)]
+                vec![
+                    ExclusiveResource::Agent(host),
+                    ExclusiveResource::TestService(host, TestService::NativeHttp),
+                ]
             }
             Self::KillService { host, service } | Self::PauseService { host, service } => {
                 vec![ExclusiveResource::TestService(host, service)]
             }
             Self::Drain { host, .. } | Self::Maintenance { host } => {
-                vec![ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck)]
+                vec![ExclusiveResource::TestService(host, TestService::NativeHttp)]
             }
             Self::PodChurn { .. } => vec![ExclusiveResource::Pods],
             Self::Partition { .. } => vec![ExclusiveResource::Partition],
@@ -352,7 +355,8 @@ mod tests {
 
     #[test]
     fn twenty_seeds_use_every_kind_of_fault_and_end_on_time() {
-        let steps: Vec<_> = (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).planned_faults).collect();
+        let steps: Vec<_> =
+            (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).planned_faults).collect();
         let fault_kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
         assert_eq!(fault_kinds.len(), Fault::KIND_COUNT);
         assert!(steps.iter().all(|step| step.start_at + step.duration_secs < 180.001));

@@ -176,14 +176,14 @@ impl ServiceProcess {
     /// Records that the instance is healthy from now on. Does nothing for the `job` service, which is healthy
     /// only while the test renews its TTL check.
     pub(crate) fn record_healthy(&self, run: &TestRun) {
-        if self.service != TestService::WithTtlCheck {
+        if self.service != TestService::NativeTtl {
             run.recorder.begin_condition(MaybeHealthy(self.port));
             run.recorder.begin_condition(Healthy(self.port));
         }
     }
 
     fn record_unhealthy(&self, run: &TestRun) {
-        if self.service != TestService::WithTtlCheck {
+        if self.service != TestService::NativeTtl {
             run.recorder.end_condition(Healthy(self.port));
             run.recorder.end_condition(MaybeHealthy(self.port));
         }

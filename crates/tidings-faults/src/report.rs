@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use crate::check::{self, GuaranteeCheckResults, DEGRADED_LINK_WINDOW_SECS, Guarantee, Violation};
+use crate::check::{self, DEGRADED_LINK_WINDOW_SECS, Guarantee, GuaranteeCheckResults, Violation};
 use crate::history::{ElapsedSecs, History, TimelineEvent};
 
 /// The maximum number of incidents (groups of related violations) per guarantee for which the report prints a

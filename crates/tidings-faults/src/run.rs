@@ -13,11 +13,11 @@ use std::time::Duration;
 use anyhow::Result;
 use fastrand::Rng;
 
-use crate::check::{DEGRADED_LINK_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
 use crate::agent_client::HTTP_ADDRESS;
+use crate::check::{DEGRADED_LINK_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
+use crate::fault_injection::inject_fault;
 use crate::history::ClusterCondition::Stall;
 use crate::history::{HOSTS, History, HistoryRecorder, Node, Port, Span};
-use crate::fault_injection::inject_fault;
 use crate::network::{self, Machine};
 use crate::plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault, TestService};
 use crate::process::{AgentProcess, ServiceProcess};

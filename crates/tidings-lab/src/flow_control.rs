@@ -187,7 +187,12 @@ impl FlowRunStats {
 }
 
 impl WriteWorkload {
-    fn new(node_count: usize, config: &Config, desired_write_rate: impl Fn(usize) -> f64, rng: &mut LabRng) -> Self {
+    fn new(
+        node_count: usize,
+        config: &Config,
+        desired_write_rate: impl Fn(usize) -> f64,
+        rng: &mut LabRng,
+    ) -> Self {
         let (sim, nodes) = start_warm_cluster(node_count, config, rng);
         let initial_history =
             |node: &NodeIndex| (sim.name(*node).id(), (sim.core(*node).own_version().0, Vec::new()));
@@ -203,7 +208,8 @@ impl WriteWorkload {
             for (node, write_count) in writes_by_node.iter_mut().enumerate() {
                 let desired_writes = self.desired_writes_per_interval[node];
                 let max_backlog = desired_writes.max(1.0);
-                let backlog = self.pending_writes[node] + desired_writes / f64::from(WRITE_ATTEMPTS_PER_INTERVAL);
+                let backlog =
+                    self.pending_writes[node] + desired_writes / f64::from(WRITE_ATTEMPTS_PER_INTERVAL);
                 self.pending_writes[node] = backlog.min(max_backlog);
                 while self.pending_writes[node] >= 1.0 && self.try_write(node, rng) {
                     self.pending_writes[node] -= 1.0;

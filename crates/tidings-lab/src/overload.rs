@@ -76,7 +76,8 @@ fn simulate_overload(rng: &mut LabRng) -> OverloadStats {
         }
         let second_ends_at = started_at + Duration::from_secs(second + 1);
         sim.run(second_ends_at.saturating_sub(sim.now()));
-        let (stale_count, oldest_written_at) = unseen_writes.stale_key_count_and_oldest_write_time(&sim, &nodes);
+        let (stale_count, oldest_written_at) =
+            unseen_writes.stale_key_count_and_oldest_write_time(&sim, &nodes);
         if stats.record_second(
             second,
             stale_count,
@@ -100,7 +101,11 @@ impl UnseenWrites {
 
     /// Forgets the writes that the observer has received. Returns the number of keys that are still stale at
     /// the observer, and the time of the oldest write that it lacks.
-    fn stale_key_count_and_oldest_write_time(&mut self, sim: &Simulation, nodes: &[NodeIndex]) -> (f64, Option<Duration>) {
+    fn stale_key_count_and_oldest_write_time(
+        &mut self,
+        sim: &Simulation,
+        nodes: &[NodeIndex],
+    ) -> (f64, Option<Duration>) {
         for (slot, writes) in
             self.writes_by_key.iter_mut().enumerate().filter(|(_, writes)| !writes.is_empty())
         {

@@ -60,7 +60,14 @@ impl PublishWorkload {
         let subscribers = nodes.iter().map(|&node| sim.subscribe(node, TOPIC, Duration::ZERO)).collect();
         sim.run(10 * config.interval);
         let baseline_counts = sim.counts();
-        Self { sim, nodes, subscribers, published_at: BTreeMap::new(), refused_publish_count: 0, baseline_counts }
+        Self {
+            sim,
+            nodes,
+            subscribers,
+            published_at: BTreeMap::new(),
+            refused_publish_count: 0,
+            baseline_counts,
+        }
     }
 
     /// Runs the cluster for `duration` without publishing, and returns its traffic as

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use tidings_core::{Member, MemberState, NodeName, NodeState, UnresponsiveNodes};
 
-use crate::node_description::NodeDescription;
-use crate::instance::{Instance, collect_instances, is_responsive};
 use crate::dns_label::Label;
+use crate::instance::{Instance, collect_instances, is_responsive};
+use crate::node_description::NodeDescription;
 use crate::registration::Registration;
-use crate::zone_routing::{CallersPerZone, TrafficShare, ZonePreference, single_traffic_share, split_by_zone};
+use crate::zone_routing::{
+    CallersPerZone, TrafficShare, ZonePreference, single_traffic_share, split_by_zone,
+};
 
 /// A snapshot of the service instances that a node knows, which answers lookups.
 ///
@@ -123,7 +125,10 @@ impl Directory {
             }
             let has_left = member.standing == MemberState::Departed;
             let was_lost_in_isolation = lost_in_isolation.contains(&member.name);
-            directory.nodes.insert(member.name.clone(), NodeInfo { zone, has_left, was_lost_with_all_other_peers: was_lost_in_isolation });
+            directory.nodes.insert(
+                member.name.clone(),
+                NodeInfo { zone, has_left, was_lost_with_all_other_peers: was_lost_in_isolation },
+            );
         }
         directory
     }
@@ -254,7 +259,10 @@ impl Directory {
 ///
 /// When many peers disappear together, the local network is the more likely cause, and the peers are probably
 /// still running.
-fn peers_lost_at_once_if_isolated(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> BTreeSet<NodeName> {
+fn peers_lost_at_once_if_isolated(
+    nodes: &[NodeState],
+    unresponsive: &UnresponsiveNodes,
+) -> BTreeSet<NodeName> {
     let peers = || nodes.iter().map(|state| &state.member).filter(|member| !member.is_self);
     if peers().any(|member| is_responsive(member, unresponsive)) {
         return BTreeSet::new();

@@ -12,16 +12,16 @@
 //! - A [`Picker`] is a client-side load balancer, which chooses the instance for each request.
 //! - A [`Quota`](limit::Quota) is one node's share of a cluster-wide rate limit.
 
+mod address_reuse;
 mod bounded_load;
 mod compat;
-mod node_description;
 mod directory;
-mod address_reuse;
+mod dns_label;
 mod drain;
 mod instance;
-mod dns_label;
 pub mod limit;
 mod lost_health_check;
+mod node_description;
 mod picker;
 mod registration;
 mod rendezvous_ring;
@@ -29,14 +29,14 @@ pub mod wave;
 mod zone_picker;
 mod zone_routing;
 
-pub use bounded_load::{Assignment, BoundedLoadRing};
-pub use node_description::NodeDescription;
-pub use directory::{ClientKind, Directory, LookupError};
 pub use address_reuse::displaced_nodes;
+pub use bounded_load::{Assignment, BoundedLoadRing};
+pub use directory::{ClientKind, Directory, LookupError};
+pub use dns_label::{Label, LabelError};
 pub use drain::{clear_drained, mark_drained};
 pub use instance::{Instance, Load, collect_instances};
-pub use dns_label::{Label, LabelError};
 pub use lost_health_check::mark_check_lost;
+pub use node_description::NodeDescription;
 pub use picker::{BalancingStrategy, ParseStrategyError, Picker};
 pub use registration::{Health, InvalidRegistration, Registration, load_key};
 pub use rendezvous_ring::{Ring, RingMemberSpec};

@@ -218,8 +218,13 @@ impl Quota {
     pub fn new(limit: f64, seed: u64, is_alone: bool, now: Moment) -> Self {
         let mut rng = Rng::new(seed);
         let initial_share = if is_alone { limit } else { 0.0 };
-        let ledger =
-            Ledger { limit, demand: 0.0, id: random_ledger_id(&mut rng), start: initial_share, given: BTreeMap::new() };
+        let ledger = Ledger {
+            limit,
+            demand: 0.0,
+            id: random_ledger_id(&mut rng),
+            start: initial_share,
+            given: BTreeMap::new(),
+        };
         let mut quota = Self {
             limit,
             ledger,
@@ -404,15 +409,22 @@ impl Quota {
         // Just after this node has acquired its part, the rest belongs to nodes that are about to acquire
         // theirs.
         let is_reserved_for_peers = free_capacity > 0.0
-            && self.free_capacity_acquired_at.is_some_and(|acquired_at| now.since(acquired_at) < FREE_CAPACITY_DELAY);
+            && self
+                .free_capacity_acquired_at
+                .is_some_and(|acquired_at| now.since(acquired_at) < FREE_CAPACITY_DELAY);
         if free_capacity.abs() < limit / 1_000.0 || is_reserved_for_peers {
             self.imbalance = None;
             return false;
         }
         let ledger_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
-        let same_sign = |imbalance: &&mut CapacityImbalance| (imbalance.amount > 0.0) == (free_capacity > 0.0);
+        let same_sign =
+            |imbalance: &&mut CapacityImbalance| (imbalance.amount > 0.0) == (free_capacity > 0.0);
         let Some(imbalance) = self.imbalance.as_mut().filter(same_sign) else {
-            self.imbalance = Some(CapacityImbalance { amount: free_capacity, detected_at: now, counted_ledger_ids: ledger_ids });
+            self.imbalance = Some(CapacityImbalance {
+                amount: free_capacity,
+                detected_at: now,
+                counted_ledger_ids: ledger_ids,
+            });
             return false;
         };
         if free_capacity > 0.0 && !ledger_ids.is_subset(&imbalance.counted_ledger_ids) {
@@ -429,8 +441,10 @@ impl Quota {
             self.add_provisional_share(acquired);
         } else {
             let excess = imbalance.amount;
-            self.ledger.start =
-                round_amount(self.ledger.start + (excess * self.share() / total_held).max(free_capacity), limit);
+            self.ledger.start = round_amount(
+                self.ledger.start + (excess * self.share() / total_held).max(free_capacity),
+                limit,
+            );
             self.imbalance = None;
         }
         true
@@ -442,7 +456,8 @@ impl Quota {
         let live_count = count_as_f64(1 + active_peers.iter().filter(|peer| peer.lost.is_none()).count());
         // All nodes do this at about the same time. A late node sees less free capacity than there was, so
         // the part is computed from the original amount, and capped at what is still free.
-        let mut acquired = (imbalance.amount / live_count).min(limit - self.total_capacity_held(active_peers));
+        let mut acquired =
+            (imbalance.amount / live_count).min(limit - self.total_capacity_held(active_peers));
         if self.startup.is_some() {
             // Leave enough for nodes that started without a provisional share, such as those of earlier
             // releases, because they acquire a whole equal share.
@@ -461,8 +476,10 @@ impl Quota {
         let balances = self.ledger_balances(demand, active_peers);
         let live_balances: Vec<_> = balances.iter().filter(|ledger| ledger.is_live).collect();
         let equal_share = limit / count_as_f64(live_balances.len());
-        let demands: Vec<_> =
-            live_balances.iter().map(|ledger| ledger.demand_rate.max(IDLE_SHARE_FRACTION * equal_share)).collect();
+        let demands: Vec<_> = live_balances
+            .iter()
+            .map(|ledger| ledger.demand_rate.max(IDLE_SHARE_FRACTION * equal_share))
+            .collect();
         let total_balance = live_balances.iter().map(|ledger| ledger.share_rate).sum();
         let fair_share = fair_shares(total_balance, &demands);
         let is_short = |index: usize| {
@@ -499,7 +516,12 @@ impl Quota {
             let received = received.get(&ledger.id).copied().unwrap_or_default();
             (ledger.start + received - ledger.given.values().sum::<f64>()).max(0.0)
         };
-        let own_balance = LedgerBalance { id: self.ledger.id, demand_rate: demand, share_rate: self.share(), is_live: true };
+        let own_balance = LedgerBalance {
+            id: self.ledger.id,
+            demand_rate: demand,
+            share_rate: self.share(),
+            is_live: true,
+        };
         let peer_balances = active_peers.iter().map(|PeerLedger { ledger, lost }| LedgerBalance {
             id: ledger.id,
             demand_rate: ledger.demand,

@@ -236,7 +236,8 @@ impl Registration {
     /// key's value is ignored. See [`Directory::is_pending`](crate::Directory::is_pending).
     #[must_use]
     pub fn pending_key(service: &Label) -> Key {
-        Key::new(&format!("{}{service}{PENDING_SERVICE_KEY_SUFFIX}", Self::PREFIX)).expect("a label is a short text")
+        Key::new(&format!("{}{service}{PENDING_SERVICE_KEY_SUFFIX}", Self::PREFIX))
+            .expect("a label is a short text")
     }
 
     /// Extracts the service name from a [`pending_key`](Self::pending_key). Returns `None` for any other key.
@@ -305,7 +306,10 @@ mod tests {
         assert_eq!(registration.to_value().as_str(), Some(json));
         assert_eq!(Registration::from_value(&registration.to_value()), Some(registration));
         let without_health_check = Registration { checked: Some(false), ..Registration::new(80) };
-        assert_eq!(without_health_check.to_value().as_str(), Some(r#"{"port":80,"health":"passing","checked":false}"#));
+        assert_eq!(
+            without_health_check.to_value().as_str(),
+            Some(r#"{"port":80,"health":"passing","checked":false}"#)
+        );
         let with_unknown_field = Value::from(br#"{"port": 80, "of_a_later_release": [1]}"#);
         assert_eq!(Registration::from_value(&with_unknown_field), Some(Registration::new(80)));
         for invalid in ["10.0.0.7:8080", "{}", r#"{"port": 0}"#, r#"{"port": 70000}"#, "[]", ""] {

@@ -11,8 +11,8 @@ use std::ops::Range;
 use sha2::{Digest as _, Sha256};
 use tidings_core::{Member, NodeName, UnresponsiveNodes};
 
-use crate::node_description::NodeDescription;
 use crate::instance::{Instance, is_responsive, usable_instances};
+use crate::node_description::NodeDescription;
 
 /// A mapping from keys to the members that own them, by weighted rendezvous hashing.
 ///
@@ -113,7 +113,11 @@ impl<M> Ring<M> {
             }
         }
         let (members, specs): (Vec<_>, Vec<_>) = members.into_iter().unzip();
-        Self { members, name_hashes: specs.iter().map(|spec: &RingMemberSpec| spec.id).collect(), weight_zone_groups: classes }
+        Self {
+            members,
+            name_hashes: specs.iter().map(|spec: &RingMemberSpec| spec.id).collect(),
+            weight_zone_groups: classes,
+        }
     }
 
     /// Returns up to `max_owners` members that own `key`, starting with the primary owner.

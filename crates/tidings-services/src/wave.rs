@@ -115,7 +115,15 @@ impl<'a> SpreadSimulationRun<'a> {
         let received_at = vec![None; model.nodes];
         let is_pulling = vec![false; model.nodes];
         let remaining_nodes = model.nodes;
-        let mut run = Self { model, rng, latency_micros, events, received_at, has_requested_write: is_pulling, remaining_nodes };
+        let mut run = Self {
+            model,
+            rng,
+            latency_micros,
+            events,
+            received_at,
+            has_requested_write: is_pulling,
+            remaining_nodes,
+        };
         let exchange_interval = run.exchange_interval();
         for node in 0..model.nodes {
             let first_exchange_at = run.random_delay(exchange_interval);
@@ -197,7 +205,11 @@ impl<'a> SpreadSimulationRun<'a> {
                     self.schedule(
                         now + self.latency_micros,
                         neighbour,
-                        if rank < eager { SpreadEvent::ReceiveWrite } else { SpreadEvent::ReceiveAnnouncement },
+                        if rank < eager {
+                            SpreadEvent::ReceiveWrite
+                        } else {
+                            SpreadEvent::ReceiveAnnouncement
+                        },
                     );
                 }
             }

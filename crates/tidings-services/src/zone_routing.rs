@@ -78,7 +78,10 @@ pub(crate) fn split_by_zone<'a>(
     }
     let own_zone = callers.own_zone.filter(|_| instances_by_zone.keys().any(Option::is_some));
     let Some(own_zone) = own_zone else {
-        return vec![single_traffic_share(instances_by_zone.into_values().flatten().collect(), callers.total_callers)];
+        return vec![single_traffic_share(
+            instances_by_zone.into_values().flatten().collect(),
+            callers.total_callers,
+        )];
     };
     let weight_of =
         |instances: &[&Instance]| instances.iter().map(|instance| f64::from(instance.weight)).sum::<f64>();
@@ -89,7 +92,8 @@ pub(crate) fn split_by_zone<'a>(
     let to_share = |(zone, instances): (Option<&'a str>, _)| {
         let probability = probabilities[&zone];
         // Summed over all callers, a zone gets requests in proportion to its weight.
-        let equivalent_callers = count_as_f64(callers.total_callers) * weights[&zone] / total_weight / probability;
+        let equivalent_callers =
+            count_as_f64(callers.total_callers) * weights[&zone] / total_weight / probability;
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         // The cast saturates, and the value is at least 1.
         (probability > PROBABILITY_EPSILON).then(|| TrafficShare {
@@ -212,8 +216,7 @@ mod tests {
             zones.iter().map(|(zone, callers, _)| ((*zone).to_owned(), *callers)).collect();
         let total_callers = callers.values().sum();
         let shares_for = |own_zone| {
-            let caller_counts =
-                CallersPerZone { own_zone: Some(own_zone), by_zone: &callers, total_callers: total_callers };
+            let caller_counts = CallersPerZone { own_zone: Some(own_zone), by_zone: &callers, total_callers };
             split_by_zone(
                 instances.iter().map(|(zone, instance)| (Some(*zone), instance)).collect(),
                 caller_counts,

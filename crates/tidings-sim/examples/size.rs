@@ -47,7 +47,8 @@ fn measure_cluster_size(node_count: usize) {
 
     let (crashed, survivors) = nodes.split_at(1);
     sim.crash(crashed[0]);
-    let crash_detection_secs = secs_until_all_nodes_done(&mut sim, survivors, |core| unreachable_count(core) == 1);
+    let crash_detection_secs =
+        secs_until_all_nodes_done(&mut sim, survivors, |core| unreachable_count(core) == 1);
 
     let (crashed, survivors) = survivors.split_at(node_count / 10);
     for &node in crashed {
@@ -75,7 +76,11 @@ fn measure_cluster_size(node_count: usize) {
 
 /// Runs the simulation until `is_done` holds at each of `nodes`, and returns the simulated time that took, in
 /// seconds.
-fn secs_until_all_nodes_done(sim: &mut Simulation, nodes: &[NodeIndex], is_done: impl Fn(&Gossiper) -> bool) -> f64 {
+fn secs_until_all_nodes_done(
+    sim: &mut Simulation,
+    nodes: &[NodeIndex],
+    is_done: impl Fn(&Gossiper) -> bool,
+) -> f64 {
     let times = sim.run_until_each(nodes, 60 * SECOND, is_done);
     assert_eq!(times.len(), nodes.len(), "all are done within a minute");
     times.last().map_or(0.0, Duration::as_secs_f64)

@@ -45,10 +45,10 @@
 //! diameter of the cluster.
 
 mod announcements;
-mod resource_bounds;
+mod change_requests;
 mod convergence;
-mod departures;
 mod crash_detection;
+mod departures;
 mod event_replay;
 mod generation_claims;
 mod joining;
@@ -56,9 +56,9 @@ mod link_faults;
 mod membership;
 mod name_conflicts;
 mod oracle;
-mod replication_progress;
 mod replicas;
-mod change_requests;
+mod replication_progress;
+mod resource_bounds;
 mod topics;
 
 use std::collections::BTreeMap;

@@ -115,7 +115,9 @@ impl Simulation {
         }
         node.write_to_disk(match payload {
             SavePayload::Whole(saved) => saved,
-            SavePayload::Changes(changes) => node.state_on_disk.clone().unwrap_or_default().with_changes([changes]),
+            SavePayload::Changes(changes) => {
+                node.state_on_disk.clone().unwrap_or_default().with_changes([changes])
+            }
         });
         self.drive_core(node_index, |core, now| core.handle_persisted(now, mark));
     }
@@ -279,7 +281,8 @@ impl Simulation {
         let now = self.now;
         let node = &mut self.nodes[node_index.0];
         let core_deadline = node.core.as_ref().map_or(Moment::NEVER, Gossiper::poll_timeout);
-        let cipher_deadline = node.datagram_cipher.as_ref().map_or(Moment::NEVER, DatagramCipher::poll_timeout);
+        let cipher_deadline =
+            node.datagram_cipher.as_ref().map_or(Moment::NEVER, DatagramCipher::poll_timeout);
         let wake_at = node.to_simulation_moment(core_deadline).min(cipher_deadline).max(now);
         if wake_at != node.next_timer_at && wake_at < Moment::NEVER {
             node.next_timer_at = wake_at;

@@ -201,6 +201,7 @@ impl Simulation {
         {
             self.hosts[host.0].run_queue.push_back(node_index);
         }
-        u32::try_from(received_count as u64 + self.traffic_counts.messages() - sent_before).unwrap_or(u32::MAX)
+        u32::try_from(received_count as u64 + self.traffic_counts.messages() - sent_before)
+            .unwrap_or(u32::MAX)
     }
 }

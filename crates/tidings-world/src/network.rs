@@ -137,7 +137,11 @@ impl Network {
     }
 
     /// Randomly decides whether a datagram is lost, duplicated, delayed or corrupted.
-    pub(crate) fn sample_link_effects(&mut self, rng: &mut Rng, datagram: SentDatagram) -> DatagramFaultEffects {
+    pub(crate) fn sample_link_effects(
+        &mut self,
+        rng: &mut Rng,
+        datagram: SentDatagram,
+    ) -> DatagramFaultEffects {
         let mut effects = DatagramFaultEffects::default();
         for rule in self.rules.values_mut().filter(|rule| rule.affects_link(datagram.from, datagram.to)) {
             rule.apply_to_datagram(rng, datagram, &mut effects);

@@ -92,7 +92,8 @@ impl Observer {
     }
 
     pub(crate) fn on_request(&mut self, id: RequestId, requester: NodeIndex, owner: NodeIndex, key: &str) {
-        self.change_requests.push((id, RequestResult { requester, owner, key: key.to_owned(), answer: None }));
+        self.change_requests
+            .push((id, RequestResult { requester, owner, key: key.to_owned(), answer: None }));
     }
 
     /// Returns the measurements. `is_complete` is false if an invariant violation ended the run early.

@@ -161,7 +161,12 @@ impl Simulation {
         }
     }
 
-    fn read_messages_from_publisher(&mut self, subscriber_index: usize, node_index: NodeIndex, publisher: NodeId) {
+    fn read_messages_from_publisher(
+        &mut self,
+        subscriber_index: usize,
+        node_index: NodeIndex,
+        publisher: NodeId,
+    ) {
         let node = &self.nodes[node_index.0];
         let Some(core) = &node.core else { return };
         let subscription = &mut self.subscriptions[subscriber_index];

@@ -42,7 +42,12 @@ impl SimulationTrace {
     }
 
     /// Records an infrequent event by hashing the formatted `line`.
-    pub(crate) fn record_event_as_text(&mut self, now: Moment, node_index: NodeIndex, line: fmt::Arguments<'_>) {
+    pub(crate) fn record_event_as_text(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        line: fmt::Arguments<'_>,
+    ) {
         self.mix_into_hash(now.as_micros().cast_unsigned());
         self.mix_into_hash(node_index.0 as u64);
         let mut writer = HashWriter(self);

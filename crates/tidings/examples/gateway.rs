@@ -85,7 +85,10 @@ async fn start_node(network: &Network, name: &str) -> Result<Node, Error> {
 
 /// Runs the gateways for twenty seconds, and returns the workers' cache hit rate over the last ten seconds,
 /// in percent.
-async fn measure_hit_rate(gateway_count: usize, routing: RoutingPolicy) -> Result<f64, Box<dyn std::error::Error>> {
+async fn measure_hit_rate(
+    gateway_count: usize,
+    routing: RoutingPolicy,
+) -> Result<f64, Box<dyn std::error::Error>> {
     let network = Network::new();
     let mut workers = Vec::new();
     for number in 0..WORKER_COUNT {
@@ -195,8 +198,9 @@ async fn measure_admitted_requests() -> Result<(), Error> {
             for step in (0..1_000).step_by(BATCH_INTERVAL_MS) {
                 sleep(Duration::from_millis(BATCH_INTERVAL_MS as u64)).await;
                 let demand_until = |gateway: usize, step: usize| arrival_rate(gateway, second) * step / 1_000;
-                let arrivals =
-                    |gateway: usize| demand_until(gateway, step + BATCH_INTERVAL_MS) - demand_until(gateway, step);
+                let arrivals = |gateway: usize| {
+                    demand_until(gateway, step + BATCH_INTERVAL_MS) - demand_until(gateway, step)
+                };
                 let count_admitted = |gateway: usize| {
                     (0..arrivals(gateway)).filter(|_| gateways[gateway].1.try_acquire(1).is_ok()).count()
                 };

@@ -77,7 +77,10 @@ async fn put_replica(State(store): State<Arc<Store>>, Path(key): Path<String>, c
     *stored = copy.to_vec().max(std::mem::take(stored));
 }
 
-async fn get_replica(State(store): State<Arc<Store>>, Path(key): Path<String>) -> Result<Vec<u8>, StatusCode> {
+async fn get_replica(
+    State(store): State<Arc<Store>>,
+    Path(key): Path<String>,
+) -> Result<Vec<u8>, StatusCode> {
     store.replicas.lock().expect("the lock is not poisoned").get(&key).cloned().ok_or(StatusCode::NOT_FOUND)
 }
 

@@ -23,7 +23,9 @@ async fn run_relay(socket: UdpSocket) -> io::Result<()> {
         let (len, from) = socket.recv_from(&mut buffer).await?;
         known_nodes.insert(from);
         // Forward only to nodes that have contacted the relay themselves.
-        if let Some((to, datagram)) = split_off_address(&buffer[..len]).filter(|(to, _)| known_nodes.contains(to)) {
+        if let Some((to, datagram)) =
+            split_off_address(&buffer[..len]).filter(|(to, _)| known_nodes.contains(to))
+        {
             socket.send_to(&prepend_address(from, datagram), to).await?;
         }
     }

@@ -26,11 +26,11 @@ use tidings_services::{Label, NodeDescription, Registration};
 use tokio::net::TcpListener;
 
 use self::initial_state::InitialStateError;
+use crate::change_request_handler::RequestHandler;
 use crate::error::Error;
 use crate::memory_network::Network;
 use crate::net;
 use crate::queries;
-use crate::change_request_handler::RequestHandler;
 use crate::seeds;
 use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::status::Encryption;

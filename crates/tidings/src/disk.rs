@@ -50,7 +50,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tidings_core::{NodeName, SavedChanges, SavedState};
 
 use crate::error::Error;
-use crate::resource_reservations::{ResourceReservation, ExclusiveResource};
+use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 pub(crate) use damage::DamageReport;
 use damage::RecoveredDamage;
 use file_system::{FileSystem, OsDirectory, is_file_damage, with_file_context};
@@ -169,7 +169,8 @@ impl Disk {
         let peers = disk.load_peers(&mut damage).map_err(data_dir_error)?;
         let members = disk.load_members(&mut damage);
         disk.create_files().map_err(data_dir_error)?;
-        let recovered = RecoveredState { saved_state: saved, peer_addresses: peers, member_names: members, damage };
+        let recovered =
+            RecoveredState { saved_state: saved, peer_addresses: peers, member_names: members, damage };
         Ok((disk, recovered))
     }
 
@@ -181,7 +182,11 @@ impl Disk {
         let sequence = write_position.sequence + 1;
         write_position.journal = None;
         for _ in STATE_SLOT_FILES {
-            self.files.write(STATE_SLOT_FILES[write_position.next_slot], 0, &format::encode_slot(sequence, &body))?;
+            self.files.write(
+                STATE_SLOT_FILES[write_position.next_slot],
+                0,
+                &format::encode_slot(sequence, &body),
+            )?;
             write_position.next_slot = 1 - write_position.next_slot;
         }
         write_position.sequence = sequence;
@@ -286,7 +291,12 @@ impl Disk {
                 Ok(SlotContent::Intact(sequence, owner, saved)) => {
                     slot_scan.intact_slot_count += 1;
                     if slot_scan.newest.as_ref().is_none_or(|newest| sequence >= newest.sequence) {
-                        slot_scan.newest = Some(NewestSlot { index: slot_index, sequence, node_name: owner, saved_state: saved });
+                        slot_scan.newest = Some(NewestSlot {
+                            index: slot_index,
+                            sequence,
+                            node_name: owner,
+                            saved_state: saved,
+                        });
                     }
                 }
                 Ok(SlotContent::Empty) => {}
@@ -309,7 +319,8 @@ impl Disk {
     ) -> io::Result<Option<SavedState>> {
         let journal_contents = self.read_journal(damage)?;
         let journal = journal_contents.as_deref().unwrap_or_default();
-        let Some(NewestSlot { index: slot_index, sequence, saved_state: saved, .. }) = slot_scan.newest else {
+        let Some(NewestSlot { index: slot_index, sequence, saved_state: saved, .. }) = slot_scan.newest
+        else {
             for file in slot_scan.damaged_files {
                 damage.quarantined_files.push(self.quarantine_file(file)?);
             }
@@ -327,7 +338,9 @@ impl Disk {
         match integrity {
             JournalIntegrity::Intact => {}
             JournalIntegrity::TornEnd => damage.recovered_damage.push(RecoveredDamage::DamagedJournalEnd),
-            JournalIntegrity::RecordsLost => damage.recovered_damage.push(RecoveredDamage::LostJournalRecords),
+            JournalIntegrity::RecordsLost => {
+                damage.recovered_damage.push(RecoveredDamage::LostJournalRecords);
+            }
         }
         journal::clear_if_stale(&*self.files, journal, sequence).map_err(with_file_context(JOURNAL_FILE))?;
         Ok(Some(saved))

@@ -6,8 +6,8 @@
 
 mod diagnosis;
 mod probe_socket;
-mod prober;
 mod probe_target;
+mod prober;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,8 +27,8 @@ use crate::seeds::{self, ResolvedSeeds, Seed};
 
 pub use diagnosis::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 use probe_socket::ProbeSocket;
-use prober::Prober;
 use probe_target::ProbeTarget;
+use prober::Prober;
 
 /// The settings of the node to diagnose, taken from its builder.
 #[derive(Debug)]
@@ -76,7 +76,8 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     if let Some(dir) = &settings.data_dir {
         let check_dir =
             || std::future::ready(disk::check_data_dir(dir, &name, settings.former_name.as_ref()));
-        startup_errors.extend(resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), check_dir).await.err());
+        let resource = ExclusiveResource::directory(dir);
+        startup_errors.extend(resource_reservations::retry_while_in_use(resource, check_dir).await.err());
     }
 
     let resolved_seeds: Vec<_> = resolved_seeds
@@ -98,7 +99,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     let targets = prober.probe_all(&probe_socket.socket, own_address).await;
 
     let generation_at =
-        |address| targets.iter().find(|target| target.address == address)?.responder_generation_if_name_matches(&name);
+        |address| targets.iter().find(|target| target.address == address)?.generation_of(&name);
     let running_generation: Option<Generation> = port_owner.and_then(generation_at);
     startup_errors.extend(probe_socket.bind_error);
     if running_generation.is_some() {
@@ -106,13 +107,12 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         startup_errors.retain(|fault| !fault.is_port_or_data_dir_in_use());
     }
     let is_name_conflict = |target: &&ProbeTarget| {
-        target.responder_generation_if_name_matches(&name).is_some_and(|generation| Some(generation) != running_generation)
+        target.generation_of(&name).is_some_and(|generation| Some(generation) != running_generation)
     };
     let conflicting_address = targets.iter().find(is_name_conflict).map(|target| target.address);
     let diagnose_address = |address: SocketAddr| {
         let target = targets.iter().find(|target| target.address == address)?;
-        let is_this_node =
-            running_generation.is_some() && target.responder_generation_if_name_matches(&name) == running_generation;
+        let is_this_node = running_generation.is_some() && target.generation_of(&name) == running_generation;
         Some(target.to_diagnosis(is_this_node))
     };
     let seeds = resolved_seeds

@@ -89,8 +89,11 @@ impl Node {
     pub(crate) async fn wait_for_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
         let topic = Topic::new(DRAIN_BARRIER_TOPIC)?;
         let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
-        let (_, responders) =
-            self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?.collect_answers().await;
+        let (_, responders) = self
+            .retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command)
+            .await?
+            .collect_answers()
+            .await;
         let known_by = responders.iter().filter(|name| *name != self.name()).cloned().collect();
         let (silent, older) = self
             .inspect_state(move |view| queries::classify_non_responders(view.core, view.now, &responders))

@@ -4,13 +4,13 @@
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
 //! only the fields they need: `Transmitter`, `StateSaver`, `KeyManager` and `AddressUpdater`.
 
+mod caller_replies;
 mod key_manager;
 pub(crate) mod local_address;
 mod persistence;
-mod caller_replies;
 mod seed_socket;
-mod unresponsive_node_waiters;
 mod transmitter;
+mod unresponsive_node_waiters;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,6 +29,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
+use crate::change_request_handler::{RequestDecision, RequestHandler};
 use crate::clock::Clock;
 use crate::disk::{DamageReport, Disk};
 use crate::encryption::{Encryptor, KeyReload, ReloadedKeys};
@@ -38,8 +39,7 @@ use crate::fault_injection::FaultInjector;
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
 use crate::queries::{PendingQueries, QueryReplies};
-use crate::change_request_handler::{RequestDecision, RequestHandler};
-use crate::resource_reservations::{ResourceReservation, ExclusiveResource};
+use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::seeds::contact_attempts;
 use crate::seeds::warnings::SeedWarningLog;
 use crate::seeds::{self, ContactPoints, ResolvedSeeds, Seed, canonical_address, to_socket_family};
@@ -720,31 +720,27 @@ impl Driver {
         }
     }
 
-    /// Executes a command from a `Node` handle. Errors from sending a reply are ignored, because they only
-    /// mean that the caller has gone.
+    /// Executes a command from a `Node` handle.
     fn handle_command(&mut self, command: Command) {
         let now = self.clock.now();
         match command {
             Command::Set(key_values, lifetime, reply) => {
-                let write_result = self.core.set_with_lifetime(now, key_values, lifetime);
-                self.reply_when_visible(write_result, reply);
+                let result = self.core.set_with_lifetime(now, key_values, lifetime);
+                self.reply_when_visible(result, reply);
             }
             Command::Announce(key_values, reply) => {
-                let write_result = self.core.announce(now, key_values);
-                self.reply_when_visible(write_result, reply);
+                let result = self.core.announce(now, key_values);
+                self.reply_when_visible(result, reply);
             }
             Command::WaitUntilSaved(reply) => self.state_saver().reply_when_saved(reply),
             Command::ChangeKey(request, reply) => {
-                let write_result = self.core.compare_and_write(now, request);
-                self.reply_when_visible(write_result, reply);
+                let result = self.core.compare_and_write(now, request);
+                self.reply_when_visible(result, reply);
             }
             Command::RequestChange(owner, request, timeout, reply) => {
-                match self.core.request(now, &owner, request, timeout) {
-                    Ok(request_id) => drop(self.pending_change_requests.insert(request_id, (owner, timeout, reply))),
-                    Err(error) => drop(reply.send(Err(error.into()))),
-                }
+                self.request_change(now, owner, request, timeout, reply);
             }
-            Command::RemoveNode(name, reply) => drop(reply.send(self.remove_node(now, &name))),
+            Command::RemoveNode(name, reply) => respond(reply, self.remove_node(now, &name)),
             Command::Inspect(inspect) => {
                 self.expire_and_emit_events(now);
                 inspect(&DriverView { core: &self.core, now, stats: &self.stats, events: &self.events });
@@ -752,53 +748,71 @@ impl Driver {
             Command::WaitForSilentNode(check_interval, reply) => {
                 self.unresponsive_node_waiters.add(now.moment, check_interval, reply);
             }
-            Command::Advertise(address, reply) => drop(reply.send(self.address_updater().advertise(address))),
+            Command::Advertise(address, reply) => respond(reply, self.address_updater().advertise(address)),
             Command::SetWarnings(subject, warnings) => {
                 self.stats.custom_warnings.insert(subject, warnings);
             }
-            Command::WatchSnapshot(reply) => drop(reply.send(self.watch_snapshot(now))),
+            Command::WatchSnapshot(reply) => respond(reply, self.watch_snapshot(now)),
             Command::Publish(topic, value, reply) => {
-                drop(reply.send(self.core.publish(now, &topic, value).map_err(Error::from)));
+                respond(reply, self.core.publish(now, &topic, value).map_err(Error::from));
             }
             Command::Subscribe(topic, start_position, reply) => {
-                drop(reply.send(self.subscriptions.add(&self.core, now, topic, start_position)));
+                respond(reply, self.subscriptions.add(&self.core, now, topic, start_position));
             }
             Command::Query(topic, value, timeout, reply) => {
-                drop(reply.send(self.pending_queries.start_query(&mut self.core, now, &topic, value, timeout)));
+                let result = self.pending_queries.start_query(&mut self.core, now, &topic, value, timeout);
+                respond(reply, result);
             }
             Command::QueryViews(timeout, reply) => {
-                drop(reply.send(self.pending_queries.start_membership_views_query(&mut self.core, now, timeout)));
+                let result = self.pending_queries.start_membership_views_query(&mut self.core, now, timeout);
+                respond(reply, result);
             }
             Command::Trace(request, timeout, reply) => {
-                drop(reply.send(self.start_write_trace(now, request, timeout)));
+                respond(reply, self.start_write_trace(now, request, timeout));
             }
             Command::AnswerQuery(query, subscriber_index, value, reply) => {
-                drop(
-                    reply.send(
-                        self.core.answer_query(now, query, subscriber_index, value).map_err(Error::from),
-                    ),
-                );
+                let result = self.core.answer_query(now, query, subscriber_index, value);
+                respond(reply, result.map_err(Error::from));
             }
             Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
-            Command::BeginKeyReload(reply) => drop(reply.send(self.key_manager().begin_key_file_reload())),
-            Command::FinishKeyReload(keys, reply) => drop(reply.send(self.key_manager().finish_key_file_reload(keys))),
+            Command::BeginKeyReload(reply) => respond(reply, self.key_manager().begin_key_file_reload()),
+            Command::FinishKeyReload(keys, reply) => {
+                respond(reply, self.key_manager().finish_key_file_reload(keys));
+            }
             Command::ChangeKeyring(change, is_forced, reply) => {
-                drop(reply.send(self.key_manager().change_keys(&change, is_forced)));
+                respond(reply, self.key_manager().change_keys(&change, is_forced));
             }
             Command::RequireEncryption(is_required, reply) => {
-                drop(reply.send(self.key_manager().require_encryption(is_required)));
+                respond(reply, self.key_manager().require_encryption(is_required));
             }
             Command::UpdateSeeds(seeds, keep_existing, reply) => {
                 self.update_seeds(seeds, keep_existing);
-                let _ = reply.send(());
+                respond(reply, ());
             }
-            Command::ListExchanges(reply) => drop(reply.send(self.recent_exchanges())),
+            Command::ListExchanges(reply) => respond(reply, self.recent_exchanges()),
             Command::InjectFaults(fault_injector, reply) => {
                 self.fault_injector = Some(fault_injector);
-                let _ = reply.send(());
+                respond(reply, ());
             }
             Command::Leave => self.core.leave(now),
             Command::Pause(..) | Command::Stop => unreachable!("the loop takes these commands itself"),
+        }
+    }
+
+    /// Sends a change request to `owner`, and keeps `reply` until its outcome is known.
+    fn request_change(
+        &mut self,
+        now: Time,
+        owner: NodeName,
+        request: Request,
+        timeout: Duration,
+        reply: ChangeRequestReplySender,
+    ) {
+        match self.core.request(now, &owner, request, timeout) {
+            Ok(request_id) => {
+                self.pending_change_requests.insert(request_id, (owner, timeout, reply));
+            }
+            Err(error) => respond(reply, Err(error.into())),
         }
     }
 
@@ -887,4 +901,9 @@ async fn after_backoff<T>(paused_until: Option<Instant>, future: impl Future<Out
         sleep_until(deadline).await;
     }
     future.await
+}
+
+/// Sends the reply to a command. A failure is ignored, because it only means that the caller has gone.
+fn respond<T>(reply: oneshot::Sender<T>, value: T) {
+    let _ = reply.send(value);
 }

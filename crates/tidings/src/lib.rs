@@ -74,6 +74,7 @@ pub mod transport;
 
 mod balancer;
 mod builder;
+mod change_request_handler;
 mod clock;
 mod compat;
 mod disk;
@@ -97,7 +98,6 @@ mod packet_loss;
 mod queries;
 mod reader_stream;
 mod recent_message_drops;
-mod change_request_handler;
 mod resource_reservations;
 mod seeds;
 #[cfg(feature = "serde")]

@@ -167,7 +167,10 @@ impl Network {
         }
         let (datagrams, datagram_receiver) = mpsc::channel(DATAGRAM_QUEUE_CAPACITY);
         let (streams, stream_receiver) = mpsc::channel(STREAM_BACKLOG);
-        topology.endpoints.insert(address, Endpoint { name: name.to_owned(), datagram_sender: datagrams, stream_sender: streams });
+        topology.endpoints.insert(
+            address,
+            Endpoint { name: name.to_owned(), datagram_sender: datagrams, stream_sender: streams },
+        );
         Ok(MemoryTransport {
             network: self.clone(),
             address,

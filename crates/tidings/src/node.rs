@@ -229,7 +229,7 @@ pub struct KeyRecord {
 
 impl KeyRecord {
     /// Returns the revision (generation and version) of the write. Pass it to
-    /// [`Request::expecting`](crate::change_requests::Request::expecting) for a compare-and-swap.
+    /// [`Request::expecting`](crate::requests::Request::expecting) for a compare-and-swap.
     #[doc(alias = "stamp")]
     #[must_use]
     pub fn revision(&self) -> Revision {

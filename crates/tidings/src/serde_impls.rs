@@ -52,7 +52,8 @@ impl Serialize for ClusterViews {
         struct ClusterViewsJson<T> {
             nodes: T,
         }
-        ClusterViewsJson { nodes: node_responses(&self.views, &self.silent, &self.older) }.serialize(serializer)
+        ClusterViewsJson { nodes: node_responses(&self.views, &self.silent, &self.older) }
+            .serialize(serializer)
     }
 }
 
@@ -66,8 +67,12 @@ impl Serialize for Trace {
         }
         let generation = self.revision.0.0;
         let version = self.revision.1.0;
-        WriteTraceJson { generation, version, nodes: node_responses(&self.arrivals, &self.silent, &self.older) }
-            .serialize(serializer)
+        WriteTraceJson {
+            generation,
+            version,
+            nodes: node_responses(&self.arrivals, &self.silent, &self.older),
+        }
+        .serialize(serializer)
     }
 }
 

@@ -217,8 +217,8 @@ impl SubscriptionInbox {
             && let Some(publisher) = self.unread_publishers.pop_first()
         {
             let backlog = core.read_topic(now, &mut self.fetched_cursor, publisher);
-            let max_bytes =
-                MAX_BUFFERED_BYTES.max(backlog.iter().map(buffered_size).sum::<usize>() / BACKLOG_BATCH_DIVISOR);
+            let max_bytes = MAX_BUFFERED_BYTES
+                .max(backlog.iter().map(buffered_size).sum::<usize>() / BACKLOG_BATCH_DIVISOR);
             let mut backlog = backlog.into_iter().peekable();
             while let Some(delivery) = backlog.next() {
                 buffered_bytes += buffered_size(&delivery);

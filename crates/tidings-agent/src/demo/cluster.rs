@@ -235,13 +235,18 @@ impl DemoCluster {
             self.cached_traffic = (Instant::now(), self.total_traffic().await);
         }
         let elapsed = ended_at.saturating_duration_since(self.phase_start.started_at);
-        let TrafficTotals { sent_datagrams: datagrams, sent_bytes: bytes, lost_datagrams } = self.cached_traffic.1;
+        let TrafficTotals { sent_datagrams: datagrams, sent_bytes: bytes, lost_datagrams } =
+            self.cached_traffic.1;
         let sent = TrafficTotals {
             sent_datagrams: datagrams.saturating_sub(self.phase_start.traffic_at_start.sent_datagrams),
             sent_bytes: bytes.saturating_sub(self.phase_start.traffic_at_start.sent_bytes),
             lost_datagrams: lost_datagrams.saturating_sub(self.phase_start.traffic_at_start.lost_datagrams),
         };
-        PhaseMeasurement { elapsed, rounds: elapsed.div_duration_f64(self.gossip_interval), sent_traffic: sent }
+        PhaseMeasurement {
+            elapsed,
+            rounds: elapsed.div_duration_f64(self.gossip_interval),
+            sent_traffic: sent,
+        }
     }
 
     /// Returns the total traffic sent since the demo began, including that of killed nodes.
@@ -391,6 +396,10 @@ impl From<&Counters> for TrafficTotals {
     fn from(counters: &Counters) -> Self {
         let sent = &counters.sent;
         let lost_datagrams = counters.dropped.get("lost").copied().unwrap_or_default();
-        Self { sent_datagrams: sent.datagrams, sent_bytes: sent.datagram_bytes + sent.stream_bytes, lost_datagrams }
+        Self {
+            sent_datagrams: sent.datagrams,
+            sent_bytes: sent.datagram_bytes + sent.stream_bytes,
+            lost_datagrams,
+        }
     }
 }

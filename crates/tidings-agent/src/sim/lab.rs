@@ -115,7 +115,8 @@ pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     }
     let findings = run_experiments(args, &experiments, &spread)?;
     if args.output_args.output == OutputFormat::Json {
-        let rows: Vec<_> = findings.iter().flat_map(|findings| &findings.rows).map(ExperimentRowJson::from).collect();
+        let rows: Vec<_> =
+            findings.iter().flat_map(|findings| &findings.rows).map(ExperimentRowJson::from).collect();
         output::print_line(&to_json(&rows)?)?;
     }
     if let Some(folder) = folder {

@@ -11,7 +11,8 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::{
-    Agent, CommandOutput, HttpResponse, run_agent_expecting_startup_failure, http_request, run, tidings_command, wait_for_log,
+    Agent, CommandOutput, HttpResponse, http_request, run, run_agent_expecting_startup_failure,
+    tidings_command, wait_for_log,
 };
 
 /// A temporary directory for token files, certificates, logs and sockets.
@@ -143,7 +144,9 @@ fn sighup_reloads_tokens_without_printing_them() {
 #[test]
 fn invalid_token_file_prevents_startup() {
     let dir = TestDir::new();
-    let try_start = |token_file: &str| run_agent_expecting_startup_failure(&["--name", "a", "--api-token-file", token_file]);
+    let try_start = |token_file: &str| {
+        run_agent_expecting_startup_failure(&["--name", "a", "--api-token-file", token_file])
+    };
     try_start(&dir.path("missing")).assert_failed(1, "missing can't be read: ");
     try_start(&dir.write("empty", "\n")).assert_failed(1, "empty has no token");
     try_start(&dir.write("short", "secret"))
@@ -254,8 +257,9 @@ fn unusable_certificate_or_key_prevents_startup() {
     let other_key = KeyPair::generate().expect("a key").serialize_pem();
     let cert = dir.path("cert.pem");
     let key = dir.path("key.pem");
-    let try_start =
-        |cert: &str, key: &str| run_agent_expecting_startup_failure(&["--name", "a", "--api-cert", cert, "--api-key", key]);
+    let try_start = |cert: &str, key: &str| {
+        run_agent_expecting_startup_failure(&["--name", "a", "--api-cert", cert, "--api-key", key])
+    };
     try_start(&cert, &dir.write("other.pem", &other_key))
         .assert_failed(1, "other.pem does not fit the certificate");
     try_start(&cert, &dir.path("missing")).assert_failed(1, "missing can't be read");
@@ -323,7 +327,8 @@ fn unix_socket_is_owner_only_and_needs_no_token() {
     stream.read_to_string(&mut response).expect("the agent answers");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 
-    run_agent_expecting_startup_failure(&["--name", "b", "--api", &endpoint]).assert_failed(1, "another process serves it");
+    run_agent_expecting_startup_failure(&["--name", "b", "--api", &endpoint])
+        .assert_failed(1, "another process serves it");
     agent.run_ok(&["leave"]);
     assert!(agent.wait_for_exit().success());
     assert!(!Path::new(&path).exists());

@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, CommandOutput, run_agent_expecting_startup_failure, run, tidings_command};
+use crate::harness::{Agent, CommandOutput, run, run_agent_expecting_startup_failure, tidings_command};
 
 /// A temporary configuration file, which is deleted on drop.
 struct ConfigFile {
@@ -303,7 +303,10 @@ fn remote_address_in_tidings_api_does_not_override_the_listen_address() {
         )
     };
     let both_endpoints = json!(["127.0.0.1:4", "unix:/run/t.sock"]);
-    assert_eq!(api_setting_with_variable("unix:/run/t.sock"), (both_endpoints, two_endpoint_file.origin_for_line(1)));
+    assert_eq!(
+        api_setting_with_variable("unix:/run/t.sock"),
+        (both_endpoints, two_endpoint_file.origin_for_line(1))
+    );
     assert_eq!(
         api_setting_with_variable("unix:/run/u.sock"),
         (json!("unix:/run/u.sock"), origin_of_variable("TIDINGS_API"))
@@ -344,7 +347,9 @@ fn log_level_comes_from_a_flag_or_either_variable() {
 fn rejects_an_unknown_key_and_suggests_the_closest_match() {
     for (key, suggestion) in [("intervall", "interval"), ("data-dir", "data_dir"), ("seeds", "seed")] {
         let file = ConfigFile::new(&format!("# mine\nname = \"a\"\n{key} = \"x\"\n"));
-        for output in [file.show_config(&[], &[]), run_agent_expecting_startup_failure(&["--config", &file.path])] {
+        for output in
+            [file.show_config(&[], &[]), run_agent_expecting_startup_failure(&["--config", &file.path])]
+        {
             output.assert_failed(2, &format!("{}:3 has the unknown key {key:?}", file.path));
             output.assert_failed(
                 2,
@@ -552,7 +557,9 @@ fn rejects_seeds_together_with_neighbours() {
     let expected_fix =
         "fix: give neighbours alone if this node may gossip with nobody else, and seeds alone if it may\n";
     let conflicting_flags = ["--name", "a", "--seed", "a:1", "--neighbour", "b:2"];
-    for output in [show_config(&conflicting_flags, &[]), run_agent_expecting_startup_failure(&conflicting_flags)] {
+    for output in
+        [show_config(&conflicting_flags, &[]), run_agent_expecting_startup_failure(&conflicting_flags)]
+    {
         output.assert_failed(2, "a node has seeds or neighbours, and not both");
         assert!(output.stderr.ends_with(expected_fix), "{}", output.stderr);
     }

@@ -145,9 +145,11 @@ fn every_response_to_an_edns_query_has_an_opt_record() {
 #[test]
 fn returns_servfail_instead_of_nxdomain_before_joining() {
     let start_agent = |ready_alone_after| {
-        let args =
-            [&UNREACHABLE_SEED_FLAGS[..], &["--ready-alone-after", ready_alone_after, "--dns", "127.0.0.1:0"]]
-                .concat();
+        let args = [
+            &UNREACHABLE_SEED_FLAGS[..],
+            &["--ready-alone-after", ready_alone_after, "--dns", "127.0.0.1:0"],
+        ]
+        .concat();
         let agent = Agent::start("a", &args);
         agent.run_ok(&["service", "register", "web", "--address", "10.0.0.7:80"]);
         agent

@@ -134,10 +134,7 @@ fn normalise_output(command: &str, text: &str) -> String {
     let mut normalised = String::new();
     let mut rest = text.trim_end();
     while let Some(next_char) = rest.chars().next() {
-        let name_len = fixed_names
-            .iter()
-            .find(|name| rest.starts_with(**name))
-            .map_or(0, |name| name.len());
+        let name_len = fixed_names.iter().find(|name| rest.starts_with(**name)).map_or(0, |name| name.len());
         let is_number_char = |c: char| c.is_ascii_digit() || c == '.';
         let number_len = if next_char.is_ascii_digit() {
             rest.find(|c| !is_number_char(c)).unwrap_or(rest.len())

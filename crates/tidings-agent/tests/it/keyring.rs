@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, run_agent_expecting_startup_failure, run, wait_for_log};
+use crate::harness::{Agent, run, run_agent_expecting_startup_failure, wait_for_log};
 
 /// Writes a key file that only its owner may read, and returns its path. Each agent needs its own file.
 fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
@@ -165,7 +165,8 @@ fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
     let invalid_key_file = write_key_file(&dir, "wrong", &["not a key at all"]);
     let output = run_agent_expecting_startup_failure(&["--key-file", &invalid_key_file]);
     output.assert_failed(1, "line 1 has no key: it is not base64");
-    run_agent_expecting_startup_failure(&["--key-file", "/no/such/file"]).assert_failed(1, "cannot use the key file /no/such/file");
+    run_agent_expecting_startup_failure(&["--key-file", "/no/such/file"])
+        .assert_failed(1, "cannot use the key file /no/such/file");
 
     let plaintext_agent = Agent::start("plain", &[]);
     let key_file = write_key_file(&dir, "key", &[&generate_key()]);

@@ -4,6 +4,7 @@
 //! `#[ignore]`.
 
 mod access_control;
+mod change_requests;
 mod cluster;
 mod commands;
 mod compatibility;
@@ -37,7 +38,6 @@ mod metrics;
 mod node_names;
 mod openapi;
 mod removal;
-mod change_requests;
 mod resilience;
 mod services;
 mod signals;

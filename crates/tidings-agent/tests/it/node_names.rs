@@ -20,7 +20,12 @@ fn agent_with_a_duplicate_name_fails_to_start_and_the_original_keeps_running() {
     let generation = original.member("twin")["generation"].clone();
     // The conflict is found whether the seed is the node that has the name, or another member.
     for seed in [&original, &peer] {
-        let duplicate_output = run_agent_expecting_startup_failure(&["--name", "twin", "--seed", &seed.gossip_address.to_string()]);
+        let duplicate_output = run_agent_expecting_startup_failure(&[
+            "--name",
+            "twin",
+            "--seed",
+            &seed.gossip_address.to_string(),
+        ]);
         duplicate_output.assert_failed(1, "the name twin is taken: ");
         duplicate_output.assert_failed(
             1,

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use crate::harness::{Agent, HttpResponse};
 
 pub(crate) mod before_join;
-mod greedy_clients;
 mod container;
+mod greedy_clients;
 mod log;
 
 /// The longest time that an agent may take to exit after SIGTERM, whatever state its environment is in.

@@ -138,7 +138,17 @@ fn check_results_are_fetched_from_the_nodes_that_run_the_checks() {
         .expect("a port")
         .port();
     let check_url = format!("tcp://:{port}");
-    bob.run_ok(&["service", "register", "pay", "--address", ":80", "--check", &check_url, "--every", "100ms"]);
+    bob.run_ok(&[
+        "service",
+        "register",
+        "pay",
+        "--address",
+        ":80",
+        "--check",
+        &check_url,
+        "--every",
+        "100ms",
+    ]);
     cid.run_ok(&["service", "register", "pay", "--address", ":80"]);
     let cluster = ann.get_json("/v1/status")["cluster"].as_str().expect("text").to_owned();
     let runtime = tokio::runtime::Runtime::new().expect("threads");

@@ -183,14 +183,17 @@ impl AddressTracker<'_> {
         } else {
             Some((from, generation))
         };
-        self.contacts
-            .set_wrong_address_signs(id, WrongAddressSigns { observed_address, ..self.contacts.wrong_address_signs(id) });
+        self.contacts.set_wrong_address_signs(
+            id,
+            WrongAddressSigns { observed_address, ..self.contacts.wrong_address_signs(id) },
+        );
     }
 
     /// Counts a missed response of node `id`, if `address` is its known address.
     pub(super) fn on_address_failed(&mut self, id: NodeId, address: SocketAddr) {
         if self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.address() == address) {
-            let WrongAddressSigns { observed_address, missed_answers } = self.contacts.wrong_address_signs(id);
+            let WrongAddressSigns { observed_address, missed_answers } =
+                self.contacts.wrong_address_signs(id);
             self.contacts.set_wrong_address_signs(
                 id,
                 WrongAddressSigns { observed_address, missed_answers: missed_answers.saturating_add(1) },
@@ -216,7 +219,8 @@ impl AddressTracker<'_> {
             self.update_routability(id);
         }
         if is_current_address || is_advertised || missed_answers >= MISSES_BEFORE_FALLBACK {
-            self.contacts.set_wrong_address_signs(id, WrongAddressSigns { observed_address, missed_answers: 0 });
+            self.contacts
+                .set_wrong_address_signs(id, WrongAddressSigns { observed_address, missed_answers: 0 });
         }
     }
 

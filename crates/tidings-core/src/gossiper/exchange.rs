@@ -183,7 +183,8 @@ impl Gossiper {
             reply_allowance
         });
         let max_preceding_datagrams = if is_validated { self.round_budget.extra_datagrams } else { 0 };
-        let (outdated, max_ack_bytes) = self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
+        let (outdated, max_ack_bytes) =
+            self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
         let limits = AckLimits { max_ack_bytes, datagram_size, max_preceding_datagrams };
         let SynResponse {
             preceding_batches,

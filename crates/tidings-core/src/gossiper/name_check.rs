@@ -92,7 +92,10 @@ impl NameChecker<'_> {
     /// generation that peers report for the name. The query must come first: refuting starts a new
     /// incarnation, which would make this node look younger than another process with the same name.
     pub(super) fn query_name_before_refuting(&mut self, now: Time, address: SocketAddr) {
-        if self.owner.should_refute_conflicting_generation(self.cluster.own_endpoint().generation(), now.moment) {
+        if self
+            .owner
+            .should_refute_conflicting_generation(self.cluster.own_endpoint().generation(), now.moment)
+        {
             self.query_name_at(now, address);
         }
     }

@@ -81,8 +81,10 @@ impl Gossiper {
     /// because that count decides whether this node's replica of the owner was outdated.
     pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
         if self.stale_owners.is_tracked(id) {
-            let is_outdated =
-                self.missing_updates().outdated_replica_lags(now.moment).any(|(outdated_id, _)| outdated_id == id);
+            let is_outdated = self
+                .missing_updates()
+                .outdated_replica_lags(now.moment)
+                .any(|(outdated_id, _)| outdated_id == id);
             self.stale_owners.on_owner_response(id, is_outdated);
         }
     }
@@ -118,9 +120,9 @@ impl MissingUpdates<'_> {
 
     fn outdated_replica_lags(&self, now: Moment) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
         self.stale_owners.lagging_owners(self.cluster, now).filter(move |&(id, lag)| match lag {
-            ReplicaLag::PossiblyBehind { .. } | ReplicaLag::CatchingUp { .. } | ReplicaLag::ReportedByPeer { .. } => {
-                true
-            }
+            ReplicaLag::PossiblyBehind { .. }
+            | ReplicaLag::CatchingUp { .. }
+            | ReplicaLag::ReportedByPeer { .. } => true,
             ReplicaLag::NotYetRequested { since, .. } => {
                 self.is_link_one_way(id) && now.since(since) >= GRACE_INTERVALS * self.config.interval
             }
@@ -133,9 +135,15 @@ impl MissingUpdates<'_> {
     /// An owner that can send but not receive gossips only with the nodes that it already knows, so only
     /// these nodes see its version. All other nodes, new ones in particular, get only its relayed heartbeats,
     /// and depend on these reports.
-    pub(super) fn missing_versions_to_report(&self, now: Moment, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
+    pub(super) fn missing_versions_to_report(
+        &self,
+        now: Moment,
+        max_bytes: usize,
+    ) -> (Vec<DigestEntry>, usize) {
         let missing_entries = self.outdated_replica_lags(now).filter_map(|(id, lag)| match lag {
-            ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing } => Some(missing),
+            ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing } => {
+                Some(missing)
+            }
             ReplicaLag::CatchingUp { missing } => {
                 (self.contacts.wrong_address_signs(id).missed_answers > 0).then_some(missing)
             }
@@ -175,8 +183,10 @@ impl MissingUpdates<'_> {
     /// Nodes do not relay what they reject. Without these reports, a node would notice the problem only when
     /// it happens to gossip with the owner, which takes minutes in a large cluster.
     pub(super) fn rejections_to_report(&self, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
-        let missing_entries =
-            self.rejected_owners.active_rejections(self.cluster, self.detection_rules.now).map(|(_, missing)| missing);
+        let missing_entries = self
+            .rejected_owners
+            .active_rejections(self.cluster, self.detection_rules.now)
+            .map(|(_, missing)| missing);
         self.select_entries_to_report(
             missing_entries.filter(|digest_entry| self.cluster.endpoint(digest_entry.id).is_some()).collect(),
             max_bytes,

@@ -9,7 +9,7 @@ use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::{Cluster, recent_changes};
 use crate::state::event::EventKind;
 use crate::state::owner::tombstones::TombstoneCollector;
-use crate::state::owner::{WriteLimitHeadroom, OwnStateUsage, Owner, StateChange, WriteBatch};
+use crate::state::owner::{OwnStateUsage, Owner, StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::entry::{Key, WriteError};

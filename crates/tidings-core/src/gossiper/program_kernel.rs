@@ -13,7 +13,7 @@ use super::Gossiper;
 use crate::programs::ProgramState;
 use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::Cluster;
-use crate::state::owner::{WriteLimitHeadroom, StateChange, WriteBatch};
+use crate::state::owner::{StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::entry::{Key, WriteError};

@@ -91,7 +91,10 @@ impl Gossiper {
             self.rumors.set_backoff_level(self.detector.local_health.backoff_level());
             self.begin_round(now);
         } else if slot < self.routes().gossip_partners().len() {
-            let random_partner = self.rng.pick(&self.contacts.gossip_partners_in_state(&self.cluster, MemberState::Live)).copied();
+            let random_partner = self
+                .rng
+                .pick(&self.contacts.gossip_partners_in_state(&self.cluster, MemberState::Live))
+                .copied();
             if let Some(id) = random_partner {
                 let partner = self.partner_chooser().avoid_suspected(id);
                 self.gossip_with(now, partner);

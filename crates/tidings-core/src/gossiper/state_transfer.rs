@@ -367,7 +367,8 @@ impl TransferHandler<'_> {
     /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
     /// is no evidence that its sender is running.
     fn receive_fetch(&mut self, now: Time, stream: StreamId, sender: Sender, fetch: &Fetch) {
-        let peer_lacks = digest::find_outdated_peer_entries(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
+        let peer_lacks =
+            digest::find_outdated_peer_entries(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
         if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
             inbound.unsent_peer_entries = Some(peer_lacks.into());
         }

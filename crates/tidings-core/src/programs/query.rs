@@ -6,12 +6,12 @@
 //! datagram-sized parts and retransmitted until the requester acknowledges it.
 
 mod api;
+mod cluster_views;
 mod incoming_replies;
 mod outgoing_replies;
 mod own_queries;
 mod received_queries;
 mod write_tracing;
-mod cluster_views;
 
 use std::fmt;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use crate::types::name::{NodeId, NodeName, sha256_prefix_u64};
 use crate::types::time::Moment;
 use crate::wire::message::QueryId;
 use crate::wire::{Reader, WireError, Writer, read_digest_entries, write_digest_entries};
+use cluster_views::ClusterViewBaseline;
 use own_queries::OwnQueries;
 use received_queries::ReceivedQueries;
-use cluster_views::ClusterViewBaseline;
 
-pub use write_tracing::{ArrivalPath, TraceArrival};
 pub use cluster_views::NodeView;
+pub use write_tracing::{ArrivalPath, TraceArrival};
 
 /// The state of the query program: this node's own queries and the queries that it has received.
 #[derive(Debug, Default)]

@@ -337,7 +337,13 @@ pub(crate) fn build_ack(
         share: write_quota,
         ..empty_ack(summary)
     };
-    SynResponse { preceding_batches, ack, is_local_node_behind: is_responder_behind, is_truncated, is_initiator_lagging }
+    SynResponse {
+        preceding_batches,
+        ack,
+        is_local_node_behind: is_responder_behind,
+        is_truncated,
+        is_initiator_lagging,
+    }
 }
 
 /// Builds the response to a SYN whose summary equals the local one. Both nodes hold the same state, so the

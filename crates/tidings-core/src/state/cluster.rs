@@ -346,7 +346,14 @@ impl Cluster {
         heartbeat_history: &HeartbeatHistory,
     ) {
         let free_slots = self.max_nodes.saturating_sub(self.endpoints.len());
-        let Self { endpoints, member_lists: liveness, summary, expiries, death_certificates: certificates, .. } = self;
+        let Self {
+            endpoints,
+            member_lists: liveness,
+            summary,
+            expiries,
+            death_certificates: certificates,
+            ..
+        } = self;
         let new_members = preloaded
             .members()
             .iter()
@@ -359,7 +366,8 @@ impl Cluster {
             if expiry != Moment::NEVER {
                 expiries.insert((expiry, member.id));
             }
-            let list_position = liveness.push_live_member(member.id, heartbeat_history.next_liveness_check_at);
+            let list_position =
+                liveness.push_live_member(member.id, heartbeat_history.next_liveness_check_at);
             let record = Arc::clone(&member.record);
             let heartbeat = member.heartbeat;
             (

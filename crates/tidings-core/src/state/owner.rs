@@ -278,15 +278,24 @@ impl Owner {
 
     /// Returns whether this node should switch to a higher generation now: peers know a conflicting
     /// incarnation of it, and the backoff has elapsed.
-    pub(crate) fn should_refute_conflicting_generation(&self, own_generation: Generation, now: Moment) -> bool {
+    pub(crate) fn should_refute_conflicting_generation(
+        &self,
+        own_generation: Generation,
+        now: Moment,
+    ) -> bool {
         self.has_conflicting_generation(own_generation)
             && self.refutation.next_allowed_at.is_none_or(|allowed_at| now >= allowed_at)
     }
 
     /// Returns a new generation above that of the conflicting incarnation that peers have reported, and
     /// restarts the backoff. Returns `None` if there is no such incarnation or the backoff has not elapsed.
-    pub(crate) fn refute_conflicting_generation(&mut self, own_generation: Generation, now: Time) -> Option<Generation> {
-        let GenerationRefutation { conflicting_generation: claimed_generation, next_allowed_at, backoff } = &mut self.refutation;
+    pub(crate) fn refute_conflicting_generation(
+        &mut self,
+        own_generation: Generation,
+        now: Time,
+    ) -> Option<Generation> {
+        let GenerationRefutation { conflicting_generation: claimed_generation, next_allowed_at, backoff } =
+            &mut self.refutation;
         if next_allowed_at.is_some_and(|allowed_at| now.moment < allowed_at) {
             return None;
         }
@@ -345,10 +354,13 @@ impl Owner {
         }
         self.clocks_of_refusing_peers.insert(peer, peer_clock);
         self.generation_refusal_count += 1;
-        if self.clocks_of_refusing_peers.len() < required_peers && self.generation_refusal_count < MAX_REFUSALS_FROM_ONE_PEER {
+        if self.clocks_of_refusing_peers.len() < required_peers
+            && self.generation_refusal_count < MAX_REFUSALS_FROM_ONE_PEER
+        {
             return None;
         }
-        let reference_clock = self.clocks_of_refusing_peers.values().copied().max().unwrap_or(now.wall).min(now.wall);
+        let reference_clock =
+            self.clocks_of_refusing_peers.values().copied().max().unwrap_or(now.wall).min(now.wall);
         self.clear_refusals();
         let fallback_generation =
             Generation(reference_clock.0.max(self.accepted_generation.0.saturating_add(1)));

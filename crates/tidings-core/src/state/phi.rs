@@ -109,7 +109,8 @@ impl HeartbeatHistory {
             self.arrival_age_deviation = age / 2;
         } else {
             // The deviation is measured against the previous mean, so it is updated first.
-            self.arrival_age_deviation = moving_average(self.arrival_age_deviation, self.mean_arrival_age.abs_diff(age));
+            self.arrival_age_deviation =
+                moving_average(self.arrival_age_deviation, self.mean_arrival_age.abs_diff(age));
             self.mean_arrival_age = moving_average(self.mean_arrival_age, age);
         }
     }
@@ -131,7 +132,8 @@ impl HeartbeatHistory {
     fn arrival_age_with_margin(&self) -> Duration {
         let or_zero = |nanos: Nanos| if nanos == UNKNOWN_NANOS { 0 } else { nanos };
         Duration::from_nanos(
-            or_zero(self.mean_arrival_age).saturating_add(or_zero(self.arrival_age_deviation).saturating_mul(4)),
+            or_zero(self.mean_arrival_age)
+                .saturating_add(or_zero(self.arrival_age_deviation).saturating_mul(4)),
         )
     }
 
@@ -148,7 +150,9 @@ impl HeartbeatHistory {
         // The cast saturates, so even a huge mean or threshold cannot overflow.
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let millis = millis as u64;
-        self.last_contact_at + self.arrival_age_with_margin() + Duration::from_millis(millis.saturating_add(1))
+        self.last_contact_at
+            + self.arrival_age_with_margin()
+            + Duration::from_millis(millis.saturating_add(1))
     }
 }
 

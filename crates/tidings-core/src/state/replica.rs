@@ -232,7 +232,10 @@ impl Replica {
 
     /// Returns the range of versions to send to a peer at `peer_revision`, and whether that peer already
     /// knows this incarnation. Returns `None` if the peer is not behind this replica.
-    fn version_range_for_peer(&self, peer_revision: Option<(Generation, Version)>) -> Option<(DeltaSpan, bool)> {
+    fn version_range_for_peer(
+        &self,
+        peer_revision: Option<(Generation, Version)>,
+    ) -> Option<(DeltaSpan, bool)> {
         if let Some((generation, peer_version)) = peer_revision
             && (planted!(MixesGenerations) && generation < self.generation && peer_version < self.max_version)
         {

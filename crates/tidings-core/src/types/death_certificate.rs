@@ -107,7 +107,8 @@ impl DigestEntry {
     /// than entries of later incarnations.
     #[must_use]
     pub fn for_certificate(id: NodeId, last_heartbeat: HeartbeatState) -> Self {
-        let max = Version(Self::DEATH_CERTIFICATE_BIT | last_heartbeat.heartbeat.min(Self::DEPARTED_HEARTBEAT).0);
+        let max =
+            Version(Self::DEATH_CERTIFICATE_BIT | last_heartbeat.heartbeat.min(Self::DEPARTED_HEARTBEAT).0);
         Self { id, generation: last_heartbeat.generation, max }
     }
 

@@ -472,7 +472,8 @@ pub(crate) fn peek_delta_owner(bytes: &[u8]) -> Result<(DigestEntry, Option<Node
     let _gc_version = reader.read_varint()?;
     let _end_version = reader.read_varint()?;
     let max = Version(reader.read_varint()?);
-    let name = if flags & DELTA_FLAG_HAS_INTRODUCTION == 0 { None } else { Some(read_node_name(&mut reader)?) };
+    let name =
+        if flags & DELTA_FLAG_HAS_INTRODUCTION == 0 { None } else { Some(read_node_name(&mut reader)?) };
     Ok((DigestEntry { id, generation, max }, name))
 }
 

@@ -317,7 +317,12 @@ fn write_sections(out: &mut Writer, message: &Message) {
         }
         Body::Fetch(fetch) => {
             write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &fetch.lines, write_digest_entries);
-            write_section_if_nonempty(out, TAG_DIGEST_WINDOW, fetch.window.as_slice(), fields::write_optional_digest_window);
+            write_section_if_nonempty(
+                out,
+                TAG_DIGEST_WINDOW,
+                fetch.window.as_slice(),
+                fields::write_optional_digest_window,
+            );
         }
         Body::FetchPieces(request) => {
             out.write_section(TAG_PIECES, |out| fields::write_piece_request(out, request));
@@ -340,7 +345,12 @@ fn write_syn(out: &mut Writer, syn: &Syn) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(syn.summary.0));
     write_section_if_nonempty(out, TAG_HEARTBEATS, &syn.heads, fields::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &syn.lines, write_digest_entries);
-    write_section_if_nonempty(out, TAG_DIGEST_WINDOW, syn.window.as_slice(), fields::write_optional_digest_window);
+    write_section_if_nonempty(
+        out,
+        TAG_DIGEST_WINDOW,
+        syn.window.as_slice(),
+        fields::write_optional_digest_window,
+    );
     write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &syn.evidence, fields::write_evidence_list);
     write_section_if_nonempty(out, TAG_COOKIE, syn.cookie.as_slice(), fields::write_optional_cookie);
     write_section_if_nonempty(out, TAG_SKETCH, &syn.sketch, fields::write_sketch_cells);
@@ -383,7 +393,12 @@ fn write_push(out: &mut Writer, push: &Push) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(push.summary.0));
     write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heads, fields::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &push.lines, write_digest_entries);
-    write_section_if_nonempty(out, TAG_DIGEST_WINDOW, push.window.as_slice(), fields::write_optional_digest_window);
+    write_section_if_nonempty(
+        out,
+        TAG_DIGEST_WINDOW,
+        push.window.as_slice(),
+        fields::write_optional_digest_window,
+    );
     write_section_if_nonempty(out, TAG_DELTAS, &push.deltas, fields::write_deltas);
     write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &push.evidence, fields::write_evidence_list);
     write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &push.large, write_digest_entries);
@@ -525,7 +540,9 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
         KIND_NAME_QUERY => Body::Who(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?)),
         KIND_NAME_QUERY_RESPONSE => Body::Namesake(read_name_holder_sections(&mut sections)?),
         KIND_QUERY_REPLY => Body::Reply(sections.read_required(TAG_QUERY_REPLY, fields::read_reply_part)?),
-        KIND_REPLY_RECEIPT => Body::Receipt(sections.read_required(TAG_QUERY_REPLY, fields::read_reply_receipt)?),
+        KIND_REPLY_RECEIPT => {
+            Body::Receipt(sections.read_required(TAG_QUERY_REPLY, fields::read_reply_receipt)?)
+        }
         KIND_CONNECTIVITY_CHECK => {
             Body::Check(sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default())
         }

@@ -27,7 +27,10 @@ pub(super) fn write_unreachable_flags(out: &mut Writer, deltas: &[Delta]) {
 
 /// Reads the section of unreachable flags, if it is the next section. For each delta of `body` that the
 /// section lists, marks the delta's owner as unreachable.
-pub(super) fn read_unreachable_flags(sections: &mut SectionReader<'_>, body: &mut Body) -> Result<(), WireError> {
+pub(super) fn read_unreachable_flags(
+    sections: &mut SectionReader<'_>,
+    body: &mut Body,
+) -> Result<(), WireError> {
     let deltas = match body {
         Body::Ack(ack) => &mut ack.deltas,
         Body::Ack2(batch) => &mut batch.deltas,
@@ -38,7 +41,9 @@ pub(super) fn read_unreachable_flags(sections: &mut SectionReader<'_>, body: &mu
         Body::Who(_) | Body::Namesake(_) | Body::Reply(_) | Body::Receipt(_) => return Ok(()),
         Body::Check(_) | Body::Seen(_) => return Ok(()),
     };
-    sections.read_optional(TAG_UNREACHABLE_FLAGS, |reader| mark_listed_owners_unreachable(reader, deltas)).map(drop)
+    sections
+        .read_optional(TAG_UNREACHABLE_FLAGS, |reader| mark_listed_owners_unreachable(reader, deltas))
+        .map(drop)
 }
 
 fn mark_listed_owners_unreachable(reader: &mut Reader<'_>, deltas: &mut [Delta]) -> Result<(), WireError> {

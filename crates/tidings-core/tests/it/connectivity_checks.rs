@@ -11,7 +11,7 @@ use tidings_core::{
     NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
 };
 
-use crate::requests::{time_at_second, start_ann, start_node};
+use crate::requests::{start_ann, start_node, time_at_second};
 
 fn client_address() -> SocketAddr {
     "192.0.2.7:40000".parse().unwrap()
@@ -104,7 +104,8 @@ fn checks_change_no_state_and_are_rate_limited() {
 /// disk.
 #[test]
 fn node_does_not_respond_before_its_generation_is_saved() {
-    let mut node = start_node("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, time_at_second(0));
+    let mut node =
+        start_node("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, time_at_second(0));
     assert_eq!(send_check(&mut node, time_at_second(1), 200), Err(RejectedMessageError::Absent));
     while let Some(persist) = node.poll_persist() {
         node.handle_persisted(time_at_second(1), persist.mark);
@@ -119,7 +120,10 @@ fn node_rejects_a_check_response_as_unsolicited() {
     let mut node = start_ann();
     let mut bob = start_node("bob", Vec::new(), Config::new("test"), time_at_second(0));
     let response = send_check(&mut bob, time_at_second(1), 200).unwrap();
-    let result =
-        node.handle_message(time_at_second(1), MessageSource::Datagram { from: client_address(), len: 200 }, response);
+    let result = node.handle_message(
+        time_at_second(1),
+        MessageSource::Datagram { from: client_address(), len: 200 },
+        response,
+    );
     assert_eq!((result, node.poll_transmit()), (Err(RejectedMessageError::Unsolicited), None));
 }

@@ -144,7 +144,10 @@ fn covered_writes<'a>(
 }
 
 /// Returns the generation of `replica`, and the value that it shows for each key of [`covered_writes`].
-fn values_of_covered_keys(replica: &Replica, history: &OwnerHistory) -> (Generation, BTreeMap<Key, Option<Value>>) {
+fn values_of_covered_keys(
+    replica: &Replica,
+    history: &OwnerHistory,
+) -> (Generation, BTreeMap<Key, Option<Value>>) {
     let visible_value = |key: &Key| replica.entry(key.as_str()).and_then(|entry| entry.value.clone());
     (
         replica.generation(),

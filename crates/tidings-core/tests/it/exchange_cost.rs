@@ -24,7 +24,8 @@ fn start_node(name: &str, address: SocketAddr, config: Config) -> Gossiper {
     // Each node gets a different generation, as if it had started at some time in the last two years.
     let name_hash =
         name.bytes().fold(7, |hash: u64, byte| hash.wrapping_mul(0x0100_0000_01b3) ^ u64::from(byte));
-    let started_at = Time { wall: WallClock(time_at_second(0).wall.0 - name_hash % (63 << 30)), ..time_at_second(0) };
+    let started_at =
+        Time { wall: WallClock(time_at_second(0).wall.0 - name_hash % (63 << 30)), ..time_at_second(0) };
     Gossiper::new(config, identity, name_hash, started_at).unwrap()
 }
 
@@ -142,7 +143,13 @@ impl NodePair {
         let known_revision = Some((replica.generation(), Version(after_version)));
         let deltas = vec![
             replica
-                .build_delta(id, &introduction, known_revision, time_at_second(self.elapsed_seconds).moment, 60_000)
+                .build_delta(
+                    id,
+                    &introduction,
+                    known_revision,
+                    time_at_second(self.elapsed_seconds).moment,
+                    60_000,
+                )
                 .unwrap(),
         ];
         let heartbeat_state = HeartbeatState { generation: owner.generation(), heartbeat };

@@ -65,8 +65,11 @@ fn complete_saves(node: &mut Gossiper, now: Time) -> Option<SavedState> {
 #[test]
 fn value_expires_after_its_ttl() {
     let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
-    let write_result =
-        node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5)));
+    let write_result = node.set_with_lifetime(
+        time_at_millis(0, 0),
+        key_value("key", "v"),
+        Lifetime::ttl(Duration::from_secs(5)),
+    );
     node.handle_timeout(time_at_millis(4_000, 0));
     let (_, visible) = node.value(&node_name(), "key").unwrap();
     assert_eq!(visible.lifetime, Lifetime::ttl(Duration::from_secs(1)));
@@ -84,9 +87,18 @@ fn value_expires_after_its_ttl() {
 #[test]
 fn rewriting_a_key_replaces_its_ttl() {
     let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
-    node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5))).unwrap();
-    node.set_with_lifetime(time_at_millis(4_000, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(5)))
-        .unwrap();
+    node.set_with_lifetime(
+        time_at_millis(0, 0),
+        key_value("key", "v"),
+        Lifetime::ttl(Duration::from_secs(5)),
+    )
+    .unwrap();
+    node.set_with_lifetime(
+        time_at_millis(4_000, 0),
+        key_value("key", "v"),
+        Lifetime::ttl(Duration::from_secs(5)),
+    )
+    .unwrap();
     run_until(&mut node, 8_000, 0);
     assert!(has_value(&node, "key"));
     node.set(time_at_millis(8_000, 0), key_value("key", "v")).unwrap();
@@ -97,7 +109,8 @@ fn rewriting_a_key_replaces_its_ttl() {
 #[test]
 fn ttl_must_be_between_one_millisecond_and_ten_years() {
     let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
-    let mut set_with_ttl = |ttl| node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(ttl));
+    let mut set_with_ttl =
+        |ttl| node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(ttl));
     for ttl in [Duration::ZERO, Lifetime::MAX_TTL + Duration::from_millis(1), Duration::MAX] {
         assert_eq!(set_with_ttl(ttl), Err(WriteError::Lifetime { ttl }));
     }
@@ -137,8 +150,12 @@ fn wall_clock_jump_neither_shortens_nor_extends_a_ttl() {
     let year_millis = 365 * DAY_MILLIS.cast_signed();
     for clock_skew in [-10 * year_millis, 10 * year_millis] {
         let mut node = start_node(Config::new("test"), None, time_at_millis(0, 0));
-        node.set_with_lifetime(time_at_millis(0, 0), key_value("key", "v"), Lifetime::ttl(Duration::from_secs(60)))
-            .unwrap();
+        node.set_with_lifetime(
+            time_at_millis(0, 0),
+            key_value("key", "v"),
+            Lifetime::ttl(Duration::from_secs(60)),
+        )
+        .unwrap();
         run_until(&mut node, 59_999, clock_skew);
         assert!(has_value(&node, "key"), "{clock_skew}");
         run_until(&mut node, 60_000, clock_skew);
@@ -167,8 +184,12 @@ fn value_that_expires_during_a_save_is_reported_as_deleted_once() {
     complete_saves(&mut node, time_at_millis(0, 0));
     node.set(time_at_millis(0, 0), key_value("key", "long")).unwrap();
     complete_saves(&mut node, time_at_millis(1, 0));
-    node.set_with_lifetime(time_at_millis(1, 0), key_value("key", "short"), Lifetime::ttl(Duration::from_millis(5)))
-        .unwrap();
+    node.set_with_lifetime(
+        time_at_millis(1, 0),
+        key_value("key", "short"),
+        Lifetime::ttl(Duration::from_millis(5)),
+    )
+    .unwrap();
     let persist = node.poll_persist().unwrap();
     node.handle_persisted(time_at_millis(4, 0), persist.mark);
     node.delete(time_at_millis(5, 0), Key::new("key").unwrap()).unwrap();
@@ -230,10 +251,12 @@ fn tombstone_collection_takes_effect_only_after_it_is_saved() {
 fn at_most_one_tombstone_collection_waits_for_a_hung_disk() {
     let mut node = node_with_old_tombstone();
     let persist = node.poll_persist().unwrap();
-    let collection_version = node.handle_persist_late(time_at_millis(110_000, 0), persist.mark)[&persist.saved.max];
+    let collection_version =
+        node.handle_persist_late(time_at_millis(110_000, 0), persist.mark)[&persist.saved.max];
     let short_lifetime = Lifetime { ttl: Some(Duration::from_secs(1)), is_ephemeral: true };
     for round in 1..10 {
-        node.set_with_lifetime(time_at_millis(110_000 * round, 0), key_value("load", "7"), short_lifetime).unwrap();
+        node.set_with_lifetime(time_at_millis(110_000 * round, 0), key_value("load", "7"), short_lifetime)
+            .unwrap();
         run_until(&mut node, 110_000 * (round + 1), 0);
     }
     node.handle_persisted(time_at_millis(1_100_000, 0), persist.mark);
@@ -251,8 +274,13 @@ fn tombstones_are_collected_early_when_the_key_limit_is_reached() {
         node.set(time_at_millis(0, 0), key_value(key, "v")).unwrap();
     }
     let too_many_keys = Err(WriteError::TooManyKeys { most: 4 });
-    assert_eq!(node.set(time_at_millis(0, 0), key_value("e", "v")), too_many_keys, "live values are never collected");
-    let delete = |node: &mut Gossiper, key| node.delete(time_at_millis(0, 0), Key::new(key).unwrap()).unwrap();
+    assert_eq!(
+        node.set(time_at_millis(0, 0), key_value("e", "v")),
+        too_many_keys,
+        "live values are never collected"
+    );
+    let delete =
+        |node: &mut Gossiper, key| node.delete(time_at_millis(0, 0), Key::new(key).unwrap()).unwrap();
     delete(&mut node, "a");
     // The four writes, the delete and the collection have used versions 1 to 6.
     assert_eq!(node.set(time_at_millis(0, 0), key_value("e", "v")), Ok(Version(7)));

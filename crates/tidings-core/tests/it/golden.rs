@@ -251,7 +251,10 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
             "ack2_lives",
             Body::Ack2(DeltaBatch { deltas: vec![delta_with_lifetimes()], ..DeltaBatch::default() }),
         ),
-        ("ack2_verdicts", Body::Ack2(DeltaBatch { deltas: deltas_marking_nodes_unreachable(), ..DeltaBatch::default() })),
+        (
+            "ack2_verdicts",
+            Body::Ack2(DeltaBatch { deltas: deltas_marking_nodes_unreachable(), ..DeltaBatch::default() }),
+        ),
         (
             "ack2_forgotten",
             Body::Ack2(DeltaBatch { deltas: vec![death_certificate_delta()], ..DeltaBatch::default() }),

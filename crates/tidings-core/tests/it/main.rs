@@ -15,6 +15,6 @@ mod replay;
 mod request_outcomes;
 mod requests;
 mod topics;
-mod write_tracing;
 mod volatile_writes;
 mod wire;
+mod write_tracing;

@@ -167,7 +167,12 @@ impl TestNetwork {
 
     fn start_query(&mut self, timeout_millis: u64) -> QueryId {
         let id = self.nodes[0]
-            .query(time_at_millis(self.now_millis), &topic(), Value::from("who?"), Duration::from_millis(timeout_millis))
+            .query(
+                time_at_millis(self.now_millis),
+                &topic(),
+                Value::from("who?"),
+                Duration::from_millis(timeout_millis),
+            )
             .unwrap();
         self.answer_queries_and_send(0);
         id
@@ -242,7 +247,10 @@ fn each_subscriber_answers_once_and_directly_to_the_requester() {
     assert_eq!(network.nodes[1].own_version(), version_before, "no answer is in the state");
     network.run_for_millis(1_000);
     assert!(
-        network.nodes.iter().all(|node| node.bookkeeping_stats(time_at_millis(network.now_millis).moment).queries == 0)
+        network
+            .nodes
+            .iter()
+            .all(|node| node.bookkeeping_stats(time_at_millis(network.now_millis).moment).queries == 0)
     );
 }
 
@@ -334,7 +342,12 @@ fn node_runs_at_most_sixteen_queries_and_cancelling_frees_a_slot() {
     network.subscribers.clear();
     let ids: Vec<_> = (0..16).map(|_| network.start_query(2_000)).collect();
     let try_query = |network: &mut TestNetwork| {
-        network.nodes[0].query(time_at_millis(network.now_millis), &topic(), Value::from("who?"), Duration::from_secs(2))
+        network.nodes[0].query(
+            time_at_millis(network.now_millis),
+            &topic(),
+            Value::from("who?"),
+            Duration::from_secs(2),
+        )
     };
     assert_eq!(try_query(&mut network), Err(PublishError::Full { wait: Duration::from_secs(2) }));
     network.run_for_millis(100);
@@ -347,8 +360,12 @@ fn node_runs_at_most_sixteen_queries_and_cancelling_frees_a_slot() {
     assert_eq!(network.nodes[1].bookkeeping_stats(time_at_millis(network.now_millis).moment).queries, 15);
     assert!(try_query(&mut network).is_ok());
     let oversized_value = Value::from([0; Value::MAX_LEN]);
-    let result =
-        network.nodes[0].query(time_at_millis(network.now_millis), &topic(), oversized_value, Duration::from_secs(2));
+    let result = network.nodes[0].query(
+        time_at_millis(network.now_millis),
+        &topic(),
+        oversized_value,
+        Duration::from_secs(2),
+    );
     assert!(matches!(result, Err(PublishError::TooLong { .. })), "{result:?}");
     network.nodes[0].leave(time_at_millis(network.now_millis));
     assert_eq!(std::iter::from_fn(|| network.nodes[0].poll_reply()).count(), 16);
@@ -419,7 +436,11 @@ fn deliver_message(
     message: Message,
 ) -> Result<(), RejectedMessageError> {
     let len = MessageCodec::new("test").encode(&message).len();
-    node.handle_message(time_at_millis(now_millis), MessageSource::Datagram { from: address(sender_name), len }, message)
+    node.handle_message(
+        time_at_millis(now_millis),
+        MessageSource::Datagram { from: address(sender_name), len },
+        message,
+    )
 }
 
 /// Drains the outgoing queue of `node`. Returns the query replies and their acknowledgements (receipts) from
@@ -447,7 +468,9 @@ fn unvalidated_address_gets_at_most_ten_short_replies() {
     introduce_member(&mut bob, 0, "eve", "tidings/query/0", &encoded_query(1));
     let id = bob.poll_query().unwrap().id;
     bob.handle_subscriber_count(time_at_millis(0), id, 1_000);
-    assert!((0..100).all(|nth| bob.answer_query(time_at_millis(0), id, nth, Value::from([0; 9_000])) == Ok(true)));
+    assert!(
+        (0..100).all(|nth| bob.answer_query(time_at_millis(0), id, nth, Value::from([0; 9_000])) == Ok(true))
+    );
     let too_long = bob.answer_query(time_at_millis(0), id, 100, Value::from([0; Value::MAX_LEN + 1]));
     assert!(matches!(too_long, Err(PublishError::TooLong { .. })));
     let mut sent_replies = Vec::new();

@@ -13,8 +13,8 @@ use tidings_core::{
 };
 
 use crate::requests::{
-    MINUTE, time_at_second, count_own_keys, key, node_with_policy, replicate, replicate_up_to, start_ann, start_node,
-    start_owner,
+    MINUTE, count_own_keys, key, node_with_policy, replicate, replicate_up_to, start_ann, start_node,
+    start_owner, time_at_second,
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -105,7 +105,10 @@ fn rejects_requests_for_unknown_owners_reserved_keys_or_over_the_limit() {
     for _ in 0..64 {
         send_request(&mut ann, &owner, time_at_second(1));
     }
-    assert_eq!(ann.request(time_at_second(1), owner.name(), set_color_request(), MINUTE), Err(RequestError::TooMany));
+    assert_eq!(
+        ann.request(time_at_second(1), owner.name(), set_color_request(), MINUTE),
+        Err(RequestError::TooMany)
+    );
     assert_eq!(
         (ann.bookkeeping_stats(time_at_second(1).moment).requests, count_own_keys(&ann, "tidings/req/")),
         (64, 64)
@@ -213,7 +216,10 @@ fn request_times_out_immediately_if_its_ack_has_no_outcome() {
     let restarted_owner = start_node("owner", vec![ack_without_outcomes(ids[0])], config, time_at_second(2));
     replicate(&restarted_owner, &mut ann, time_at_second(2));
     assert_eq!(ann.poll_request_outcome(), Some((ids[0], Err(UnansweredReason::Late))));
-    assert_eq!((ann.poll_request_outcome(), ann.bookkeeping_stats(time_at_second(2).moment).requests), (None, 1));
+    assert_eq!(
+        (ann.poll_request_outcome(), ann.bookkeeping_stats(time_at_second(2).moment).requests),
+        (None, 1)
+    );
 }
 
 #[test]
@@ -245,7 +251,10 @@ fn leaving_fails_pending_requests_and_rejects_new_ones() {
     let id = send_request(&mut ann, &owner, time_at_second(1));
     ann.leave(time_at_second(2));
     assert_eq!(ann.poll_request_outcome(), Some((id, Err(UnansweredReason::Left))));
-    assert_eq!((count_own_keys(&ann, "tidings/req/"), ann.bookkeeping_stats(time_at_second(2).moment).requests), (0, 0));
+    assert_eq!(
+        (count_own_keys(&ann, "tidings/req/"), ann.bookkeeping_stats(time_at_second(2).moment).requests),
+        (0, 0)
+    );
     let result = ann.request(time_at_second(2), owner.name(), set_color_request(), MINUTE);
     assert_eq!(result, Err(RequestError::Write(WriteError::Leaving)));
 }
@@ -314,7 +323,10 @@ fn request_fails_as_unsaved_if_its_save_fails() {
     let unsaved_id = send_request(&mut ann, &owner, time_at_second(2));
     fail_pending_save(&mut ann, time_at_second(2));
     assert_eq!(ann.poll_request_outcome(), Some((unsaved_id, Err(UnansweredReason::Unsaved))));
-    assert_eq!((ann.poll_request_outcome(), ann.bookkeeping_stats(time_at_second(2).moment).requests), (None, 1));
+    assert_eq!(
+        (ann.poll_request_outcome(), ann.bookkeeping_stats(time_at_second(2).moment).requests),
+        (None, 1)
+    );
     ann.withdraw_request(time_at_second(3), saved_id);
     assert_eq!(ann.poll_request_outcome(), Some((saved_id, Err(UnansweredReason::Late))));
 }
@@ -454,7 +466,8 @@ fn request_is_offered_for_decision_again_when_a_forgotten_requester_returns() {
         assert!(seconds < 600, "ann is not forgotten");
         owner.handle_timeout(time_at_second(seconds));
     }
-    let restarted_ann = start_node("ann", own_entries(&previous_ann), Config::new("test"), time_at_second(seconds));
+    let restarted_ann =
+        start_node("ann", own_entries(&previous_ann), Config::new("test"), time_at_second(seconds));
     replicate(&restarted_ann, &mut owner, time_at_second(seconds));
     assert_eq!(owner.poll_incoming_request().map(|incoming| incoming.id), Some(id));
 }

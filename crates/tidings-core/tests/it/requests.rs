@@ -100,7 +100,8 @@ fn ack_entries(names: impl Iterator<Item = String>) -> Vec<(Key, Entry)> {
 /// Lets `ann` send one request to `owner`, and delivers the owner's state back to `ann`.
 fn request_round_trip(ann: &mut Gossiper, owner: &mut Gossiper) {
     replicate(owner, ann, time_at_second(1));
-    ann.request(time_at_second(1), owner.name(), Request::new(key("color"), Some("green".into())), MINUTE).unwrap();
+    ann.request(time_at_second(1), owner.name(), Request::new(key("color"), Some("green".into())), MINUTE)
+        .unwrap();
     replicate(ann, owner, time_at_second(1));
     replicate(owner, ann, time_at_second(1));
 }
@@ -312,7 +313,8 @@ fn refusals_use_only_a_bounded_share_of_the_owners_state() {
 fn conditional_request_conflicts_if_the_key_expires_before_the_decision() {
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
     let lifetime = Lifetime::ttl(Duration::from_secs(10));
-    let version = owner.set_with_lifetime(time_at_second(0), [(key("color"), Value::from("red"))], lifetime).unwrap();
+    let version =
+        owner.set_with_lifetime(time_at_second(0), [(key("color"), Value::from("red"))], lifetime).unwrap();
     let mut ann = start_ann();
     replicate(&owner, &mut ann, time_at_second(1));
     let expected = Some((owner.generation(), version));
@@ -332,7 +334,8 @@ fn application_decides_each_request_once() {
     let mut owner = node_with_policy("owner", Vec::new(), RequestPolicy::Decided);
     replicate(&owner, &mut ann, time_at_second(1));
     for value in ["red", "green"] {
-        ann.request(time_at_second(1), owner.name(), Request::new(key("color"), Some(value.into())), MINUTE).unwrap();
+        ann.request(time_at_second(1), owner.name(), Request::new(key("color"), Some(value.into())), MINUTE)
+            .unwrap();
     }
     replicate(&ann, &mut owner, time_at_second(1));
     for value in ["red", "green"] {
@@ -377,11 +380,15 @@ fn revision_stays_valid_after_a_restart_if_the_write_was_saved() {
         ABSENT_REVISION,
     ] {
         assert!(
-            matches!(owner.compare_and_write(time_at_second(1), renew(wrong_revision)), Err(WriteError::Conflict { .. })),
+            matches!(
+                owner.compare_and_write(time_at_second(1), renew(wrong_revision)),
+                Err(WriteError::Conflict { .. })
+            ),
             "{wrong_revision:?}"
         );
     }
-    let renewed_version = owner.compare_and_write(time_at_second(1), renew((Generation(5), Version(7)))).unwrap();
+    let renewed_version =
+        owner.compare_and_write(time_at_second(1), renew((Generation(5), Version(7)))).unwrap();
     assert_eq!(renewed_version, Version(8));
     // The key now has a newer write. Version 8 conflicts too, although the previous incarnation may have used
     // that number.

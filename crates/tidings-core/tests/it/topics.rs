@@ -201,7 +201,9 @@ fn publisher_crash_causes_a_gap_but_a_clean_restart_does_not() {
         publish(&mut nodes[0], 8_000, &["a", "b"]);
         run_nodes(&mut nodes, 8_000, 9_000);
         assert_eq!(read_as_text(&nodes[1], &mut reader, &nodes[0], 9_000), "a b");
-        nodes[0].set(time_at_millis(9_000), [(tidings_core::Key::new("k").unwrap(), Value::from("v"))]).unwrap();
+        nodes[0]
+            .set(time_at_millis(9_000), [(tidings_core::Key::new("k").unwrap(), Value::from("v"))])
+            .unwrap();
         if leaves {
             nodes[0].leave(time_at_millis(9_000));
         }
@@ -235,7 +237,11 @@ fn each_publisher_crash_between_two_reads_causes_its_own_gap() {
         // Writing a key also saves the messages published before it. The message published afterwards is lost
         // in the crash.
         publish(&mut ann, now_millis, &[saved_text]);
-        ann.set(time_at_millis(now_millis), [(tidings_core::Key::new("k").unwrap(), Value::from(saved_text))]).unwrap();
+        ann.set(
+            time_at_millis(now_millis),
+            [(tidings_core::Key::new("k").unwrap(), Value::from(saved_text))],
+        )
+        .unwrap();
         let saved_state = complete_save(&mut ann, now_millis);
         publish(&mut ann, now_millis, &["lost"]);
         ann = start_node("ann", Some(saved_state), durable_config(), time_at_millis(now_millis + 500));
@@ -256,7 +262,10 @@ fn topics_share_message_keys_that_do_not_count_against_the_key_limit() {
         let key = tidings_core::Key::new(&format!("k{number}")).unwrap();
         ann.set(time_at_millis(2_000_000), [(key, Value::from("v"))]).unwrap();
     }
-    assert!(ann.set(time_at_millis(2_000_000), [(tidings_core::Key::new("more").unwrap(), Value::from("v"))]).is_err());
+    assert!(
+        ann.set(time_at_millis(2_000_000), [(tidings_core::Key::new("more").unwrap(), Value::from("v"))])
+            .is_err()
+    );
     let live_entries =
         ann.replica(ann.name().id()).unwrap().entries().filter(|(_, entry)| entry.value.is_some());
     assert!(live_entries.count() <= 28);

@@ -57,7 +57,8 @@ fn volatile_writes_become_visible_while_the_disk_hangs() {
     complete_saves(&mut node, time_at_millis(0));
     let promised_version = node.set(time_at_millis(0), key_value("color", "green")).unwrap();
     let PersistRequest { mark, .. } = node.poll_persist().unwrap();
-    let load_version = node.set_with_lifetime(time_at_millis(0), key_value("load", "8"), Lifetime::ephemeral()).unwrap();
+    let load_version =
+        node.set_with_lifetime(time_at_millis(0), key_value("load", "8"), Lifetime::ephemeral()).unwrap();
     assert_eq!(visible_value(&node, "load").unwrap().0, "7", "the disk is not late yet");
     let renumbered = node.handle_persist_late(time_at_millis(250), mark);
     assert_eq!(visible_value(&node, "load"), Some(("8".to_owned(), load_version)));
@@ -80,9 +81,7 @@ fn volatile_writes_become_visible_while_the_disk_hangs() {
     let PersistRequest { mark, saved } = node.poll_persist().unwrap();
     let entry = saved.entries.iter().find(|(key, _)| key.as_str() == "color").unwrap();
     assert_eq!((entry.1.version, saved.max), (renumbered_version, renumbered_version));
-    assert!(
-        saved.entries.iter().all(|(key, entry)| key.as_str() == "color" || entry.value.is_none())
-    );
+    assert!(saved.entries.iter().all(|(key, entry)| key.as_str() == "color" || entry.value.is_none()));
     node.handle_persisted(time_at_millis(600), mark);
     assert_eq!(visible_value(&node, "color"), Some(("green".to_owned(), renumbered_version)));
 }
@@ -171,8 +170,9 @@ fn volatile_writes_have_reserved_capacity() {
     let mut node = durable_node(config);
     announce(&mut node, "service/web/1", Some("passing")).unwrap();
     node.set(time_at_millis(0), key_value("large", &"x".repeat(8_000))).unwrap();
-    let accepted_key_count =
-        (0..).find(|number| node.set(time_at_millis(0), key_value(&format!("k{number}"), "1")).is_err()).unwrap();
+    let accepted_key_count = (0..)
+        .find(|number| node.set(time_at_millis(0), key_value(&format!("k{number}"), "1")).is_err())
+        .unwrap();
     assert!(accepted_key_count > 10);
     complete_saves(&mut node, time_at_millis(0));
     let reason = "x".repeat(128);
@@ -180,7 +180,8 @@ fn volatile_writes_have_reserved_capacity() {
     node.set_with_lifetime(time_at_millis(0), key_value("load", "7"), Lifetime::ephemeral()).unwrap();
     let error = node.set(time_at_millis(0), key_value("color", "green")).unwrap_err();
     assert!(matches!(error, WriteError::TooManyBytes { .. }));
-    node.set(time_at_millis(0), key_value("k1", "2")).expect("an overwrite of the same size does not grow the state");
+    node.set(time_at_millis(0), key_value("k1", "2"))
+        .expect("an overwrite of the same size does not grow the state");
     node.delete(time_at_millis(0), key("k2")).expect("a delete shrinks the state");
     let accepted_announcement_count = (0..)
         .find(|number| announce(&mut node, &format!("service/web/{number}"), Some(&reason)).is_err())

@@ -101,7 +101,10 @@ fn trace_completes_after_one_second_and_leaves_no_query_state() {
     assert_eq!((replies.len(), replies.last()), (3, Some(&QueryReply::Over)));
     network.run_for_millis(300);
     assert!(
-        network.nodes.iter().all(|node| node.bookkeeping_stats(time_at_millis(network.now_millis).moment).queries == 0)
+        network
+            .nodes
+            .iter()
+            .all(|node| node.bookkeeping_stats(time_at_millis(network.now_millis).moment).queries == 0)
     );
 }
 

@@ -101,7 +101,9 @@ impl ConfigReloader<'_> {
         for key in &applied {
             match *key {
                 "log_level" => self.log_handle.set_level(&new_config.log_level),
-                "patience" => self.node.set_patience(new_config.patience_intervals).await.map_err(to_cli_error)?,
+                "patience" => {
+                    self.node.set_patience(new_config.patience_intervals).await.map_err(to_cli_error)?;
+                }
                 "allow_requests" => {
                     self.node
                         .set_allowed_requests(&new_config.remote_write_patterns)

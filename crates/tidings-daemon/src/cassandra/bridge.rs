@@ -105,7 +105,10 @@ fn connection_warning(driver: &ObserverDriver, cluster: &CassandraConfig) -> Opt
 
 /// Makes `node` publish the service instances and the warning in each received [`ClusterSnapshot`]. Returns
 /// an error once `node` has stopped.
-async fn publish_snapshots(node: &Node, mut snapshot_receiver: watch::Receiver<ClusterSnapshot>) -> Result<(), Error> {
+async fn publish_snapshots(
+    node: &Node,
+    mut snapshot_receiver: watch::Receiver<ClusterSnapshot>,
+) -> Result<(), Error> {
     let mut registered = InstancesById::new();
     let mut reported_warnings = Vec::new();
     while snapshot_receiver.changed().await.is_ok() {

@@ -107,7 +107,8 @@ impl AdvertiseAddress {
             missed_polls = if has_preferred_family { 0 } else { missed_polls.saturating_add(1) };
             let use_ipv4 = if missed_polls <= max_missed_polls { prefers_ipv4 } else { !prefers_ipv4 };
             let mut candidate_addresses = addresses.iter().filter(|address| address.is_ipv4() == use_ipv4);
-            let is_still_assigned = candidate_addresses.clone().any(|address| address.ip() == current_address.ip());
+            let is_still_assigned =
+                candidate_addresses.clone().any(|address| address.ip() == current_address.ip());
             let replacement_address = if is_still_assigned { None } else { candidate_addresses.next() };
             let warnings = match replacement_address {
                 None => Vec::new(),

@@ -100,7 +100,9 @@ impl ResolvedConfig {
             let is_shared_api_variable =
                 setting.key == API_SETTING_KEY && raw.origin.is_variable(&setting.env_var_name());
             let effective_value = match from_file.filter(|_| is_shared_api_variable) {
-                Some(file_value) => settings.choose_api_address_from_variable_or_file(setting, raw, file_value)?,
+                Some(file_value) => {
+                    settings.choose_api_address_from_variable_or_file(setting, raw, file_value)?
+                }
                 None => {
                     raw.apply(setting, &mut settings.config)?;
                     raw
@@ -133,7 +135,9 @@ impl ResolvedConfig {
         if from_variable.apply(setting, &mut self.config).is_err() {
             let problem = format!("{} names no address to serve", setting.env_var_name());
             self.warnings.push(format!("{problem}: {} is served, as the file says", file_config.api));
-        } else if file_config.api == self.config.api || !file_config.api.includes_listeners_of(&self.config.api) {
+        } else if file_config.api == self.config.api
+            || !file_config.api.includes_listeners_of(&self.config.api)
+        {
             self.fallback_api_address = Some(file_config.api);
             return Ok(from_variable);
         }
@@ -272,7 +276,8 @@ impl RawSetting {
         } else {
             let bracketed_address =
                 suspect_values.iter().find_map(|text| add_missing_ipv6_brackets(text.as_str()?.trim()));
-            bracketed_address.map(|address| format!("an IPv6 address needs brackets before its port: {address}"))
+            bracketed_address
+                .map(|address| format!("an IPv6 address needs brackets before its port: {address}"))
         };
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
         let message = format!("{} can't be {source_text} ({}){detail}", setting.key, self.origin);
@@ -294,7 +299,9 @@ impl RawSetting {
 
     /// Builds the error for an invalid `[[service]]` table, which shows its line in the file and the reason.
     fn invalid_table_error(&self) -> CliError {
-        let Err((table_index, InstanceDefinitionError { message, suggested_fix: fix })) = parse_service_tables(&self.value) else {
+        let Err((table_index, InstanceDefinitionError { message, suggested_fix: fix })) =
+            parse_service_tables(&self.value)
+        else {
             // Parsing succeeded this time, because a host name that failed to resolve a moment ago resolves
             // now.
             return CliError::new(ExitKind::Failed, format!("{} was refused", self.origin), "try again");
@@ -464,7 +471,8 @@ fn unknown_variable_warnings() -> Vec<String> {
             || name == CLIENT_ONLY_VARIABLE
             || SETTINGS.iter().any(|setting| !setting.is_file_only() && setting.env_var_name() == name)
     };
-    let mut unknown_variables: Vec<_> = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
+    let mut unknown_variables: Vec<_> =
+        std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
     unknown_variables.retain(|name| {
         name.starts_with(ENV_PREFIX) && !is_known(name) && !is_container_platform_variable(name)
     });

@@ -172,7 +172,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "A file with one or two tokens, one per line. Requests that write need one of them, except on the Unix socket",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.api_token_file, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.api_token_file, Some(parse_path(value.as_str()?)?))
+        },
         to_json: |config| json!(config.api_token_file),
     },
     SettingSpec {
@@ -192,7 +194,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The certificate for HTTPS in PEM, and its intermediate certificates",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.api_cert, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.api_cert, Some(parse_path(value.as_str()?)?))
+        },
         to_json: |config| json!(config.api_cert),
     },
     SettingSpec {
@@ -201,7 +205,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The private key of the certificate, in PEM",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.api_key, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.api_key, Some(parse_path(value.as_str()?)?))
+        },
         to_json: |config| json!(config.api_key),
     },
     SettingSpec {
@@ -228,7 +234,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "A file with the cluster's encryption keys, one per line, from `tidings keyring generate`. All traffic between nodes is encrypted",
         accepted_values: "the path of a file",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.key_file, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.key_file, Some(parse_path(value.as_str()?)?))
+        },
         to_json: |config| json!(config.key_file),
     },
     SettingSpec {
@@ -237,7 +245,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to use the key file: on, off, or accept, which also takes unencrypted traffic until all nodes have keys",
         accepted_values: "on, accept or off",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.encryption, value.as_str()?.parse().ok()?),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.encryption, value.as_str()?.parse().ok()?)
+        },
         to_json: |config| json!(config.encryption.to_string()),
     },
     SettingSpec {
@@ -246,7 +256,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Where to save the keys of this node. Without it, they are lost when the agent stops",
         accepted_values: "the path of a directory",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.data_dir, Some(parse_path(value.as_str()?)?)),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.data_dir, Some(parse_path(value.as_str()?)?))
+        },
         to_json: |config| json!(config.data_dir),
     },
     SettingSpec {
@@ -269,7 +281,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "How much `tidings route` assigns to this node, in proportion to the weights of the others; 0 for nothing",
         accepted_values: "a number from 0 to 65535",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.weight, u16::try_from(parse_number(value)?).ok()?),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.weight, u16::try_from(parse_number(value)?).ok()?)
+        },
         to_json: |config| json!(config.weight),
     },
     SettingSpec {
@@ -280,7 +294,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
             "off" => assign_and_return_some(&mut config.dns_address, None),
-            text => assign_and_return_some(&mut config.dns_address, Some(tidings::config::parse_address(text, 8600)?)),
+            text => assign_and_return_some(
+                &mut config.dns_address,
+                Some(tidings::config::parse_address(text, 8600)?),
+            ),
         },
         to_json: |config| config.dns_address.map_or_else(|| json!("off"), |dns| json!(dns)),
     },
@@ -290,7 +307,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The instances of services that this node has, each in a table [[service]] of the file",
         accepted_values: "each instance as a table [[service]] with `name` and `address`",
         is_repeatable: true,
-        parse_into: |config, value| assign_and_return_some(&mut config.services, parse_service_tables(value).ok()?),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.services, parse_service_tables(value).ok()?)
+        },
         to_json: |config| config.services.iter().map(LocalInstance::to_config_json).collect(),
     },
     #[cfg(feature = "cassandra")]
@@ -376,7 +395,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
             "off" => assign_and_return_some(&mut config.consul_address, None),
-            text => assign_and_return_some(&mut config.consul_address, Some(tidings::config::parse_address(text, 8500)?)),
+            text => assign_and_return_some(
+                &mut config.consul_address,
+                Some(tidings::config::parse_address(text, 8500)?),
+            ),
         },
         to_json: |config| config.consul_address.map_or_else(|| json!("off"), |consul| json!(consul)),
     },
@@ -392,7 +414,10 @@ pub const SETTINGS: &[SettingSpec] = &[
                 (1..=63).contains(&name.len())
                     && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
             };
-            assign_and_return_some(&mut config.consul_datacenter, value.as_str().filter(is_valid_name)?.to_owned())
+            assign_and_return_some(
+                &mut config.consul_datacenter,
+                value.as_str().filter(is_valid_name)?.to_owned(),
+            )
         },
         to_json: |config| json!(config.consul_datacenter),
     },
@@ -403,7 +428,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign_and_return_some(&mut config.renamed_from, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
+            assign_and_return_some(
+                &mut config.renamed_from,
+                Some(NodeName::new(value.as_str()?).ok()?.to_string()),
+            )
         },
         to_json: |config| json!(config.renamed_from),
     },
@@ -442,7 +470,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "In which direction this node exchanges updates in its rounds: push, pull or push-pull",
         accepted_values: "push, pull or push-pull",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.gossip_mode, parse_gossip_mode(value)?),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.gossip_mode, parse_gossip_mode(value)?)
+        },
         to_json: |config| json!(config.gossip_mode.to_string()),
     },
     SettingSpec {
@@ -452,7 +482,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 1 to 32",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign_and_return_some(&mut config.fanout, require_in_range(parse_number(value)?, &Config::FANOUT_RANGE)?)
+            assign_and_return_some(
+                &mut config.fanout,
+                require_in_range(parse_number(value)?, &Config::FANOUT_RANGE)?,
+            )
         },
         to_json: |config| json!(config.fanout),
     },
@@ -463,7 +496,9 @@ pub const SETTINGS: &[SettingSpec] = &[
                an offer), or off",
         accepted_values: "off, ring, ring+EAGER, or (blind|feedback)-(counter|coin)-K, with xPARTNERS after it",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.rumor_spread, value.as_str()?.parse().ok()?),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.rumor_spread, value.as_str()?.parse().ok()?)
+        },
         to_json: |config| json!(config.rumor_spread.to_string()),
     },
     SettingSpec {
@@ -622,7 +657,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a number from 1 to 16777216",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign_and_return_some(&mut config.max_keys_per_node, require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?)
+            assign_and_return_some(
+                &mut config.max_keys_per_node,
+                require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?,
+            )
         },
         to_json: |config| json!(config.max_keys_per_node),
     },
@@ -633,7 +671,10 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB",
         is_repeatable: false,
         parse_into: |config, value| {
-            assign_and_return_some(&mut config.max_state_bytes_per_node, require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?)
+            assign_and_return_some(
+                &mut config.max_state_bytes_per_node,
+                require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?,
+            )
         },
         to_json: |config| json!(format_size(config.max_state_bytes_per_node)),
     },
@@ -698,7 +739,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "The log format: text, or json with one object per line",
         accepted_values: "text or json",
         is_repeatable: false,
-        parse_into: |config, value| assign_and_return_some(&mut config.log_format, LogFormat::from_name(value.as_str()?)?),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.log_format, LogFormat::from_name(value.as_str()?)?)
+        },
         to_json: |config| json!(config.log_format.as_str()),
     },
     SettingSpec {
@@ -709,7 +752,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         accepted_values: "a list of patterns: the flag several times, commas in the variable, allow = [\"config/*\"] below [requests] \
                   in the file",
         is_repeatable: true,
-        parse_into: |config, value| assign_and_return_some(&mut config.remote_write_patterns, parse_key_patterns(value)?),
+        parse_into: |config, value| {
+            assign_and_return_some(&mut config.remote_write_patterns, parse_key_patterns(value)?)
+        },
         to_json: |config| json!(config.remote_write_patterns),
     },
 ];
@@ -808,7 +853,8 @@ mod tests {
             |builder, amount| builder.rumor_budget(u32::try_from(amount).unwrap(), 1 << 10);
         let rumor_bytes: ApplyToBuilder =
             |builder, amount| builder.rumor_budget(1, u32::try_from(amount).unwrap());
-        let set_tombstone_grace: ApplyToBuilder = |builder, ms| builder.grace(Duration::from_millis(ms as u64));
+        let set_tombstone_grace: ApplyToBuilder =
+            |builder, ms| builder.grace(Duration::from_millis(ms as u64));
         let forget_after: ApplyToBuilder =
             |builder, ms| builder.forget_after(Duration::from_millis(ms as u64));
         let max_keys: ApplyToBuilder = |builder, amount| builder.state_limits(amount, 1);

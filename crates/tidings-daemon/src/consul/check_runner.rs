@@ -296,7 +296,9 @@ async fn run_ttl_timer(consul: Weak<ConsulApi>, key: (Label, Label), check: Chec
         if consul.on_check_result(&key, &check.id, Status::Critical, Check::TTL_EXPIRED).await.is_none() {
             return;
         }
-        let Some(remaining) = consul.running_checks.time_until_deregistration(&key, &check.id) else { return };
+        let Some(remaining) = consul.running_checks.time_until_deregistration(&key, &check.id) else {
+            return;
+        };
         timeout = if remaining.is_zero() { DEREGISTRATION_RETRY_INTERVAL } else { remaining };
     }
 }

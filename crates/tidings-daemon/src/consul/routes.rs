@@ -55,7 +55,10 @@ impl ConsulApi {
             .0;
         let body = to_bytes(body, MAX_BODY_BYTES).await;
         let body = body.map_err(|_| {
-            request_error_response(RequestError::new(413, format!("the body has more than {MAX_BODY_BYTES} bytes")))
+            request_error_response(RequestError::new(
+                413,
+                format!("the body has more than {MAX_BODY_BYTES} bytes"),
+            ))
         })?;
         // HEAD is handled like GET, because the server strips the response body.
         let method = if parts.method == Method::HEAD { Method::GET } else { parts.method };
@@ -63,8 +66,11 @@ impl ConsulApi {
             .map_err(request_error_response)?
         {
             ApiRequest::Question(read_request) => {
-                self.handle_read_request(&read_request, path.starts_with(&["agent", "checks"].map(String::from)))
-                    .await
+                self.handle_read_request(
+                    &read_request,
+                    path.starts_with(&["agent", "checks"].map(String::from)),
+                )
+                .await
             }
             ApiRequest::Change(change) => self
                 .apply_write_detached(change, body)

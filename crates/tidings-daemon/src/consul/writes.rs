@@ -60,8 +60,11 @@ impl ConsulApi {
                         (UpdateEffect::MemoryOnly, instance.set_maintenance_reason(&reason))
                     })
                     .await;
-                let updated =
-                    self.registry.set_maintenance(&key.0, &key.1, is_on).await.map_err(node_error_to_request_error)?;
+                let updated = self
+                    .registry
+                    .set_maintenance(&key.0, &key.1, is_on)
+                    .await
+                    .map_err(node_error_to_request_error)?;
                 self.catalog_view.wait_for_own_write(&key).await;
                 updated.map(drop).ok_or_else(|| RequestError::unknown_service(&id))
             }

@@ -87,7 +87,9 @@ impl DnsServer {
         };
         let is_doubtful = matches!(lookup, DnsLookupResult::PossiblyStaleRecords(_));
         let (rcode, records) = match lookup {
-            DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) => (Rcode::NOERROR, records),
+            DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) => {
+                (Rcode::NOERROR, records)
+            }
             DnsLookupResult::NoSuchName => (Rcode::NXDOMAIN, Vec::new()),
             DnsLookupResult::OutsideZone => return error_response(Rcode::REFUSED),
             DnsLookupResult::NotReady => return error_response(Rcode::SERVFAIL),

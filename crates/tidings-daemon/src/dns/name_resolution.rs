@@ -50,19 +50,25 @@ impl DnsServer {
         let mut lookup = match subdomain {
             [] => DnsLookupResult::Records(vec![DnsRecord::Soa, DnsRecord::Ns]),
             // These names have no records but do have subdomains, whose existence NXDOMAIN would also deny.
-            ["service" | "node" | "addr"] | ["_tcp" | "_udp", "service"] => DnsLookupResult::Records(Vec::new()),
+            ["service" | "node" | "addr"] | ["_tcp" | "_udp", "service"] => {
+                DnsLookupResult::Records(Vec::new())
+            }
             [name, "service"] => self.resolve_service(name, query_type).await,
             [name, "_tcp" | "_udp", "service"] if name.starts_with('_') => {
                 self.resolve_service(&name[1..], query_type).await
             }
-            [name @ .., "node"] => self.resolve_node(&name.join(".")).await.unwrap_or(DnsLookupResult::NotReady),
+            [name @ .., "node"] => {
+                self.resolve_node(&name.join(".")).await.unwrap_or(DnsLookupResult::NotReady)
+            }
             [name, "addr"] => match parse_address_label(name) {
                 Some(ip) => DnsLookupResult::Records(vec![DnsRecord::Address(ip)]),
                 None => DnsLookupResult::NoSuchName,
             },
             _ => DnsLookupResult::NoSuchName,
         };
-        if let DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) = &mut lookup {
+        if let DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) =
+            &mut lookup
+        {
             records.retain(|record| query_type == Rtype::ANY || query_type == record.record_type());
         }
         lookup
@@ -85,7 +91,8 @@ impl DnsServer {
                 Rtype::AAAA => instance.address.is_ipv6(),
                 _ => true,
             };
-            let traffic_shares = directory.traffic_shares(&name, &ZonePreference::Near, has_queried_ip_version);
+            let traffic_shares =
+                directory.traffic_shares(&name, &ZonePreference::Near, has_queried_ip_version);
             traffic_shares.map(|shares| {
                 TrafficShare::choose_weighted(&shares, random_u64())
                     .map(|share| share.instances.clone())
@@ -114,7 +121,11 @@ impl DnsServer {
                 records.push(record);
             }
         }
-        if is_doubtful { DnsLookupResult::PossiblyStaleRecords(records) } else { DnsLookupResult::Records(records) }
+        if is_doubtful {
+            DnsLookupResult::PossiblyStaleRecords(records)
+        } else {
+            DnsLookupResult::Records(records)
+        }
     }
 
     /// Resolves a node name to the node's address. The name has no records if the node has left, or if

@@ -123,7 +123,8 @@ impl AccessControl {
         let token_hashes = |access: &Self| {
             access.token_hashes.iter().map(|known_hash| known_hash.as_ref().to_vec()).collect::<Vec<_>>()
         };
-        let certificate_chain = |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
+        let certificate_chain =
+            |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
         let mut changed = Vec::new();
         if token_hashes(self) != token_hashes(previous) {
             changed.push("api_token_file");

@@ -21,9 +21,9 @@ use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use percent_encoding::percent_decode_str;
 
-use crate::http::stall_timeouts::{ReadTimeoutBody, SharedLimits};
 use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 use crate::http::problem::{Problem, ProblemKind};
+use crate::http::stall_timeouts::{ReadTimeoutBody, SharedLimits};
 
 /// Responses up to this size never wait for room in the memory budget, so that stalled clients cannot delay
 /// health probes and ordinary lookups.

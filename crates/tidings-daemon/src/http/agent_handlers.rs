@@ -61,13 +61,14 @@ pub(super) async fn list_keys(
     State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<NodeStateBody>>, Problem> {
-    let Query(filter) = Query::<KeyFilter>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-        Problem::new(
-            ProblemKind::BadRequest,
-            error.body_text(),
-            "ask with ?owner=NODE, ?prefix=TEXT or ?live=true, with & between several, or without",
-        )
-    })?;
+    let Query(filter) =
+        Query::<KeyFilter>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
+            Problem::new(
+                ProblemKind::BadRequest,
+                error.body_text(),
+                "ask with ?owner=NODE, ?prefix=TEXT or ?live=true, with & between several, or without",
+            )
+        })?;
     let nodes = match filter.owner {
         None => state.node.snapshot_with_prefix(&filter.prefix).await?.nodes,
         Some(owner) => {

@@ -70,9 +70,13 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
         let message = "this agent serves HTTPS, and plain HTTP only to its own machine: ask https://";
         return (StatusCode::BAD_REQUEST, message).into_response();
     }
-    let authorization =
-        auth_middleware::check_host_and_origin(&request, connection_kind, &state.allowed_hosts, method.is_safe())
-            .and_then(|()| state.access().authorize(connection_kind, method, path, request.headers()));
+    let authorization = auth_middleware::check_host_and_origin(
+        &request,
+        connection_kind,
+        &state.allowed_hosts,
+        method.is_safe(),
+    )
+    .and_then(|()| state.access().authorize(connection_kind, method, path, request.headers()));
     let mut response = match authorization {
         Ok(()) => next.run(request).await,
         Err(problem) => plain_text_error_response(problem),

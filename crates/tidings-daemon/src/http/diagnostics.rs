@@ -14,10 +14,10 @@ use tidings_api::time::timestamp_now;
 use tidings_api::timeline::NodeChangeBody;
 use tidings_api::views::{ClusterViewsBody, NodeViewBody};
 
+use crate::http::cluster_views_cache::CachedClusterViews;
 use crate::http::extractors::{self, PathParams};
 use crate::http::problem::Problem;
 use crate::http::state::AppState;
-use crate::http::cluster_views_cache::CachedClusterViews;
 
 /// How long to wait for each other node to report its own view of the cluster.
 const CLUSTER_VIEWS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +27,9 @@ const CLUSTER_VIEWS_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// Handles `GET /v1/views`: asks all nodes for their view of the cluster, or returns a recent result from the
 /// cache.
-pub(super) async fn get_cluster_views(State(state): State<Arc<AppState>>) -> Result<Json<ClusterViewsBody>, Problem> {
+pub(super) async fn get_cluster_views(
+    State(state): State<Arc<AppState>>,
+) -> Result<Json<ClusterViewsBody>, Problem> {
     // Concurrent requests wait on this lock and then share the result.
     let mut cache = state.cluster_views_cache.0.lock().await;
     let members = state.node.members().await?.into_iter();
@@ -41,7 +43,8 @@ pub(super) async fn get_cluster_views(State(state): State<Arc<AppState>>) -> Res
         return Ok(Json(ClusterViewsBody::clone(&cached.views)));
     }
     let views = Arc::new(collect_cluster_views(&state).await?);
-    *cache = Some(CachedClusterViews { collected_at: Instant::now(), member_states, views: Arc::clone(&views) });
+    *cache =
+        Some(CachedClusterViews { collected_at: Instant::now(), member_states, views: Arc::clone(&views) });
     Ok(Json(ClusterViewsBody::clone(&views)))
 }
 

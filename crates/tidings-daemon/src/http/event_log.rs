@@ -1,13 +1,13 @@
 //! Records the node's events for the HTTP API.
 //!
 //! One task reads the node's event stream. The task serialises each event into a ring buffer for the readers
-//! of `/v1/events`. It also updates the [`Timeline`] of membership changes, and records when each key was
+//! of `/v1/events`. It also updates the timeline of membership changes, and records when each key was
 //! last written. New readers, and readers that have fallen behind, first get a snapshot of the cluster state.
 
-pub(super) mod sse_frame;
 mod last_writes;
 pub(super) mod ring;
 pub(super) mod snapshot;
+pub(super) mod sse_frame;
 #[cfg(test)]
 mod tests;
 
@@ -22,10 +22,10 @@ use tidings_api::event::EventBody;
 use tidings_api::time::format_timestamp;
 use tokio::sync::watch;
 
-use crate::http::event_log::sse_frame::SseFrame;
 use crate::http::event_log::last_writes::LastWrites;
 use crate::http::event_log::ring::{EventRing, RingEntry};
 use crate::http::event_log::snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
+use crate::http::event_log::sse_frame::SseFrame;
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem::Problem;
 use crate::timeline::Timeline;

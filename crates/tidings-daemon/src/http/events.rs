@@ -19,8 +19,8 @@ use tidings_api::event::EventBody;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
 use crate::http::event_log::ring::RingReadResult;
+use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
 use crate::http::event_log::{EventLog, InitialState};
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem::{Problem, ProblemKind};
@@ -141,7 +141,8 @@ impl EventStreamReader {
             self.cursor_seq = seq;
             self.last_sent_seq = seq;
             self.initial_state = None;
-            let synced_event = EventBody::synced(seq, taken_at, self.event_log.node.name().as_str(), generation);
+            let synced_event =
+                EventBody::synced(seq, taken_at, self.event_log.node.name().as_str(), generation);
             Some(SseFrame::event(&self.event_log.event_id(seq), &synced_event))
         }
     }
@@ -177,7 +178,9 @@ impl FrameSource for EventStreamReader {
                     self.last_sent_seq = self.cursor_seq;
                     return Some(frame);
                 }
-                RingReadResult::Lagged => self.restart_from_snapshot(Some(Some(self.cursor_seq))).await.ok()?,
+                RingReadResult::Lagged => {
+                    self.restart_from_snapshot(Some(Some(self.cursor_seq))).await.ok()?;
+                }
                 RingReadResult::UpToDate => {
                     let seq = self.cursor_seq;
                     let mut last_seq = self.event_log.last_seq.clone();

@@ -30,7 +30,8 @@ pub(super) struct ForceParams {
 
 impl ForceParams {
     fn parse_force_flag(uri: &Uri) -> Result<bool, Problem> {
-        let parsed = Query::<Self>::try_from_uri(&expand_bare_query_flags(uri)).map(|Query(Self { force })| force);
+        let parsed =
+            Query::<Self>::try_from_uri(&expand_bare_query_flags(uri)).map(|Query(Self { force })| force);
         parsed.map_err(|error| {
             Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?force=true, or without")
         })

@@ -212,11 +212,12 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-        let Query(WriteParams { wait, ttl, ephemeral }) = Query::try_from_uri(&expand_bare_query_flags(&parts.uri))
-            .map_err(|error| {
-            let fix = "say it as ?wait=10s, ?ttl=30s (500ms, 1h) or ?ephemeral=true, with & between several";
-            bad_request(error.body_text(), fix)
-        })?;
+        let Query(WriteParams { wait, ttl, ephemeral }) =
+            Query::try_from_uri(&expand_bare_query_flags(&parts.uri)).map_err(|error| {
+                let fix =
+                    "say it as ?wait=10s, ?ttl=30s (500ms, 1h) or ?ephemeral=true, with & between several";
+                bad_request(error.body_text(), fix)
+            })?;
         if wait.is_some_and(|wait| wait > MAX_WAIT) {
             return Err(bad_request(
                 "an answer is waited for no longer than an hour".to_owned(),

@@ -30,9 +30,14 @@ pub(super) async fn list_members(
     State(state): State<Arc<AppState>>,
     uri: Uri,
 ) -> Result<Json<Vec<KnownOrForgottenMember>>, Problem> {
-    let Query(filter) = Query::<MemberFilter>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-        Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?all=true, ?all=false or neither")
-    })?;
+    let Query(filter) =
+        Query::<MemberFilter>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
+            Problem::new(
+                ProblemKind::BadRequest,
+                error.body_text(),
+                "ask with ?all=true, ?all=false or neither",
+            )
+        })?;
     let known_members = state.build_member_bodies().await?.into_iter().map(KnownOrForgottenMember::Known);
     let forgotten = if filter.all { state.node.forgotten_nodes().await? } else { Vec::new() };
     let forgotten = forgotten.iter().map(|forgotten| KnownOrForgottenMember::Forgotten(forgotten.into()));
@@ -97,7 +102,8 @@ impl AppState {
                 } else {
                     timeline.node_state_since(name).map(format_timestamp)
                 },
-                last_contact_ms: last_contact.map(|contact| tidings_api::time::saturating_millis(contact.quiet)),
+                last_contact_ms: last_contact
+                    .map(|contact| tidings_api::time::saturating_millis(contact.quiet)),
                 suspected_since: suspected_for.filter(|_| is_suspected).map(timestamp_ago),
                 place: sorted_ids.binary_search(&name.id()).ok(),
                 ..body

@@ -249,7 +249,11 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
         f64::from(u8::from(!is_failing)),
     );
     let active_reader_count = state.max_readers - state.reader_permits.available_permits();
-    writer.add_gauge("tidings_event_readers", "Clients that read /v1/events.", to_f64(active_reader_count as u64));
+    writer.add_gauge(
+        "tidings_event_readers",
+        "Clients that read /v1/events.",
+        to_f64(active_reader_count as u64),
+    );
     writer.add_gauge("tidings_event_readers_max", "How many there can be.", to_f64(state.max_readers as u64));
 }
 

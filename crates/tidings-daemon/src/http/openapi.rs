@@ -41,8 +41,10 @@ fn build_document(routes: &[Route]) -> Value {
     let mut settings = SchemaSettings::openapi3();
     settings.transforms.insert(0, Box::new(relax_schema));
     let request_schemas = settings.clone().for_deserialize().into_generator();
-    let mut builder =
-        DocumentBuilder { request_schema_generator: request_schemas, response_schema_generator: settings.for_serialize().into_generator() };
+    let mut builder = DocumentBuilder {
+        request_schema_generator: request_schemas,
+        response_schema_generator: settings.for_serialize().into_generator(),
+    };
     let mut paths = BTreeMap::<_, Map<_, _>>::new();
     for route in routes {
         let operation = builder.build_operation(route);
@@ -159,11 +161,15 @@ impl DocumentBuilder {
             responses.insert("304".to_owned(), json!({"description": "Not changed"}));
         }
         let mut by_status = BTreeMap::<_, Vec<ProblemKind>>::new();
-        for kind in ProblemKind::kinds_returned_by_agent().filter(|kind| can_return_problem(*kind, route, needs_token)) {
+        for kind in ProblemKind::kinds_returned_by_agent()
+            .filter(|kind| can_return_problem(*kind, route, needs_token))
+        {
             by_status.entry(kind.status_name_and_title().0.as_u16()).or_default().push(kind);
         }
-        let schema =
-            generate_schema(&mut self.response_schema_generator, SchemaGenerator::subschema_for::<ProblemBody>);
+        let schema = generate_schema(
+            &mut self.response_schema_generator,
+            SchemaGenerator::subschema_for::<ProblemBody>,
+        );
         for (status, kinds) in by_status {
             let titles: Vec<_> = kinds.iter().map(|kind| kind.status_name_and_title().2).collect();
             let examples: Map<_, _> = kinds

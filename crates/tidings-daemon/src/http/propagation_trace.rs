@@ -65,10 +65,11 @@ pub(super) async fn trace_write_propagation(
     body: Body,
 ) -> Result<Json<TraceBody>, Problem> {
     let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-    let Query(params) = Query::<TraceParams>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-        let fix = "say it as ?wait=5s, ?ttl=30s, ?ephemeral=true or ?again=true, with & between several";
-        bad_request(error.body_text(), fix)
-    })?;
+    let Query(params) =
+        Query::<TraceParams>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
+            let fix = "say it as ?wait=5s, ?ttl=30s, ?ephemeral=true or ?again=true, with & between several";
+            bad_request(error.body_text(), fix)
+        })?;
     let wait = params.wait.unwrap_or(DEFAULT_REPORT_WAIT);
     if wait > MAX_WAIT {
         return Err(bad_request(
@@ -89,7 +90,8 @@ pub(super) async fn trace_write_propagation(
         }
         state.build_rewrite_request(key, &Preconditions::from_headers(&headers)?).await?
     } else {
-        let expected_revision = state.expected_revision(&Preconditions::from_headers(&headers)?, &key).await?;
+        let expected_revision =
+            state.expected_revision(&Preconditions::from_headers(&headers)?, &key).await?;
         let lifetime = Lifetime { ttl: params.ttl, is_ephemeral: params.ephemeral };
         Request { lifetime, expected: expected_revision, ..Request::new(key, Some(Value::from(body))) }
     };

@@ -87,7 +87,7 @@ macro_rules! define_method_constructors {
             T: 'static,
         {
             let handler = Some(routing::$method(handler));
-            Route { method: stringify!($method), handler, router_paths: vec![path], ..documented_only(path, summary) }
+            Route { method: stringify!($method), handler, router_paths: vec![path], ..documentation_only_route(path, summary) }
         }
     )*};
 }

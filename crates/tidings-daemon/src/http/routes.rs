@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use tidings_api::body::{
-    KeyAssigneeBody, InstanceBody, InstanceName, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
+    InstanceBody, InstanceName, KeyAssigneeBody, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
 use tidings_api::check::InstanceWithHealthCheck;
@@ -18,8 +18,8 @@ use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, Top
 use tidings_api::trace::TraceBody;
 use tidings_api::views::ClusterViewsBody;
 
-use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::agent_handlers::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
+use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::problem::ProblemKind::{
     self, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey, NoSuchNode,
     NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
@@ -28,8 +28,8 @@ use crate::http::problem::ProblemKind::{
 use crate::http::route::{Route, delete, documentation_only_route, get, post, put};
 use crate::http::state::AppState;
 use crate::http::{
-    diagnostics, drain, events, keyring, kv_read, kv_write, members, metrics, openapi, exempt_paths, prometheus_sd,
-    services, timeline, topics, propagation_trace, ui,
+    diagnostics, drain, events, exempt_paths, keyring, kv_read, kv_write, members, metrics, openapi,
+    prometheus_sd, propagation_trace, services, timeline, topics, ui,
 };
 use crate::services::ServiceDefinition;
 

@@ -31,11 +31,11 @@ use tokio_rustls::TlsAcceptor;
 use crate::http::access::ConnectionKind;
 use crate::http::admission;
 use crate::http::connection_limit::{ConnectionLimiter, ConnectionPermit};
-use crate::http::stall_timeouts::{SharedLimits, WriteTimeoutStream};
+use crate::http::exempt_paths::is_monitoring_path;
 use crate::http::listeners::{AcceptedConnection, Listeners};
 use crate::http::memory_budget::MemoryBudget;
-use crate::http::exempt_paths::is_monitoring_path;
 use crate::http::problem::{Problem, ProblemKind};
+use crate::http::stall_timeouts::{SharedLimits, WriteTimeoutStream};
 use crate::limits;
 
 /// How long a connection may be idle between two requests, and how long a request's head may take to arrive.
@@ -140,7 +140,12 @@ pub(super) async fn accept_loop(
     // Hyper must queue the frames of a response. Copying them would release their charge too early.
     http1_builder.writev(true);
     let [routes, plain_http_rejection] = [routes, plain_http_rejection].map(TowerToHyperService::new);
-    let server = HttpServer { http1_builder, routes, plain_http_rejection_routes: plain_http_rejection, limits: limits.clone() };
+    let server = HttpServer {
+        http1_builder,
+        routes,
+        plain_http_rejection_routes: plain_http_rejection,
+        limits: limits.clone(),
+    };
     let limiter = &limits.connection_limiter;
     let mut has_warned = false;
     loop {
@@ -153,8 +158,13 @@ pub(super) async fn accept_loop(
                 let shutdown_receiver = shutdown_sender.subscribe();
                 let permit = limiter.acquire_permit();
                 tokio::spawn(async move {
-                    let serve_future =
-                        server.serve_connection(connection, tls_config, shutdown_watcher, shutdown_receiver, &permit);
+                    let serve_future = server.serve_connection(
+                        connection,
+                        tls_config,
+                        shutdown_watcher,
+                        shutdown_receiver,
+                        &permit,
+                    );
                     tokio::select! {
                         result = serve_future => if let Err(error) = result {
                             tracing::debug!(%error, "a connection of the API broke off");

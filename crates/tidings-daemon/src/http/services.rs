@@ -19,7 +19,7 @@ use tidings::routing::Ring;
 use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Instance, Label, LookupError, ZonePreference,
 };
-use tidings_api::body::{KeyAssigneeBody, InstanceBody, InstanceName};
+use tidings_api::body::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::check::InstanceWithHealthCheck;
 use tidings_api::instance::InstanceDefinitionError;
 use tidings_api::text::redact_url_credentials;
@@ -340,8 +340,9 @@ pub(super) async fn register_instance(
         // A hostname in the address is resolved, which can block.
         let parse_result =
             spawn_blocking(|| definition.into_instance(Some((service, id)), RegistrationSource::Api)).await;
-        let on_task_failure =
-            |error| Err(InstanceDefinitionError::new(format!("the instance was not read: {error}"), "ask again"));
+        let on_task_failure = |error| {
+            Err(InstanceDefinitionError::new(format!("the instance was not read: {error}"), "ask again"))
+        };
         let mut local_instance = parse_result.unwrap_or_else(on_task_failure)?;
         local_instance.registration.zone =
             local_instance.registration.zone.or_else(|| state.default_zone.clone());
@@ -382,9 +383,11 @@ pub(super) async fn set_maintenance(
         "on" | "true" => true,
         "off" | "false" => false,
         invalid => {
-            return Err(
-                InstanceDefinitionError::new(format!("maintenance can't be {invalid:?}"), "send on or off").into()
-            );
+            return Err(InstanceDefinitionError::new(
+                format!("maintenance can't be {invalid:?}"),
+                "send on or off",
+            )
+            .into());
         }
     };
     let Some(status) = state.registry.set_maintenance(&service, &id, is_on).await? else {

@@ -58,8 +58,10 @@ impl StallDeadline {
     }
 
     fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let start_timer =
-            || StallTimer { started_at: Instant::now(), recheck_sleep: Box::pin(sleep(TIMEOUT_UNDER_PRESSURE)) };
+        let start_timer = || StallTimer {
+            started_at: Instant::now(),
+            recheck_sleep: Box::pin(sleep(TIMEOUT_UNDER_PRESSURE)),
+        };
         let timer = self.timer.get_or_insert_with(start_timer);
         loop {
             ready!(timer.recheck_sleep.as_mut().poll(context));
@@ -150,7 +152,12 @@ impl ReadTimeoutBody {
     /// body error from another.
     pub(super) fn new(body: Body, limits: SharedLimits, timed_out: Arc<AtomicBool>) -> Self {
         let received_charge = limits.memory_budget.charge(0);
-        Self { body, deadline: StallDeadline::new(BODY_TIMEOUT, limits), received_bytes_charge: received_charge, timed_out }
+        Self {
+            body,
+            deadline: StallDeadline::new(BODY_TIMEOUT, limits),
+            received_bytes_charge: received_charge,
+            timed_out,
+        }
     }
 }
 

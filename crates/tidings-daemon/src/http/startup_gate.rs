@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::http::access::AccessControl;
+use crate::http::agent_handlers::livez;
 use crate::http::fallback::reject_plain_http;
 use crate::http::listeners::Listeners;
-use crate::http::agent_handlers::livez;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::server::{self, ConnectionTracker};
 

@@ -14,10 +14,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
 use crate::http::access::AccessControl;
+use crate::http::cluster_views_cache::ClusterViewsCache;
 use crate::http::event_log::EventLog;
 use crate::http::gossip_timing::GossipTiming;
 use crate::http::problem::Problem;
-use crate::http::cluster_views_cache::ClusterViewsCache;
 use crate::loopback::GossipAddressSettings;
 use crate::services::{RemoteCheckCache, ServiceCatalog, ServiceRegistry};
 

@@ -19,10 +19,10 @@ use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_WAIT};
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::http::agent_handlers::OkBody;
 use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
 use crate::http::extractors::{PathParams, TopicPath};
 use crate::http::kv_write::{humantime_text, read_body};
-use crate::http::agent_handlers::OkBody;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::state::AppState;
 

@@ -72,7 +72,14 @@ impl ServiceCatalog {
         let change_sender = watch::Sender::new(());
         let is_watcher_running = Mutex::new(false);
         let ready_alone_at = OnceLock::new();
-        Arc::new(Self { node, ready_alone_at, services, instance_change_sender: change_sender, is_watcher_running, balancers })
+        Arc::new(Self {
+            node,
+            ready_alone_at,
+            services,
+            instance_change_sender: change_sender,
+            is_watcher_running,
+            balancers,
+        })
     }
 
     /// Sets the time from which the node counts as ready even if it has not joined a cluster.

@@ -14,11 +14,13 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings::services::{Health, Label, Registration};
-use tidings_api::instance::{InstanceDefinitionError, Host, missing_port_error, parse_host_and_port, parse_port};
+use tidings_api::instance::{
+    Host, InstanceDefinitionError, missing_port_error, parse_host_and_port, parse_port,
+};
 
 use crate::services::health_check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
-use crate::services::ttl_heartbeat::TtlHeartbeat;
 use crate::services::restart_detection::DrainState;
+use crate::services::ttl_heartbeat::TtlHeartbeat;
 
 /// The definition of a service instance to register. A client may send back an instance from an API response
 /// unchanged, because the response's read-only fields are ignored.
@@ -174,7 +176,9 @@ impl ServiceDefinition {
     pub(crate) fn from_json(text: &str) -> Result<Self, InstanceDefinitionError> {
         serde_json::from_str(text).map_err(|error| match serde_json::from_str(text) {
             Ok(fields) => explain_deserialize_error(&fields, &error),
-            Err(_) => InstanceDefinitionError::new(format!("the body is no JSON ({error})"), EXPECTED_OBJECT_HINT),
+            Err(_) => {
+                InstanceDefinitionError::new(format!("the body is no JSON ({error})"), EXPECTED_OBJECT_HINT)
+            }
         })
     }
 
@@ -212,8 +216,9 @@ impl ServiceDefinition {
                 ensure_body_matches_path(path_id, id, "ID")?,
             ),
             None => {
-                let name =
-                    name.ok_or_else(|| InstanceDefinitionError::new("the service has no name", "give it as `name`"))?;
+                let name = name.ok_or_else(|| {
+                    InstanceDefinitionError::new("the service has no name", "give it as `name`")
+                })?;
                 (name, id.map_or_else(|| parse_label(port.to_string()), Ok)?)
             }
         };
@@ -346,7 +351,9 @@ impl LocalInstance {
 
 /// Parses the `[[service]]` tables of the configuration file. An error includes the zero-based index of the
 /// invalid table.
-pub(crate) fn parse_service_tables(tables: &Value) -> Result<Vec<LocalInstance>, (usize, InstanceDefinitionError)> {
+pub(crate) fn parse_service_tables(
+    tables: &Value,
+) -> Result<Vec<LocalInstance>, (usize, InstanceDefinitionError)> {
     let tables = tables.as_array().map_or_else(|| std::slice::from_ref(tables), Vec::as_slice);
     let mut instances: Vec<LocalInstance> = Vec::new();
     for (index, table) in tables.iter().enumerate() {
@@ -362,14 +369,20 @@ pub(crate) fn parse_service_tables(tables: &Value) -> Result<Vec<LocalInstance>,
             )
         };
         if !table.is_object() {
-            return Err((index, InstanceDefinitionError::new("services are tables", "begin each with [[service]]")));
+            return Err((
+                index,
+                InstanceDefinitionError::new("services are tables", "begin each with [[service]]"),
+            ));
         }
         let instance = ServiceDefinition::from_config_table(table)
             .and_then(|definition| definition.into_instance(None, RegistrationSource::File))
             .map_err(with_table_context)?;
         if instances.iter().any(|other| (&other.service, &other.id) == (&instance.service, &instance.id)) {
             let message = format!("the ID {} is there twice", instance.id);
-            return Err(with_table_context(InstanceDefinitionError::new(message, "give each instance its own `id`")));
+            return Err(with_table_context(InstanceDefinitionError::new(
+                message,
+                "give each instance its own `id`",
+            )));
         }
         instances.push(instance);
     }
@@ -393,7 +406,10 @@ fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> Insta
     };
     let canonical_key = if key == "service" { "name" } else { key };
     if let Some((_, accepted_values)) = FIELD_HINTS.iter().find(|(field, _)| *field == canonical_key) {
-        return InstanceDefinitionError::new(format!("{key} can't be {value}"), format!("give {accepted_values}"));
+        return InstanceDefinitionError::new(
+            format!("{key} can't be {value}"),
+            format!("give {accepted_values}"),
+        );
     }
     let field_names = FIELD_HINTS.map(|(field, _)| field);
     let similarity = |name: &&str| strsim::jaro_winkler(name, key);

@@ -12,12 +12,12 @@ use tidings::Error;
 use tidings::services::{Health, Label};
 use tokio::time::{Instant, sleep};
 
-use crate::services::health_check::CheckError;
 use crate::services::definition::LocalInstance;
+use crate::services::health_check::CheckError;
 use crate::services::health_state::HealthState;
-use crate::services::ttl_heartbeat::TtlHeartbeat;
 use crate::services::registry::{InstanceKey, RegistryEntry, ServiceRegistry};
 use crate::services::restart_detection::DrainState;
+use crate::services::ttl_heartbeat::TtlHeartbeat;
 
 /// How often the agent checks whether a drained instance has restarted.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -75,8 +75,9 @@ impl HealthCheck {
     pub(crate) fn parse(text: &str) -> Result<Self, InstanceDefinitionError> {
         let text = text.trim();
         if let Some(ttl_text) = text.strip_prefix("ttl:") {
-            let ttl = humantime::parse_duration(ttl_text.trim())
-                .map_err(|_| InstanceDefinitionError::new(format!("{ttl_text:?} is no duration"), "give ttl:15s"))?;
+            let ttl = humantime::parse_duration(ttl_text.trim()).map_err(|_| {
+                InstanceDefinitionError::new(format!("{ttl_text:?} is no duration"), "give ttl:15s")
+            })?;
             let is_in_range = (Duration::from_millis(100)..=Duration::from_secs(24 * 3_600)).contains(&ttl);
             if !is_in_range {
                 return Err(InstanceDefinitionError::new(
@@ -137,7 +138,10 @@ impl HealthCheck {
 }
 
 /// Parses `[HOST]:PORT`. The host may be omitted, and so may the port if there is a `default_port`.
-fn parse_authority(text: &str, default_port: Option<u16>) -> Result<(Option<String>, u16), InstanceDefinitionError> {
+fn parse_authority(
+    text: &str,
+    default_port: Option<u16>,
+) -> Result<(Option<String>, u16), InstanceDefinitionError> {
     if text.contains('@') {
         // Don't include the text in the error, because it may contain a password and errors are logged.
         return Err(InstanceDefinitionError::new(
@@ -150,7 +154,8 @@ fn parse_authority(text: &str, default_port: Option<u16>) -> Result<(Option<Stri
         _ => (text, None),
     };
     let port = port.map(parse_port).transpose()?.or(default_port);
-    let port = port.ok_or_else(|| InstanceDefinitionError::new(format!("{text:?} has no port"), "give HOST:PORT"))?;
+    let port =
+        port.ok_or_else(|| InstanceDefinitionError::new(format!("{text:?} has no port"), "give HOST:PORT"))?;
     let is_host_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
     if !host.chars().all(is_host_char) {
         return Err(InstanceDefinitionError::new(

@@ -23,15 +23,15 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::services::health_check::{CheckError, CheckSchedule, HealthCheck, sleep_restarting_on_pause};
 use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached_tasks::DetachedTasks;
 use crate::services::draining::watch_for_restart;
+use crate::services::health_check::{CheckError, CheckSchedule, HealthCheck, sleep_restarting_on_pause};
 use crate::services::health_state::HealthState;
-use crate::services::ttl_heartbeat::{TtlHeartbeatState, TtlHeartbeat};
 use crate::services::remote_checks::STATE_ANSWERED;
 use crate::services::saver::BackgroundSaver;
 use crate::services::store::InstanceChanges;
+use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 use crate::services::warnings;
 
 mod consul_instances;
@@ -167,7 +167,8 @@ impl LocalInstance {
     /// registration being replaced. State that no longer applies is not copied.
     fn inherit_state_from(&mut self, previous: &Self) {
         self.inherit_drain_and_maintenance(previous);
-        self.last_ttl_heartbeat = previous.last_ttl_heartbeat.filter(|_| self.has_same_check_and_address(previous));
+        self.last_ttl_heartbeat =
+            previous.last_ttl_heartbeat.filter(|_| self.has_same_check_and_address(previous));
     }
 
     /// Returns a TTL heartbeat with the current time and the health of this registration.
@@ -268,7 +269,8 @@ impl ServiceRegistry {
     ) -> Result<(LocalInstanceStatus, bool), Error> {
         let mut entries = self.entries.lock().await;
         let instance_key = instance.key();
-        let new_heartbeat = instance.ttl().filter(|_| is_heartbeat).map(|ttl| (instance.to_ttl_heartbeat(), ttl));
+        let new_heartbeat =
+            instance.ttl().filter(|_| is_heartbeat).map(|ttl| (instance.to_ttl_heartbeat(), ttl));
         let old_entry = entries.get(&instance_key);
         self.carry_over_state(&mut instance, old_entry).await?;
         if let Some(old_entry) =
@@ -513,7 +515,10 @@ impl ServiceRegistry {
     }
 
     /// Returns the latest check result of each local instance of `service`, by instance ID.
-    pub(crate) async fn latest_check_results(&self, service: &str) -> BTreeMap<String, HealthCheckResultBody> {
+    pub(crate) async fn latest_check_results(
+        &self,
+        service: &str,
+    ) -> BTreeMap<String, HealthCheckResultBody> {
         let entries = self.entries.lock().await;
         let service_entries =
             entries.iter().filter(|((service_name, _), _)| service_name.as_str() == service);

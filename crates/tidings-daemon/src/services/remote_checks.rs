@@ -20,7 +20,7 @@ use crate::services::health_check::{MAX_OUTPUT_BYTES, truncate_to_bytes};
 use crate::services::registry::ServiceRegistry;
 
 /// The pub/sub topic on which agents ask each other for health check results. A query holds the name of a
-/// service. A reply is a JSON object that maps instance IDs to [`CheckResultBody`] values.
+/// service. A reply is a JSON object that maps instance IDs to [`HealthCheckResultBody`] values.
 const CHECK_RESULTS_TOPIC: &str = "tidings/checks";
 /// How long to wait for the replies of other nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,13 +31,13 @@ const MAX_CACHED_SERVICES: usize = 64;
 /// The maximum length of a text field in another node's reply, other than the check's output.
 const MAX_TEXT_FIELD_BYTES: usize = 1 << 10;
 
-/// The `state` of a [`CheckResultBody`] if the instance's node replied with a health check result.
+/// The `state` of a [`HealthCheckResultBody`] if the instance's node replied with a health check result.
 pub(crate) const STATE_ANSWERED: &str = "answered";
-/// The `state` of a [`CheckResultBody`] if the instance has no health check.
+/// The `state` of a [`HealthCheckResultBody`] if the instance has no health check.
 pub(crate) const STATE_NO_CHECK: &str = "none";
-/// The `state` of a [`CheckResultBody`] if the instance's node did not reply, or is not live.
+/// The `state` of a [`HealthCheckResultBody`] if the instance's node did not reply, or is not live.
 const STATE_NO_REPLY: &str = "silent";
-/// The `state` of a [`CheckResultBody`] if the instance's node does not answer queries for health check
+/// The `state` of a [`HealthCheckResultBody`] if the instance's node does not answer queries for health check
 /// results, as is the case for older releases.
 const STATE_OLDER_RELEASE: &str = "older";
 
@@ -56,7 +56,10 @@ pub(crate) async fn serve_check_queries(node: Node, registry: Weak<ServiceRegist
 }
 
 /// Returns the latest checks of this node's instances of `service`, by instance ID, with passwords redacted.
-async fn local_check_results(registry: &ServiceRegistry, service: &str) -> BTreeMap<String, HealthCheckResultBody> {
+async fn local_check_results(
+    registry: &ServiceRegistry,
+    service: &str,
+) -> BTreeMap<String, HealthCheckResultBody> {
     let checks = registry.latest_check_results(service).await.into_iter();
     checks.map(|(id, check)| (id, redact_passwords(check))).collect()
 }
@@ -110,7 +113,8 @@ impl RemoteCheckCache {
         let local_name = node.name();
         let needs_query =
             instances.iter().any(|instance| instance.node != *local_name && instance.checked != Some(false));
-        let replies = if needs_query { self.query_cluster_or_use_cache(node, service).await? } else { Arc::default() };
+        let replies =
+            if needs_query { self.query_cluster_or_use_cache(node, service).await? } else { Arc::default() };
         let own_checks = local_check_results(registry, service.as_str()).await;
         let check_for = |instance: &&Instance| {
             let node_name = instance.node.as_str();
@@ -124,9 +128,10 @@ impl RemoteCheckCache {
                 _ if instance.checked == Some(false) => HealthCheckResultBody::with_state(STATE_NO_CHECK),
                 // The ID can be missing, because a program may have written the instance's key without going
                 // through the agent's registry.
-                Some(checks) => {
-                    checks.get(id).cloned().unwrap_or_else(|| HealthCheckResultBody::with_state(STATE_NO_CHECK))
-                }
+                Some(checks) => checks
+                    .get(id)
+                    .cloned()
+                    .unwrap_or_else(|| HealthCheckResultBody::with_state(STATE_NO_CHECK)),
                 None if replies.unresponsive_nodes.contains(node_name) => {
                     HealthCheckResultBody::with_state(STATE_NO_REPLY)
                 }
@@ -136,7 +141,11 @@ impl RemoteCheckCache {
         Ok(instances.iter().map(check_for).collect())
     }
 
-    async fn query_cluster_or_use_cache(&self, node: &Node, service: &Label) -> Result<Arc<CheckQueryReplies>, Error> {
+    async fn query_cluster_or_use_cache(
+        &self,
+        node: &Node,
+        service: &Label,
+    ) -> Result<Arc<CheckQueryReplies>, Error> {
         let cache_entry = {
             let mut cache = self.0.lock().await;
             if cache.len() >= MAX_CACHED_SERVICES && !cache.contains_key(service) {

@@ -14,8 +14,8 @@
 //! releases neither read nor write `services.count`.
 
 mod checksum;
-mod recovery;
 mod instance_row;
+mod recovery;
 #[cfg(test)]
 mod tests;
 
@@ -31,8 +31,8 @@ use tidings_api::time::unix_time_ms;
 use crate::disk::{replace_atomically, sync_data};
 use crate::services::definition::LocalInstance;
 use checksum::ChecksummedLineFormat;
-use recovery::RecoveryReader;
 use instance_row::{InstanceRow, JournalRecord};
+use recovery::RecoveryReader;
 
 /// The version of the file format. Earlier releases refuse any other version.
 const FORMAT_VERSION: u32 = 1;
@@ -108,7 +108,8 @@ impl SavedServiceFiles {
             Ok(bytes) => {
                 let bytes = bytes.unwrap_or_default();
                 recovery.read_journal(&bytes);
-                let count_line = read_with_retries(&self.journal_len_path()).ok().flatten().unwrap_or_default();
+                let count_line =
+                    read_with_retries(&self.journal_len_path()).ok().flatten().unwrap_or_default();
                 recovery.check_journal_len(bytes.len(), &count_line);
             }
             Err(error) => recovery.record_damage(format!("`services.journal` can't be read: {error}")),
@@ -151,7 +152,10 @@ impl SavedServiceFiles {
         let mut bytes = ChecksummedLineFormat::HEADER.add_checksum(header.as_bytes());
         for (index, instance) in instances.enumerate() {
             bytes.extend_from_slice(if index == 0 { b"\n" } else { b",\n" });
-            bytes.extend(ChecksummedLineFormat::INSTANCE_ROW.add_checksum(&serde_json::to_vec(&InstanceRow::new(instance))?));
+            bytes.extend(
+                ChecksummedLineFormat::INSTANCE_ROW
+                    .add_checksum(&serde_json::to_vec(&InstanceRow::new(instance))?),
+            );
         }
         bytes.extend([b"\n", SNAPSHOT_FOOTER, b"\n"].concat());
         replace_atomically(&self.0, &bytes)?;
@@ -172,8 +176,8 @@ pub(super) fn encode_journal_line(
     let record = instance.map_or_else(deregistered, |instance| {
         JournalRecord::Registered(Box::new(InstanceRow::new(instance)))
     });
-    let mut line =
-        ChecksummedLineFormat::for_journal(snapshot_written_at_micros).add_checksum(&serde_json::to_vec(&record)?);
+    let mut line = ChecksummedLineFormat::for_journal(snapshot_written_at_micros)
+        .add_checksum(&serde_json::to_vec(&record)?);
     line.push(b'\n');
     Ok(line)
 }

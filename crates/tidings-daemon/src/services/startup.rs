@@ -84,7 +84,8 @@ impl LocalInstance {
     fn account_for_downtime(&mut self, now_ms: u64, is_legacy_format: bool) {
         let was_down = self.is_known_down();
         if let Some(ttl) = self.ttl() {
-            self.last_ttl_heartbeat = self.last_ttl_heartbeat.map(|heartbeat| heartbeat.expire_if_overdue(ttl, now_ms));
+            self.last_ttl_heartbeat =
+                self.last_ttl_heartbeat.map(|heartbeat| heartbeat.expire_if_overdue(ttl, now_ms));
         }
         self.resume_consul_checks(now_ms, is_legacy_format);
         let has_expired = !was_down && self.is_known_down();

@@ -129,8 +129,10 @@ impl InstanceJournal {
     fn write_journal_len_file(&mut self) -> io::Result<()> {
         let Some(count_file) = &mut self.journal_len_file else { return Ok(()) };
         count_file.rewind()?;
-        count_file
-            .write_all(&encode_journal_len_line(self.snapshot_written_at_micros, self.file.stream_position()?))
+        count_file.write_all(&encode_journal_len_line(
+            self.snapshot_written_at_micros,
+            self.file.stream_position()?,
+        ))
     }
 }
 

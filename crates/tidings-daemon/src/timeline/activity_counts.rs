@@ -141,7 +141,12 @@ impl BucketSeries {
             if self.buckets.len() == self.max_buckets {
                 self.buckets.pop_front();
             }
-            self.buckets.push_back(CountBucket { index, write_count: 0, node_counts, evicted_change_count: 0 });
+            self.buckets.push_back(CountBucket {
+                index,
+                write_count: 0,
+                node_counts,
+                evicted_change_count: 0,
+            });
         }
         self.buckets.back_mut().expect("it is there")
     }

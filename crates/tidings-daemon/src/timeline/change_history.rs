@@ -264,7 +264,12 @@ impl ChangeHistory {
 
     /// Sets the current state of a node or instance. Returns `false` if it is a new instance and the limit on
     /// tracked instances is reached.
-    fn set_state(&mut self, subject: &ChangeSubject, state: NodeOrInstanceState, since: Option<WallClock>) -> bool {
+    fn set_state(
+        &mut self,
+        subject: &ChangeSubject,
+        state: NodeOrInstanceState,
+        since: Option<WallClock>,
+    ) -> bool {
         let tracked = self.subjects.get(subject);
         let counted_state =
             tracked.filter(|tracked| !tracked.is_from_previous_run).map(|tracked| tracked.state);
@@ -299,7 +304,11 @@ impl ChangeHistory {
     /// `state`.
     fn update_node_counts(&mut self, previous: Option<NodeOrInstanceState>, state: NodeOrInstanceState) {
         let count_flags = |state: NodeOrInstanceState| {
-            [state.is_live(), state == NodeOrInstanceState::Suspected, state == NodeOrInstanceState::Unreachable]
+            [
+                state.is_live(),
+                state == NodeOrInstanceState::Suspected,
+                state == NodeOrInstanceState::Unreachable,
+            ]
         };
         let old_flags = previous.map_or([false; 3], count_flags);
         let new_flags = count_flags(state);
@@ -508,7 +517,8 @@ mod tests {
         tag_len: usize,
     ) -> usize {
         let change_at = |time_ms| {
-            let state = if time_ms % 2 == 0 { NodeOrInstanceState::Failing } else { NodeOrInstanceState::Passing };
+            let state =
+                if time_ms % 2 == 0 { NodeOrInstanceState::Failing } else { NodeOrInstanceState::Passing };
             let tags = BTreeMap::from([("tag".to_owned(), "x".repeat(tag_len))]);
             let detail = InstanceDetail { failure_reason: None, zone: None, tags, has_health_check: None };
             TimelineChange {
@@ -584,9 +594,13 @@ mod tests {
         assert_eq!(record(NodeOrInstanceState::Departed), (5, [0, 0, 0]));
         let previous_states: Vec<_> =
             history.changes_by_id.values().map(|change| change.previous_state).collect();
-        let expected_states =
-            [NodeOrInstanceState::Joined, NodeOrInstanceState::Suspected, NodeOrInstanceState::Unreachable, NodeOrInstanceState::Live]
-                .map(Some);
+        let expected_states = [
+            NodeOrInstanceState::Joined,
+            NodeOrInstanceState::Suspected,
+            NodeOrInstanceState::Unreachable,
+            NodeOrInstanceState::Live,
+        ]
+        .map(Some);
         assert_eq!(previous_states, [vec![None], expected_states.to_vec()].concat());
     }
 

@@ -9,8 +9,8 @@ use tidings::topics::WallClock;
 use tidings::{Node, NodeName};
 use tokio::time::sleep;
 
-use super::change_history::{ChangeSubject, TimelineChange};
 use super::activity_counts::FINE_BUCKET_WIDTH;
+use super::change_history::{ChangeSubject, TimelineChange};
 use super::liveness_evidence;
 use super::{NodeOrInstanceState, Timeline, TimelineState};
 

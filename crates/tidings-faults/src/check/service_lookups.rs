@@ -10,8 +10,8 @@ use super::Guarantee::{
     UpdatesPropagate,
 };
 use super::{
-    GuaranteeCheckResults, DEGRADED_LINK_WINDOW_SECS, PROPAGATION_WINDOW_SECS, Violation, delivery_window_if_connected,
-    update_delivery_window, failure_detection_window, is_reachable,
+    DEGRADED_LINK_WINDOW_SECS, GuaranteeCheckResults, PROPAGATION_WINDOW_SECS, Violation,
+    delivery_window_if_connected, failure_detection_window, is_reachable, update_delivery_window,
 };
 use crate::history::ClusterCondition::{
     Degraded, Healthy, Isolated, MaybeHealthy, Paused, PreviousRelease, Replaced, Running, Stall,
@@ -49,7 +49,8 @@ pub(super) fn check_lookups(history: &History, results: &mut GuaranteeCheckResul
             let listed_health = answer.get(port).copied();
             check_ready_agent_knows_instance(history, lookup, **port, listed_health, results);
             let was_live = was_live_by_observer_and_port.entry((observer, **port)).or_default();
-            *was_live = check_healthy_reported_live(history, lookup, **port, listed_health, *was_live, results);
+            *was_live =
+                check_healthy_reported_live(history, lookup, **port, listed_health, *was_live, results);
         }
     }
 }
@@ -185,7 +186,9 @@ fn check_healthy_reported_live(
     results: &mut GuaranteeCheckResults,
 ) -> bool {
     let owner = history.instances[&port].node;
-    let Some(window) = delivery_window_if_connected(history, lookup.observer, owner, lookup.time) else { return false };
+    let Some(window) = delivery_window_if_connected(history, lookup.observer, owner, lookup.time) else {
+        return false;
+    };
     if !history.was_true_throughout(Healthy(port), window) {
         return false;
     }

@@ -68,7 +68,10 @@ fn a_dead_node_may_be_listed_as_live_only_within_the_detection_window() {
     let live = Some(ListedHealth::Live);
     assert_eq!(violations_for_listed_health(&[(Running(OWNER), 0.0, 90.0)], live), []);
     assert_eq!(violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0)], live), [DeadNotReportedLive]);
-    assert_eq!(violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0)], Some(ListedHealth::Fallback)), []);
+    assert_eq!(
+        violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0)], Some(ListedHealth::Fallback)),
+        []
+    );
     // Neither a partition nor a recent start of the observer excuses listing a dead node as live.
     assert_eq!(
         violations_for_listed_health(&[(Running(OWNER), 0.0, 70.0), (Isolated(OBSERVER), 0.0, 200.0)], live),
@@ -83,18 +86,30 @@ fn a_dead_node_may_be_listed_as_live_only_within_the_detection_window() {
 #[test]
 fn failed_instance_must_not_be_live_and_replaced_node_must_not_be_a_dns_fallback() {
     let failed_instance = [(Healthy(PORT), 0.0, 70.0), (MaybeHealthy(PORT), 0.0, 70.0)];
-    assert_eq!(violations_for_listed_health(&failed_instance, Some(ListedHealth::Live)), [DeadNotReportedLive]);
+    assert_eq!(
+        violations_for_listed_health(&failed_instance, Some(ListedHealth::Live)),
+        [DeadNotReportedLive]
+    );
     assert_eq!(violations_for_listed_health(&failed_instance[..1], Some(ListedHealth::Live)), []);
     let replaced_node = [(Running(OWNER), 0.0, 70.0), (Replaced(OWNER), 71.0, 200.0)];
-    assert_eq!(violations_for_listed_health(&replaced_node, Some(ListedHealth::Fallback)), [DeadNotReportedLive]);
+    assert_eq!(
+        violations_for_listed_health(&replaced_node, Some(ListedHealth::Fallback)),
+        [DeadNotReportedLive]
+    );
     assert_eq!(violations_for_listed_health(&replaced_node, None), []);
 }
 
 #[test]
 fn a_healthy_instance_must_become_live_and_stay_live() {
     assert_eq!(violations_for_listed_health(&[], Some(ListedHealth::NotLive)), [HealthyInstanceRecovers]);
-    assert_eq!(violations_for_listed_health(&[(Healthy(PORT), 90.0, 200.0)], Some(ListedHealth::NotLive)), []);
-    assert_eq!(violations_for_listed_health(&[(Isolated(OWNER), 0.0, 90.0)], Some(ListedHealth::NotLive)), []);
+    assert_eq!(
+        violations_for_listed_health(&[(Healthy(PORT), 90.0, 200.0)], Some(ListedHealth::NotLive)),
+        []
+    );
+    assert_eq!(
+        violations_for_listed_health(&[(Isolated(OWNER), 0.0, 90.0)], Some(ListedHealth::NotLive)),
+        []
+    );
 
     let mut lossy_history = healthy_history_with(&[(PacketLoss, 0.0, 200.0)]);
     lossy_history.lookups = vec![
@@ -119,7 +134,10 @@ fn an_instance_may_be_missing_only_if_the_agent_reports_rejecting_oversized_stat
     let reported_rejection = (Rejecting { observer: OBSERVER, owner: OWNER }, 90.0, 90.1);
     assert_eq!(violations_for_listed_health(&[low_limits, ballast, reported_rejection], None), []);
     assert_eq!(violations_for_listed_health(&[low_limits, ballast], None), [HealthyInstanceRecovers]);
-    assert_eq!(violations_for_listed_health(&[low_limits, reported_rejection], None), [HealthyInstanceRecovers]);
+    assert_eq!(
+        violations_for_listed_health(&[low_limits, reported_rejection], None),
+        [HealthyInstanceRecovers]
+    );
     assert_eq!(violations_for_listed_health(&[ballast, reported_rejection], None), [HealthyInstanceRecovers]);
 }
 

@@ -48,7 +48,9 @@ impl SubscriptionChecker<'_> {
         // Check for missing messages at the end of the run. Otherwise a subscriber that stops receiving
         // messages would pass.
         let run_end = Span { start: self.history.ended_at, end: self.history.ended_at };
-        if let Some(window) = delivery_window_if_connected(self.history, self.subscriber, self.publisher, run_end) {
+        if let Some(window) =
+            delivery_window_if_connected(self.history, self.subscriber, self.publisher, run_end)
+        {
             let is_overdue = |publication: &Publication| {
                 publication.outcome == RequestOutcome::Acknowledged && publication.time.end < window.start
             };
@@ -91,9 +93,12 @@ impl SubscriptionChecker<'_> {
             skipped.iter().filter(|publication| publication.outcome != RequestOutcome::Refused).count();
         let since_previous_message =
             Span { start: self.publications[next_expected.saturating_sub(1)].time.start, end: time };
-        let was_undisturbed =
-            delivery_window_if_connected(self.history, self.subscriber, self.publisher, since_previous_message)
-                == Some(since_previous_message.extend_back(super::PROPAGATION_WINDOW_SECS));
+        let was_undisturbed = delivery_window_if_connected(
+            self.history,
+            self.subscriber,
+            self.publisher,
+            since_previous_message,
+        ) == Some(since_previous_message.extend_back(super::PROPAGATION_WINDOW_SECS));
         // A gap is only acceptable after a fault, and its size must match the number of skipped messages.
         let has_unjustified_gap = was_undisturbed && !gaps.is_empty();
         let reported_missed: Option<usize> = gaps.iter().copied().sum();

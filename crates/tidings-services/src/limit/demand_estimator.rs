@@ -45,7 +45,13 @@ impl DemandEstimator {
         let pending_sums = [0.0; 2];
         let moving_averages = [MovingAverage::default(); WINDOW_SECONDS.len()];
         let estimated_sums = [0.0; 2];
-        Self { pending_cost_sums: pending_sums, sampled_at: now, moving_averages, estimated_cost_sums: estimated_sums, last_request_at: now }
+        Self {
+            pending_cost_sums: pending_sums,
+            sampled_at: now,
+            moving_averages,
+            estimated_cost_sums: estimated_sums,
+            last_request_at: now,
+        }
     }
 
     /// Records a request that counts as `cost` requests.

@@ -104,7 +104,8 @@ impl Quota {
         let Some(startup) = &mut self.startup else { return };
         let Some(started_at) = startup.started_at else {
             startup.started_at = Some(now);
-            startup.provisional_share = (limit / count_as_f64(startup.cluster_size)).min(free_capacity).max(0.0);
+            startup.provisional_share =
+                (limit / count_as_f64(startup.cluster_size)).min(free_capacity).max(0.0);
             self.ledger.start = round_amount(self.ledger.start + startup.provisional_share, limit);
             return;
         };

@@ -149,8 +149,9 @@ fn simulate(pattern: DemandPattern, scenario: &Scenario, seconds: usize, seed: u
     let mut admissible_per_second = Vec::new();
     let mut arrivals = [0_u32; NODE_COUNT];
     if scenario.has_fixed_shares {
-        simulation.quotas =
-            (0..NODE_COUNT as u64).map(|node| Quota::new(RATE_LIMIT / 8.0, node, true, simulation.now)).collect();
+        simulation.quotas = (0..NODE_COUNT as u64)
+            .map(|node| Quota::new(RATE_LIMIT / 8.0, node, true, simulation.now))
+            .collect();
     }
     for step in 0..1_000 * seconds {
         let second = step / 1_000;
@@ -302,7 +303,8 @@ fn cluster_stays_within_the_limit_and_uses_most_of_it() {
         ("skewed, a crash", skewed_demand, &crash),
         ("random each 4 s, a crash", slow_random_demand, &crash),
     ] {
-        let fixed_share_stats = simulate(pattern, &Scenario { has_fixed_shares: true, ..scenario.clone() }, 60, 1);
+        let fixed_share_stats =
+            simulate(pattern, &Scenario { has_fixed_shares: true, ..scenario.clone() }, 60, 1);
         let shared_limit_stats = simulate(pattern, scenario, 60, 1);
         assert!(
             shared_limit_stats.peak_rate_ratio <= 1.05

@@ -106,8 +106,10 @@ impl ClusterFault {
             Self::NoFault | Self::ShortIntervals | Self::HighLatency => {}
             Self::Transfer(transfer_fault) => transfer_fault.add_steps(generator),
             Self::LossyNodes => {
-                let direction =
-                    choose_random(generator.rng, &[LossDirection::Both, LossDirection::Out, LossDirection::In]);
+                let direction = choose_random(
+                    generator.rng,
+                    &[LossDirection::Both, LossDirection::Out, LossDirection::In],
+                );
                 let loss_rate = generator.random_probability(30, 90);
                 generator.add_temporary_fault(Action::LossAt {
                     nodes: shuffled_nodes[..affected_count].to_vec(),

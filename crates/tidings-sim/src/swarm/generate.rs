@@ -378,8 +378,10 @@ impl<'a> ScenarioGenerator<'a> {
             }
             if self.chance_one_in(2) {
                 let delay = self.random_duration_in_intervals(3, 15);
-                let disk =
-                    choose_random(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
+                let disk = choose_random(
+                    self.rng,
+                    &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost],
+                );
                 self.add_step(starts_at + delay, None, Action::Restart { node, disk });
             }
         }
@@ -579,7 +581,8 @@ impl<'a> ScenarioGenerator<'a> {
         let stays_down = self.chance_one_in(3) && node >= self.scenario.seeds;
         self.add_step(starts_at, None, Action::Crash { node, stays: stays_down });
         if !stays_down && self.chance_one_in(2) {
-            let disk = choose_random(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
+            let disk =
+                choose_random(self.rng, &[DiskAfterCrash::Kept, DiskAfterCrash::Kept, DiskAfterCrash::Lost]);
             let delay = self.random_duration_in_intervals(0, 30);
             self.add_step(starts_at + delay, None, Action::Restart { node, disk });
         }
@@ -599,8 +602,10 @@ impl<'a> ScenarioGenerator<'a> {
             self.add_temporary_fault(Action::BreakDisk { node });
             return;
         }
-        let disk =
-            choose_random(self.rng, &[DiskAfterCrash::Torn, DiskAfterCrash::Stale, DiskAfterCrash::Collected]);
+        let disk = choose_random(
+            self.rng,
+            &[DiskAfterCrash::Torn, DiskAfterCrash::Stale, DiskAfterCrash::Collected],
+        );
         self.add_step(starts_at, None, Action::Crash { node, stays: false });
         self.add_step(starts_at + delay, None, Action::Restart { node, disk });
     }

@@ -89,8 +89,12 @@ impl Shrinker<'_> {
         self.try_simplification(|scenario| scenario.datagram = 1_200);
         self.try_simplification(|scenario| scenario.disk = false);
         self.try_simplification(|scenario| scenario.grace = tidings_world::scenario::defaults::grace());
-        self.try_simplification(|scenario| scenario.retention = tidings_world::scenario::defaults::retention());
-        self.try_simplification(|scenario| scenario.latency = (Duration::from_millis(1), Duration::from_millis(10)));
+        self.try_simplification(|scenario| {
+            scenario.retention = tidings_world::scenario::defaults::retention();
+        });
+        self.try_simplification(|scenario| {
+            scenario.latency = (Duration::from_millis(1), Duration::from_millis(10));
+        });
     }
 
     /// Tries to shorten the scenario's fault phase, and to remove the optional `duration` of each step.

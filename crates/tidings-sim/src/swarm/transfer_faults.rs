@@ -54,7 +54,8 @@ impl TransferFault {
             Self::LowPathMtu => {
                 let path_mtu = generator.random_in_range(512, 1_150);
                 generator.add_step(starts_at, None, Action::Largest { bytes: path_mtu });
-                let fault = choose_random(generator.rng, &[StreamFaultKind::Stalled, StreamFaultKind::Refused]);
+                let fault =
+                    choose_random(generator.rng, &[StreamFaultKind::Stalled, StreamFaultKind::Refused]);
                 generator.add_step(starts_at, None, Action::Streams { fault });
                 add_bulk_writes(generator, starts_at + SECOND, node, 1, 20_000);
             }

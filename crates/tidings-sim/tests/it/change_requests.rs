@@ -22,7 +22,12 @@ fn change_request(key: &str, value: Option<&str>, expected_revision: Option<Revi
 }
 
 /// Asks `owner` to set `config/color` to `value`, with a timeout of one minute.
-fn request_color_change(sim: &mut Simulation, requester: NodeIndex, owner: NodeIndex, value: &str) -> RequestId {
+fn request_color_change(
+    sim: &mut Simulation,
+    requester: NodeIndex,
+    owner: NodeIndex,
+    value: &str,
+) -> RequestId {
     sim.request(requester, owner, change_request("config/color", Some(value), None), MINUTE).expect("it asks")
 }
 

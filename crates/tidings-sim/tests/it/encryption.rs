@@ -131,7 +131,10 @@ fn encryption_can_be_enabled_and_disabled_by_rolling_restarts() {
         sim.enable_capture();
         // `None` stands for a node without keys, such as a node of an earlier release.
         for accepts_plain in [Some(true), Some(false), Some(true), None] {
-            sim.set_encryption(accepts_plain.map(|_| keyring_from_repeated_bytes(&[7])), accepts_plain.unwrap_or_default());
+            sim.set_encryption(
+                accepts_plain.map(|_| keyring_from_repeated_bytes(&[7])),
+                accepts_plain.unwrap_or_default(),
+            );
             for &node in &nodes {
                 let started_at = sim.moment();
                 sim.crash(node);

@@ -261,7 +261,10 @@ fn short_stall_is_not_reported_as_a_crash() {
             sim.resume(nodes[turn % 16]);
             sim.run(10 * SECOND);
         }
-        assert!(nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0), "seed {seed}");
+        assert!(
+            nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0),
+            "seed {seed}"
+        );
     }
 }
 

@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use tidings_core::{
-    Body, Config, DeltaBatch, DigestEntry, EventKind, Generation, Heartbeat, HeartbeatState, Instance,
-    MemberState, Message, MessageCodec, NameHolder, NodeId, PlantedFault, Sender, Summary, Syn, Version,
-    plant,
+    Body, Config, DeltaBatch, DigestEntry, EventKind, Generation, Heartbeat, HeartbeatState, MemberState,
+    Message, MessageCodec, NameHolder, NodeId, PlantedFault, ProcessId, Sender, Summary, Syn, Version, plant,
 };
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
@@ -105,7 +104,12 @@ enum NodeOutage {
 ///
 /// Returns `true` if only the old process gives up the name, and the other nodes hold the replacement's keys
 /// half a minute later.
-fn does_replacement_keep_its_name(seed: u64, outage: NodeOutage, uptime: Duration, replacement_age: Duration) -> bool {
+fn does_replacement_keep_its_name(
+    seed: u64,
+    outage: NodeOutage,
+    uptime: Duration,
+    replacement_age: Duration,
+) -> bool {
     let mut sim = Simulation::new(seed);
     let nodes = start_cluster(&mut sim, 6, &config());
     sim.run(uptime);
@@ -368,12 +372,12 @@ fn forged_name_conflicts_do_not_stop_a_node() {
             &mut sim,
             heartbeat_state,
             turn,
-            Body::Namesake(NameHolder::Me(Instance(u64::MAX))),
+            Body::Namesake(NameHolder::Me(ProcessId(u64::MAX))),
             unknown_address,
         );
         let low_heartbeat = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
         for seed in &nodes[..2] {
-            send_forged(&mut sim, low_heartbeat, turn, Body::Who(Instance(turn.into())), seed.address());
+            send_forged(&mut sim, low_heartbeat, turn, Body::Who(ProcessId(turn.into())), seed.address());
         }
         sim.run(SECOND / 10);
     }

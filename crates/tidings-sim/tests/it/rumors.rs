@@ -31,7 +31,11 @@ fn lan_cluster(seed: u64, count: usize, config: &Config) -> (Simulation, Vec<Nod
 
 /// Writes a 64-byte value on `writer`. Returns the time until the last of `nodes` has it, and the traffic
 /// until then.
-fn measure_write_spread(sim: &mut Simulation, nodes: &[NodeIndex], writer: NodeIndex) -> (Duration, TrafficCounts) {
+fn measure_write_spread(
+    sim: &mut Simulation,
+    nodes: &[NodeIndex],
+    writer: NodeIndex,
+) -> (Duration, TrafficCounts) {
     let owner = sim.name(writer).clone();
     let counts_before = sim.counts();
     sim.set(writer, "key", &"v".repeat(64));

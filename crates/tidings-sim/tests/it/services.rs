@@ -112,7 +112,12 @@ fn healthy_instances_stay_live_through_loss_short_pauses_and_crashes_of_others()
             }
             let mut omissions = count_healthy_nodes_missing_from_lookups(&mut sim, healthy, &viewers, SECOND);
             sim.pause(paused, PausedDelivery::Wait);
-            omissions += count_healthy_nodes_missing_from_lookups(&mut sim, healthy, &viewers, patience * SECOND * 9 / 10);
+            omissions += count_healthy_nodes_missing_from_lookups(
+                &mut sim,
+                healthy,
+                &viewers,
+                patience * SECOND * 9 / 10,
+            );
             sim.resume(paused);
             omissions += count_healthy_nodes_missing_from_lookups(&mut sim, healthy, &viewers, 5 * SECOND);
             assert_eq!(omissions, 0, "{count} nodes, patience {patience}, loss {loss}, turn {turn}");

@@ -72,9 +72,11 @@ impl Checker {
         let is_unanimous = observations.peek().is_some()
             && observations.all(|observed| {
                 observed.state_from_events.member_state == Some(MemberState::Unreachable)
-                    && observed.last_marked_unreachable.is_some_and(|(convicted_at, convicted_generation, _)| {
-                        convicted_generation == generation && now.since(convicted_at) >= interval
-                    })
+                    && observed.last_marked_unreachable.is_some_and(
+                        |(convicted_at, convicted_generation, _)| {
+                            convicted_generation == generation && now.since(convicted_at) >= interval
+                        },
+                    )
             });
         if is_unanimous {
             let name = self.display_name(id);

@@ -41,7 +41,8 @@ impl PeerClaimsAboutNode {
     /// Returns the highest heartbeat that one round per `interval` can have reached by `now`, if the node's
     /// clock is 10% fast.
     fn max_plausible_heartbeat(&self, now: Moment, interval: Duration) -> Heartbeat {
-        let rounds = 11 * now.since(self.baseline_heartbeat_at).as_micros() / (10 * interval.as_micros().max(1));
+        let rounds =
+            11 * now.since(self.baseline_heartbeat_at).as_micros() / (10 * interval.as_micros().max(1));
         Heartbeat(
             self.baseline_heartbeat
                 .0
@@ -113,7 +114,8 @@ impl Checker {
         }
         let is_increase = current.generation > previous.generation;
         let is_claimed = record.generation_claims.highest_claimed_generation >= Some(previous.generation);
-        let is_justified = if is_increase { is_claimed } else { record.generation_claims.was_generation_refused };
+        let is_justified =
+            if is_increase { is_claimed } else { record.generation_claims.was_generation_refused };
         record.generation_claims.baseline_heartbeat_at = now;
         record.generation_claims.baseline_heartbeat = Heartbeat(0);
         if !is_justified {
@@ -129,7 +131,11 @@ impl Checker {
 
 /// Calls `visit` with a generation, heartbeat and version for every place in `message` that mentions node
 /// `id`.
-fn for_each_mention_of_node(message: &Message, id: NodeId, visit: &mut dyn FnMut(Generation, Heartbeat, Version)) {
+fn for_each_mention_of_node(
+    message: &Message,
+    id: NodeId,
+    visit: &mut dyn FnMut(Generation, Heartbeat, Version),
+) {
     let (heartbeats, evidence, digest_entries, deltas): (
         &[HeartbeatEntry],
         &[Evidence],

@@ -75,7 +75,13 @@ impl Checker {
     }
 
     /// Checks that a node is entitled to report that it has joined, in the step in which it first does so.
-    pub(super) fn check_join_is_justified(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode, core: &Gossiper) {
+    pub(super) fn check_join_is_justified(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        node: &SimNode,
+        core: &Gossiper,
+    ) {
         let are_claims_plausible = self.assumptions.is_believed;
         let attempt = &mut self.node_record_mut(node_index).join_attempt;
         let started_at = *attempt.started_at.get_or_insert(now);

@@ -197,7 +197,8 @@ impl Checker {
             .departed_generation
             .is_some_and(|departed_generation| departed_generation >= event.generation);
         let heartbeat_at_conviction = observed.heartbeat_when_marked_unreachable.take();
-        let unanswered_since = observed.last_marked_unreachable.and_then(|(_, _, unanswered_since)| unanswered_since);
+        let unanswered_since =
+            observed.last_marked_unreachable.and_then(|(_, _, unanswered_since)| unanswered_since);
         let is_unfounded = !observed.had_contact_since_marked_unreachable
             && heartbeat_at_conviction
                 .is_some_and(|heartbeat_at_conviction| heartbeat <= heartbeat_at_conviction);

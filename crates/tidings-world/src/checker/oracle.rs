@@ -14,8 +14,8 @@ use tidings_core::{
     Value, Version,
 };
 
-use super::generation_claims::PeerClaimsAboutNode;
 use super::change_requests::{ACK_KEY_PREFIX, RequestedChange};
+use super::generation_claims::PeerClaimsAboutNode;
 use super::{Checker, NodeObservations, Promise, WriteBatch};
 use crate::node::{NodeIndex, SimNode};
 
@@ -206,7 +206,8 @@ impl IncarnationHistory {
     /// keys are ignored, because some of them, such as the departure, are never saved.
     fn last_acknowledged_version(&self) -> Option<Version> {
         let durable_user_writes = self.latest_writes.iter().filter(|(key, (version, _))| {
-            let is_durable = !self.is_ephemeral(*version, key) && !self.versions_visible_before_save.contains(version);
+            let is_durable =
+                !self.is_ephemeral(*version, key) && !self.versions_visible_before_save.contains(version);
             is_durable && !key.as_str().starts_with(Key::RESERVED_PREFIX)
         });
         durable_user_writes.map(|(_, (version, _))| *version).max()
@@ -389,8 +390,12 @@ impl Checker {
             && !previous_record.has_lost_disk
             && previous_heartbeat.is_some();
         let claims = PeerClaimsAboutNode::new(now);
-        *self.node_record_mut(node_index) =
-            NodeObservations { node_id: Some(id), gossip_interval: node.config.interval, generation_claims: claims, ..NodeObservations::default() };
+        *self.node_record_mut(node_index) = NodeObservations {
+            node_id: Some(id),
+            gossip_interval: node.config.interval,
+            generation_claims: claims,
+            ..NodeObservations::default()
+        };
         // A node whose disk lost data cannot know which generations it has sent.
         let highest_sent = if has_intact_disk { highest_sent } else { Generation(0) };
         self.node_record_mut(node_index).highest_sent_generation = highest_sent;
@@ -480,7 +485,9 @@ impl Checker {
         let record = self.node_record_mut(node_index);
         // A node need not notice a pause of less than two intervals, or one that ends within 100 ms after its
         // next round was due.
-        if pause_duration >= (2 * record.gossip_interval).max(record.gossip_interval + Duration::from_millis(100)) {
+        if pause_duration
+            >= (2 * record.gossip_interval).max(record.gossip_interval + Duration::from_millis(100))
+        {
             // The margin allows for a clock that is 1% fast.
             record.pause_grace_until = Some(now + 2 * record.gossip_interval * 98 / 100);
         }

@@ -201,7 +201,8 @@ impl Checker {
         core: &Gossiper,
         id: NodeId,
     ) {
-        let max_expiry_delay = 60 * self.node_record_mut(node_index).gossip_interval + Duration::from_secs(20);
+        let max_expiry_delay =
+            60 * self.node_record_mut(node_index).gossip_interval + Duration::from_secs(20);
         let Some(replica) = core.replica(id) else { return };
         let Some(incarnation) =
             self.owner_history(id).and_then(|history| history.incarnations.get(&replica.generation()))
@@ -233,8 +234,13 @@ impl Checker {
             EventKind::Restarted | EventKind::StreamFailed { .. } | EventKind::Forgotten { .. } => return,
         };
         let generation = event.generation;
-        let view_entries =
-            &mut self.node_record_mut(node_index).observed_members.entry(id).or_default().state_from_events.entries;
+        let view_entries = &mut self
+            .node_record_mut(node_index)
+            .observed_members
+            .entry(id)
+            .or_default()
+            .state_from_events
+            .entries;
         let previous_entry = match value {
             Some(value) => view_entries.insert(key.clone(), (generation, version, value.clone())),
             None => view_entries.remove(key),
@@ -373,7 +379,8 @@ fn find_replica_violation(
         let mut entries_up_to_key =
             std::iter::from_fn(|| entries.next_if(|(entry_key, _)| *entry_key <= key));
         let entry = entries_up_to_key.find(|(entry_key, _)| *entry_key == key).map(|(_, entry)| entry);
-        let is_collected = entry.is_none() && incarnation.may_be_garbage_collected(now, key, replica.gc_version());
+        let is_collected =
+            entry.is_none() && incarnation.may_be_garbage_collected(now, key, replica.gc_version());
         let is_exact = entry.is_some_and(|entry| entry.version == *version);
         if is_exact || is_collected {
             continue;

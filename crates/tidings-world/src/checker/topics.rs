@@ -167,7 +167,9 @@ impl TopicOracle {
             // A forgotten publisher's messages are covered by the gap that was reported when it was
             // forgotten.
             let is_covered_by_gap = progress.is_publisher_forgotten
-                || progress.last_gap_of_unknown_size_at.is_some_and(|gap_at| publication.published_at <= gap_at);
+                || progress
+                    .last_gap_of_unknown_size_at
+                    .is_some_and(|gap_at| publication.published_at <= gap_at);
             publication.published_at > subscriber.subscribed_at && is_known && !is_covered_by_gap
         };
         let expected_count = skipped.iter().copied().filter(must_be_reported).count();
@@ -193,8 +195,11 @@ impl TopicOracle {
             progress.last_gap_of_known_size_at.since(publication.published_at)
                 < subscriber.retention - subscriber.retention / CLOCK_DRIFT_TOLERANCE_DIVISOR
         };
-        let retained =
-            skipped.iter().rev().take(progress.reported_missed_count).find(|publication| is_retained(publication));
+        let retained = skipped
+            .iter()
+            .rev()
+            .take(progress.reported_missed_count)
+            .find(|publication| is_retained(publication));
         if is_exact
             && unclean_restarts == 0
             && let Some(retained) = retained
@@ -396,9 +401,11 @@ impl Checker {
         progress: ReadProgress,
     ) -> bool {
         let subscriber = &self.topic_oracle.subscribers[subscriber_index];
-        let unclean_restarts = self.topic_oracle.unclean_restart_counts.get(&publisher).copied().unwrap_or_default();
+        let unclean_restarts =
+            self.topic_oracle.unclean_restart_counts.get(&publisher).copied().unwrap_or_default();
         let may_have_missed_expired = !progress.has_received_message
-            && (now.since(subscriber.subscribed_at) > subscriber.retention || self.topic_oracle.was_wall_clock_changed);
+            && (now.since(subscriber.subscribed_at) > subscriber.retention
+                || self.topic_oracle.was_wall_clock_changed);
         let key = format!("tidings/topic/{}", subscriber.topic);
         let was_topic_dropped =
             self.owner_history(publisher).is_some_and(|history| history.has_deleted(&key));

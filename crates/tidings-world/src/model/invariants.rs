@@ -153,7 +153,8 @@ pub(super) fn check_replicas_agree(
     for (key_index, key_name) in KEYS.iter().enumerate() {
         let first_entry = first.keys[key_index];
         let second_entry = second.keys[key_index];
-        let can_expire = |entry: CompactKeyEntry| matches!(entry, CompactKeyEntry::Write(_, tag) if tag.can_expire);
+        let can_expire =
+            |entry: CompactKeyEntry| matches!(entry, CompactKeyEntry::Write(_, tag) if tag.can_expire);
         let has_expired = first_entry.visible_version().is_none() && can_expire(second_entry)
             || second_entry.visible_version().is_none() && can_expire(first_entry);
         if first_entry.version().is_some()

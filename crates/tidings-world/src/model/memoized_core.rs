@@ -84,7 +84,8 @@ pub(super) struct MemoizedCore {
     delta_ids: HashMap<Vec<u8>, DeltaId, DeterministicBuildHasher>,
     sendable_deltas_cache: HashMap<ReplicaId, Rc<[DeltaId]>, DeterministicBuildHasher>,
     apply_delta_cache: HashMap<(ReplicaId, DeltaId), DeltaApplyResult, DeterministicBuildHasher>,
-    replica_sync_cache: HashMap<(ReplicaId, ReplicaId), Option<(DeltaId, DeltaApplyResult)>, DeterministicBuildHasher>,
+    replica_sync_cache:
+        HashMap<(ReplicaId, ReplicaId), Option<(DeltaId, DeltaApplyResult)>, DeterministicBuildHasher>,
     expiry_cache: HashMap<ReplicaId, DeltaApplyResult, DeterministicBuildHasher>,
     /// The number of deltas that the decoder rejected.
     pub undecodable_deltas: u64,
@@ -291,7 +292,8 @@ impl MemoizedCore {
         if let Some(&id) = self.delta_ids.get(&bytes) {
             return Some(id);
         }
-        let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) = self.codec.decode(&bytes) else {
+        let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) = self.codec.decode(&bytes)
+        else {
             self.undecodable_deltas += 1;
             return None;
         };
@@ -331,8 +333,11 @@ impl MemoizedCore {
         if let Some(&result) = self.expiry_cache.get(&replica) {
             return result;
         }
-        let mut result =
-            DeltaApplyResult { outcome: DeltaOutcome::Applied, replica_after: replica, violated_invariant: None };
+        let mut result = DeltaApplyResult {
+            outcome: DeltaOutcome::Applied,
+            replica_after: replica,
+            violated_invariant: None,
+        };
         if let Some(mut replica_after) = self.replica(replica).cloned() {
             let changes = replica_after.expire(Self::EXPIRY_TIME);
             result.replica_after = self.intern_replica(replica_after);

@@ -203,7 +203,8 @@ impl ModelOwner {
             entries.retain(|(existing_key, _)| *existing_key != key);
             entries.push((key, Entry { expires, ..Entry::new(value, Version(version.into())) }));
         }
-        incarnation.versions_that_wrote_both_keys |= u16::from(changes.iter().all(Option::is_some)) << version;
+        incarnation.versions_that_wrote_both_keys |=
+            u16::from(changes.iter().all(Option::is_some)) << version;
         let generation = own_replica.generation();
         let gc_version = own_replica.gc_version();
         next.replica =

@@ -75,7 +75,8 @@ struct BreadthFirstSearch {
     /// For each state, the index of the state from which it was first reached.
     parent_indices: Vec<u32>,
     visited_states: HashSet<SearchState, DeterministicBuildHasher>,
-    states_checked_for_convergence: HashSet<(ReplicaId, [ReplicaId; MAX_OTHER_NODES]), DeterministicBuildHasher>,
+    states_checked_for_convergence:
+        HashSet<(ReplicaId, [ReplicaId; MAX_OTHER_NODES]), DeterministicBuildHasher>,
     /// The counterexample for the first state that fails to converge. It is reported only if no other
     /// invariant is violated.
     first_convergence_failure: Option<Counterexample>,
@@ -164,7 +165,9 @@ impl BreadthFirstSearch {
                     let transition = Transition::DeliverImmediately { from, to, delta, result };
                     steps.push(self.replica_update_step(state, to, result, transition));
                 }
-                if state.can_delay_another_delta(self.bounds.delayed) && !state.delayed_deltas.contains(&delta) {
+                if state.can_delay_another_delta(self.bounds.delayed)
+                    && !state.delayed_deltas.contains(&delta)
+                {
                     let transition = Transition::SendDelayed { from, delta };
                     steps.push(SearchStep {
                         transition,

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use tidings_core::{Delta, DeltaSpan};
 
-use super::memoized_core::{DeltaApplyResult, CompactKeyEntry, DeltaId, DeltaOutcome, MemoizedCore};
+use super::memoized_core::{CompactKeyEntry, DeltaApplyResult, DeltaId, DeltaOutcome, MemoizedCore};
 use super::owner::{KEYS, KeyChange, OwnerAction};
 use super::search::MAX_OTHER_NODES;
 

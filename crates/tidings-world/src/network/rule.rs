@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use super::{DatagramFaultEffects, PerMille, SentDatagram, StreamFault, sample_bernoulli, sample_uniform_duration};
+use super::{
+    DatagramFaultEffects, PerMille, SentDatagram, StreamFault, sample_bernoulli, sample_uniform_duration,
+};
 use crate::node::NodeIndex;
 
 /// The identifier of an active [`Rule`], which is needed to remove the rule.

@@ -50,7 +50,8 @@ impl TrafficMeter {
 
     /// Returns the traffic since the start of the simulation.
     pub(super) fn total(&self, sim: &Simulation) -> Traffic {
-        let mut total = Traffic { counts: sim.counts(), pulls: self.pull_message_count, ..self.stopped_process_totals };
+        let mut total =
+            Traffic { counts: sim.counts(), pulls: self.pull_message_count, ..self.stopped_process_totals };
         for (&node_index, &started_at) in &self.started_at {
             add_rounds_and_uptime(&mut total, sim, node_index, started_at);
         }

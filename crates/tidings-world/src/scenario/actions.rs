@@ -133,8 +133,9 @@ impl ScenarioRunner<'_> {
     /// its address.
     fn restartable_node(&self, node: usize) -> Option<NodeIndex> {
         let node_index = NodeIndex(node);
-        let is_address_taken = self.nodes_of_other_clusters.values().any(|&displaced| displaced == node_index)
-            || self.replaced_nodes.contains(&node_index);
+        let is_address_taken =
+            self.nodes_of_other_clusters.values().any(|&displaced| displaced == node_index)
+                || self.replaced_nodes.contains(&node_index);
         let is_down = node < self.sim.nodes.len() && !self.sim.is_up(node_index);
         let is_foreign = self.nodes_of_other_clusters.contains_key(&node_index);
         (is_down && !is_address_taken && !is_foreign).then_some(node_index)
@@ -228,8 +229,9 @@ impl ScenarioRunner<'_> {
 
     fn restart_all(&mut self, disk: DiskAfterCrash, restart_window: Duration) -> Option<()> {
         let running_nodes = (0..self.sim.nodes.len()).filter_map(|node| self.running_node(node));
-        let mut running: Vec<_> =
-            running_nodes.filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index)).collect();
+        let mut running: Vec<_> = running_nodes
+            .filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index))
+            .collect();
         for &node_index in &running {
             self.sim.crash(node_index);
         }
@@ -262,8 +264,9 @@ impl ScenarioRunner<'_> {
     }
 
     fn replace_with_new_node_at_same_address(&mut self, node: usize) -> Option<()> {
-        let node_index =
-            self.running_node(node).filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index))?;
+        let node_index = self
+            .running_node(node)
+            .filter(|node_index| !self.nodes_of_other_clusters.contains_key(node_index))?;
         self.crash(node, true)?;
         self.replaced_nodes.insert(node_index);
         let name = format!("node-{}", self.sim.nodes.len());

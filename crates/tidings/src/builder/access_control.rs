@@ -3,6 +3,7 @@
 //!
 //! By default, traffic is not encrypted, and all change requests are refused.
 
+#[cfg(feature = "encryption")]
 use std::path::PathBuf;
 
 use tidings_core::{IncomingRequest, RequestPolicy};

@@ -71,8 +71,8 @@ impl Builder {
         let are_neighbours = !self.neighbours.is_empty();
         let seeds = self.parse_contact_points()?;
         let has_seeds = !seeds.is_empty();
-        let isolation_flag = IsolationFlag::default();
-        let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation_flag);
+        let isolation = IsolationFlag::default();
+        let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation);
         let (listen, sockets) = self.open_sockets(&mut resolved_seeds).await?;
         let bind_error = |source| Error::Bind { address: listen, source };
         let bound_address = sockets.0.local_addr().map_err(bind_error)?;
@@ -84,7 +84,7 @@ impl Builder {
         let mut config = Config { durable: self.data_dir.is_some(), reach: address_family, ..self.config };
         let key_file = self.key_file.as_deref().filter(|_| self.encryption != Encryption::Off);
         let encryption = encryption::load_encryptor(key_file, &mut config).await?;
-        let RecoveredState { saved_state: saved, peer_addresses: peers, member_names: members, damage } = recovered;
+        let RecoveredState { saved_state, peer_addresses, member_names, damage } = recovered;
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
@@ -92,13 +92,13 @@ impl Builder {
         let mut clock = Clock::for_network(self.network.as_ref());
         let codec = MessageCodec::new(&config.cluster);
         let cluster = config.cluster.clone();
-        let identity = Identity { name: name.clone(), address, saved };
+        let identity = Identity { name: name.clone(), address, saved: saved_state };
         let mut core = Gossiper::new(config, identity, rng_seed, clock.now())?;
         if !are_neighbours {
-            core.handle_remembered_peers(peers);
+            core.handle_remembered_peers(peer_addresses);
         }
         let contact_points =
-            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), isolation: isolation_flag };
+            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), isolation };
         contact_points.apply_to_core(&mut core, clock.now(), seed_addresses);
         let description = write_initial_state(&mut core, clock.now(), &self.description, &self.services)?;
         for (keys, lifetime) in self.initial_keys {
@@ -106,7 +106,7 @@ impl Builder {
         }
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let (event_sender, _) = broadcast::channel(events::EVENT_BUFFER_CAPACITY);
-        let weak_event_sender = event_sender.downgrade();
+        let weak_events = event_sender.downgrade();
         let (startup_reply, startup_result) = oneshot::channel();
         let name_conflict = Arc::new(OnceLock::new());
         let driver = Driver::new(DriverSetup {
@@ -122,19 +122,13 @@ impl Builder {
             startup_reply,
             name_conflict: Arc::clone(&name_conflict),
         });
-        let driver = driver.with_damage_report(damage).with_previous_members(members, self.expects_other_nodes);
+        let driver =
+            driver.with_damage_report(damage).with_previous_members(member_names, self.expects_other_nodes);
         let driver = driver.with_fault_injector(fault_injector).with_local_address(local_address);
         let driver = driver.with_encryption(encryption, self.encryption == Encryption::Accept, description);
         driver.with_request_handler(self.request_handler).spawn();
-        let node = Node::new(
-            name,
-            cluster,
-            shared_address,
-            commands,
-            weak_event_sender,
-            name_conflict,
-            self.network,
-        );
+        let node =
+            Node::new(name, cluster, shared_address, commands, weak_events, name_conflict, self.network);
         match startup_result.await {
             Ok(Ok(())) => Ok(node),
             Ok(Err(source)) => Err(Error::DataDir { path: self.data_dir.unwrap_or_default(), source }),
@@ -219,7 +213,9 @@ impl Builder {
             };
         }
         let try_bind = || async move { bind_sockets(listen).await.map_err(bind_error) };
-        let sockets = resource_reservations::retry_while_in_use(ExclusiveResource::Port(listen.port()), try_bind).await?;
+        let sockets =
+            resource_reservations::retry_while_in_use(ExclusiveResource::Port(listen.port()), try_bind)
+                .await?;
         Ok((listen, sockets))
     }
 
@@ -238,7 +234,8 @@ impl Builder {
         let former_name = self.renamed_from.as_deref().map(NodeName::new).transpose()?;
         let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
         let try_open = || std::future::ready(Disk::open(dir, name, former_name.as_ref()));
-        let (disk, recovered) = resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
+        let (disk, recovered) =
+            resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
         recovered.damage.log();
         Ok((Some(disk), recovered))
     }

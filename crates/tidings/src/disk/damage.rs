@@ -61,7 +61,11 @@ impl DamageReport {
     /// Returns status warnings for the damage that may have lost acknowledged writes, although the node
     /// recovered from it.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.recovered_damage.iter().filter(|recovery| recovery.may_have_lost_writes()).map(ToString::to_string).collect()
+        self.recovered_damage
+            .iter()
+            .filter(|recovery| recovery.may_have_lost_writes())
+            .map(ToString::to_string)
+            .collect()
     }
 }
 

@@ -88,7 +88,8 @@ pub(crate) fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
 pub(crate) fn encode_state(name: &NodeName, saved: &SavedState) -> Vec<u8> {
     let mut writer = Writer::default();
     writer.write_length_prefixed(name.as_str().as_bytes());
-    let header_fields = [saved.generation.0, saved.accepted.0, saved.max.0, saved.gc.0, saved.entries.len() as u64];
+    let header_fields =
+        [saved.generation.0, saved.accepted.0, saved.max.0, saved.gc.0, saved.entries.len() as u64];
     for number in header_fields {
         writer.write_varint(number);
     }

@@ -55,7 +55,10 @@ fn reopening_recovers_the_saved_state_and_peers() {
         assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
     }
     let (_disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
-    assert_eq!((recovered.saved_state, recovered.peer_addresses), (states_of_three_incarnations(0).pop(), peers));
+    assert_eq!(
+        (recovered.saved_state, recovered.peer_addresses),
+        (states_of_three_incarnations(0).pop(), peers)
+    );
     assert!(recovered.damage.quarantined_files.is_empty() && recovered.damage.recovered_damage.is_empty());
 }
 
@@ -132,7 +135,8 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
                     "{cut_point}"
                 );
                 power_cut_count += 1;
-                damaged_slot_count += u32::from(recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]);
+                damaged_slot_count +=
+                    u32::from(recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]);
                 let next_state = sample_state(4_000_000_000_000, 7, 40);
                 disk.save(&next_state).unwrap();
                 assert_eq!(
@@ -176,7 +180,11 @@ fn one_damaged_slot_loses_no_data() {
         let surviving_disk = FakeDisk::from_image(&damaged_image);
         let (disk, recovered) = open_fake_disk(&surviving_disk);
         assert_eq!(
-            (recovered.saved_state, recovered.damage.quarantined_files.len(), recovered.damage.recovered_damage),
+            (
+                recovered.saved_state,
+                recovered.damage.quarantined_files.len(),
+                recovered.damage.recovered_damage
+            ),
             (None, 2, vec![])
         );
         assert_eq!(
@@ -356,9 +364,18 @@ fn detects_journal_damage_without_a_record_count() {
         recover_version_and_damage(&image)
     };
     assert_eq!(recover_after(|_| {}), (4, vec![]));
-    assert_eq!(recover_after(|journal| journal[4_096 + 40] ^= 1), (2, vec![RecoveredDamage::LostJournalRecords]));
-    assert_eq!(recover_after(|journal| journal[2 * 4_096 + 40] ^= 1), (3, vec![RecoveredDamage::DamagedJournalEnd]));
-    assert_eq!(recover_after(|journal| journal.truncate(4_096)), (2, vec![RecoveredDamage::DamagedJournalEnd]));
+    assert_eq!(
+        recover_after(|journal| journal[4_096 + 40] ^= 1),
+        (2, vec![RecoveredDamage::LostJournalRecords])
+    );
+    assert_eq!(
+        recover_after(|journal| journal[2 * 4_096 + 40] ^= 1),
+        (3, vec![RecoveredDamage::DamagedJournalEnd])
+    );
+    assert_eq!(
+        recover_after(|journal| journal.truncate(4_096)),
+        (2, vec![RecoveredDamage::DamagedJournalEnd])
+    );
 }
 
 #[test]
@@ -417,9 +434,8 @@ fn reports_no_damage_for_a_journal_that_could_not_be_preallocated() {
 fn refuses_to_start_without_permission_to_read_the_journal() {
     let fake_disk = FakeDisk::from_image(&image_with_three_records());
     fake_disk.fail_reads(JOURNAL_FILE, io::ErrorKind::PermissionDenied);
-    let error =
-        Disk::from_files(Box::new(fake_disk.clone()), Path::new("data"), &node_name(), None, None)
-            .unwrap_err();
+    let error = Disk::from_files(Box::new(fake_disk.clone()), Path::new("data"), &node_name(), None, None)
+        .unwrap_err();
     assert_eq!(error.to_string(), "cannot use the data directory data: journal: permission denied");
     assert_eq!(fake_disk.images_after_power_cut(fake_disk.operation_count()), [image_with_three_records()]);
 }
@@ -450,7 +466,10 @@ fn the_records_of_an_earlier_state_are_not_replayed() {
     let fake_disk = FakeDisk::from_image(&image_with_three_records());
     open_fake_disk(&fake_disk).0.save(&sample_state(5, 9, 9)).unwrap();
     let recovered = open_fake_disk(&fake_disk).1;
-    assert_eq!((recovered.saved_state, recovered.damage.recovered_damage), (Some(sample_state(5, 9, 9)), vec![]));
+    assert_eq!(
+        (recovered.saved_state, recovered.damage.recovered_damage),
+        (Some(sample_state(5, 9, 9)), vec![])
+    );
 }
 
 /// Compacting the journal matters for a downgrade, because releases without a journal read only the

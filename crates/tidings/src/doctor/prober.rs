@@ -223,7 +223,10 @@ impl Prober {
         own_address: Option<SocketAddr>,
     ) -> Option<usize> {
         if let &[ENCRYPTED_MARKER, 3, byte_0, byte_1, byte_2, byte_3] = bytes {
-            self.on_unknown_encryption_key(from, format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])));
+            self.on_unknown_encryption_key(
+                from,
+                format!("{:08x}", u32::from_be_bytes([byte_0, byte_1, byte_2, byte_3])),
+            );
         }
         let is_plaintext = bytes.first() != Some(&ENCRYPTED_MARKER);
         let now = self.now();
@@ -312,7 +315,8 @@ impl Prober {
         self.opened_streams.push((target_index, is_encrypted));
         self.streams.open(stream, self.targets[target_index].address, is_encrypted);
         let body = Body::Fetch(Fetch { lines: Vec::new(), window: None });
-        self.streams.send(stream, &Message { sender: probe_sender_header(self.anonymous_id), exchange: 0, body });
+        self.streams
+            .send(stream, &Message { sender: probe_sender_header(self.anonymous_id), exchange: 0, body });
     }
 
     fn on_stream_event(&mut self, StreamId(stream): StreamId, event: &StreamEvent) {

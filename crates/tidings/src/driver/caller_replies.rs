@@ -35,7 +35,8 @@ impl Driver {
         request: Request,
         timeout: Duration,
     ) -> Result<(QueryReplies, WriteReplyReceiver), Error> {
-        let (query_replies, version) = self.pending_queries.start_write_trace(&mut self.core, now, request, timeout)?;
+        let (query_replies, version) =
+            self.pending_queries.start_write_trace(&mut self.core, now, request, timeout)?;
         let (reply, write_receiver) = oneshot::channel();
         self.pending_writes.push((version, reply));
         Ok((query_replies, write_receiver))
@@ -54,8 +55,11 @@ impl Driver {
     /// Passes the next change request from another node to the application's handler, unless the handler is
     /// still busy.
     pub(super) fn decide_next_change_request(&mut self) {
-        let (Some(handler), None) = (&self.change_request_handler, &self.change_request_decision_task) else { return };
-        self.change_request_decision_task = self.core.poll_incoming_request().map(|request| handler.spawn_decision(request));
+        let (Some(handler), None) = (&self.change_request_handler, &self.change_request_decision_task) else {
+            return;
+        };
+        self.change_request_decision_task =
+            self.core.poll_incoming_request().map(|request| handler.spawn_decision(request));
     }
 
     /// Replies to the callers whose change requests have finished, and withdraws the requests of callers that
@@ -72,7 +76,9 @@ impl Driver {
             self.core.withdraw_request(self.clock.now(), request_id);
         }
         while let Some((request_id, outcome)) = self.core.poll_request_outcome() {
-            let Some((owner, timeout, reply)) = self.pending_change_requests.remove(&request_id) else { continue };
+            let Some((owner, timeout, reply)) = self.pending_change_requests.remove(&request_id) else {
+                continue;
+            };
             let outcome = outcome.map_err(|reason| match reason {
                 UnansweredReason::Late => Error::NoAnswer { owner, wait: timeout },
                 UnansweredReason::Left => Error::Stopped,

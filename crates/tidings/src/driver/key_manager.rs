@@ -45,7 +45,10 @@ impl Driver {
 
 /// Returns the current time for encrypting or decrypting a datagram. If the clock has jumped, the machine may
 /// have been cloned or restored from a snapshot, so the encryption session is renewed first.
-pub(super) fn read_clock_and_renew_session_if_jumped(clock: &mut Clock, encryption: &mut Option<Encryptor>) -> Moment {
+pub(super) fn read_clock_and_renew_session_if_jumped(
+    clock: &mut Clock,
+    encryption: &mut Option<Encryptor>,
+) -> Moment {
     let now = clock.now().moment;
     let has_clock_jumped = clock.take_jump_flag();
     if has_clock_jumped && let Some(encryption) = encryption {
@@ -116,7 +119,8 @@ impl KeyManager<'_> {
         if let Some(encryption) = &self.encryption {
             self.streams.set_cipher_factory(encryption.cipher_factory());
             self.stats.key_fingerprints = encryption.fingerprints();
-            self.stats.unknown_peer_key_fingerprint = encryption.unknown_peer_key_fingerprint(self.clock.now().moment);
+            self.stats.unknown_peer_key_fingerprint =
+                encryption.unknown_peer_key_fingerprint(self.clock.now().moment);
             self.description.keys.clone_from(&self.stats.key_fingerprints);
             let (encrypted_keyring, changed_at_ms) = encryption.encrypted_keyring();
             self.description.keyring = encrypted_keyring;

@@ -27,7 +27,8 @@ use tidings_services::NodeDescription;
 
 /// The minimum and maximum time between two checks that the machine still has the node's address. Within this
 /// range, the check runs whenever the driver's timer fires for another reason.
-const ADDRESS_CHECK_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+const ADDRESS_CHECK_INTERVAL_RANGE: (Duration, Duration) =
+    (Duration::from_millis(500), Duration::from_secs(2));
 /// The maximum number of remote addresses, per IP version, whose routes are looked up when choosing a new
 /// address.
 const MAX_ROUTE_LOOKUPS: usize = 32;

@@ -107,7 +107,9 @@ impl Transmitter<'_> {
     /// Sends the encryptor's queued datagrams, including handshake messages. Also counts the messages that
     /// the encryptor dropped while it waited for a handshake.
     pub(super) async fn flush_encrypted_datagrams(&mut self) {
-        while let Some((reason, count)) = self.encryption.as_mut().and_then(Encryptor::poll_dropped_message_count) {
+        while let Some((reason, count)) =
+            self.encryption.as_mut().and_then(Encryptor::poll_dropped_message_count)
+        {
             *self.stats.drop_counts.entry(reason).or_default() += count;
         }
         while let Some((to, bytes)) = self.encryption.as_mut().and_then(Encryptor::poll_datagram) {
@@ -158,7 +160,8 @@ impl Transmitter<'_> {
 
     /// Sends the datagrams whose injected delay has elapsed.
     pub(super) async fn send_delayed_datagrams(&mut self) {
-        while let Some((to, bytes)) = self.fault_injector.as_deref_mut().and_then(FaultInjector::poll_delayed_datagram)
+        while let Some((to, bytes)) =
+            self.fault_injector.as_deref_mut().and_then(FaultInjector::poll_delayed_datagram)
         {
             self.send_on_socket(to, &bytes).await;
         }

@@ -104,7 +104,7 @@ impl Encryptor {
         let cipher_factory = StreamCipherFactory { keys, cluster: cluster.to_owned() };
         Ok(Self {
             key_file,
-            datagram_cipher: datagram_cipher,
+            datagram_cipher,
             cipher_factory,
             keys_changed_at_ms: changed_at_ms,
             encrypted_keyring: None,
@@ -114,7 +114,10 @@ impl Encryptor {
     /// Starts a reload of the key file. Pass the keys that it reads to
     /// [`finish_reload`](Self::finish_reload).
     pub(crate) fn begin_reload(&self) -> KeyReload {
-        KeyReload { key_file: self.key_file.clone(), encrypted_keyring_at_start: self.encrypted_keyring.clone() }
+        KeyReload {
+            key_file: self.key_file.clone(),
+            encrypted_keyring_at_start: self.encrypted_keyring.clone(),
+        }
     }
 
     /// Switches to the reloaded keys, and returns whether the keys changed. The reloaded keys are ignored if
@@ -288,12 +291,7 @@ impl Encryptor {
 impl StreamCipherFactory {
     /// Creates the cipher for a new stream. `is_initiator` is true if this node opened the stream.
     pub(crate) fn new_cipher(&self, is_initiator: bool) -> StreamCipher {
-        StreamCipher::new(
-            &self.cluster,
-            &self.keys,
-            is_initiator,
-            random_bytes().expect(RNG_EXPECT_MESSAGE),
-        )
+        StreamCipher::new(&self.cluster, &self.keys, is_initiator, random_bytes().expect(RNG_EXPECT_MESSAGE))
     }
 }
 

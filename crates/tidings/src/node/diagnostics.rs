@@ -138,8 +138,9 @@ impl Node {
     /// If the future is dropped, the query may still be sent, and its answers are discarded. It is safe to
     /// ask again.
     pub async fn query_views(&self, timeout: Duration) -> Result<ClusterViews, Error> {
-        let replies =
-            self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::QueryViews(timeout, reply)).await?;
+        let replies = self
+            .retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::QueryViews(timeout, reply))
+            .await?;
         let views = replies.collect_membership_views().await;
         let responders = views.iter().map(|view| view.node.clone()).collect();
         let (silent, older) = self
@@ -179,7 +180,8 @@ impl Node {
     /// trace is lost.
     pub async fn trace(&self, request: Request, timeout: Duration) -> Result<Trace, Error> {
         let build_command = |reply| Command::Trace(request.clone(), timeout, reply);
-        let (replies, write_result) = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+        let (replies, write_result) =
+            self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
         let revision = write_result.await.map_err(|_| Error::Stopped)??;
         let (arrivals, not_understood) = replies.collect_trace_arrivals().await;
         let responders =

@@ -83,9 +83,11 @@ impl Node {
     ) -> Result<Version, Error> {
         let parse_pair = |(key, value): (K, V)| Ok((Key::new(key.as_ref())?, value.into()));
         let pairs = pairs.into_iter().map(parse_pair).collect::<Result<Vec<_>, WriteError>>()?;
-        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::Set(pairs.clone(), lifetime, reply))
-            .await
-            .map(|(_, version)| version)
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
+            Command::Set(pairs.clone(), lifetime, reply)
+        })
+        .await
+        .map(|(_, version)| version)
     }
 
     /// Deletes one of this node's keys, and returns the version of the deletion. It waits for the disk and
@@ -114,6 +116,9 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn change(&self, request: Request) -> Result<Revision, Error> {
-        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::ChangeKey(request.clone(), reply)).await
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
+            Command::ChangeKey(request.clone(), reply)
+        })
+        .await
     }
 }

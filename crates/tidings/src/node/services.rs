@@ -342,7 +342,10 @@ impl Node {
     ///
     /// Returns once the write is saved, or once the disk turns out to be failing or slow.
     async fn write_and_gossip_before_saving(&self, pairs: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
-        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply)).await?;
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
+            Command::Announce(pairs.clone(), reply)
+        })
+        .await?;
         self.call_driver(Command::WaitUntilSaved).await
     }
 }

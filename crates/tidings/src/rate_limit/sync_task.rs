@@ -90,7 +90,11 @@ impl RateLimitSyncTask {
     }
 
     /// Updates and publishes all limits once, and then waits for the next event or update interval.
-    async fn update_limits_and_wait(&mut self, limits: &RateLimitRegistry, signal: &SyncTaskSignal) -> Result<(), Error> {
+    async fn update_limits_and_wait(
+        &mut self,
+        limits: &RateLimitRegistry,
+        signal: &SyncTaskSignal,
+    ) -> Result<(), Error> {
         // This comes first, so that the ledgers read next are at least as new as the node count.
         let cluster_size = self.cluster_size_for_new_limits(limits).await?;
         while let Ok(notice) = timeout(Duration::ZERO, self.ledger_key_watch.next()).await {
@@ -116,7 +120,10 @@ impl RateLimitSyncTask {
     ///
     /// The count is unknown until this node has fetched the state of all live nodes. Before that, another
     /// node may already be using the limit without this node knowing.
-    async fn cluster_size_for_new_limits(&mut self, limits: &RateLimitRegistry) -> Result<NodeCountOutcome, Error> {
+    async fn cluster_size_for_new_limits(
+        &mut self,
+        limits: &RateLimitRegistry,
+    ) -> Result<NodeCountOutcome, Error> {
         if !self.has_joined {
             self.has_joined = self.upgrade_node()?.status().await?.joined;
         }
@@ -189,7 +196,8 @@ impl RateLimitSyncTask {
             }
             EventKind::Deleted { key, .. } => {
                 let limit_name = key.as_str().strip_prefix(Ledger::PREFIX);
-                if let Some(ledgers) = limit_name.and_then(|limit_name| self.peer_share_ledgers.get_mut(limit_name))
+                if let Some(ledgers) =
+                    limit_name.and_then(|limit_name| self.peer_share_ledgers.get_mut(limit_name))
                 {
                     ledgers.remove(&node);
                 }

@@ -29,7 +29,8 @@ pub(super) fn is_srv_name(name: &str) -> bool {
 pub(super) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     // The files are read for every lookup, because a machine's DNS servers can change.
     let files = tokio::task::spawn_blocking(ResolverFiles::read).await?;
-    resolve_with_resolver(&StubResolver::from_conf(files.resolv_conf), &files.hosts_file, resolve_host, name).await
+    resolve_with_resolver(&StubResolver::from_conf(files.resolv_conf), &files.hosts_file, resolve_host, name)
+        .await
 }
 
 async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
@@ -171,8 +172,9 @@ mod tests {
     #[tokio::test]
     async fn resolves_srv_records_to_addresses_and_ports() {
         let resolver = resolver_with_records(&[("127.0.0.1", 7), ("localhost", 8)]).await;
-        let resolve_name =
-            async |name| resolve_with_resolver(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await;
+        let resolve_name = async |name| {
+            resolve_with_resolver(&resolver, "127.0.0.1 localhost", resolve_with_wildcard, name).await
+        };
         let equivalent_names =
             ["_gossip._udp.east.example.org", "_Gossip._udp.East.example.org.", "_gossip._udp.east"];
         for name in equivalent_names {
@@ -191,7 +193,8 @@ mod tests {
     #[tokio::test]
     async fn does_not_apply_search_domains_to_srv_targets() {
         let resolver = resolver_with_records(&[("node-1.example.org", 7), ("gone.example.org", 8)]).await;
-        let resolved = resolve_with_resolver(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
+        let resolved =
+            resolve_with_resolver(&resolver, "", resolve_with_wildcard, "_gossip._udp.east").await.unwrap();
         assert_eq!(resolved, [SocketAddr::from(([127, 0, 0, 7], 7))]);
     }
 }

@@ -149,10 +149,12 @@ impl DriverView<'_> {
                 && time_since_answer(to).is_none_or(|elapsed| elapsed >= silence_threshold)
         };
         let are_all_silent = |addresses: &[SocketAddr]| {
-            !contactable_addresses(addresses).is_empty() && contactable_addresses(addresses).iter().all(is_silent)
+            !contactable_addresses(addresses).is_empty()
+                && contactable_addresses(addresses).iter().all(is_silent)
         };
-        let has_answered =
-            |addresses: &[SocketAddr]| contactable_addresses(addresses).iter().any(|to| time_since_answer(to).is_some());
+        let has_answered = |addresses: &[SocketAddr]| {
+            contactable_addresses(addresses).iter().any(|to| time_since_answer(to).is_some())
+        };
         let hint = |answered_before: bool| {
             let address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
             let affected = address_lists

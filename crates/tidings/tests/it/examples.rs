@@ -49,7 +49,8 @@ impl ExampleProcess {
     }
 
     fn send_signal(&self, send_signal: &str) {
-        let kill_status = Command::new("kill").args(["-s", send_signal, &self.child.id().to_string()]).status();
+        let kill_status =
+            Command::new("kill").args(["-s", send_signal, &self.child.id().to_string()]).status();
         assert!(kill_status.expect("kill runs").success());
     }
 

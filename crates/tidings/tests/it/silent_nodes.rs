@@ -48,8 +48,7 @@ async fn each_caller_has_its_own_check_interval() {
         timeout(20 * GOSSIP_INTERVAL, ann.wait_for_silent(check_interval)).await.unwrap().unwrap();
         started_at.elapsed()
     };
-    let (long_wait, short_wait) =
-        tokio::join!(measure_wait(3 * POLL_INTERVAL), measure_wait(POLL_INTERVAL));
+    let (long_wait, short_wait) = tokio::join!(measure_wait(3 * POLL_INTERVAL), measure_wait(POLL_INTERVAL));
     assert!((POLL_INTERVAL..=POLL_INTERVAL + POLL_DELAY_TOLERANCE).contains(&short_wait), "{short_wait:?}");
     assert!(
         (3 * POLL_INTERVAL..=3 * POLL_INTERVAL + POLL_DELAY_TOLERANCE).contains(&long_wait),

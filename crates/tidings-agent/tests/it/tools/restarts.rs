@@ -208,11 +208,16 @@ fn start_haproxy(dns_address: SocketAddr) -> (ServerProcess, SocketAddr) {
 fn rolling_restart_with_drain_fails_no_requests() {
     let procedures =
         if env::var_os("COMPARE").is_some() { &SHUTDOWN_PROCEDURES[..] } else { &SHUTDOWN_PROCEDURES[..1] };
-    let seed = Agent::start("agent-0", &["--cluster", CLUSTER_NAME, "--dns", "127.0.0.1:0", "--interval", "1s"]);
+    let seed =
+        Agent::start("agent-0", &["--cluster", CLUSTER_NAME, "--dns", "127.0.0.1:0", "--interval", "1s"]);
     let mut agents = vec![Arc::new(seed)];
     for index in 1..INSTANCE_COUNT {
         let name = format!("agent-{index}");
-        agents.push(Arc::new(Agent::join(&name, &agents[0], &["--cluster", CLUSTER_NAME, "--interval", "1s"])));
+        agents.push(Arc::new(Agent::join(
+            &name,
+            &agents[0],
+            &["--cluster", CLUSTER_NAME, "--interval", "1s"],
+        )));
     }
     let runtime = tokio::runtime::Runtime::new().expect("threads start");
     runtime.block_on(async {

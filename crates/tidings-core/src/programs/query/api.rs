@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use crate::gossiper::Gossiper;
 use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
+use crate::programs::query::cluster_views::ClusterViewBaseline;
 use crate::programs::query::incoming_replies::QueryKind;
 use crate::programs::query::outgoing_replies::{ReceivedQuery, ReplyPathParams};
 use crate::programs::query::received_queries::{
     AnswerStatus, INITIAL_RECEIPT_TIMEOUT, MIN_RECEIPT_TIMEOUT, NewQuery,
 };
 use crate::programs::query::write_tracing::TraceReport;
-use crate::programs::query::cluster_views::ClusterViewBaseline;
 use crate::programs::query::{QueriesState, Query, QueryEntry, QueryPayload, QueryReply};
 use crate::programs::request::Request;
 use crate::programs::topic::{PublishError, Topic};
@@ -92,8 +92,11 @@ impl Gossiper {
             if key.is_reserved() {
                 return Err(WriteError::Reserved { key }.into());
             }
-            let (id, query_entry) =
-                kernel.open_query(&QueryPayload::WriteTrace, QueryKind::WriteTrace(Moment::NEVER), timeout)?;
+            let (id, query_entry) = kernel.open_query(
+                &QueryPayload::WriteTrace,
+                QueryKind::WriteTrace(Moment::NEVER),
+                timeout,
+            )?;
             let result = kernel
                 .write_keys(vec![(key, Entry::new_unversioned(value, lifetime, now.moment)), query_entry]);
             if result.is_err() {

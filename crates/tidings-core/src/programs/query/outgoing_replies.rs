@@ -191,7 +191,8 @@ impl OutgoingReply {
             let buffer_offset = (self.sent_offset - self.acked_offset) as usize;
             let len =
                 ((send_limit.max(self.sent_offset) - self.sent_offset) as usize).min(link.max_part_bytes);
-            let bytes: Vec<u8> = self.unacked_bytes.range(buffer_offset..buffer_offset + len).copied().collect();
+            let bytes: Vec<u8> =
+                self.unacked_bytes.range(buffer_offset..buffer_offset + len).copied().collect();
             parts.push(ReplyPart {
                 query: query_id,
                 start: self.responder_nonce,

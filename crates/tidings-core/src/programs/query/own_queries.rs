@@ -157,7 +157,9 @@ pub(super) fn to_query_reply(
     let node = node.clone();
     let reply = match (item, kind) {
         (ReplyItem::SubscriberCount(count), QueryKind::Topic) => QueryReply::Subscribers { node, count },
-        (ReplyItem::SubscriberCount(_), QueryKind::ClusterViews(_) | QueryKind::WriteTrace(_)) => return Ok(None),
+        (ReplyItem::SubscriberCount(_), QueryKind::ClusterViews(_) | QueryKind::WriteTrace(_)) => {
+            return Ok(None);
+        }
         (ReplyItem::NotUnderstood, _) => QueryReply::NotUnderstood { node },
         (ReplyItem::Answer(nth, value), QueryKind::Topic) => QueryReply::Answer { node, nth, value },
         (ReplyItem::Answer(_, value), QueryKind::ClusterViews(baseline)) => QueryReply::View(

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::cluster_views::ClusterViewReply;
 use super::outgoing_replies::{OutgoingReply, ReceivedQuery};
 use super::write_tracing::{TraceReport, TracedWrite};
-use super::cluster_views::ClusterViewReply;
 use super::{ArrivalPath, Query, QueryEntry, QueryPayload};
 use crate::state::cluster::Cluster;
 use crate::types::delta::Delta;

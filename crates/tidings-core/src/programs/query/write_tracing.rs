@@ -111,7 +111,8 @@ impl TraceReport {
 
     pub(crate) fn encode(&self) -> Value {
         let mut writer = Writer::default();
-        let code = (0..).zip(PATHS_BY_WIRE_CODE).find(|(_, arrival_path)| *arrival_path == self.first_arrival_path);
+        let code =
+            (0..).zip(PATHS_BY_WIRE_CODE).find(|(_, arrival_path)| *arrival_path == self.first_arrival_path);
         writer.write_u8(code.map_or(u8::MAX, |(code, _)| code));
         for duration in [self.age, self.uncertainty] {
             writer.write_varint(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
@@ -157,7 +158,8 @@ mod tests {
         let age = Duration::from_micros(70_001);
         let uncertainty = Duration::from_micros(250);
         for arrival_path in PATHS_BY_WIRE_CODE {
-            let report = TraceReport { first_arrival_path: arrival_path, age, uncertainty, copies: 3, bytes: 900 };
+            let report =
+                TraceReport { first_arrival_path: arrival_path, age, uncertainty, copies: 3, bytes: 900 };
             let value = report.encode();
             assert_eq!(TraceReport::decode(&value), Ok(report));
             for len in 0..value.as_bytes().len() {

@@ -153,8 +153,7 @@ impl ProgramKernel<'_, RequestsState> {
             if planted!(IgnoresRequestWatermark) { RequestId::default() } else { acknowledgement.watermark };
         let unanswered_range = (Bound::Excluded(watermark), Bound::Unbounded);
         let is_partially_synced = requests.incoming.is_partially_synced(cluster, requester_id);
-        let is_still_pending =
-            |request_id| is_partially_synced || pending_requests.contains_key(&request_id);
+        let is_still_pending = |request_id| is_partially_synced || pending_requests.contains_key(&request_id);
         for (&request_id, value) in pending_requests.range(unanswered_range) {
             acknowledgement.retain_outcomes(is_still_pending);
             if !self.answer_request(&requester, request_id, value, &mut acknowledgement) {

@@ -188,7 +188,8 @@ pub(super) fn requester_to_evict(
         return Ok(None);
     };
     let is_evictable = |(key, value): &(&Key, &Value)| {
-        let name = key.as_str().strip_prefix(Key::CHANGE_RESPONSE_PREFIX).and_then(|name| NodeName::new(name).ok());
+        let name =
+            key.as_str().strip_prefix(Key::CHANGE_RESPONSE_PREFIX).and_then(|name| NodeName::new(name).ok());
         let is_known = name.is_some_and(|name| cluster.endpoint(name.id()).is_some());
         !is_known
             && !Acknowledgement::decode(value).is_ok_and(|acknowledgement| acknowledgement.has_outcomes())

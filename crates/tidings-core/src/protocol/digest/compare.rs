@@ -207,7 +207,13 @@ pub(super) fn compare_syn(
     peer_lacks.extend(explaining_run.unwrap_or(possible_lacks));
     rng.shuffle(&mut older_peer_lacks);
     peer_lacks.append(&mut older_peer_lacks);
-    DigestComparison { outdated_local_entries: local_lacks, outdated_peer_entries: peer_lacks, is_peer_certainly_behind: is_peer_lack_certain, peer_digest, missing_fingerprints }
+    DigestComparison {
+        outdated_local_entries: local_lacks,
+        outdated_peer_entries: peer_lacks,
+        is_peer_certainly_behind: is_peer_lack_certain,
+        peer_digest,
+        missing_fingerprints,
+    }
 }
 
 /// Compares the owners in the range of `window` that are not yet in `peer_digest`, and adds them to

@@ -15,8 +15,8 @@ use crate::protocol::failure::detector::DetectorState;
 use crate::protocol::failure::rules::{DetectionRules, HELPER_COUNT, MAX_FAST_PROBES};
 use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
-use crate::state::suspicion::{MIN_FAILURES_FOR_MAX_PHI, MAX_REPORTERS, Suspicion};
 use crate::state::outbox::AliveReport;
+use crate::state::suspicion::{MAX_REPORTERS, MIN_FAILURES_FOR_MAX_PHI, Suspicion};
 use crate::types::name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -135,8 +135,8 @@ impl FailureDetection<'_> {
         let suspicion = history
             .suspicion
             .get_or_insert_with(|| Box::new(Suspicion::new(now - suspicion_age, retry_delay)));
-        let is_new_requester =
-            suspicion.indirect_probe_requesters.len() < HELPER_COUNT && suspicion.indirect_probe_requesters.insert(requester);
+        let is_new_requester = suspicion.indirect_probe_requesters.len() < HELPER_COUNT
+            && suspicion.indirect_probe_requesters.insert(requester);
         let failed_probes = suspicion.own_failed_probes;
         let is_probe_scheduled = suspicion.next_probe_at.is_some();
         self.detector.suspected.insert(id);
@@ -233,7 +233,8 @@ impl FailureDetection<'_> {
         let sent_at = now - transit_time;
         let first_failure_at = sent_at - *since;
         let latest_failure_at = sent_at - (*until).min(*since);
-        let Some(first_failure_at) = self.first_unrefuted_failure_time(id, first_failure_at, latest_failure_at)
+        let Some(first_failure_at) =
+            self.first_unrefuted_failure_time(id, first_failure_at, latest_failure_at)
         else {
             return;
         };
@@ -344,7 +345,8 @@ impl FailureDetection<'_> {
     /// ends the local suspicion.
     pub(crate) fn report_answer_to_requesters(&mut self, id: NodeId) {
         let now = self.now.moment;
-        let requesters = self.rules().suspicion(id).map(|suspicion| suspicion.indirect_probe_requesters.clone());
+        let requesters =
+            self.rules().suspicion(id).map(|suspicion| suspicion.indirect_probe_requesters.clone());
         let reports = requesters.into_iter().flatten().map(|requester| AliveReport {
             recipient: requester,
             subject: id,
@@ -463,7 +465,9 @@ impl DetectionRules<'_> {
             .skip(start_index)
             .take(MAX_UNREACHABLE_REPORTS_PER_ACK.min(missed_ids.len()));
         selected_ids
-            .filter_map(|&id| self.evidence_against(id).or_else(|| self.synthesise_evidence_for_unreachable(id)))
+            .filter_map(|&id| {
+                self.evidence_against(id).or_else(|| self.synthesise_evidence_for_unreachable(id))
+            })
             .collect()
     }
 

@@ -246,8 +246,9 @@ impl<'a> DetectionRules<'a> {
     /// [`SILENCE_THRESHOLD_INTERVALS`].
     pub(super) fn has_recent_send_failure(&self) -> bool {
         let last_failure_at = self.detector.recent_contacts.last_send_failure_at();
-        last_failure_at
-            .is_some_and(|failed_at| self.now.since(failed_at) < SILENCE_THRESHOLD_INTERVALS * self.config.interval)
+        last_failure_at.is_some_and(|failed_at| {
+            self.now.since(failed_at) < SILENCE_THRESHOLD_INTERVALS * self.config.interval
+        })
     }
 }
 

@@ -90,7 +90,8 @@ impl DetectionRules<'_> {
         };
         let silent_ids: Vec<_> =
             candidates.iter().filter(|(id, phi)| is_silent(*id, *phi)).map(|(id, _)| *id).collect();
-        let within_patience = silent_ids.iter().copied().filter(|&id| self.could_be_short_pause(id, is_alone));
+        let within_patience =
+            silent_ids.iter().copied().filter(|&id| self.could_be_short_pause(id, is_alone));
         UnresponsiveNodes {
             within_patience: self.sorted_names(within_patience),
             nodes: self.sorted_names(silent_ids.iter().copied()),
@@ -167,9 +168,9 @@ impl DetectionRules<'_> {
         let suspicion_age = |suspicion: &Suspicion| self.now.since(suspicion.first_failure_at);
         let are_probes_failing =
             self.suspicion(id).is_some_and(|suspicion| suspicion_age(suspicion) >= self.config.interval / 4);
-        last_contact_at
-            .is_some_and(|contact_at| self.now.since(contact_at) >= SILENCE_THRESHOLD_INTERVALS * self.config.interval)
-            && (are_probes_failing || was_isolated || self.silence_phi(id) >= self.config.threshold)
+        last_contact_at.is_some_and(|contact_at| {
+            self.now.since(contact_at) >= SILENCE_THRESHOLD_INTERVALS * self.config.interval
+        }) && (are_probes_failing || was_isolated || self.silence_phi(id) >= self.config.threshold)
     }
 
     /// Returns whether this node's isolation ended less than two intervals ago. This node dropped all its

@@ -124,7 +124,8 @@ impl VerdictInput {
             reason_to_keep_live.unwrap_or(Verdict::BelowPhiThreshold)
         } else if self.are_verdicts_suspended {
             Verdict::VerdictsSuspended
-        } else if self.last_third_node_contact_at.is_some_and(|contact_at| contact_at < witness_window_start) {
+        } else if self.last_third_node_contact_at.is_some_and(|contact_at| contact_at < witness_window_start)
+        {
             Verdict::PossiblyIsolated
         } else if self.is_flap_damped {
             Verdict::RecentlyRecovered
@@ -295,8 +296,9 @@ impl DetectionRules<'_> {
         if planted!(WaitsForCrashedWitnesses) {
             return first_failure_at;
         }
-        first_failure_at
-            .max(self.now - (self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * self.config.interval))
+        first_failure_at.max(
+            self.now - (self.config.patience_duration() + SILENCE_THRESHOLD_INTERVALS * self.config.interval),
+        )
     }
 
     /// Returns whether the phi from the failed probes of the node `id` is at least half the threshold. The

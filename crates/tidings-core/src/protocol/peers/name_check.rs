@@ -276,7 +276,9 @@ impl NameCheck {
             NameCheckStage::NameAcquired if self.is_newer_process(own_heartbeat, other_process) => {
                 NameHolder::Nobody
             }
-            NameCheckStage::NameAcquired if self.is_replacing_lost_process() => NameHolder::Replacement(self.process_id),
+            NameCheckStage::NameAcquired if self.is_replacing_lost_process() => {
+                NameHolder::Replacement(self.process_id)
+            }
             NameCheckStage::NameAcquired => NameHolder::Me(self.process_id),
             // If both processes are still starting, the one with the higher tiebreak key takes the name.
             NameCheckStage::NotStarted | NameCheckStage::Searching(_)

@@ -43,7 +43,8 @@ impl DeltaBacklog {
     pub(crate) fn append(mut self, next_delta: &Delta, limits: StateSize) -> AppendOutcome {
         self.payload_bytes += delta_payload_bytes(next_delta);
         self.merged_delta.entries.extend_from_slice(&next_delta.entries);
-        if !(StateSize { keys: self.merged_delta.entries.len(), bytes: self.payload_bytes }).is_within(limits) {
+        if !(StateSize { keys: self.merged_delta.entries.len(), bytes: self.payload_bytes }).is_within(limits)
+        {
             return AppendOutcome::TooLarge;
         }
         let mut delta = Delta {

@@ -165,7 +165,9 @@ impl DeltaReassembler {
         now: Moment,
         retry_at: Moment,
     ) -> Option<PieceRequest> {
-        if self.partial_deltas_by_owner.len() >= Self::MAX_CONCURRENT_DELTAS || self.is_fetching(digest_entry.id) {
+        if self.partial_deltas_by_owner.len() >= Self::MAX_CONCURRENT_DELTAS
+            || self.is_fetching(digest_entry.id)
+        {
             return None;
         }
         let mut partial = PartialDelta {
@@ -231,7 +233,9 @@ impl DeltaReassembler {
                 ReassemblyOutcome::Incomplete
             };
         }
-        let Some(partial) = self.partial_deltas_by_owner.remove(&owner) else { return ReassemblyOutcome::Unsolicited };
+        let Some(partial) = self.partial_deltas_by_owner.remove(&owner) else {
+            return ReassemblyOutcome::Unsolicited;
+        };
         if crc32fast::hash(&partial.contiguous_bytes) != piece.checksum {
             return ReassemblyOutcome::Invalid("checksum");
         }
@@ -259,7 +263,10 @@ impl DeltaReassembler {
     }
 
     pub(crate) fn next_retry_at(&self) -> Option<Moment> {
-        self.partial_deltas_by_owner.values().map(|partial| partial.retry_at.min(partial.stall_deadline)).min()
+        self.partial_deltas_by_owner
+            .values()
+            .map(|partial| partial.retry_at.min(partial.stall_deadline))
+            .min()
     }
 }
 

@@ -64,7 +64,9 @@ impl StaleOwners {
             // Keep the first target, because this node might never catch up with a target that moves with
             // every write.
             Some(
-                ReplicaLag::CatchingUp { .. } | ReplicaLag::NotYetRequested { .. } | ReplicaLag::ReportedByPeer { .. },
+                ReplicaLag::CatchingUp { .. }
+                | ReplicaLag::NotYetRequested { .. }
+                | ReplicaLag::ReportedByPeer { .. },
             ) => return,
         };
         self.0.insert(missing_entry.id, lag);
@@ -125,9 +127,9 @@ impl ReplicaLag {
     fn is_resolved(&self, cluster: &Cluster, now: Moment) -> bool {
         match self {
             Self::PossiblyBehind { until } => *until <= now,
-            Self::CatchingUp { missing } | Self::NotYetRequested { missing, .. } | Self::ReportedByPeer { missing } => {
-                cluster.compare_digest_entry(missing).is_ge()
-            }
+            Self::CatchingUp { missing }
+            | Self::NotYetRequested { missing, .. }
+            | Self::ReportedByPeer { missing } => cluster.compare_digest_entry(missing).is_ge(),
         }
     }
 }

@@ -193,7 +193,11 @@ impl Streams {
         let id = self.allocate_stream_id();
         self.inbound.insert(
             id,
-            InboundStream { unsent_peer_entries: None, first_response_at: None, deadline: now + STALL_TIMEOUT },
+            InboundStream {
+                unsent_peer_entries: None,
+                first_response_at: None,
+                deadline: now + STALL_TIMEOUT,
+            },
         );
         Some(id)
     }

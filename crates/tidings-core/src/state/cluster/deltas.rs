@@ -88,8 +88,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{
-        SECOND, at_second, death_certificate_delta, first_delta, heartbeat_state, node_id, single_node_cluster,
-        delta_with_one_write,
+        SECOND, at_second, death_certificate_delta, delta_with_one_write, first_delta, heartbeat_state,
+        node_id, single_node_cluster,
     };
     use super::*;
     use crate::types::entry::Value;

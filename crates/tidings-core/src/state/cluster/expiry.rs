@@ -69,7 +69,7 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{SECOND, at_second, node_id, single_node_cluster, delta_with_one_write};
+    use super::super::tests::{SECOND, at_second, delta_with_one_write, node_id, single_node_cluster};
     use super::*;
     use crate::types::delta::Delta;
     use crate::types::entry::{Entry, Key};

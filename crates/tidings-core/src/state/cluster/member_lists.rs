@@ -130,7 +130,9 @@ impl MemberLists {
         }
         if self.scheduled_liveness_checks.len() > 2 * self.live.len() + MAX_STALE_LIVENESS_CHECKS {
             let is_current = |(check_at, id)| {
-                endpoints.get(id).is_some_and(|endpoint| endpoint.heartbeat_history.next_liveness_check_at == check_at)
+                endpoints
+                    .get(id)
+                    .is_some_and(|endpoint| endpoint.heartbeat_history.next_liveness_check_at == check_at)
             };
             self.scheduled_liveness_checks.retain(|&Reverse(check)| is_current(check));
         }
@@ -138,11 +140,16 @@ impl MemberLists {
 
     /// Returns the node whose liveness check is most overdue at `now`, if any, and removes that check from
     /// the schedule.
-    pub(crate) fn pop_due_liveness_check(&mut self, endpoints: &mut Endpoints, now: Moment) -> Option<NodeId> {
+    pub(crate) fn pop_due_liveness_check(
+        &mut self,
+        endpoints: &mut Endpoints,
+        now: Moment,
+    ) -> Option<NodeId> {
         while self.scheduled_liveness_checks.peek().is_some_and(|Reverse((check_at, _))| *check_at <= now) {
             let Reverse((check_at, id)) = self.scheduled_liveness_checks.pop()?;
-            if let Some(endpoint) =
-                endpoints.get_mut(id).filter(|endpoint| endpoint.heartbeat_history.next_liveness_check_at == check_at)
+            if let Some(endpoint) = endpoints
+                .get_mut(id)
+                .filter(|endpoint| endpoint.heartbeat_history.next_liveness_check_at == check_at)
             {
                 endpoint.heartbeat_history.next_liveness_check_at = Moment::NEVER;
                 return Some(id);
@@ -242,7 +249,13 @@ mod tests {
             lists.scheduled_liveness_checks.len()
         };
         // Stale checks are purged only once there are many, because purging scans the whole queue.
-        assert_eq!((1..10_000).map(&mut queue_len_after_scheduling).max(), Some(2 * 3 + MAX_STALE_LIVENESS_CHECKS));
-        assert_eq!(lists.pop_due_liveness_check(&mut endpoints, Moment::from_micros(10_000)), Some(NodeId(1)));
+        assert_eq!(
+            (1..10_000).map(&mut queue_len_after_scheduling).max(),
+            Some(2 * 3 + MAX_STALE_LIVENESS_CHECKS)
+        );
+        assert_eq!(
+            lists.pop_due_liveness_check(&mut endpoints, Moment::from_micros(10_000)),
+            Some(NodeId(1))
+        );
     }
 }

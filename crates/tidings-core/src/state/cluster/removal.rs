@@ -205,8 +205,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{
-        SECOND, SKETCH_CELLS, assert_summary_and_sketch_match, at_second, death_certificate_delta, first_delta,
-        heartbeat_state, last_changed_owner, node_id, single_node_cluster, delta_with_one_write,
+        SECOND, SKETCH_CELLS, assert_summary_and_sketch_match, at_second, death_certificate_delta,
+        delta_with_one_write, first_delta, heartbeat_state, last_changed_owner, node_id, single_node_cluster,
     };
     use super::*;
     use crate::types::delta::Delta;
@@ -308,7 +308,12 @@ mod tests {
     #[test]
     fn a_death_certificate_is_gossiped_again_when_its_heartbeat_rises() {
         for (delta, expected_heartbeat, is_change, expires_at_second) in [
-            (death_certificate_delta("bob", heartbeat_state(2, 5), 0, 100), heartbeat_state(2, 5), false, 100),
+            (
+                death_certificate_delta("bob", heartbeat_state(2, 5), 0, 100),
+                heartbeat_state(2, 5),
+                false,
+                100,
+            ),
             (death_certificate_delta("bob", heartbeat_state(2, 5), 0, 60), heartbeat_state(2, 5), false, 60),
             (death_certificate_delta("bob", heartbeat_state(2, 4), 0, 60), heartbeat_state(2, 5), false, 100),
             (death_certificate_delta("bob", heartbeat_state(2, 6), 0, 60), heartbeat_state(2, 6), true, 60),
@@ -321,7 +326,11 @@ mod tests {
                 "{delta:?}"
             );
             assert_eq!(last_changed_owner(&ann) == Some(node_id("bob")), is_change, "{delta:?}");
-            assert_eq!(bobs_death_certificate(&ann).certificate.until, at_second(expires_at_second), "{delta:?}");
+            assert_eq!(
+                bobs_death_certificate(&ann).certificate.until,
+                at_second(expires_at_second),
+                "{delta:?}"
+            );
             assert_summary_and_sketch_match(&ann);
         }
     }
@@ -413,7 +422,10 @@ mod tests {
                 if (index % 2 == 1) == last_is_known {
                     apply_at_time_zero(&mut ann, &delta_with_one_write(name, 1));
                 } else {
-                    apply_at_time_zero(&mut ann, &death_certificate_delta(name, heartbeat_state(1, 1), 0, 100));
+                    apply_at_time_zero(
+                        &mut ann,
+                        &death_certificate_delta(name, heartbeat_state(1, 1), 0, 100),
+                    );
                 }
             }
             let entries: Vec<_> = ann.digest_entries_from(NodeId(0)).collect();

@@ -263,7 +263,10 @@ fn apply_delta_distinguishes_new_nodes_updates_and_restarts() {
     assert!(
         matches!(ann.apply_delta(&delta_with_one_write("cid", 2), at_second(12), SECOND), MergeResult::Updated(changes) if changes.len() == 1)
     );
-    assert!(matches!(ann.apply_delta(&delta_with_one_write("cid", 2), at_second(12), SECOND), MergeResult::Unchanged));
+    assert!(matches!(
+        ann.apply_delta(&delta_with_one_write("cid", 2), at_second(12), SECOND),
+        MergeResult::Unchanged
+    ));
     assert!(matches!(
         ann.apply_delta(&delta_with_one_write("cid", 4), at_second(12), SECOND),
         MergeResult::VersionGap
@@ -289,7 +292,10 @@ fn apply_delta_distinguishes_new_nodes_updates_and_restarts() {
     );
     assert_eq!(endpoint.address(), ([10, 0, 0, 4], 1).into());
     assert!(
-        matches!(ann.apply_delta(&delta_with_one_write("cid", 3), at_second(20), SECOND), MergeResult::Unchanged),
+        matches!(
+            ann.apply_delta(&delta_with_one_write("cid", 3), at_second(20), SECOND),
+            MergeResult::Unchanged
+        ),
         "that incarnation has ended"
     );
 }
@@ -315,7 +321,8 @@ fn rejects_a_delta_whose_name_does_not_match_its_id() {
     let mut ann = single_node_cluster("ann", 9);
     let eve = node_id("eve");
     let forged_introduction = Delta { owner: eve, ..delta_with_one_write("cid", 1) };
-    let forged_certificate = Delta { owner: eve, ..death_certificate_delta("cid", heartbeat_state(1, 1), 0, 9) };
+    let forged_certificate =
+        Delta { owner: eve, ..death_certificate_delta("cid", heartbeat_state(1, 1), 0, 9) };
     for forged in [forged_introduction, forged_certificate] {
         assert!(matches!(ann.apply_delta(&forged, at_second(0), SECOND), MergeResult::Rejected("forged")));
     }
@@ -325,13 +332,19 @@ fn rejects_a_delta_whose_name_does_not_match_its_id() {
 #[test]
 fn rejects_new_nodes_beyond_the_node_limit() {
     let mut ann = single_node_cluster("ann", 2);
-    assert!(matches!(ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND), MergeResult::NewNode(_)));
+    assert!(matches!(
+        ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND),
+        MergeResult::NewNode(_)
+    ));
     assert!(matches!(
         ann.apply_delta(&delta_with_one_write("cid", 1), at_second(0), SECOND),
         MergeResult::Rejected("full")
     ));
     assert_eq!(ann.digest_entry(node_id("cid")), DigestEntry::unknown(node_id("cid")));
-    assert!(matches!(ann.apply_delta(&delta_with_one_write("bob", 2), at_second(0), SECOND), MergeResult::Updated(_)));
+    assert!(matches!(
+        ann.apply_delta(&delta_with_one_write("bob", 2), at_second(0), SECOND),
+        MergeResult::Updated(_)
+    ));
 }
 
 #[test]
@@ -345,7 +358,11 @@ fn tracks_the_member_state_and_liveness_check_of_a_known_node() {
     assert_eq!((ann.member_state(bob), ann.live_members()), (Some(MemberState::Live), &[bob][..]));
     ann.schedule_liveness_check(bob, |_| at_second(5));
     assert_eq!(
-        (ann.pop_due_liveness_check(at_second(4)), ann.pop_due_liveness_check(at_second(5)), ann.pop_due_liveness_check(at_second(6))),
+        (
+            ann.pop_due_liveness_check(at_second(4)),
+            ann.pop_due_liveness_check(at_second(5)),
+            ann.pop_due_liveness_check(at_second(6))
+        ),
         (None, Some(bob), None)
     );
     assert!(ann.set_member_state(bob, MemberState::Unreachable));

@@ -119,7 +119,8 @@ impl FlowControl {
         let bytes = bytes as f64;
         if let Some(limit) = &mut self.limit {
             limit.refill(self.interval, self.datagram_size, now);
-            limit.available_bytes = (limit.available_bytes - bytes).max(-MAX_WRITE_DELAY_INTERVALS * limit.rate);
+            limit.available_bytes =
+                (limit.available_bytes - bytes).max(-MAX_WRITE_DELAY_INTERVALS * limit.rate);
         }
         self.bytes_written_this_round += bytes;
     }
@@ -129,7 +130,8 @@ impl FlowControl {
             limit.refill(self.interval, self.datagram_size, now);
             if limit.available_bytes <= reserve {
                 limit.is_throttled = true;
-                let intervals = ((reserve - limit.available_bytes) / limit.rate).min(MAX_WRITE_DELAY_INTERVALS);
+                let intervals =
+                    ((reserve - limit.available_bytes) / limit.rate).min(MAX_WRITE_DELAY_INTERVALS);
                 return Err(self.interval.mul_f64(intervals) + Duration::from_millis(1));
             }
         }
@@ -308,8 +310,8 @@ impl WriteRateLimit {
     fn refill(&mut self, interval: Duration, datagram_size: f64, now: Moment) {
         let intervals = now.since(self.refilled_at).as_secs_f64() / interval.as_secs_f64();
         let max_credit = self.max_burst(datagram_size);
-        self.available_bytes =
-            (self.available_bytes + self.rate * intervals).clamp(-MAX_WRITE_DELAY_INTERVALS * self.rate, max_credit);
+        self.available_bytes = (self.available_bytes + self.rate * intervals)
+            .clamp(-MAX_WRITE_DELAY_INTERVALS * self.rate, max_credit);
         self.refilled_at = now;
     }
 

@@ -60,7 +60,9 @@ impl EventRing {
     /// Returns the first event after `cursor_seq` that matches the key prefix `prefix`. Advances `cursor_seq`
     /// to that event, or to the newest event if none matches.
     pub(crate) fn read_next(&self, cursor_seq: &mut u64, prefix: &str) -> RingReadResult {
-        let Some(index) = (*cursor_seq + 1).checked_sub(self.first_seq) else { return RingReadResult::Lagged };
+        let Some(index) = (*cursor_seq + 1).checked_sub(self.first_seq) else {
+            return RingReadResult::Lagged;
+        };
         let index = usize::try_from(index).unwrap_or(usize::MAX);
         for entry in self.entries.iter().skip(index) {
             *cursor_seq += 1;

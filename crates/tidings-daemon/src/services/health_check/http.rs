@@ -59,7 +59,10 @@ pub(crate) struct CheckResponse {
 
 /// Sends `request`, and returns the response if its status arrives within `time_limit`. The caller decides
 /// which statuses pass.
-pub(crate) async fn run_http_check(request: CheckRequest, time_limit: Duration) -> Result<CheckResponse, CheckError> {
+pub(crate) async fn run_http_check(
+    request: CheckRequest,
+    time_limit: Duration,
+) -> Result<CheckResponse, CheckError> {
     let deadline = CheckDeadline::after(time_limit);
     let tasks = ConnectionTasks::default();
     let response = deadline.run(follow_redirects(request, &tasks)).await?;

@@ -9,8 +9,8 @@ use tidings_api::check::HealthCheckResultBody;
 use tidings_api::time::{format_timestamp, saturating_millis, unix_time_ms};
 use tidings_consul::{Instance, Status};
 
-use crate::services::health_check::truncate_to_bytes;
 use crate::services::definition::LocalInstance;
+use crate::services::health_check::truncate_to_bytes;
 use crate::services::registry::MAX_REASON_LEN;
 use crate::services::remote_checks::{STATE_ANSWERED, STATE_NO_CHECK};
 

@@ -97,7 +97,10 @@ impl ServiceRegistry {
         } else {
             None
         };
-        let delay = match instance.ttl().zip(instance.last_ttl_heartbeat.filter(|heartbeat| !heartbeat.is_missed())) {
+        let delay = match instance
+            .ttl()
+            .zip(instance.last_ttl_heartbeat.filter(|heartbeat| !heartbeat.is_missed()))
+        {
             Some((ttl, heartbeat)) => heartbeat.remaining_ttl(ttl, unix_time_ms()),
             None => instance.next_check_delay(&health_state),
         };
@@ -108,7 +111,10 @@ impl ServiceRegistry {
     /// Records the instances whose health check definition was lost. Such an instance is published as having
     /// a health check, but has no entry in the registry. The node already marked these instances as failing
     /// when it started.
-    async fn find_instances_with_lost_check(self: &Arc<Self>, entries: &RegistryEntries) -> Result<(), Error> {
+    async fn find_instances_with_lost_check(
+        self: &Arc<Self>,
+        entries: &RegistryEntries,
+    ) -> Result<(), Error> {
         let state = self.node.state_with_prefix(self.node.name().as_str(), Registration::PREFIX).await?;
         let mut lost_checks = BTreeSet::new();
         for (key, stored) in state.into_iter().flat_map(|state| state.entries) {
@@ -165,8 +171,12 @@ async fn reconcile_with_published_registrations(
             // An instance without a key was deregistered.
             let Some(published) = published_registration(node, &instance.key()).await? else { continue };
             let expected_registration = instance.initial_registration();
-            let has_same_check = published.checked.is_none() || published.checked == expected_registration.checked;
-            if !has_same_check || (published.address, published.port) != (expected_registration.address, expected_registration.port) {
+            let has_same_check =
+                published.checked.is_none() || published.checked == expected_registration.checked;
+            if !has_same_check
+                || (published.address, published.port)
+                    != (expected_registration.address, expected_registration.port)
+            {
                 // The instance was replaced, and only the key of the replacement survived.
                 continue;
             }

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use tidings::services::{Label, Registration};
 use tidings_api::time::saturating_millis;
 
-use crate::services::health_check::{CheckSchedule, HealthCheck};
 use crate::services::definition::{LocalInstance, RegistrationSource};
-use crate::services::ttl_heartbeat::TtlHeartbeat;
+use crate::services::health_check::{CheckSchedule, HealthCheck};
 use crate::services::restart_detection::DrainState;
+use crate::services::ttl_heartbeat::TtlHeartbeat;
 
 /// One line of the journal: the full new state of an instance, or its removal.
 #[derive(Debug, Serialize, Deserialize)]

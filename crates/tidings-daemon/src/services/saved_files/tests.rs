@@ -6,11 +6,11 @@ use std::time::Duration;
 use tidings::services::{Health, Registration};
 
 use super::*;
-use crate::services::health_check::{CheckSchedule, HealthCheck};
 use crate::services::definition::RegistrationSource;
-use crate::services::ttl_heartbeat::{TtlHeartbeatState, TtlHeartbeat};
+use crate::services::health_check::{CheckSchedule, HealthCheck};
 use crate::services::restart_detection::DrainState;
 use crate::services::store::InstanceStore;
+use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 
 fn instance_with_check(id: &str, check: &str) -> LocalInstance {
     LocalInstance {

@@ -14,7 +14,12 @@ fn have_joined(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
 
 /// Runs until all `new_nodes` have joined. Asserts that none of them joins before it has received the key
 /// `db` of `owner`.
-fn assert_nodes_join_only_after_fetching_state(sim: &mut Simulation, new_nodes: &[NodeIndex], owner: NodeIndex, limit: Duration) {
+fn assert_nodes_join_only_after_fetching_state(
+    sim: &mut Simulation,
+    new_nodes: &[NodeIndex],
+    owner: NodeIndex,
+    limit: Duration,
+) {
     let elapsed = sim.run_until(limit, |sim| {
         for &node in new_nodes.iter().filter(|&&node| sim.core(node).has_joined()) {
             assert!(

@@ -25,7 +25,7 @@ const WARM_UP: Duration = Duration::from_secs(60);
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIBRARIES: [&str; 3] = ["tidings", "chitchat", "foca"];
-const TASKS: [&str; 3] = ["members", "settings", "services"];
+const USE_CASES: [&str; 3] = ["members", "settings", "services"];
 
 /// The process of one node of an example program. Dropping this value kills the process.
 struct NodeProcess {
@@ -33,7 +33,7 @@ struct NodeProcess {
     stdout_lines: Receiver<String>,
     /// The text that identifies this node in the output of the others: its address, the value of its setting,
     /// or the port of its service instance.
-    identifying_text: String,
+    marker_in_peer_output: String,
 }
 
 impl Drop for NodeProcess {
@@ -74,7 +74,7 @@ impl NodeProcess {
             stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
         let marker = if takes_marker_arg { marker } else { address.clone() };
-        Ok((Self { child, stdout_lines, identifying_text: marker }, address))
+        Ok((Self { child, stdout_lines, marker_in_peer_output: marker }, address))
     }
 
     /// Waits until the node prints a line for which `is_expected` is true. Returns the time at which the line
@@ -95,18 +95,18 @@ impl NodeProcess {
 /// Starts a cluster of `program`, kills one node, and returns the time until the last of the others stops
 /// listing it. For the settings programs, returns the time until a new node has the killed node's setting.
 /// `None` means a timeout.
-fn measure_after_kill(program: &str) -> anyhow::Result<Option<Duration>> {
+fn measure_kill_detection_time(program: &str) -> anyhow::Result<Option<Duration>> {
     let (seed_node, seed) = NodeProcess::start(program, None)?;
     let mut nodes = vec![seed_node];
     for _ in 1..NODE_COUNT {
         nodes.push(NodeProcess::start(program, Some(&seed))?.0);
     }
-    let markers: Vec<_> = nodes.iter().map(|node| node.identifying_text.clone()).collect();
+    let markers: Vec<_> = nodes.iter().map(|node| node.marker_in_peer_output.clone()).collect();
     let is_settings_program = program.starts_with("settings");
     for node in &nodes {
         // The settings programs print one line per setting. The others print all nodes on one line.
         let mut missing = BTreeSet::new();
-        missing.extend(markers.iter().filter(|marker| **marker != node.identifying_text));
+        missing.extend(markers.iter().filter(|marker| **marker != node.marker_in_peer_output));
         let has_all_markers = |line: &str| {
             if !is_settings_program {
                 missing.extend(&markers);
@@ -122,7 +122,7 @@ fn measure_after_kill(program: &str) -> anyhow::Result<Option<Duration>> {
         while node.stdout_lines.try_recv().is_ok() {}
     }
     let killed = nodes.pop().context("there are some")?;
-    let marker = killed.identifying_text.clone();
+    let marker = killed.marker_in_peer_output.clone();
     drop(killed);
     let killed_at = Instant::now();
     if is_settings_program {
@@ -151,12 +151,12 @@ fn count_code_lines(file: &str) -> anyhow::Result<usize> {
 
 fn main() -> anyhow::Result<()> {
     // Each program has its own cluster and its own thread, and all programs run at the same time.
-    let programs = TASKS.iter().flat_map(|task| LIBRARIES.map(|library| format!("{task}_{library}")));
+    let programs = USE_CASES.iter().flat_map(|task| LIBRARIES.map(|library| format!("{task}_{library}")));
     let threads: Vec<_> = programs
         .map(|program| {
             let thread_program = program.clone();
             let thread = std::thread::spawn(move || {
-                (0..RUN_COUNT).map(|_| measure_after_kill(&thread_program)).collect::<Result<Vec<_>, _>>()
+                (0..RUN_COUNT).map(|_| measure_kill_detection_time(&thread_program)).collect::<Result<Vec<_>, _>>()
             });
             (program, thread)
         })

@@ -12,7 +12,7 @@ async fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
     let address: SocketAddr = args.next().unwrap_or_default().parse()?;
     let web_address = SocketAddr::new(address.ip(), args.next().unwrap_or_default().parse()?);
-    let id = foca_node::Id::new(address, Some(web_address))?;
+    let id = foca_node::NodeIdentity::new(address, Some(web_address))?;
     foca_node::run(id, args, NoCustomBroadcast, |foca| {
         let other_instances = foca.iter_members().filter_map(|member| member.id().service);
         println!("{:?}", other_instances.chain(foca.identity().service).collect::<Vec<_>>());

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use foca::{BroadcastHandler, Invalidates};
-use foca_node::Id;
+use foca_node::NodeIdentity;
 use serde::{Deserialize, Serialize};
 
 /// One setting of one node. A higher version replaces a lower one.
@@ -29,13 +29,13 @@ impl Invalidates for Setting {
 
 /// All settings that this node knows, by owner and key.
 #[derive(Clone, Default)]
-struct Settings(Rc<RefCell<BTreeMap<(SocketAddr, String), Setting>>>);
+struct SettingsStore(Rc<RefCell<BTreeMap<(SocketAddr, String), Setting>>>);
 
-impl BroadcastHandler<Id> for Settings {
+impl BroadcastHandler<NodeIdentity> for SettingsStore {
     type Key = Setting;
     type Error = serde_json::Error;
 
-    fn receive_item(&mut self, data: &[u8], sender: Option<&Id>) -> serde_json::Result<Option<Setting>> {
+    fn receive_item(&mut self, data: &[u8], sender: Option<&NodeIdentity>) -> serde_json::Result<Option<Setting>> {
         let setting: Setting = serde_json::from_slice(data)?;
         let setting_id = (setting.node, setting.key.clone());
         let mut settings = self.0.borrow_mut();
@@ -52,11 +52,11 @@ impl BroadcastHandler<Id> for Settings {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
-    let id = Id::new(args.next().unwrap_or_default().parse()?, None)?;
+    let id = NodeIdentity::new(args.next().unwrap_or_default().parse()?, None)?;
     let key = "color".to_owned();
     let value = args.next().unwrap_or_default();
     let own_setting = Setting { node: id.address, key, version: id.generation, value };
-    let settings = Settings::default();
+    let settings = SettingsStore::default();
     let known_settings = settings.clone();
     foca_node::run(id, args, settings, |foca| {
         // foca sends a broadcast only a few times, so nodes that join later need every setting broadcast

@@ -7,9 +7,9 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use crate::chart;
-use crate::row::Row;
-use crate::table::format_number;
+use crate::false_positives_chart;
+use crate::result_row::Row;
+use crate::terminal_table::format_number;
 use crate::workload::{self, Workload};
 
 /// One section of the page: a heading, a paragraph and a table.
@@ -45,9 +45,9 @@ pub(crate) fn render_page(results: &[(Workload, Vec<Row>)], image_markdown: Opti
     for section in SECTIONS {
         page.push_str(&render_section(section, &rows));
         if let Some(image_markdown) = image_markdown
-            && section.table_rows[0].measure == workload::FALSE_POSITIVES.name
+            && section.table_rows[0].measure == workload::FALSE_POSITIVES_WORKLOAD.name
         {
-            let _ = write!(page, "\n{image_markdown}\n\n{}\n", chart::CAPTION);
+            let _ = write!(page, "\n{image_markdown}\n\n{}\n", false_positives_chart::CAPTION);
         }
     }
     page
@@ -331,9 +331,9 @@ const SECTIONS: &[Section] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::BetterDirection;
+    use crate::result_row::BetterDirection;
 
-    fn compared_row(measure: &str, unit: &'static str, peer: &str, ours: f64, theirs: f64) -> Row {
+    fn row_with_peer(measure: &str, unit: &'static str, peer: &str, ours: f64, theirs: f64) -> Row {
         let row = Row::new(measure, unit, BetterDirection::Less, Some(ours))
             .with_param("keys", 10)
             .with_param("their runs", 7);
@@ -341,12 +341,12 @@ mod tests {
     }
 
     #[test]
-    fn page_shows_measured_sections_and_every_row_that_a_peer_wins() {
+    fn page_shows_measured_sections_and_all_peer_wins() {
         let rows = vec![
-            compared_row("cold-join/cpu", "ms", "chitchat 0.13.0", 5.0, 45.0).with_param("wire", "V0"),
-            compared_row("cold-join/cpu", "ms", "chitchat 0.13.0", 5.0, 4.0).with_param("wire", "V1"),
-            compared_row("memory", "B/known node", "foca 2.0.0", 549.0, 12.0),
-            compared_row("of no section", "B", "foca 2.0.0", 9.0, 3.0),
+            row_with_peer("cold-join/cpu", "ms", "chitchat 0.13.0", 5.0, 45.0).with_param("wire", "V0"),
+            row_with_peer("cold-join/cpu", "ms", "chitchat 0.13.0", 5.0, 4.0).with_param("wire", "V1"),
+            row_with_peer("memory", "B/known node", "foca 2.0.0", 549.0, 12.0),
+            row_with_peer("of no section", "B", "foca 2.0.0", 9.0, 3.0),
         ];
         let page = render_page(&[(workload::ALL_WORKLOADS[0], rows)], None);
         for expected in [

@@ -4,18 +4,18 @@
 //! as a table or as JSON, and can generate the manual's benchmark page. `README.md` explains how to read the
 //! results.
 
-mod chart;
+mod false_positives_chart;
 mod cli;
-mod cluster;
-mod data;
+mod simulated_cluster;
+mod synthetic_data;
 mod docs_page;
-mod peers;
-mod row;
-mod sample;
-mod stopwatch;
-mod table;
+mod peer_libraries;
+mod result_row;
+mod statistics;
+mod cpu_time;
+mod terminal_table;
 mod tidings_nodes;
-mod versions;
+mod library_versions;
 mod workload;
 
 use std::alloc::System;
@@ -30,7 +30,7 @@ use clap::{CommandFactory, Parser};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use cli::{Cli, OutputFormat};
-use row::Row;
+use result_row::Row;
 use workload::{BenchContext, Workload};
 
 /// The allocator that counts allocated bytes for the memory workload. It costs one addition per allocation,
@@ -60,7 +60,7 @@ fn main() -> anyhow::Result<()> {
     let results = run_workloads(&workloads, &cli);
     let rows = || results.iter().flat_map(|(_, rows)| rows);
     match cli.output {
-        OutputFormat::Table => print!("{}", table::render_table(&results)),
+        OutputFormat::Table => print!("{}", terminal_table::render_table(&results)),
         OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&rows().collect::<Vec<_>>())?),
     }
     if let Some(page_path) = cli.docs {
@@ -74,11 +74,11 @@ fn main() -> anyhow::Result<()> {
 fn write_docs_page(page_path: &Path, results: &[(Workload, Vec<Row>)]) -> std::io::Result<()> {
     let folder = page_path.with_extension("");
     let mut image_markdown = None;
-    if let Some(figure) = chart::false_positives_chart(results) {
+    if let Some(figure) = false_positives_chart::false_positives_chart(results) {
         std::fs::create_dir_all(&folder)?;
-        std::fs::write(folder.join(chart::FILE_NAME), figure.to_svg())?;
+        std::fs::write(folder.join(false_positives_chart::FILE_NAME), figure.to_svg())?;
         let folder_name = folder.file_name().unwrap_or_default().to_string_lossy();
-        image_markdown = Some(format!("![{}]({folder_name}/{})", figure.title, chart::FILE_NAME));
+        image_markdown = Some(format!("![{}]({folder_name}/{})", figure.title, false_positives_chart::FILE_NAME));
     }
     std::fs::write(page_path, docs_page::render_page(results, image_markdown.as_deref()))
 }
@@ -118,7 +118,7 @@ fn run_workloads(workloads: &[Workload], cli: &Cli) -> Vec<(Workload, Vec<Row>)>
     for &workload in workloads {
         let rows = (workload.run)(&BenchContext {
             is_quick: cli.quick,
-            includes_slow: cli.slow,
+            includes_slow_cases: cli.slow,
             on_progress: &report_progress,
         });
         results.push((workload, rows));

@@ -2,26 +2,26 @@
 //!
 //! Each submodule defines one workload as its constant `WORKLOAD`.
 
-mod changed_exchange;
+mod change_reconciliation;
 mod cold_join;
-mod crash;
-mod encryption;
+mod crash_detection;
+mod encryption_overhead;
 mod false_positives;
 mod idle_cluster;
 mod idle_exchange;
 pub(crate) mod instructions;
-mod join;
+mod simultaneous_join;
 mod largest_cluster;
 mod memory;
-mod ring;
-mod update;
+mod hash_ring;
+mod update_spread;
 mod write_load;
 
 use std::num::NonZero;
 use std::sync::Mutex;
 use std::thread;
 
-use crate::row::Row;
+use crate::result_row::Row;
 
 /// A benchmark that runs on Tidings and on the libraries that it is compared with.
 ///
@@ -40,7 +40,7 @@ pub(crate) struct BenchContext<'a> {
     /// Whether to use the smallest sizes and fewest repetitions, only to check that the workloads run.
     pub(crate) is_quick: bool,
     /// Whether to include the cases that take many minutes.
-    pub(crate) includes_slow: bool,
+    pub(crate) includes_slow_cases: bool,
     /// The callback that shows the user which case is running.
     pub(crate) on_progress: &'a (dyn Fn(&str) + Sync),
 }
@@ -84,24 +84,24 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
 }
 
 /// The false-positives workload. The manual's benchmark page shows the chart after this workload's section.
-pub(crate) const FALSE_POSITIVES: Workload = false_positives::WORKLOAD;
+pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.
 pub(crate) const ALL_WORKLOADS: [Workload; 14] = [
     idle_exchange::WORKLOAD,
-    changed_exchange::WORKLOAD,
+    change_reconciliation::WORKLOAD,
     instructions::WORKLOAD,
     idle_cluster::WORKLOAD,
     cold_join::WORKLOAD,
     memory::WORKLOAD,
-    update::WORKLOAD,
+    update_spread::WORKLOAD,
     write_load::WORKLOAD,
-    crash::WORKLOAD,
-    FALSE_POSITIVES,
-    join::WORKLOAD,
+    crash_detection::WORKLOAD,
+    FALSE_POSITIVES_WORKLOAD,
+    simultaneous_join::WORKLOAD,
     largest_cluster::WORKLOAD,
-    ring::WORKLOAD,
-    encryption::WORKLOAD,
+    hash_ring::WORKLOAD,
+    encryption_overhead::WORKLOAD,
 ];
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_keep_the_order_of_the_jobs() {
+    fn run_in_parallel_returns_results_in_job_order() {
         let jobs = (0..20).map(|number| -> Job<'_, u32> { Box::new(move || number * number) }).collect();
         let squares: Vec<u32> = (0..20).map(|number| number * number).collect();
         assert_eq!(run_in_parallel(jobs), squares);

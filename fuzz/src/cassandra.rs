@@ -12,7 +12,7 @@ use tidings_cassandra::{
 /// Frames captured from real Cassandra nodes, one per line, with the name first and the hex bytes last.
 const CAPTURED_FRAMES: &str = include_str!("../../crates/tidings-cassandra/tests/it/captured.txt");
 /// The names of the captured frames that form the fuzzer's seed corpus.
-const SEED_NAMES: [&str; 10] = [
+const CORPUS_CAPTURE_NAMES: [&str; 10] = [
     "node_ack_full_state",
     "node_ack_to_observer_2",
     "node_gossip_digest_syn_0",
@@ -67,8 +67,8 @@ pub fn fuzz_cassandra(bytes: &[u8]) -> bool {
 }
 
 /// Returns the seeds of this target, each with its file name.
-pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
-    SEED_NAMES.iter().map(|name| ((*name).to_owned(), captured_payload(name))).collect()
+pub(crate) fn seed_corpus() -> Vec<(String, Vec<u8>)> {
+    CORPUS_CAPTURE_NAMES.iter().map(|name| ((*name).to_owned(), captured_payload(name))).collect()
 }
 
 /// Returns the payload of the captured frame `name`, without the header and the checksum.

@@ -2,7 +2,7 @@
 
 use tidings_core::{MessageCodec, Mode};
 
-use crate::harness::{CLUSTER_NAME, NodeHarness, PEER_ADDRESS, UNKNOWN_ADDRESS};
+use crate::node_harness::{CLUSTER_NAME, NodeHarness, PEER_ADDRESS, UNKNOWN_ADDRESS};
 
 /// Fixes up the checksum of `bytes`, delivers them to a node as a datagram, and returns whether they decode.
 ///

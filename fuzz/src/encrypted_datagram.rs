@@ -9,7 +9,7 @@ use tidings_core::wire::encode_bare;
 use tidings_core::{Body, DeltaBatch, MessageCodec, Moment};
 use tidings_encryption::{DatagramCipher, Key, Keyring, MAGIC};
 
-use crate::harness::{CLUSTER_NAME, ipv4_address, message_from_peer};
+use crate::node_harness::{CLUSTER_NAME, ipv4_address, message_from_peer};
 
 /// The number of peers that each cipher can track. A fuzz run uses more addresses than this, so that it
 /// reaches the limit.
@@ -20,7 +20,7 @@ const MAX_CIPHER_DEBUG_LEN: usize = 4 << 10;
 
 /// The opcodes of the script that the fuzz input encodes. In the first byte of each step, the low three bits
 /// are the opcode and the high five bits are its argument.
-pub(crate) mod step {
+pub(crate) mod opcode {
     /// One node sends a new message to the other.
     pub(crate) const SEND: u8 = 0;
     /// The oldest datagram in flight is delivered.
@@ -87,7 +87,7 @@ pub fn fuzz_sealed(bytes: &[u8]) -> bool {
             debug_len <= MAX_CIPHER_DEBUG_LEN,
             "the cipher's state has grown to {debug_len} bytes of debug output"
         );
-        scenario.assert_reaches_peer(node);
+        scenario.assert_message_reaches_peer(node);
     }
     delivered_count > 0
 }
@@ -118,15 +118,15 @@ impl AttackScenario {
         let other_address = ipv4_address(10 + argument);
         let mut next_byte = || usize::from(bytes.next().unwrap_or_default());
         match step {
-            step::SEND => self.send(node),
-            step::DELIVER if !self.in_flight.is_empty() => {
+            opcode::SEND => self.send(node),
+            opcode::DELIVER if !self.in_flight.is_empty() => {
                 let datagram = self.in_flight.remove(0);
                 self.deliver(datagram);
             }
-            step::LOSE if !self.in_flight.is_empty() => drop(self.in_flight.remove(0)),
-            step::REPLAY | step::CORRUPT if !self.sent_datagrams.is_empty() => {
+            opcode::LOSE if !self.in_flight.is_empty() => drop(self.in_flight.remove(0)),
+            opcode::REPLAY | opcode::CORRUPT if !self.sent_datagrams.is_empty() => {
                 let mut datagram = self.sent_datagrams[next_byte() % self.sent_datagrams.len()].clone();
-                if step == step::CORRUPT {
+                if step == opcode::CORRUPT {
                     let offset = next_byte() % datagram.bytes.len().max(1);
                     if let Some(byte) = datagram.bytes.get_mut(offset) {
                         *byte ^= 1 << (next_byte() % 8);
@@ -136,14 +136,14 @@ impl AttackScenario {
                 }
                 self.deliver(datagram);
             }
-            step::WAIT => self.advance_time(Duration::from_millis(100) * argument.into()),
-            step::RENEW_SESSION => {
+            opcode::WAIT => self.advance_time(Duration::from_millis(100) * argument.into()),
+            opcode::RENEW_SESSION => {
                 self.unique_counter += 1;
                 let mut entropy = [argument; 32];
                 entropy[..4].copy_from_slice(&self.unique_counter.to_be_bytes());
                 self.nodes[node].renew_session(entropy);
             }
-            step::INJECT => {
+            opcode::INJECT => {
                 let len = next_byte();
                 let mut bytes: Vec<u8> = bytes.take(len).collect();
                 if bytes.first() != Some(&MAGIC) {
@@ -169,7 +169,7 @@ impl AttackScenario {
         for node in [0, 1] {
             self.nodes[node].handle_timeout(self.now);
             assert!(self.nodes[node].poll_timeout() > self.now, "the deadline must advance after a timeout");
-            self.collect_output(node);
+            self.queue_outgoing_datagrams(node);
         }
     }
 
@@ -179,12 +179,12 @@ impl AttackScenario {
         let content = encode_bare(&message_from_peer(self.unique_counter, Body::Ack2(DeltaBatch::default())));
         self.undelivered_plaintexts[1 - node].insert(content.clone());
         self.nodes[node].send(self.now, node_address(1 - node), content);
-        self.collect_output(node);
+        self.queue_outgoing_datagrams(node);
     }
 
     /// Puts the datagrams that `node` sends to the other node in flight. Returns the number of bytes that it
     /// sends to any other address.
-    fn collect_output(&mut self, node: usize) -> usize {
+    fn queue_outgoing_datagrams(&mut self, node: usize) -> usize {
         let mut third_party_bytes = 0;
         while let Some((to, bytes)) = self.nodes[node].poll_datagram() {
             if to == node_address(1 - node) {
@@ -201,7 +201,7 @@ impl AttackScenario {
 
     fn deliver(&mut self, Datagram { from, receiver_index: to, bytes }: Datagram) {
         let result = self.nodes[to].receive(self.now, from, &bytes);
-        let response_bytes = self.collect_output(to);
+        let response_bytes = self.queue_outgoing_datagrams(to);
         assert!(response_bytes <= bytes.len(), "{response_bytes} bytes for {}", bytes.len());
         let Ok(Some(content)) = result else { return };
         self.delivered_count += 1;
@@ -219,7 +219,7 @@ impl AttackScenario {
 
     /// Asserts that `node` can get a message to the other node within three attempts once the attacker stops
     /// interfering. The extra attempts leave time for a handshake or two.
-    fn assert_reaches_peer(&mut self, node: usize) {
+    fn assert_message_reaches_peer(&mut self, node: usize) {
         self.in_flight.clear();
         for _ in 0..3 {
             self.advance_time(Duration::from_secs(2));

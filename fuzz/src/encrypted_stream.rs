@@ -2,7 +2,7 @@
 
 use tidings_encryption::{DecryptError, Key, Keyring, StreamCipher};
 
-use crate::harness::CLUSTER_NAME;
+use crate::node_harness::CLUSTER_NAME;
 
 /// The plaintext of each record in the valid stream that seeds the fuzzer. The side that opens the stream
 /// sends these records.
@@ -45,7 +45,7 @@ pub fn fuzz_sealed_stream(bytes: &[u8]) -> bool {
 
 /// Returns the bytes sent by the side that opens the stream: its handshake message, followed by the encrypted
 /// [`RECORD_PLAINTEXTS`].
-pub(crate) fn recorded_stream() -> Vec<u8> {
+pub(crate) fn valid_encrypted_stream() -> Vec<u8> {
     let mut opener = stream_cipher(true);
     opener.receive(&stream_cipher(false).hello()).expect("the hello is valid");
     let records: Vec<_> = RECORD_PLAINTEXTS.iter().flat_map(|record| opener.seal(record)).collect();

@@ -3,7 +3,7 @@
 
 use tidings_encryption::{Key, Keyring};
 
-use crate::harness::CLUSTER_NAME;
+use crate::node_harness::CLUSTER_NAME;
 
 /// The time of the last change to the keyrings in this target, in milliseconds since the Unix epoch.
 const KEYRING_TIMESTAMP: u64 = 1_799_999_000_000;

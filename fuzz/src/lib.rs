@@ -8,15 +8,15 @@ mod cassandra;
 mod datagram;
 mod encrypted_datagram;
 mod encrypted_stream;
-mod harness;
+mod node_harness;
 mod key_files;
 mod mutate;
-mod seeds;
+mod seed_corpus;
 mod state_files;
 mod stream;
 
 /// The library's file formats. They are private to the library, so their source is compiled in here.
-#[path = "../../crates/tidings/src/disk/format.rs"]
+#[path = "../../crates/tidings/src/disk/file_formats.rs"]
 mod format;
 
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub use encrypted_datagram::fuzz_sealed;
 pub use encrypted_stream::fuzz_sealed_stream;
 pub use key_files::fuzz_keys;
 pub use mutate::{InputShape, mutate};
-pub use seeds::generate_seeds;
+pub use seed_corpus::generate_seeds;
 pub use state_files::fuzz_state;
 pub use stream::fuzz_stream;
 

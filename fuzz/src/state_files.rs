@@ -5,7 +5,7 @@ use tidings_core::{
 };
 
 use crate::format;
-use crate::harness::{CLUSTER_NAME, LOCAL_ADDRESS, PEER_ADDRESS};
+use crate::node_harness::{CLUSTER_NAME, LOCAL_ADDRESS, PEER_ADDRESS};
 
 /// The length in bytes of the magic number that precedes the content of a file.
 const MAGIC_LEN: usize = 8;
@@ -40,7 +40,7 @@ pub fn fuzz_state(bytes: &[u8]) -> bool {
     let state = format::decode_state(content);
     if let Some((name, saved)) = &state {
         assert_eq!(format::encode_state(name, saved), content, "the state does not round-trip");
-        restart_from(name, saved);
+        restart_from_saved_state(name, saved);
     }
     let changes = format::decode_changes(content);
     if let Some(changes) = &changes {
@@ -48,18 +48,18 @@ pub fn fuzz_state(bytes: &[u8]) -> bool {
         let record = format::encode_record(7, 2, &format::encode_changes(&name, changes));
         let decoded = format::decode_record(&record, 7, 2).and_then(format::decode_changes);
         assert_eq!(decoded.as_ref(), Some(changes), "the changes do not round-trip through a record");
-        restart_from(&name, &SavedState::default().with_changes([changes.clone()]));
+        restart_from_saved_state(&name, &SavedState::default().with_changes([changes.clone()]));
     }
     peers.is_some() || state.is_some() || changes.is_some()
 }
 
 /// Starts a new incarnation of the node `name` from `saved`, and makes it write, delete and leave.
-fn restart_from(name: &NodeName, saved: &SavedState) {
+fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
     let now = Time { moment: Moment::from_micros(5_000_000), wall: WallClock(1_799_999_100_000) };
     let identity = Identity { name: name.clone(), address: LOCAL_ADDRESS, saved: Some(saved.clone()) };
     let config = Config { durable: true, ..Config::new(CLUSTER_NAME) };
     let mut node = Gossiper::new(config, identity, 1, now).expect("this configuration works");
-    save_and_verify(&mut node, now, name);
+    assert_saves_round_trip(&mut node, now, name);
     node.handle_seeds(now, vec![PEER_ADDRESS]);
     node.handle_timeout(now);
     let is_last_generation = saved.generation == Generation(u64::MAX);
@@ -71,17 +71,17 @@ fn restart_from(name: &NodeName, saved: &SavedState) {
         let delete_result = node.delete(now, key.clone());
         assert!(entry.value.is_some() || delete_result.is_err() || saved.entries.len() > 1);
     }
-    save_and_verify(&mut node, now, name);
+    assert_saves_round_trip(&mut node, now, name);
     let _ = node.snapshot(now.moment);
     node.leave(now);
-    save_and_verify(&mut node, now, name);
+    assert_saves_round_trip(&mut node, now, name);
     while node.poll_transmit().is_some() {}
     while node.poll_event().is_some() {}
 }
 
 /// Completes every pending save of `node`, and asserts that the saved state round-trips through the file
 /// format.
-fn save_and_verify(node: &mut Gossiper, now: Time, name: &NodeName) {
+fn assert_saves_round_trip(node: &mut Gossiper, now: Time, name: &NodeName) {
     while let Some(persist) = node.poll_persist() {
         let slot = format::encode_slot(7, &format::encode_state(name, &persist.saved));
         let decoded = format::decode_slot(&slot).and_then(|(_, content)| format::decode_state(content));

@@ -4,7 +4,7 @@
 use tidings_core::wire::{FrameDecoder, WireError};
 use tidings_core::{Message, MessageCodec, Mode, StreamEnd, StreamId};
 
-use crate::harness::{CLUSTER_NAME, NodeHarness, far_ahead_digest_entry};
+use crate::node_harness::{CLUSTER_NAME, NodeHarness, far_ahead_digest_entry};
 
 /// The length in bytes of the longest message that the frame decoder accepts in this target.
 const MAX_MESSAGE_LEN: usize = 1 << 16;

@@ -15,20 +15,20 @@ use tokio::time::{Instant, interval, sleep_until};
 
 /// The identity of one incarnation of a node. A node that is declared down rejoins with the next generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Id {
+pub(crate) struct NodeIdentity {
     pub(crate) address: SocketAddr,
     pub(crate) generation: u64,
     pub(crate) service: Option<SocketAddr>,
 }
 
-impl Id {
+impl NodeIdentity {
     pub(crate) fn new(address: SocketAddr, service: Option<SocketAddr>) -> anyhow::Result<Self> {
         let generation = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
         Ok(Self { address, generation, service })
     }
 }
 
-impl Identity for Id {
+impl Identity for NodeIdentity {
     type Addr = SocketAddr;
 
     fn renew(&self) -> Option<Self> {
@@ -45,19 +45,19 @@ impl Identity for Id {
 }
 
 /// Runs a foca node forever. Calls `on_members_changed` at the start, and whenever a member joins or is gone.
-pub(crate) async fn run<B: BroadcastHandler<Id>>(
-    id: Id,
+pub(crate) async fn run<B: BroadcastHandler<NodeIdentity>>(
+    id: NodeIdentity,
     seeds: impl Iterator<Item = String>,
     broadcasts: B,
-    mut on_members_changed: impl FnMut(&mut Foca<Id, PostcardCodec, StdRng, B>),
+    mut on_members_changed: impl FnMut(&mut Foca<NodeIdentity, PostcardCodec, StdRng, B>),
 ) -> anyhow::Result<()> {
     let socket = UdpSocket::bind(id.address).await?;
     let config = Config::new_lan(NonZeroU32::new(5).expect("some nodes"));
     let mut foca = Foca::with_custom_broadcast(id, config, rand::make_rng(), PostcardCodec, broadcasts);
-    let mut runtime = AccumulatingRuntime::<Id>::new();
+    let mut runtime = AccumulatingRuntime::<NodeIdentity>::new();
     let mut timers = BinaryHeap::new();
     let mut buffer = [0; 65_535];
-    let seeds = seeds.map(|seed| Id::new(seed.parse()?, None)).collect::<anyhow::Result<Vec<_>>>()?;
+    let seeds = seeds.map(|seed| NodeIdentity::new(seed.parse()?, None)).collect::<anyhow::Result<Vec<_>>>()?;
     let mut announce_timer = interval(Duration::from_secs(1));
     on_members_changed(&mut foca);
     loop {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tidings_core::{Config, EventKind, MemberState, Moment, NodeName};
 use tidings_sim::{NodeIndex, PausedDelivery, PerMille, Simulation};
 
-use crate::cluster::{
-    Cluster, ClusterSetup, Conviction, LATENCY_RANGE_MICROS, ROUND_INTERVAL, Traffic, UpdateArrival,
+use crate::simulated_cluster::{
+    Cluster, ClusterSetup, Conviction, LATENCY_RANGE_MICROS, ROUND_INTERVAL, TrafficTotals, UpdateArrival,
 };
-use crate::data;
+use crate::synthetic_data;
 
 /// A simulated cluster of Tidings nodes.
 pub(crate) struct TidingsCluster {
@@ -18,7 +18,7 @@ pub(crate) struct TidingsCluster {
     index_by_name: BTreeMap<NodeName, usize>,
     /// For each node, the number of its events that `collect_events` has already processed.
     processed_event_counts: Vec<usize>,
-    arrivals: Vec<UpdateArrival>,
+    update_arrivals: Vec<UpdateArrival>,
     convictions: Vec<Conviction>,
     /// The paused nodes, each with the virtual time at which it resumes.
     stalled_nodes: Vec<(Duration, NodeIndex)>,
@@ -37,8 +37,8 @@ impl TidingsCluster {
                 let elapsed = moment.since(Moment::default());
                 match &event.kind {
                     EventKind::Set { key, value, .. } if key.as_str() == UPDATE_KEY => {
-                        if let Some(update_id) = value.as_str().and_then(data::parse_update_id) {
-                            self.arrivals.push(UpdateArrival { update_id, arrived_at: elapsed });
+                        if let Some(update_id) = value.as_str().and_then(synthetic_data::parse_update_id) {
+                            self.update_arrivals.push(UpdateArrival { update_id, arrived_at: elapsed });
                         }
                     }
                     EventKind::Unreachable { .. } => {
@@ -63,7 +63,7 @@ impl TidingsCluster {
 impl Cluster for TidingsCluster {
     fn start(setup: &ClusterSetup) -> Self {
         let mut config = Config { interval: ROUND_INTERVAL, fanout: 1, ..Config::new("bench") };
-        if let Some(patience) = setup.patience {
+        if let Some(patience) = setup.failure_timeout {
             config.patience = u32::try_from(patience.as_millis() / ROUND_INTERVAL.as_millis())
                 .expect("the patience fits in 32 bits");
         }
@@ -77,7 +77,7 @@ impl Cluster for TidingsCluster {
             let start_node = |number: usize| {
                 let seeds = [NodeIndex(0)];
                 let seeds = if number == 0 { &[][..] } else { &seeds[..] };
-                sim.start(&data::node_name(number), config.clone(), seeds)
+                sim.start(&synthetic_data::node_name(number), config.clone(), seeds)
             };
             (0..setup.node_count).map(start_node).collect::<Vec<_>>()
         };
@@ -91,7 +91,7 @@ impl Cluster for TidingsCluster {
         let arrivals = Vec::new();
         let convictions = Vec::new();
         let stalled_nodes = Vec::new();
-        Self { sim, sim_nodes, index_by_name, processed_event_counts, arrivals, convictions, stalled_nodes }
+        Self { sim, sim_nodes, index_by_name, processed_event_counts, update_arrivals: arrivals, convictions, stalled_nodes }
     }
 
     fn run_for(&mut self, duration: Duration) {
@@ -117,15 +117,15 @@ impl Cluster for TidingsCluster {
     }
 
     fn write_update(&mut self, node: usize, update_id: u64) {
-        self.sim.set(self.sim_nodes[node], UPDATE_KEY, &data::update_payload(update_id));
+        self.sim.set(self.sim_nodes[node], UPDATE_KEY, &synthetic_data::update_payload(update_id));
         // The writer's own event is not an arrival.
         self.collect_events();
-        self.arrivals.retain(|arrival| arrival.update_id != update_id);
+        self.update_arrivals.retain(|arrival| arrival.update_id != update_id);
     }
 
     fn take_arrivals(&mut self) -> Vec<UpdateArrival> {
         self.collect_events();
-        std::mem::take(&mut self.arrivals)
+        std::mem::take(&mut self.update_arrivals)
     }
 
     fn crash(&mut self, node: usize) {
@@ -142,9 +142,9 @@ impl Cluster for TidingsCluster {
         std::mem::take(&mut self.convictions)
     }
 
-    fn traffic(&self) -> Traffic {
+    fn traffic(&self) -> TrafficTotals {
         let counts = self.sim.counts();
-        Traffic { payload_bytes: counts.bytes + counts.stream_bytes, update_copies: counts.entries }
+        TrafficTotals { payload_bytes: counts.bytes + counts.stream_bytes, update_copies_sent: counts.entries }
     }
 
     fn has_full_membership(&mut self) -> bool {

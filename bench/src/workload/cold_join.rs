@@ -2,14 +2,14 @@
 
 use chitchat::ProtocolVersion;
 
-use crate::data;
-use crate::peers::chitchat_pair::ChitchatPair;
-use crate::row::{BetterDirection, Row};
-use crate::sample::Sample;
-use crate::stopwatch::{as_micros_f64, measure_cpu_time};
-use crate::tidings_nodes::group::NodeGroup;
-use crate::tidings_nodes::prebuilt::PrebuiltCluster;
-use crate::versions;
+use crate::synthetic_data;
+use crate::peer_libraries::chitchat_pair::ChitchatPair;
+use crate::result_row::{BetterDirection, Row};
+use crate::statistics::Sample;
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
+use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the bytes, and the CPU time of both nodes, that a new node needs to get the whole state from one
@@ -48,7 +48,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
                 .with_param("nodes", node_count)
                 .with_param("keys", 10)
                 .with_param("wire", format!("{protocol_version:?}"))
-                .with_peer(versions::chitchat_label(), median(theirs, metric), 0.0)
+                .with_peer(library_versions::chitchat_label(), median(theirs, metric), 0.0)
                 .with_goal(goal)
         };
         rows.push(row("cold-join/bytes", "x the data", &|cost| cost.traffic_bytes / state_bytes, Some(1.2)));
@@ -69,12 +69,12 @@ fn measure_tidings(cluster: &PrebuiltCluster) -> ColdJoinCost {
     let member = 0;
     let new_node = cluster.node_count;
     let total_node_count = cluster.node_count + 1;
-    let mut group = NodeGroup::new([
-        (member, cluster.member_with_neighbour(member, new_node)),
+    let mut group = DirectNodeGroup::new([
+        (member, cluster.node_gossiping_only_with(member, new_node)),
         (new_node, cluster.isolated_node(new_node)),
     ]);
-    group.set_neighbour(new_node, member);
-    let is_done = |group: &NodeGroup| {
+    group.set_only_gossip_peer(new_node, member);
+    let is_done = |group: &DirectNodeGroup| {
         group.has_converged() && group.nodes[&new_node].node_ids().len() >= total_node_count
     };
     let cpu_time = group.run_until(1_000, is_done).expect("the new node receives the whole state");
@@ -87,12 +87,12 @@ fn measure_tidings(cluster: &PrebuiltCluster) -> ColdJoinCost {
 
 fn measure_chitchat(node_count: usize, protocol_version: ProtocolVersion) -> ColdJoinCost {
     let pair = ChitchatPair::new(protocol_version);
-    pair.preload(1, node_count, 10, |owner, _| data::key_rewrite_count(owner));
-    let target_version_sum = pair.version_sum(1);
+    pair.preload_members(1, node_count, 10, |owner, _| synthetic_data::key_rewrite_count(owner));
+    let target_version_sum = pair.sum_of_max_versions(1);
     let mut bytes = 0;
     let mut cpu_micros = 0.0;
     let mut exchanges = 0;
-    while pair.version_sum(0) < target_version_sum {
+    while pair.sum_of_max_versions(0) < target_version_sum {
         let (traffic, cpu_time) = measure_cpu_time(|| pair.run_exchange());
         bytes += traffic.total_bytes;
         exchanges += 1;

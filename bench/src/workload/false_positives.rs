@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use crate::cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
-use crate::peers::chitchat_cluster::ChitchatCluster;
-use crate::peers::foca_cluster::FocaCluster;
-use crate::row::{BetterDirection, Row};
+use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
+use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
+use crate::peer_libraries::foca_cluster::FocaCluster;
+use crate::result_row::{BetterDirection, Row};
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::versions;
-use crate::workload::crash::{COMMON_FAILURE_TIMEOUT, format_patience};
+use crate::library_versions;
+use crate::workload::crash_detection::{COMMON_FAILURE_TIMEOUT, format_failure_timeout};
 use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 
 /// Measures false positives per node-hour in a cluster in which no node crashes.
@@ -40,9 +40,9 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
             cases.push((
                 ClusterSetup {
                     loss_per_mille,
-                    patience,
+                    failure_timeout: patience,
                     tracks_convictions: true,
-                    ..ClusterSetup::warm_start(node_count, 1)
+                    ..ClusterSetup::with_full_membership(node_count, 1)
                 },
                 has_stalls,
             ));
@@ -52,7 +52,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     for (setup, has_stalls) in &cases {
         jobs.push(Box::new(move || {
             let loss_percent = setup.loss_per_mille / 10;
-            let patience = format_patience(setup.patience);
+            let patience = format_failure_timeout(setup.failure_timeout);
             bench.report_progress(&format!(
                 "false convictions, loss {loss_percent} %, stalls {has_stalls}, patience {patience}"
             ));
@@ -69,8 +69,8 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for ((setup, has_stalls), case_results) in cases.iter().zip(results.chunks(3)) {
         let [chitchat, ours, foca] = case_results else { continue };
-        rows.push(comparison_row(setup, *has_stalls, ours, versions::chitchat_label(), chitchat));
-        rows.push(comparison_row(setup, *has_stalls, ours, versions::foca_label(), foca));
+        rows.push(comparison_row(setup, *has_stalls, ours, library_versions::chitchat_label(), chitchat));
+        rows.push(comparison_row(setup, *has_stalls, ours, library_versions::foca_label(), foca));
     }
     rows
 }
@@ -83,7 +83,7 @@ fn comparison_row(
     theirs: &FalsePositiveCount,
 ) -> Row {
     let rounded_hours = |count: &FalsePositiveCount| (count.node_hours * 10.0).round() / 10.0;
-    let goal = match (setup.patience, setup.loss_per_mille, has_stalls) {
+    let goal = match (setup.failure_timeout, setup.loss_per_mille, has_stalls) {
         (Some(_), 100, false) => Some(0.0),
         (Some(_), 250, false) => Some(0.01),
         _ => None,
@@ -92,7 +92,7 @@ fn comparison_row(
         .with_param("nodes", setup.node_count)
         .with_param("loss", f64::from(setup.loss_per_mille) / 1_000.0)
         .with_param("stalls", has_stalls)
-        .with_param("patience", format_patience(setup.patience))
+        .with_param("patience", format_failure_timeout(setup.failure_timeout))
         .with_param("our node-hours", rounded_hours(ours))
         .with_param("their node-hours", rounded_hours(theirs))
         .with_peer(peer, Some(theirs.per_node_hour()), 1.0 / theirs.node_hours.min(ours.node_hours))

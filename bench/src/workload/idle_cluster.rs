@@ -2,13 +2,13 @@
 
 use chitchat::ProtocolVersion;
 
-use crate::cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
-use crate::peers::chitchat_cluster::ChitchatCluster;
-use crate::peers::foca_cluster::FocaCluster;
-use crate::row::{BetterDirection, Row};
-use crate::stopwatch::{as_micros_f64, measure_cpu_time};
+use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
+use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
+use crate::peer_libraries::foca_cluster::FocaCluster;
+use crate::result_row::{BetterDirection, Row};
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::versions;
+use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the payload bytes and the CPU time per node and second in a converged, idle cluster. The CPU time
@@ -24,18 +24,18 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in bench.full_or_quick(vec![128, 1_000], vec![8]) {
         bench.report_progress(&format!("idle cluster, {node_count} nodes"));
-        let setup = ClusterSetup::warm_start(node_count, 1);
+        let setup = ClusterSetup::with_full_membership(node_count, 1);
         let ours = measure_idle_cost(&mut TidingsCluster::start(&setup), &setup, bench.full_or_quick(60, 5));
         let mut peer_results = Vec::new();
         if node_count < 500 {
             for protocol_version in [ProtocolVersion::V0, ProtocolVersion::V1] {
                 let mut cluster = ChitchatCluster::with_protocol_version(protocol_version, &setup);
                 let cost = measure_idle_cost(&mut cluster, &setup, bench.full_or_quick(10, 5));
-                peer_results.push((versions::chitchat_label(), Some(format!("{protocol_version:?}")), cost));
+                peer_results.push((library_versions::chitchat_label(), Some(format!("{protocol_version:?}")), cost));
             }
         }
         peer_results.push((
-            versions::foca_label(),
+            library_versions::foca_label(),
             None,
             measure_idle_cost(&mut FocaCluster::start(&setup), &setup, bench.full_or_quick(60, 5)),
         ));
@@ -46,7 +46,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
                 let row = row.with_peer(peer.clone(), Some(theirs), 0.0).with_goal(goal);
                 match &protocol_version {
                     Some(protocol_version) => row.with_param("wire", protocol_version.clone()),
-                    None => row.not_comparable(),
+                    None => row.mark_not_comparable(),
                 }
             };
             let goal = (node_count == 128).then_some(128.0);

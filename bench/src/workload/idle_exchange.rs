@@ -2,14 +2,14 @@
 
 use chitchat::ProtocolVersion;
 
-use crate::data;
-use crate::peers::chitchat_pair::ChitchatPair;
-use crate::row::{BetterDirection, Row};
-use crate::sample::Sample;
-use crate::stopwatch::{as_micros_f64, measure_cpu_time};
-use crate::tidings_nodes::group::NodeGroup;
-use crate::tidings_nodes::prebuilt::PrebuiltCluster;
-use crate::versions;
+use crate::synthetic_data;
+use crate::peer_libraries::chitchat_pair::ChitchatPair;
+use crate::result_row::{BetterDirection, Row};
+use crate::statistics::Sample;
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
+use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the bytes of one idle exchange, and the CPU time of both nodes including encoding and decoding.
@@ -40,9 +40,9 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
     let cluster = PrebuiltCluster::new(node_count, 10);
     let chitchat_pairs = [ProtocolVersion::V0, ProtocolVersion::V1].map(|protocol_version| {
         let pair = ChitchatPair::new(protocol_version);
-        pair.preload(0, node_count, 10, |owner, _| data::key_rewrite_count(owner));
-        pair.preload(1, node_count, 10, |owner, _| data::key_rewrite_count(owner));
-        (protocol_version, pair.can_exchange().then_some(pair))
+        pair.preload_members(0, node_count, 10, |owner, _| synthetic_data::key_rewrite_count(owner));
+        pair.preload_members(1, node_count, 10, |owner, _| synthetic_data::key_rewrite_count(owner));
+        (protocol_version, pair.try_exchange().then_some(pair))
     });
     let mut our_bytes = Vec::new();
     let mut our_cpu_micros = Vec::new();
@@ -79,7 +79,7 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
                 .with_param("nodes", node_count)
                 .with_param("keys", 10);
             let row = row.with_param("wire", format!("{protocol_version:?}")).with_peer(
-                versions::chitchat_label(),
+                library_versions::chitchat_label(),
                 theirs,
                 0.0,
             );
@@ -102,8 +102,8 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
 const DIGEST_TOO_LARGE_NOTE: &str = "its digest does not fit a datagram: nothing is sent";
 
 /// Returns two Tidings nodes that know all of `cluster`, and have run enough exchanges to agree.
-fn idle_pair(cluster: &PrebuiltCluster) -> NodeGroup {
-    let mut pair = NodeGroup::impersonating_pair(cluster);
+fn idle_pair(cluster: &PrebuiltCluster) -> DirectNodeGroup {
+    let mut pair = DirectNodeGroup::impersonating_pair(cluster);
     pair.run_exchanges(20);
     assert!(pair.has_converged(), "the nodes have converged");
     pair

@@ -4,12 +4,12 @@ use std::process::Command;
 
 use chitchat::ProtocolVersion;
 
-use crate::data;
-use crate::peers::chitchat_pair::ChitchatPair;
-use crate::row::{BetterDirection, Row};
-use crate::tidings_nodes::group::NodeGroup;
-use crate::tidings_nodes::prebuilt::PrebuiltCluster;
-use crate::versions;
+use crate::synthetic_data;
+use crate::peer_libraries::chitchat_pair::ChitchatPair;
+use crate::result_row::{BetterDirection, Row};
+use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
+use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Counts the CPU instructions of one exchange between two nodes that already agree, set up as in the
@@ -33,7 +33,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
             ours.as_ref().ok().copied(),
         );
         let row = row.with_param("nodes", node_count).with_param("keys", 10).with_param("wire", "V0");
-        let row = row.with_peer(versions::chitchat_label(), theirs.as_ref().ok().copied(), 0.0);
+        let row = row.with_peer(library_versions::chitchat_label(), theirs.as_ref().ok().copied(), 0.0);
         rows.push(match ours.and(theirs) {
             Ok(_) => row,
             Err(error) => row.with_note(error),
@@ -75,12 +75,12 @@ pub(crate) fn run_idle_exchanges(implementation: &str, node_count: usize, exchan
         "ours" => {
             let cluster = PrebuiltCluster::new(node_count, 10);
             // The first exchanges are not idle, because the two nodes still learn each other's state.
-            NodeGroup::impersonating_pair(&cluster).run_exchanges(20 + exchanges);
+            DirectNodeGroup::impersonating_pair(&cluster).run_exchanges(20 + exchanges);
         }
         "chitchat" => {
             let pair = ChitchatPair::new(ProtocolVersion::V0);
             for side in 0..2 {
-                pair.preload(side, node_count, 10, |owner, _| data::key_rewrite_count(owner));
+                pair.preload_members(side, node_count, 10, |owner, _| synthetic_data::key_rewrite_count(owner));
             }
             for _ in 0..exchanges {
                 pair.run_exchange();

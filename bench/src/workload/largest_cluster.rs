@@ -5,13 +5,13 @@ use std::panic;
 use chitchat::ProtocolVersion;
 use foca::{AccumulatingRuntime, Member};
 
-use crate::data;
-use crate::peers::chitchat_pair::ChitchatPair;
-use crate::peers::foca_node::{FocaId, new_foca_node};
-use crate::row::{BetterDirection, Row};
-use crate::tidings_nodes::group::NodeGroup;
-use crate::tidings_nodes::prebuilt::PrebuiltCluster;
-use crate::versions;
+use crate::synthetic_data;
+use crate::peer_libraries::chitchat_pair::ChitchatPair;
+use crate::peer_libraries::foca_node::{FocaId, new_foca_node};
+use crate::result_row::{BetterDirection, Row};
+use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
+use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Finds the largest number of known members, up to a limit, with which two nodes can still complete an
@@ -30,22 +30,22 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for protocol_version in [ProtocolVersion::V0, ProtocolVersion::V1] {
         let theirs = without_panic_output(|| {
-            find_largest(max_nodes, |node_count| chitchat_can_exchange(node_count, protocol_version))
+            find_largest_working_size(max_nodes, |node_count| chitchat_can_exchange(node_count, protocol_version))
         });
         let row = Row::new("largest", "nodes", BetterDirection::More, ours.map(|ours| ours as f64));
         let row = row.with_param("tried", max_nodes).with_param("wire", format!("{protocol_version:?}"));
-        rows.push(row.with_peer(versions::chitchat_label(), Some(theirs as f64), 0.0));
+        rows.push(row.with_peer(library_versions::chitchat_label(), Some(theirs as f64), 0.0));
     }
     let theirs = foca_can_gossip(max_nodes).then_some(max_nodes as f64);
     let row = Row::new("largest", "nodes", BetterDirection::More, ours.map(|ours| ours as f64))
         .with_param("tried", max_nodes);
-    rows.push(row.with_peer(versions::foca_label(), theirs, 0.0).not_comparable());
+    rows.push(row.with_peer(library_versions::foca_label(), theirs, 0.0).mark_not_comparable());
     rows
 }
 
 /// Returns the largest size up to `max_nodes` for which `works_with` is true, by binary search. The predicate
 /// must be true for 1. If it is true for a size, it must also be true for all smaller sizes.
-fn find_largest(max_nodes: usize, works_with: impl Fn(usize) -> bool) -> usize {
+fn find_largest_working_size(max_nodes: usize, works_with: impl Fn(usize) -> bool) -> usize {
     if works_with(max_nodes) {
         return max_nodes;
     }
@@ -65,7 +65,7 @@ fn find_largest(max_nodes: usize, works_with: impl Fn(usize) -> bool) -> usize {
 fn node_count_if_tidings_can_exchange(node_count: usize) -> Option<usize> {
     let cluster = PrebuiltCluster::new(node_count, 1);
     let mut pair =
-        NodeGroup::new([(0, cluster.member_with_neighbour(0, 1)), (1, cluster.member_with_neighbour(1, 0))]);
+        DirectNodeGroup::new([(0, cluster.node_gossiping_only_with(0, 1)), (1, cluster.node_gossiping_only_with(1, 0))]);
     pair.run_exchanges(4);
     pair.has_converged().then_some(node_count)
 }
@@ -73,9 +73,9 @@ fn node_count_if_tidings_can_exchange(node_count: usize) -> Option<usize> {
 fn chitchat_can_exchange(node_count: usize, protocol_version: ProtocolVersion) -> bool {
     let pair = ChitchatPair::new(protocol_version);
     for side in 0..2 {
-        pair.preload(side, node_count, 1, |owner, _| data::key_rewrite_count(owner));
+        pair.preload_members(side, node_count, 1, |owner, _| synthetic_data::key_rewrite_count(owner));
     }
-    pair.can_exchange()
+    pair.try_exchange()
 }
 
 fn foca_can_gossip(node_count: usize) -> bool {
@@ -103,8 +103,8 @@ mod tests {
 
     #[test]
     fn binary_search_finds_the_largest_working_size() {
-        assert_eq!(find_largest(1_000, |node_count| node_count <= 137), 137);
-        assert_eq!(find_largest(1_000, |_| true), 1_000);
-        assert_eq!(find_largest(1_000, |node_count| node_count == 1), 1);
+        assert_eq!(find_largest_working_size(1_000, |node_count| node_count <= 137), 137);
+        assert_eq!(find_largest_working_size(1_000, |_| true), 1_000);
+        assert_eq!(find_largest_working_size(1_000, |node_count| node_count == 1), 1);
     }
 }

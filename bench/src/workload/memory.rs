@@ -4,12 +4,12 @@ use chitchat::ProtocolVersion;
 use foca::{AccumulatingRuntime, Member};
 
 use crate::ALLOCATOR;
-use crate::peers::chitchat_pair::ChitchatPair;
-use crate::peers::foca_node::{FocaId, new_foca_node};
-use crate::row::{BetterDirection, Row};
-use crate::tidings_nodes::group::NodeGroup;
-use crate::tidings_nodes::prebuilt::PrebuiltCluster;
-use crate::versions;
+use crate::peer_libraries::chitchat_pair::ChitchatPair;
+use crate::peer_libraries::foca_node::{FocaId, new_foca_node};
+use crate::result_row::{BetterDirection, Row};
+use crate::tidings_nodes::direct_group::DirectNodeGroup;
+use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
+use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the bytes allocated per known member, for 500 members with ten keys of 32 bytes each, and with no
@@ -44,13 +44,13 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         rows.push(row(
             keys_per_node,
             ours,
-            versions::chitchat_label(),
+            library_versions::chitchat_label(),
             chitchat_bytes_per_node(node_count, keys_per_node),
         ));
         if keys_per_node == 0 {
             rows.push(
-                row(keys_per_node, ours, versions::foca_label(), foca_bytes_per_node(node_count))
-                    .not_comparable(),
+                row(keys_per_node, ours, library_versions::foca_label(), foca_bytes_per_node(node_count))
+                    .mark_not_comparable(),
             );
         }
     }
@@ -65,9 +65,9 @@ fn allocated_per_node(node_count: usize, operation: impl FnOnce()) -> f64 {
 }
 
 fn tidings_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
-    let mut group = NodeGroup::with_new_node(&PrebuiltCluster::new(node_count, keys_per_node));
+    let mut group = DirectNodeGroup::pair_with_joining_node(&PrebuiltCluster::new(node_count, keys_per_node));
     let knows_all =
-        |group: &NodeGroup| group.has_converged() && group.nodes[&1].node_ids().len() >= node_count;
+        |group: &DirectNodeGroup| group.has_converged() && group.nodes[&1].node_ids().len() >= node_count;
     group.run_until(4_000, knows_all).expect("the new node receives the whole state");
     group.run_exchanges(3_600);
     let allocated_before = ALLOCATOR.allocated();
@@ -77,19 +77,19 @@ fn tidings_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
 
 fn chitchat_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
     let pair = ChitchatPair::new(ProtocolVersion::V1);
-    pair.introduce_members(node_count, keys_per_node, 1);
+    pair.learn_members_by_gossip(node_count, keys_per_node, 1);
     let target_node_count = pair.known_node_count(1);
-    let target_version_sum = pair.version_sum(1);
+    let target_version_sum = pair.sum_of_max_versions(1);
     let mut exchanges = 0;
     let state_bytes = allocated_per_node(node_count, || {
-        while pair.known_node_count(0) < target_node_count || pair.version_sum(0) < target_version_sum {
+        while pair.known_node_count(0) < target_node_count || pair.sum_of_max_versions(0) < target_version_sum {
             pair.run_exchange();
             exchanges += 1;
             assert!(exchanges < 1_000, "the new node receives the whole state");
         }
     });
     // chitchat's failure detector allocates its window of intervals only at a member's second heartbeat.
-    pair.introduce_members(node_count, keys_per_node, 5);
+    pair.learn_members_by_gossip(node_count, keys_per_node, 5);
     let detector_bytes = allocated_per_node(node_count, || {
         pair.run_exchange();
     });

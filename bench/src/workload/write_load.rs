@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, ClusterSetup, update_id};
-use crate::peers::chitchat_cluster::ChitchatCluster;
-use crate::peers::foca_cluster::FocaCluster;
-use crate::row::{BetterDirection, Row};
-use crate::sample::Sample;
-use crate::stopwatch::{as_micros_f64, measure_cpu_time};
+use crate::simulated_cluster::{Cluster, ClusterSetup, update_id};
+use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
+use crate::peer_libraries::foca_cluster::FocaCluster;
+use crate::result_row::{BetterDirection, Row};
+use crate::statistics::Sample;
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::versions;
+use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Lets each node overwrite a 64-byte value every ten seconds, with the writes spread evenly over that time.
@@ -31,7 +31,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let node_count = bench.full_or_quick(128, 8);
     bench.report_progress(&format!("load, {node_count} nodes"));
-    let setup = ClusterSetup::warm_start(node_count, 1);
+    let setup = ClusterSetup::with_full_membership(node_count, 1);
     let measured_cycles = bench.full_or_quick(2, 1);
     let ours = measure_load(TidingsCluster::start(&setup), node_count, measured_cycles);
     let foca = measure_load(FocaCluster::start(&setup), node_count, measured_cycles);
@@ -39,19 +39,19 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let chitchat = measure_load(ChitchatCluster::start(&setup), node_count, 1);
     let mut rows = Vec::new();
     for (peer, theirs, is_comparable) in
-        [(versions::chitchat_label(), chitchat, true), (versions::foca_label(), foca, false)]
+        [(library_versions::chitchat_label(), chitchat, true), (library_versions::foca_label(), foca, false)]
     {
-        let row = |measure, unit, better, metric: fn(&LoadResults) -> Option<f64>| {
+        let row = |measure, unit, better, metric: fn(&WriteLoadResults) -> Option<f64>| {
             let row = Row::new(measure, unit, better, metric(&ours))
                 .with_param("nodes", node_count)
                 .with_param("each", "10 s");
             let row = row.with_peer(peer.clone(), metric(&theirs), 0.0);
-            if is_comparable { row } else { row.not_comparable() }
+            if is_comparable { row } else { row.mark_not_comparable() }
         };
         rows.push(row("load/bytes", "B/node-s", BetterDirection::Less, |load| Some(load.payload_bytes)));
         rows.push(row("load/cpu", "µs/node-s", BetterDirection::Less, |load| Some(load.cpu_micros)));
-        rows.push(row("load/delay", "s", BetterDirection::Less, |load| load.delays.median()));
-        rows.push(row("load/delay-p99", "s", BetterDirection::Less, |load| load.delays.percentile(99)));
+        rows.push(row("load/delay", "s", BetterDirection::Less, |load| load.delivery_delays_secs.median()));
+        rows.push(row("load/delay-p99", "s", BetterDirection::Less, |load| load.delivery_delays_secs.percentile(99)));
         rows.push(row("load/met", "%", BetterDirection::More, |load| Some(load.delivered_percent)));
     }
     rows
@@ -59,16 +59,16 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 
 /// The results of the `load` workload: the traffic and CPU time per node and second, and the delays of the
 /// writes in seconds.
-struct LoadResults {
+struct WriteLoadResults {
     payload_bytes: f64,
     cpu_micros: f64,
-    delays: Sample,
+    delivery_delays_secs: Sample,
     delivered_percent: f64,
 }
 
 /// Runs cycles in which every node writes once: one cycle to warm up, `measured_cycles` cycles for the
 /// measurement, and a last one during which the measured writes finish spreading.
-fn measure_load(mut cluster: impl Cluster, node_count: usize, measured_cycles: u32) -> LoadResults {
+fn measure_load(mut cluster: impl Cluster, node_count: usize, measured_cycles: u32) -> WriteLoadResults {
     let time_between_writes =
         WRITE_INTERVAL / u32::try_from(node_count).expect("the node count fits in 32 bits");
     let mut written_at = BTreeMap::new();
@@ -106,10 +106,10 @@ fn measure_load(mut cluster: impl Cluster, node_count: usize, measured_cycles: u
     });
     let delays: Vec<f64> = delays.collect();
     let node_seconds = node_count as f64 * WRITE_INTERVAL.as_secs_f64() * f64::from(measured_cycles);
-    LoadResults {
+    WriteLoadResults {
         payload_bytes: bytes as f64 / node_seconds,
         cpu_micros: as_micros_f64(cpu_time) / node_seconds,
         delivered_percent: 100.0 * delays.len() as f64 / (written_at.len() * (node_count - 1)) as f64,
-        delays: Sample::new(delays),
+        delivery_delays_secs: Sample::new(delays),
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use syn::visit::{self, Visit};
 
 /// The maximum number of files in one import cycle.
-const MAX_CYCLE_FILES: usize = 10;
+const MAX_FILES_PER_CYCLE: usize = 10;
 
 /// The top-level modules of the core, from the lowest layer up. Each string lists the modules of one layer.
 const CORE_LAYERS: &[&str] =
@@ -79,7 +79,7 @@ impl ImportGraph {
         let mut forbidden = BTreeSet::new();
         for (module, reached) in &reachable {
             let cycle: Vec<_> = reached.iter().filter(|other| reachable[**other].contains(module)).collect();
-            if cycle.len() > MAX_CYCLE_FILES || cycle.iter().any(|other| other[0] != module[0]) {
+            if cycle.len() > MAX_FILES_PER_CYCLE || cycle.iter().any(|other| other[0] != module[0]) {
                 forbidden.insert(cycle.iter().map(|other| other.join("::")).collect());
             }
         }
@@ -180,7 +180,7 @@ fn daemon_modules_import_only_from_lower_layers() {
 }
 
 #[test]
-fn the_daemon_and_the_client_do_not_depend_on_each_other() {
+fn daemon_and_client_crates_are_independent() {
     for (crate_name, forbidden_dependency) in
         [("tidings-daemon", "tidings-cli"), ("tidings-cli", "tidings-daemon")]
     {

@@ -53,7 +53,7 @@ fn heading_anchor(heading: &str) -> String {
 }
 
 /// Returns whether `link`, found on the page at `source`, leads nowhere. External links are not checked.
-fn is_broken(source: &Path, link: &str) -> bool {
+fn is_link_broken(source: &Path, link: &str) -> bool {
     if link.contains("://") {
         return false;
     }
@@ -81,7 +81,7 @@ fn all_relative_links_resolve() {
             }
             for link in MarkdownPage::read(&path).links {
                 link_count += 1;
-                if is_broken(&path, &link) {
+                if is_link_broken(&path, &link) {
                     broken_links.push(format!("{folder}/{}: {link}", path.file_name().unwrap().display()));
                 }
             }
@@ -94,9 +94,9 @@ fn all_relative_links_resolve() {
 #[test]
 fn missing_files_and_headings_are_detected() {
     let readme = repository_root().join("README.md");
-    assert!(!is_broken(&readme, "docs/operations.md#when-nodes-cant-connect"));
-    assert!(!is_broken(&readme, "#limits"));
-    assert!(is_broken(&readme, "docs/operations.md#no-such-heading"));
-    assert!(is_broken(&readme, "#no-such-heading"));
-    assert!(is_broken(&readme, "docs/no-such-page.md"));
+    assert!(!is_link_broken(&readme, "docs/operations.md#when-nodes-cant-connect"));
+    assert!(!is_link_broken(&readme, "#limits"));
+    assert!(is_link_broken(&readme, "docs/operations.md#no-such-heading"));
+    assert!(is_link_broken(&readme, "#no-such-heading"));
+    assert!(is_link_broken(&readme, "docs/no-such-page.md"));
 }

@@ -10,9 +10,9 @@ use std::io::{self, Write as _};
 
 use clap::Subcommand;
 use tidings_api::error::CliError;
-use tidings_api::text::escape_for_terminal;
+use tidings_api::text_format::escape_for_terminal;
 use tidings_cassandra::Member;
-use tidings_daemon::cassandra::driver::ObserverDriver;
+use tidings_daemon::cassandra::observer_driver::ObserverDriver;
 use tidings_daemon::config::cassandra::CassandraConfig;
 use tidings_daemon::{limits, runtime};
 

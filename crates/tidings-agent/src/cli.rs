@@ -8,17 +8,17 @@ use clap::{Parser, Subcommand, value_parser};
 use clap_complete::Shell;
 use tidings::services::BalancingStrategy;
 use tidings_cli::client::ClientArgs;
-use tidings_cli::commands::{KeyLifetimeArgs, WriteArgs};
-use tidings_cli::keyring::KeyringCommand;
+use tidings_cli::key_and_status_commands::{KeyLifetimeArgs, WriteArgs};
+use tidings_cli::keyring_command::KeyringCommand;
 use tidings_cli::output::OutputArgs;
-use tidings_cli::services::{ServiceCommand, ServicesArgs, parse_service_label};
-use tidings_cli::timeline::TimelineArgs;
-use tidings_cli::topics::{PublishArgs, QueryArgs, SubscribeArgs};
-use tidings_cli::trace::TraceArgs;
-use tidings_cli::wait::WaitArgs;
+use tidings_cli::service_commands::{ServiceCommand, ServicesArgs, parse_service_label};
+use tidings_cli::timeline_command::TimelineArgs;
+use tidings_cli::pubsub_commands::{PublishArgs, QueryArgs, SubscribeArgs};
+use tidings_cli::trace_write_command::TraceArgs;
+use tidings_cli::wait_command::WaitArgs;
 use tidings_daemon::config::AgentFlags;
 
-use crate::config::ConfigCommand;
+use crate::config_command::ConfigCommand;
 use crate::demo::DemoArgs;
 
 #[cfg(feature = "cassandra")]

@@ -13,7 +13,7 @@ use clap::Args;
 use cpu_time::ProcessTime;
 use tidings::{Event, EventKind, MemberState, NodeState};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::text::{format_count, parse_loss_rate};
+use tidings_api::text_format::{format_count, parse_loss_rate};
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
 use tidings_daemon::agent::node_error_to_cli_error;
 use tidings_daemon::limits;
@@ -26,11 +26,11 @@ use crate::demo::page_state::{ActionRequest, DemoPageState};
 use crate::demo::printer::{DemoPrinter, DemoStep};
 use crate::demo::web_server::DemoWebServer;
 
-mod actions;
+mod web_actions;
 mod cluster;
 mod page_state;
 mod printer;
-mod theory;
+mod expected_rounds;
 mod web_server;
 
 /// The arguments of `tidings demo`.
@@ -127,10 +127,10 @@ async fn run_interactive(
             }
             _ = write_timer.tick() => {
                 // If the walkthrough timed out during startup, some nodes have not started yet.
-                if cluster.started_count() < cluster.node_count() {
+                if cluster.started_node_count() < cluster.node_count() {
                     let _ = cluster.start_next_batch().await;
                     page_state.update_from_cluster(&cluster);
-                    page_state.begin_phase(&format!("{} of {} have started.", cluster.started_count(), format_count(cluster.node_count(), "node")));
+                    page_state.begin_phase(&format!("{} of {} have started.", cluster.started_node_count(), format_count(cluster.node_count(), "node")));
                     write_timer.reset_immediately();
                 }
                 write_count += 1;
@@ -162,7 +162,7 @@ impl Walkthrough {
     fn new(args: &DemoArgs, time_limit: Duration) -> Self {
         let node_count = usize::from(args.nodes);
         let rng_seed = args.seed_number.unwrap_or_else(cluster::rng_seed_from_clock);
-        let gossip_interval = theory::choose_gossip_interval(time_limit, node_count);
+        let gossip_interval = expected_rounds::choose_gossip_interval(time_limit, node_count);
         let (page_state, action_requests) = DemoPageState::new(should_keep_running(args), gossip_interval);
         Self {
             cluster: DemoCluster::new(node_count, gossip_interval, rng_seed, args.loss),
@@ -230,7 +230,7 @@ impl Walkthrough {
             if Instant::now() > self.deadline {
                 let progress = format!(
                     "only {} of {} had started",
-                    self.cluster.started_count(),
+                    self.cluster.started_node_count(),
                     self.cluster.node_count()
                 );
                 return Err(self.timeout_error(&progress));
@@ -262,18 +262,18 @@ impl Walkthrough {
             .await
             .map_err(|error| node_error_to_cli_error(&error))?;
         let other_nodes = self.node_names_except(&writer);
-        self.wait_for_event_from_each(other_nodes, "arrival", "did not receive the write", |observed| {
+        self.wait_for_each_node(other_nodes, "arrival", "did not receive the write", |observed| {
             let EventKind::Set { key, value, .. } = &observed.event.kind else { return None };
             let is_greeting = observed.event.node.as_str() == writer && key.as_str() == GREETING_KEY;
             if is_greeting && value.as_str() == Some("hello") {
-                Some(format!("{} has it", observed.observer))
+                Some(format!("{} has it", observed.emitting_node))
             } else {
                 None
             }
         })
         .await?;
         let node_count = self.cluster.node_count();
-        let expected_rounds = theory::expected_spread_rounds(node_count);
+        let expected_rounds = expected_rounds::expected_spread_rounds(node_count);
         let step = DemoStep::new("spread", format!("{} have it", format_all_or_both(node_count)));
         let theory_note = "log3 n + log2 ln n (Karp et al., 2000)";
         self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await
@@ -283,19 +283,19 @@ impl Walkthrough {
     /// readable.
     async fn run_crash_phase(&mut self) -> Result<(), CliError> {
         let victim = self.cluster.last_node_name().to_owned();
-        self.begin_phase("kill", &actions::killed_message(&victim)).await?;
+        self.begin_phase("kill", &web_actions::kill_announcement(&victim)).await?;
         self.cluster.kill(&victim).await;
         self.page_state.update_from_cluster(&self.cluster);
         self.printer
             .print_text("   Each node estimates how likely it is that another one has crashed. From a\n   phi of 8 on, it marks that node as unreachable.")?;
         let other_nodes = self.node_names_except(&victim);
         let other_count = other_nodes.len();
-        self.wait_for_event_from_each(other_nodes, "convicted", "did not find it unreachable", |observed| {
+        self.wait_for_each_node(other_nodes, "convicted", "did not find it unreachable", |observed| {
             match &observed.event {
                 Event { node, kind: EventKind::Unreachable { phi, cause }, .. }
                     if node.as_str() == victim =>
                 {
-                    Some(format!("{} marks it as unreachable: phi {phi:.1}", observed.observer))
+                    Some(format!("{} marks it as unreachable: phi {phi:.1}", observed.emitting_node))
                 }
                 _ => None,
             }
@@ -303,15 +303,15 @@ impl Walkthrough {
         .await?;
         let step = DemoStep::new(
             "unreachable",
-            format!("{} it unreachable", format_all_others(other_count, "finds", "find")),
+            format!("{} it unreachable", format_other_nodes_phrase(other_count, "finds", "find")),
         );
         let theory_note = "the first after 1 round and a patience of 2";
-        self.report_measured_step(step.with_expected_rounds(theory::EXPECTED_DETECTION_ROUNDS, theory_note))
+        self.report_measured_step(step.with_expected_rounds(expected_rounds::EXPECTED_DETECTION_ROUNDS, theory_note))
             .await?;
 
-        let address = self.cluster.service_address(&victim);
+        let address = self.cluster.fake_service_address(&victim);
         let has_service_address =
-            |node: &NodeState| has_key_value(node, cluster::SERVICE_ADDRESS_KEY, &address);
+            |node: &NodeState| has_key_with_value(node, cluster::SERVICE_ADDRESS_KEY, &address);
         if !self.cluster.all_replicas_satisfy(&victim, has_service_address).await {
             let failure = format!("{} of {victim} is not readable everywhere", cluster::SERVICE_ADDRESS_KEY);
             return Err(self.timeout_error(&failure));
@@ -323,7 +323,7 @@ impl Walkthrough {
         .await?;
         if self.printer.has_live_table() {
             // Pause, so that the user has time to see the unreachable node in the table.
-            self.redraw_until(Instant::now() + PAUSE_AFTER_CRASH).await?;
+            self.redraw_table_until(Instant::now() + PAUSE_AFTER_CRASH).await?;
         }
         Ok(())
     }
@@ -331,7 +331,7 @@ impl Walkthrough {
     /// Restarts the killed node as a new incarnation, and waits until the cluster has converged again.
     async fn run_restart_phase(&mut self) -> Result<(), CliError> {
         let name = self.cluster.last_node_name().to_owned();
-        self.begin_phase("restart", &actions::restarted_message(&name)).await?;
+        self.begin_phase("restart", &web_actions::restart_announcement(&name)).await?;
         let (old_generation, new_generation) =
             self.cluster.restart(&name).await.map_err(|error| node_error_to_cli_error(&error))?;
         self.page_state.update_from_cluster(&self.cluster);
@@ -339,7 +339,7 @@ impl Walkthrough {
             .set_key(&name, GREETING_KEY, "back")
             .await
             .map_err(|error| node_error_to_cli_error(&error))?;
-        self.wait_for_event_from_each(
+        self.wait_for_each_node(
             self.node_names_except(&name),
             "restarted",
             "did not see it restart",
@@ -347,7 +347,7 @@ impl Walkthrough {
                 let is_new_incarnation =
                     observed.event.node.as_str() == name && observed.event.generation == new_generation;
                 (is_new_incarnation && observed.event.kind == EventKind::Restarted)
-                    .then(|| format!("{} sees it restart", observed.observer))
+                    .then(|| format!("{} sees it restart", observed.emitting_node))
             },
         )
         .await?;
@@ -356,12 +356,12 @@ impl Walkthrough {
             let is_back = |node: &NodeState| {
                 let is_live =
                     node.member.standing == MemberState::Live && node.member.generation == new_generation;
-                is_live && has_key_value(node, GREETING_KEY, "back")
+                is_live && has_key_with_value(node, GREETING_KEY, "back")
             };
             cluster.all_replicas_satisfy(&name, is_back).await
         })
         .await?;
-        let others_find = format_all_others(other_count, "finds", "find");
+        let others_find = format_other_nodes_phrase(other_count, "finds", "find");
         self.report_step("live", format!("{others_find} it live, and {GREETING_KEY} = back")).await?;
         self.report_step(
             "generation",
@@ -372,7 +372,7 @@ impl Walkthrough {
         )
         .await?;
         self.wait_until(NOT_CONVERGED_MESSAGE, DemoCluster::is_converged).await?;
-        let digest = self.cluster.common_digest(|_| true).await.unwrap_or_default();
+        let digest = self.cluster.digest_if_all_agree(|_| true).await.unwrap_or_default();
         self.report_step(
             "converged",
             format!("converged: {} digests are {digest}", format_all_or_both(other_count + 1)),
@@ -383,7 +383,7 @@ impl Walkthrough {
     /// Measures the traffic and CPU time of the idle cluster over a few rounds. The phase is skipped if it
     /// would end after the deadline.
     async fn run_idle_phase(&mut self) -> Result<(), CliError> {
-        let [settled_at, ends_at] = [SETTLING_ROUNDS, SETTLING_ROUNDS + IDLE_MEASUREMENT_ROUNDS]
+        let [settled_at, ends_at] = [ROUNDS_BEFORE_IDLE_MEASUREMENT, ROUNDS_BEFORE_IDLE_MEASUREMENT + IDLE_MEASUREMENT_ROUNDS]
             .map(|rounds| Instant::now() + self.cluster.gossip_interval() * rounds);
         if ends_at > self.deadline {
             return Ok(());
@@ -391,8 +391,8 @@ impl Walkthrough {
         let seconds = ends_at.saturating_duration_since(Instant::now()).as_secs_f64();
         let description = format!("Nothing changes for {seconds:.0} s. This is what an idle cluster costs.");
         self.begin_phase("rest", &description).await?;
-        self.redraw_until(settled_at).await?;
-        self.cluster.start_measurement().await;
+        self.redraw_table_until(settled_at).await?;
+        self.cluster.start_phase_measurement().await;
         let cpu_time_at_start = ProcessTime::now();
         // The table is not redrawn during the measurement, because querying the nodes would add to their CPU
         // time.
@@ -419,7 +419,7 @@ impl Walkthrough {
 
     /// Prints the heading of a new phase, and restarts the measurement of time and traffic.
     async fn begin_phase(&mut self, step_name: &'static str, description: &str) -> Result<(), CliError> {
-        self.cluster.start_measurement().await;
+        self.cluster.start_phase_measurement().await;
         self.printer.begin_phase(DemoStep::new(step_name, description.to_owned()))
     }
 
@@ -437,7 +437,7 @@ impl Walkthrough {
     ///
     /// `describe_event` returns the text to print for a matching event, and `None` for any other. If the
     /// deadline passes first, the error lists the remaining nodes followed by `timeout_message`.
-    async fn wait_for_event_from_each(
+    async fn wait_for_each_node(
         &mut self,
         mut pending_nodes: BTreeSet<String>,
         step_name: &'static str,
@@ -451,13 +451,13 @@ impl Walkthrough {
                 return Err(self.timeout_error(&format!("{} {timeout_message}", names.join(", "))));
             };
             let Some(description) = describe_event(&observed) else { continue };
-            if !pending_nodes.remove(&observed.observer) {
+            if !pending_nodes.remove(&observed.emitting_node) {
                 continue;
             }
             let measurement =
                 self.cluster.measure_phase(observed.observed_at, self.cluster.gossip_interval()).await;
             let step = DemoStep::new(step_name, description)
-                .with_node(&observed.observer)
+                .with_node(&observed.emitting_node)
                 .with_measurement(measurement);
             self.printer.print_node_progress(step, total_nodes - pending_nodes.len(), total_nodes)?;
         }
@@ -465,7 +465,7 @@ impl Walkthrough {
     }
 
     /// Keeps redrawing the live table until `ends_at` or the walkthrough's deadline, whichever comes first.
-    async fn redraw_until(&mut self, ends_at: Instant) -> Result<(), CliError> {
+    async fn redraw_table_until(&mut self, ends_at: Instant) -> Result<(), CliError> {
         loop {
             tokio::select! {
                 () = sleep_until(ends_at.min(self.deadline)) => return Ok(()),
@@ -522,7 +522,7 @@ impl Walkthrough {
 }
 
 /// Returns whether `node` has `key` set to the text `value`.
-fn has_key_value(node: &NodeState, key: &str, value: &str) -> bool {
+fn has_key_with_value(node: &NodeState, key: &str, value: &str) -> bool {
     node.entries.get(key).and_then(|entry| entry.value.as_str()) == Some(value)
 }
 
@@ -533,7 +533,7 @@ fn format_all_or_both(count: usize) -> String {
 
 /// Returns a subject and verb that agree with `count`, for example "all 4 others find" or "the other one
 /// finds".
-fn format_all_others(count: usize, singular_verb: &str, plural_verb: &str) -> String {
+fn format_other_nodes_phrase(count: usize, singular_verb: &str, plural_verb: &str) -> String {
     if count == 1 {
         format!("the other one {singular_verb}")
     } else {
@@ -555,7 +555,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of gossip rounds to wait before measuring the idle cluster. With a hundred nodes, the traffic
 /// stays above its idle level for about this long after a change.
-const SETTLING_ROUNDS: u32 = 20;
+const ROUNDS_BEFORE_IDLE_MEASUREMENT: u32 = 20;
 
 /// The number of gossip rounds over which the idle cluster is measured.
 const IDLE_MEASUREMENT_ROUNDS: u32 = 10;
@@ -581,7 +581,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn walkthrough_fails_when_its_time_limit_expires() {
+    async fn walkthrough_fails_after_the_time_limit() {
         // With a time limit of zero some wait must time out, at the latest the one for failure detection.
         let args = DemoArgs {
             nodes: 2,

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use tidings::diagnostics::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
-use tidings_api::body::{LoopbackNotice, StatusBody};
+use tidings_api::json_bodies::{LoopbackNotice, StatusBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::text::{escape_for_terminal, format_count};
-use tidings_api::time::saturating_millis;
-use tidings_cli::loopback;
+use tidings_api::text_format::{escape_for_terminal, format_count};
+use tidings_api::timestamps::saturating_millis;
+use tidings_cli::loopback_warning;
 use tidings_cli::output::{self, OutputArgs};
 use tidings_daemon::config::{AgentFlags, ResolvedConfig};
 use tidings_daemon::loopback::GossipAddressSettings;
@@ -21,7 +21,7 @@ use tidings_daemon::{agent, limits, runtime};
 use host_checks::HostCheckResults;
 
 mod host_checks;
-mod key_file;
+mod key_file_check;
 mod seed_checks;
 
 /// The problems and notes collected by the checks, one sentence each.
@@ -100,7 +100,7 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
     host_checks.add_findings(config, &diagnosis, &mut findings);
     let status = host_checks.running_agent_status(&diagnosis);
     let loopback = loopback_notice(&resolved, &diagnosis, status);
-    findings.notes.extend(seed_checks::note_if_no_peers_found(&diagnosis, status, loopback.is_some()));
+    findings.notes.extend(seed_checks::no_peers_note(&diagnosis, status, loopback.is_some()));
     seed_checks::add_seed_findings(config, &diagnosis, &mut findings);
     let report = DoctorReport {
         // The running agent may have other flags than this command.
@@ -108,7 +108,7 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
         loopback,
         ..DoctorReport::new(
             &diagnosis,
-            config.cluster.clone(),
+            config.cluster_name.clone(),
             host_checks.is_node_running(&diagnosis),
             findings,
         )
@@ -144,7 +144,7 @@ fn loopback_notice(
     let is_remote = |seed: &SeedDiagnosis| {
         seed.addresses.is_empty() || seed.addresses.iter().any(|address| !address.address.ip().is_loopback())
     };
-    if resolved.config.listen.is_none() && diagnosis.seeds.iter().any(is_remote) {
+    if resolved.config.gossip_listen_address.is_none() && diagnosis.seeds.iter().any(is_remote) {
         return None;
     }
     gossip_settings.loopback_notice_before_start(diagnosis.advertised)
@@ -169,7 +169,7 @@ impl DoctorReport {
     }
 
     fn format_table(&self) -> String {
-        let mut lines = loopback::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
+        let mut lines = loopback_warning::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
         let run_state = if self.running { "runs" } else { "does not run" };
         lines.push(format!(
             "{:<10}  {} in cluster {}, {run_state}",
@@ -180,7 +180,7 @@ impl DoctorReport {
         lines.push(format!(
             "{:<10}  {}",
             "gossip",
-            loopback::describe_gossip_address(self.gossip, self.loopback.as_ref())
+            loopback_warning::describe_gossip_address(self.gossip, self.loopback.as_ref())
         ));
         lines.join("\n")
     }

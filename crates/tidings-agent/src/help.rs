@@ -12,7 +12,7 @@ use tidings_api::error::{CliError, ExitKind};
 use tidings_cli::output;
 
 use crate::cli::Cli;
-use crate::completion;
+use crate::shell_completion;
 
 /// The headings of `tidings --help`, each with the commands listed under it.
 const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
@@ -145,7 +145,7 @@ fn format_command_groups(root_command: &Command) -> String {
 /// candidates.
 pub(crate) fn print_completions(shell: Shell, words: &[String]) -> Result<(), CliError> {
     if !words.is_empty() {
-        let names = completion::completion_candidates(shell, words);
+        let names = shell_completion::completion_candidates(shell, words);
         return output::print_bytes(
             names.iter().flat_map(|name| [name.as_str(), "\n"]).collect::<String>().as_bytes(),
         );
@@ -153,7 +153,7 @@ pub(crate) fn print_completions(shell: Shell, words: &[String]) -> Result<(), Cl
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut build_command(), "tidings", &mut script);
     output::print_bytes(
-        completion::add_dynamic_completion(shell, &String::from_utf8_lossy(&script)).as_bytes(),
+        shell_completion::add_dynamic_completion(shell, &String::from_utf8_lossy(&script)).as_bytes(),
     )
 }
 

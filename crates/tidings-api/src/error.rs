@@ -5,7 +5,7 @@
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use crate::text::escape_for_terminal;
+use crate::text_format::escape_for_terminal;
 
 /// The reason why a command ended early.
 #[derive(Debug)]

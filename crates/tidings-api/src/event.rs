@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use tidings::topics::WallClock;
 use tidings::{Event, EventKind};
 
-use crate::body::ValueBody;
-use crate::time::format_timestamp;
+use crate::json_bodies::ValueBody;
+use crate::timestamps::format_timestamp;
 
 /// An event in the stream: either a change, or an item of the initial snapshot. `type` determines which of
 /// the optional fields are present.
@@ -64,11 +64,11 @@ impl EventBody {
             EventKind::Departed => base_event("departed"),
             EventKind::Restarted => base_event("restarted"),
             EventKind::Forgotten { remembered_for } => Self {
-                remembered_for_ms: Some(crate::time::saturating_millis(*remembered_for)),
+                remembered_for_ms: Some(crate::timestamps::saturating_millis(*remembered_for)),
                 ..base_event("forgotten")
             },
             EventKind::Unreachable { phi, cause } => Self {
-                phi: Some(crate::body::round_phi(*phi)),
+                phi: Some(crate::json_bodies::round_phi(*phi)),
                 cause: Some(cause.to_string()),
                 ..base_event("unreachable")
             },

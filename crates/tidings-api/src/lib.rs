@@ -6,21 +6,21 @@
 
 #![allow(missing_docs, reason = "doc comments on fields become part of `/openapi.json`")]
 
-pub mod address;
-pub mod body;
+pub mod listen_address;
+pub mod json_bodies;
 pub mod certificates;
-pub mod check;
-pub mod drain;
+pub mod health_check;
+pub mod instance_drain;
 pub mod error;
 pub mod etag;
 pub mod event;
-pub mod input;
-pub mod instance;
-pub mod text;
-pub mod time;
+pub mod user_input;
+pub mod instance_address;
+pub mod text_format;
+pub mod timestamps;
 pub mod timeline;
 pub mod timeouts;
-pub mod tokens;
+pub mod bearer_tokens;
 pub mod topics;
-pub mod trace;
-pub mod views;
+pub mod write_trace;
+pub mod cluster_views;

@@ -9,8 +9,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::membership::UnreachableCause;
 
-use crate::body::AccuserBody;
-use crate::text::{escape_for_terminal, format_truncated_list};
+use crate::json_bodies::AccuserBody;
+use crate::text_format::{escape_for_terminal, format_truncated_list};
 
 /// The recent changes of nodes and service instances, with a time series of the number of writes and the
 /// number of nodes in each state.

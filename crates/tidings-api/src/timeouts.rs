@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 /// The longest `wait` that a client may request, for example in a blocking query.
-pub const MAX_WAIT: Duration = Duration::from_secs(3_600);
+pub const MAX_BLOCKING_WAIT: Duration = Duration::from_secs(3_600);
 
 /// How often the agent sends a keep-alive on an idle event stream. Some proxies close connections that are
 /// idle for a minute.

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use tidings::NodeName;
 use tidings::topics::{Answer, Answers, Delivery, PublisherSummary, Topic};
 
-use crate::body::ValueBody;
-use crate::time::{format_timestamp, saturating_millis};
+use crate::json_bodies::ValueBody;
+use crate::timestamps::{format_timestamp, saturating_millis};
 
 /// A topic, with the nodes that have published on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

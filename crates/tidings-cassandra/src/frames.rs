@@ -49,10 +49,10 @@ pub struct FrameDecoder {
 /// A message that spans several frames and has not been received completely.
 #[derive(Debug)]
 struct PartialMessage {
-    /// The fragments received so far. Stays empty unless `should_buffer` is set.
+    /// The fragments received so far. Stays empty unless `is_gossip` is set.
     received_bytes: Vec<u8>,
     /// Whether the message is gossip. Other large messages are skipped without being stored.
-    should_buffer: bool,
+    is_gossip: bool,
     remaining_bytes: usize,
 }
 
@@ -131,14 +131,14 @@ impl FrameDecoder {
                 }
                 PartialMessage {
                     received_bytes: Vec::new(),
-                    should_buffer: is_gossip,
+                    is_gossip: is_gossip,
                     remaining_bytes: message_bytes,
                 }
             }
         };
         partial.remaining_bytes =
             partial.remaining_bytes.checked_sub(fragment.len()).ok_or(DecodeError::TooLong)?;
-        if partial.should_buffer {
+        if partial.is_gossip {
             partial.received_bytes.extend_from_slice(fragment);
         }
         if partial.remaining_bytes == 0 {

@@ -63,7 +63,7 @@ const STORED_APPLICATION_STATES: [i32; 11] = [
 /// The maximum size of a stored application state. Longer values are dropped; real nodes do not send any.
 const MAX_APPLICATION_STATE_BYTES: usize = 256;
 /// The maximum number of [`ReplicaLag`] entries stored for one member.
-const MAX_LAG_ENTRIES: usize = 64;
+const MAX_REPLICA_LAGS: usize = 64;
 /// The heartbeat that peers record for a node that announced its shutdown.
 const SHUTDOWN_HEARTBEAT: i32 = i32::MAX;
 /// The version of a placeholder state: the stub that restarted nodes gossip for a peer that has been down
@@ -160,18 +160,18 @@ pub struct Member {
     /// `None` if neither has happened yet.
     last_contact_at: Option<Duration>,
     /// Since when the observer has followed the member without interruption. `None` while the observer is disconnected.
-    observed_since: Option<Duration>,
+    continuously_observed_since: Option<Duration>,
     /// Whether the observer has a baseline heartbeat with which to compare the next heartbeat. The first
     /// heartbeat after the observer connects or reconnects may be arbitrarily old, so it does not show that
     /// the member is up.
     has_baseline_heartbeat: bool,
     /// Whether the observer has reported the member as down, with a [`Silent`](crate::Change::Silent) event.
-    pub(crate) is_silent: bool,
+    pub(crate) is_reported_down: bool,
     /// When a reply last showed that some node still has this member in its gossip state.
     pub(crate) last_known_to_cluster_at: Duration,
     /// Whether the member was missing from the reply to the latest full fetch (a request for the state of all
     /// members).
-    pub(crate) is_missing_from_full_state_reply: bool,
+    pub(crate) is_missing_from_full_fetch: bool,
     pub(crate) last_polled_at: Option<Duration>,
     has_answered: bool,
     pub(crate) replica_lags: Vec<ReplicaLag>,
@@ -199,7 +199,7 @@ struct EndpointState {
 
 impl Member {
     pub(crate) fn new(now: Duration) -> Self {
-        Self { observed_since: Some(now), ..Self::default() }
+        Self { continuously_observed_since: Some(now), ..Self::default() }
     }
 
     /// Returns the member's generation, which is its start time in seconds since 1970.
@@ -288,12 +288,12 @@ impl Member {
         if !self.status().is_running() {
             return Some(false);
         }
-        let Some(observed_since) = self.observed_since else {
-            return self.is_silent.then_some(false);
+        let Some(observed_since) = self.continuously_observed_since else {
+            return self.is_reported_down.then_some(false);
         };
         match self.last_contact_at.filter(|contact_at| *contact_at >= observed_since) {
             Some(contact_at) => Some(now.saturating_sub(contact_at) < silence_timeout),
-            None if self.is_silent || now.saturating_sub(observed_since) >= silence_timeout => Some(false),
+            None if self.is_reported_down || now.saturating_sub(observed_since) >= silence_timeout => Some(false),
             None => None,
         }
     }
@@ -312,7 +312,7 @@ impl Member {
     }
 
     pub(crate) fn set_replica_lags(&mut self, mut lags: Vec<ReplicaLag>) {
-        lags.truncate(MAX_LAG_ENTRIES);
+        lags.truncate(MAX_REPLICA_LAGS);
         lags.shrink_to_fit();
         self.replica_lags = lags;
     }
@@ -341,13 +341,13 @@ impl Member {
     }
 
     pub(crate) fn on_disconnect(&mut self) {
-        self.observed_since = None;
+        self.continuously_observed_since = None;
         self.has_baseline_heartbeat = false;
         self.replica_lags.clear();
     }
 
     pub(crate) fn on_reconnect(&mut self, now: Duration) {
-        self.observed_since = Some(now);
+        self.continuously_observed_since = Some(now);
         self.last_known_to_cluster_at = now;
     }
 
@@ -392,7 +392,7 @@ impl Member {
     fn begin_generation(&mut self, generation: i32, now: Duration) {
         // Restart the silence timeout, because the previous generation's silence does not apply to the new
         // one.
-        self.observed_since = Some(now);
+        self.continuously_observed_since = Some(now);
         let mut state = EndpointState { generation, ..EndpointState::default() };
         // A restarted node begins to gossip before it announces its tokens, but it stays in the ring meanwhile.
         if let Some(token) = self.owned_token() {

@@ -32,7 +32,7 @@ pub const DISCONNECT_AFTER: Duration = Duration::from_secs(10);
 const MAX_VERSION_LAG: i32 = 20;
 /// How long all polled nodes must report a member as unknown before the observer forgets the member. One
 /// reply is not enough, because the replying node's state may be incomplete.
-const FORGET_AFTER: Duration = Duration::from_secs(5);
+const FORGET_MEMBER_AFTER: Duration = Duration::from_secs(5);
 
 /// A digest for an endpoint that cannot exist. The observer adds it to every poll, so that it can recognise
 /// the reply.
@@ -193,7 +193,7 @@ impl Observer {
 
     /// Checks whether the observer is still connected, and runs a polling round if one is due.
     pub fn handle_timeout(&mut self, now: Duration) {
-        self.check_connection(now);
+        self.disconnect_if_no_replies(now);
         if now < self.poll_timeout() {
             return;
         }
@@ -210,7 +210,7 @@ impl Observer {
     ///
     /// Only ACKs are read. Answering a SYN or an echo request could make the observer look like a member.
     pub fn handle_message(&mut self, now: Duration, sender: SocketAddr, message: Message) {
-        self.check_connection(now);
+        self.disconnect_if_no_replies(now);
         let Body::Ack { requests, states } = message.body else { return };
         // A node in its own shadow round answers a full fetch with an empty ACK.
         let is_empty = requests.is_empty() && states.is_empty();
@@ -244,7 +244,7 @@ impl Observer {
 
     /// Marks the observer as disconnected if no node has replied for [`DISCONNECT_AFTER`]. This also covers a
     /// pause of the observer's own process.
-    fn check_connection(&mut self, now: Duration) {
+    fn disconnect_if_no_replies(&mut self, now: Duration) {
         let is_overdue = |replied_at| now.saturating_sub(replied_at) >= DISCONNECT_AFTER;
         if self.is_connected && self.schedule.last_reply_at().is_some_and(is_overdue) {
             self.is_connected = false;
@@ -285,7 +285,7 @@ impl Observer {
         self.schedule.on_full_fetch_reply(now);
         let listed_members: BTreeSet<_> = states.iter().map(|(node, _)| node).collect();
         for (node, member) in &mut self.members {
-            member.is_missing_from_full_state_reply = !listed_members.contains(node);
+            member.is_missing_from_full_fetch = !listed_members.contains(node);
         }
     }
 
@@ -304,7 +304,7 @@ impl Observer {
         if let Some(member) = self.members.get_mut(&responder) {
             member.set_replica_lags(lags);
         }
-        if self.schedule.begin_full_fetch(now, responder) {
+        if self.schedule.try_begin_full_fetch(now, responder) {
             self.send_syn(responder, Vec::new());
         }
     }
@@ -354,7 +354,7 @@ impl Observer {
             let has_restarted =
                 member.generation() > old_generation && old_generation > 0 && new_status.is_running();
             if has_restarted {
-                member.is_silent = false;
+                member.is_reported_down = false;
                 emit_event(Change::Restarted);
             }
             let is_back_to_normal =
@@ -400,8 +400,8 @@ impl Observer {
                 member.replica_lags.clear();
             }
             // A member whose status says that it is not running was already reported by a status event.
-            if member.status().is_running() && is_down != member.is_silent {
-                member.is_silent = is_down;
+            if member.status().is_running() && is_down != member.is_reported_down {
+                member.is_reported_down = is_down;
                 let change = if is_down { Change::Silent } else { Change::Heard };
                 self.events.push_back(Event { node: *node, change });
             }
@@ -415,8 +415,8 @@ impl Observer {
     fn forget_members_unknown_to_cluster(&mut self, now: Duration) {
         let last_reply_at = self.schedule.last_reply_at().unwrap_or_default();
         self.members.retain(|node, member| {
-            let is_forgotten = member.is_missing_from_full_state_reply
-                && last_reply_at.saturating_sub(member.last_known_to_cluster_at) >= FORGET_AFTER
+            let is_forgotten = member.is_missing_from_full_fetch
+                && last_reply_at.saturating_sub(member.last_known_to_cluster_at) >= FORGET_MEMBER_AFTER
                 && member.is_up(now, SILENCE_TIMEOUT) == Some(false);
             if is_forgotten {
                 self.events.push_back(Event { node: *node, change: Change::Forgotten });

@@ -87,7 +87,7 @@ impl PollSchedule {
     ///
     /// Call this only for a node that has just replied. A Cassandra node that cannot connect back queues its
     /// replies for minutes, and replies to full fetches are large.
-    pub(crate) fn begin_full_fetch(&mut self, now: Duration, node: SocketAddr) -> bool {
+    pub(crate) fn try_begin_full_fetch(&mut self, now: Duration, node: SocketAddr) -> bool {
         if now < self.next_full_fetch_at {
             return false;
         }
@@ -112,7 +112,7 @@ impl PollSchedule {
         let mut targets = BTreeSet::new();
         if let Some((responder, replied_at)) = self.last_reply {
             self.next_round_at = now + self.round_interval();
-            let is_running = |member: &Member| member.status().is_running() && !member.is_silent;
+            let is_running = |member: &Member| member.status().is_running() && !member.is_reported_down;
             targets.extend(self.least_recently_polled(members, is_running, 1));
             if self.is_surveying {
                 let is_unpolled = |member: &Member| is_running(member) && member.last_polled_at.is_none();

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tidings_api::body::{ProblemBody, StatusBody};
+use tidings_api::json_bodies::{ProblemBody, StatusBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::etag::ETag;
-use tidings_api::input::{parse_path, trim_and_unquote};
+use tidings_api::user_input::{parse_path, trim_and_unquote};
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
-use tidings_api::tokens;
+use tidings_api::bearer_tokens;
 use ureq::http::header::AUTHORIZATION;
 use ureq::http::{HeaderValue, Request, Response};
 use ureq::middleware::{Middleware, MiddlewareNext};
@@ -83,7 +83,7 @@ pub enum RequestError {
     /// The agent did not respond within the timeout.
     ResponseTimeout { endpoint: ApiEndpoint, timeout: Duration },
     /// The agent responded with an error.
-    Refused(ProblemBody),
+    ErrorResponse(ProblemBody),
     /// The server responded with an error that is not in the agent's format, so it is probably another
     /// program.
     NotAnAgent { endpoint: ApiEndpoint, status: u16 },
@@ -225,7 +225,7 @@ impl AgentClient {
 
     fn url(&self, path: &str) -> String {
         match &self.endpoint {
-            ApiEndpoint::Network { .. } => format!("{}{path}", self.endpoint),
+            ApiEndpoint::Tcp { .. } => format!("{}{path}", self.endpoint),
             // The connector ignores the host. An IP address avoids a DNS lookup.
             ApiEndpoint::UnixSocket(_) => format!("http://127.0.0.1{path}"),
         }
@@ -251,7 +251,7 @@ impl AgentClient {
             Err(error) => return error,
         };
         match serde_json::from_str(&body) {
-            Ok(problem) => RequestError::Refused(problem),
+            Ok(problem) => RequestError::ErrorResponse(problem),
             Err(_) => RequestError::NotAnAgent {
                 endpoint: self.endpoint.clone(),
                 status: response.status().as_u16(),
@@ -286,7 +286,7 @@ struct BearerAuth(HeaderValue);
 impl BearerAuth {
     /// Creates the middleware with the first token in `file`.
     fn from_token_file(file: &Path) -> Result<Self, CliError> {
-        let tokens = tokens::read_token_file(file)?;
+        let tokens = bearer_tokens::read_token_file(file)?;
         let token = tokens.first().expect("a file that was read has a token");
         let mut header_value =
             HeaderValue::try_from(format!("Bearer {}", token.secret())).expect("a token is visible ASCII");
@@ -311,7 +311,7 @@ impl From<RequestError> for CliError {
         match error {
             RequestError::Unreachable { endpoint, cause } => {
                 let message = format!("no agent answers at {endpoint}: {cause}");
-                match find_api_for_gossip_port(&endpoint) {
+                match api_endpoint_if_gossip_port(&endpoint) {
                     Some(api_endpoint) => {
                         let suggested_fix =
                             format!("8434 is the port for gossip; the API is at 8435: --api {api_endpoint}");
@@ -330,7 +330,7 @@ impl From<RequestError> for CliError {
                 format!("the agent at {endpoint} did not answer within {} ms", timeout.as_millis()),
                 "look at its log; it may be overloaded or stopped",
             ),
-            RequestError::Refused(problem) => {
+            RequestError::ErrorResponse(problem) => {
                 let exit_kind = if problem.kind.ends_with(":starting") {
                     ExitKind::AgentUnreachable
                 } else if problem.status == GATEWAY_TIMEOUT {
@@ -358,7 +358,7 @@ const START_AGENT_HINT: &str = "start one with `tidings agent`, or name another 
 ///
 /// If `endpoint` has the default gossip port, this function requests the status from the default API port of
 /// the same host. The agent there must confirm that it gossips on the given port.
-fn find_api_for_gossip_port(endpoint: &ApiEndpoint) -> Option<ApiEndpoint> {
+fn api_endpoint_if_gossip_port(endpoint: &ApiEndpoint) -> Option<ApiEndpoint> {
     let api_endpoint = endpoint.swap_gossip_port_for_api_port()?;
     let http_agent =
         Agent::config_builder().proxy(None).timeout_global(Some(CONNECT_TIMEOUT)).build().new_agent();

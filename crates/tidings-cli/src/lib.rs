@@ -6,17 +6,17 @@
 #![allow(missing_docs, reason = "doc comments on arguments become part of `--help`")]
 
 pub mod client;
-pub mod commands;
-pub mod diagnostics;
-mod drain;
-pub mod keyring;
-pub mod loopback;
-pub mod members;
+pub mod key_and_status_commands;
+pub mod why_and_views_commands;
+mod drain_command;
+pub mod keyring_command;
+pub mod loopback_warning;
+pub mod member_commands;
 pub mod output;
-pub mod services;
+pub mod service_commands;
 mod suspicion_table;
-pub mod timeline;
-pub mod topics;
-pub mod trace;
-pub mod wait;
-pub mod watch;
+pub mod timeline_command;
+pub mod pubsub_commands;
+pub mod trace_write_command;
+pub mod wait_command;
+pub mod watch_command;

@@ -10,7 +10,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::text::{escape_for_terminal, format_count};
+use tidings_api::text_format::{escape_for_terminal, format_count};
 
 /// The `--output` flag, which selects the output format.
 #[derive(Debug, Args)]

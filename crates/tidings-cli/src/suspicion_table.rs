@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use tidings_api::body::{AccuserBody, NodeStateBody};
-use tidings_api::text::escape_for_terminal;
+use tidings_api::json_bodies::{AccuserBody, NodeStateBody};
+use tidings_api::text_format::escape_for_terminal;
 
 use crate::output::{self, Column};
 
@@ -22,7 +22,7 @@ pub(crate) fn format_suspicion_table(nodes: &[NodeStateBody], include_healthy: b
     ];
     let to_row = |node: &NodeStateBody| {
         let suspicion =
-            node.suspected.as_ref().filter(|suspicion| include_healthy || suspicion.is_notable())?;
+            node.suspected.as_ref().filter(|suspicion| include_healthy || suspicion.should_show_by_default())?;
         let format_probes =
             |accuser: &AccuserBody| format!("{} by {}", accuser.failed, escape_for_terminal(&accuser.name));
         let failed_probes: Vec<_> = suspicion.accusers.iter().map(format_probes).collect();
@@ -43,7 +43,7 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use tidings_api::body::SuspicionBody;
+    use tidings_api::json_bodies::SuspicionBody;
 
     fn node_with_suspicion_level(name: &str, silence: f64, accusers: &[(&str, u32)]) -> NodeStateBody {
         let accusers =
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn healthy_nodes_are_listed_only_on_request() {
+    fn table_omits_healthy_nodes_by_default() {
         let mut nodes = [node_with_suspicion_level("api-2", 0.5, &[])];
         if let Some(suspicion) = &mut nodes[0].suspected {
             suspicion.phi = 0.5;

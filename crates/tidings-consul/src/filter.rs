@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_chain_does_not_overflow_the_stack() {
+    fn long_operator_chain_does_not_overflow_the_stack() {
         let text = format!("{}Service.Port == 80", "Service.Port == 1 or ".repeat(50_000));
         assert!(
             parse_health_filter(&text).expect("a valid filter").matches(&json!({"Service": {"Port": 80}}))

@@ -7,20 +7,20 @@
 //! [`ReadRequest`].
 
 mod compat;
-mod directory;
+mod service_catalog;
 mod error;
 mod filter;
 mod health_check;
-mod instance;
+mod service_instance;
 mod json_fields;
 mod name_conversion;
 mod request;
 mod response;
 
-pub use directory::{Directory, Host, WatchScope};
+pub use service_catalog::{Directory, Host, WatchScope};
 pub use error::RequestError;
 pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
-pub use instance::{Instance, parse_check_service_id};
+pub use service_instance::{Instance, parse_check_service_id};
 pub use request::{ApiRequest, ReadRequest, WriteRequest};
 
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use tidings_services::{Label, Registration};
 
 /// The maximum number of characters of a Consul service ID that are kept when a hash suffix is appended. The
 /// limit makes the result fit in a DNS label.
-const MAX_LEN_BEFORE_HASH: usize = 54;
+const MAX_ID_PREFIX_LEN: usize = 54;
 
 /// Converts a Consul service name to a DNS label. Names that differ only in case or punctuation get the same
 /// label.
@@ -27,7 +27,7 @@ pub(crate) fn service_name_to_label(name: &str) -> Label {
 pub(crate) fn service_id_to_label(id: &str) -> Label {
     let mut label = sanitize_label(id);
     if label != id || label.len() > Label::MAX_LEN {
-        label.truncate(MAX_LEN_BEFORE_HASH);
+        label.truncate(MAX_ID_PREFIX_LEN);
         label = format!("{label}-{:.8}", to_hex(&Sha256::digest(id)));
     }
     Label::new(&label).expect("a sanitised label has only letters, digits and hyphens")

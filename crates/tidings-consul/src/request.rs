@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::directory::{WatchScope, fold_case};
+use crate::service_catalog::{WatchScope, lowercase_service_name};
 use crate::error::RequestError;
 use crate::filter::Filter;
 use crate::filter::schema::{self, FieldType};
@@ -40,7 +40,7 @@ pub struct ReadRequest {
     pub(crate) passing_only: bool,
     pub(crate) required_tags: Vec<String>,
     pub(crate) has_node_meta_filter: bool,
-    pub(crate) near_node: Option<String>,
+    pub(crate) sort_near_node: Option<String>,
     filter: Option<Filter>,
 }
 
@@ -294,7 +294,7 @@ fn parse_read_route(
 ) -> Option<(ReadEndpoint, Option<WatchScope>)> {
     let watch_all = |endpoint| (endpoint, Some(WatchScope::All));
     let watch_service = |endpoint: fn(String) -> ReadEndpoint| {
-        (endpoint(join_path_from(2)), Some(WatchScope::Service(fold_case(&join_path_from(2)))))
+        (endpoint(join_path_from(2)), Some(WatchScope::Service(lowercase_service_name(&join_path_from(2)))))
     };
     Some(match *segments {
         ["agent", "self"] => (ReadEndpoint::AgentSelf, None),
@@ -377,7 +377,7 @@ impl ReadRequest {
             passing_only: query.parse_flag("passing")?,
             required_tags: non_empty_values("tag"),
             has_node_meta_filter: has_node_meta,
-            near_node: query.non_empty_value("near").map(str::to_owned),
+            sort_near_node: query.non_empty_value("near").map(str::to_owned),
             filter,
         })
     }

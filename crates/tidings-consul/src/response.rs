@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use crate::directory::{CatalogInstance, Directory, GossipedHealthCheckResult, Host};
+use crate::service_catalog::{CatalogInstance, Directory, GossipedHealthCheckResult, Host};
 use crate::health_check::Status;
 use crate::name_conversion;
 use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
@@ -116,7 +116,7 @@ impl Directory {
         };
         let mut instances = self.instances_on_known_hosts(service_name);
         instances.retain(|(_, _, instance)| request.required_tags.iter().all(|tag| has_tag(instance, tag)));
-        if let Some(near_name) = &request.near_node {
+        if let Some(near_name) = &request.sort_near_node {
             let near_name = if near_name == "_agent" { &self.local_node } else { near_name };
             let near_node = self.find_host(near_name).map(|(name, _)| name.as_str());
             instances.sort_by_key(|(node, ..)| Some(*node) != near_node);

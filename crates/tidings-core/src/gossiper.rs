@@ -8,9 +8,9 @@
 // The public API. Rustdoc lists the methods in this order, and the blank lines keep rustfmt from sorting it.
 mod driver_api;
 
-mod writes;
+mod key_writes;
 
-mod reads;
+mod key_reads;
 
 mod membership;
 
@@ -18,13 +18,13 @@ mod persistence;
 
 mod network_events;
 
-mod status;
+mod health_status;
 
 pub(crate) mod simulator_hooks;
 
 // The protocol.
-mod addresses;
-mod call_hooks;
+mod peer_routing;
+mod before_after_call;
 mod connectivity_check;
 mod exchange;
 mod failure_detection;
@@ -32,13 +32,13 @@ mod join;
 mod leave;
 mod leave_state;
 mod merge;
-mod name_check;
+mod duplicate_name_check;
 pub(crate) mod node_removal;
-mod outdated_owners;
+mod outdated_replicas;
 mod own_state;
 mod program_dispatch;
 pub(crate) mod program_kernel;
-mod rejected_owners;
+mod over_limit_owners;
 mod round;
 mod rumors;
 mod socket_backlog;
@@ -48,28 +48,28 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::programs::ProgramStates;
-use crate::protocol::failure::detector::DetectorState;
+use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::displaced_addresses::DisplacedAddresses;
-use crate::protocol::peers::joining::JoinProgress;
-use crate::protocol::peers::name_check::NameCheck;
+use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
+use crate::protocol::peers::join_progress::JoinProgress;
+use crate::protocol::peers::name_conflict::NameConflictDetector;
 use crate::protocol::peers::path_mtu::PathMtus;
 use crate::protocol::peers::pending_exchanges::PendingExchanges;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::peers::selection::RoundTargets;
+use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::rumor::Rumors;
-use crate::protocol::transfer::rejections::RejectedOwners;
-use crate::protocol::transfer::staleness::StaleOwners;
-use crate::protocol::transfer::streams::Streams;
+use crate::protocol::transfer::rejected_owners::RejectedOwners;
+use crate::protocol::transfer::stale_owners::StaleOwners;
+use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
 use crate::state::outbox::Outbox;
 use crate::state::owner::flow_control::FlowControl;
-use crate::state::owner::tombstones::TombstoneCollector;
-use crate::state::owner::{Owner, SavedState};
+use crate::state::owner::tombstone_gc::TombstoneCollector;
+use crate::state::owner::{LocalOwner, SavedState};
 use crate::types::config::Config;
-use crate::types::name::{NodeId, NodeName};
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::rng::Rng;
 use crate::types::time::{Moment, Time, WallClock};
 use leave_state::LeaveState;
@@ -131,13 +131,13 @@ pub struct Gossiper {
     config: Config,
     rng: Rng,
     cluster: Cluster,
-    owner: Owner,
+    owner: LocalOwner,
     tombstone_collector: TombstoneCollector,
     detector: DetectorState,
     pending_exchanges: PendingExchanges,
     rtt_estimator: RttEstimator,
     path_mtus: PathMtus,
-    contacts: AddressBook,
+    address_book: AddressBook,
     rumors: Rumors,
     programs: ProgramStates,
     flow_control: FlowControl,
@@ -146,9 +146,9 @@ pub struct Gossiper {
     join_progress: JoinProgress,
     rejected_owners: RejectedOwners,
     stale_owners: StaleOwners,
-    displaced_addresses: DisplacedAddresses,
-    name_check: NameCheck,
-    schedule: Schedule,
+    displaced_addresses: OverriddenAddresses,
+    name_check: NameConflictDetector,
+    schedule: RoundSchedule,
     round_budget: RoundBudget,
     leave_state: Option<LeaveState>,
     socket_backlog: SocketBacklog,
@@ -176,7 +176,7 @@ pub struct Gossiper {
 
 /// The node's clock readings, and the timing of its gossip rounds.
 #[derive(Debug)]
-struct Schedule {
+struct RoundSchedule {
     /// The latest monotonic time that the driver passed in.
     now: Moment,
     /// The wall clock reading of the driver's most recent call.
@@ -204,7 +204,7 @@ struct NewNodeCounts {
     last_round: u32,
 }
 
-impl Schedule {
+impl RoundSchedule {
     /// Creates the schedule of a node that starts at `now`. The first exchange is due immediately.
     fn new(now: Time, config: &Config, rng: &mut Rng) -> Self {
         Self {
@@ -263,6 +263,6 @@ impl Gossiper {
     }
 
     fn count_drop(&mut self, reason: &'static str) {
-        self.outbox.count_drop(reason);
+        self.outbox.count_dropped_message(reason);
     }
 }

@@ -8,18 +8,18 @@
 // Rustdoc lists the methods of `Gossiper` in this order, and the blank lines keep rustfmt from sorting it.
 pub(crate) mod topic;
 
-pub(crate) mod request;
+pub(crate) mod write_request;
 
 pub(crate) mod query;
 
-pub(crate) mod description;
+pub(crate) mod node_description;
 
-use crate::programs::description::DescriptionChanges;
+use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
-use crate::programs::request::RequestsState;
+use crate::programs::write_request::RequestsState;
 use crate::programs::topic::Topic;
 use crate::programs::topic::state::TopicsState;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::version::Generation;
 
 /// The local state of each program (a feature built on gossip): requests, queries, topics and node

@@ -13,9 +13,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::gossiper::node_removal::RemovedNode;
 use crate::programs::query::{ArrivalPath, NodeView, TraceArrival};
 use crate::programs::topic::{Gap, Publication, Topic};
-use crate::protocol::failure::unresponsive::UnresponsiveNodes;
-use crate::types::entry::{Key, Value};
-use crate::types::name::NodeName;
+use crate::protocol::failure::unresponsive_nodes::UnresponsiveNodes;
+use crate::types::key_value::{Key, Value};
+use crate::types::node_name::NodeName;
 
 macro_rules! impl_serde_as_str {
     ($($type:ident),*) => {$(

@@ -8,6 +8,6 @@ pub(crate) mod cluster;
 pub(crate) mod event;
 pub(crate) mod outbox;
 pub(crate) mod owner;
-pub(crate) mod phi;
+pub(crate) mod phi_accrual;
 pub(crate) mod replica;
 pub(crate) mod suspicion;

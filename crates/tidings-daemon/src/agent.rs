@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use axum::Router;
 use tidings::{Builder, Node};
-use tidings_api::address::ApiAddress;
-use tidings_api::body::ReadyBody;
+use tidings_api::listen_address::ApiAddress;
+use tidings_api::json_bodies::ReadyBody;
 use tidings_api::error::{CliError, ExitKind};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -22,23 +22,23 @@ use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
 use crate::dns::{DnsServer, DnsSockets};
-use crate::http::access::AccessControl;
+use crate::http::access_control::AccessControl;
 use crate::http::event_log::EventLog;
-use crate::http::gossip_timing::GossipTiming;
-use crate::http::state::{AppConfig, AppState};
+use crate::http::propagation_settings::GossipTiming;
+use crate::http::app_state::{AppConfig, AppState};
 use crate::http::{self, ConnectionTracker, Listeners, StartupGate};
 use crate::limits;
 use crate::log::LogHandle;
 use crate::loopback::{self, GossipAddressSettings};
 use crate::runtime::build_runtime;
 use crate::services::{ServiceCatalog, ServiceRegistry, StartupInstances};
-use reload::ConfigReloader;
+use config_reload::ConfigReloader;
 use signals::{SignalAction, Signals};
 
 mod address_monitor;
-mod api;
-mod lock;
-mod reload;
+mod http_listener_setup;
+mod data_dir_lock;
+mod config_reload;
 mod signals;
 mod systemd;
 
@@ -50,7 +50,7 @@ pub(crate) fn run(flags: &AgentFlags) -> Result<(), CliError> {
     limits::raise_open_file_limit();
     let builder = node_builder(&settings.config)?;
     let runtime = build_runtime(WORKER_THREADS)?;
-    let result = runtime.block_on(serve(builder, settings, flags, log_handle));
+    let result = runtime.block_on(run_node_and_servers(builder, settings, flags, log_handle));
     // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
     result
@@ -95,7 +95,7 @@ async fn start_node(
     deadline: Instant,
 ) -> Result<(Node, StartupInstances), CliError> {
     if let Some(dir) = &config.data_dir {
-        while let Err(error) = lock::acquire(dir).await {
+        while let Err(error) = data_dir_lock::acquire(dir).await {
             if Instant::now() >= deadline {
                 return Err(node_error_to_cli_error(&error));
             }
@@ -104,7 +104,7 @@ async fn start_node(
     }
     let mut is_state_full = false;
     loop {
-        let mut builder = match &config.advertise {
+        let mut builder = match &config.advertise_address {
             Some(advertise) => builder.clone().advertise_one_of(advertise.wait_until_resolved().await?),
             None => builder.clone(),
         };
@@ -127,7 +127,7 @@ async fn start_node(
         }
         match builder.start().await {
             Ok(node) => {
-                if let Some(advertise) = config.advertise.clone() {
+                if let Some(advertise) = config.advertise_address.clone() {
                     tokio::spawn(advertise.track_address_changes(node.clone()));
                 }
                 return Ok((node, startup_instances));
@@ -182,7 +182,7 @@ async fn handle_signals(signals: &mut Signals, reloader: &mut ConfigReloader<'_>
 }
 
 /// Starts the node and all servers, runs until a signal arrives or the node stops, and then shuts down.
-async fn serve(
+async fn run_node_and_servers(
     builder: Builder,
     settings: ResolvedConfig,
     flags: &AgentFlags,
@@ -194,7 +194,7 @@ async fn serve(
     let supervisor_notifier = systemd::spawn_notifier();
     // Bind the listeners first. Once the node gossips, other nodes rely on it, so startup should no longer
     // fail.
-    let bind_result = run_unless_shutdown(api::bind_listeners(&settings), &mut signals).await;
+    let bind_result = run_unless_shutdown(http_listener_setup::bind_listeners(&settings), &mut signals).await;
     let Some((listeners, api_address, access)) = bind_result.transpose()? else { return Ok(()) };
     let dns_sockets = config.dns_address.map(DnsSockets::bind).transpose()?;
     let startup_gate = StartupGate::new();
@@ -202,7 +202,7 @@ async fn serve(
     #[cfg(feature = "consul")]
     let consul_listener = consul::ConsulListener::bind(config, &connections).await?;
     let node_startup =
-        start_node(api::advertise_api_address(builder, &api_address), config, name_conflict_deadline);
+        start_node(http_listener_setup::advertise_api_address(builder, &api_address), config, name_conflict_deadline);
     let start_result = tokio::select! {
         start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
         never = startup_gate.serve(&listeners, &connections, &access) => match never {},
@@ -222,9 +222,9 @@ async fn serve(
 
     let routes = http::router(Router::new(), Arc::clone(&state));
     startup_gate.open(routes.clone());
-    tokio::spawn(http::join_progress::log_join_progress(Arc::clone(&state)));
+    tokio::spawn(http::cluster_join_logging::log_join_progress(Arc::clone(&state)));
     let http_server = HttpServerTask::spawn(routes, listeners, connections, Arc::clone(&state));
-    let listen_addresses = [("api", state.api_address().address), ("dns", config.dns_address)];
+    let listen_addresses = [("api", state.api_address().tcp_address), ("dns", config.dns_address)];
     tokio::spawn(address_monitor::warn_about_lost_addresses(node.clone(), listen_addresses));
     #[cfg(feature = "consul")]
     let consul_address = consul_listener.address();
@@ -255,7 +255,7 @@ async fn serve(
     }
     let has_left = state.is_leaving();
     stop_background_tasks(http_server, &registry, &event_log, deadline).await;
-    exit_result_after_node_stop(&node, has_left)
+    agent_exit_result(&node, has_left)
 }
 
 /// Collects the settings and shared handles that the HTTP handlers need.
@@ -269,16 +269,16 @@ fn build_app_config(
     let config = &settings.config;
     AppConfig {
         api_address,
-        access,
-        allowed_hosts: config.api_hosts.clone(),
+        access_control: access,
+        allowed_hosts: config.api_allowed_hosts.clone(),
         is_ui_enabled: config.is_ui_enabled,
-        max_readers: limits::max_event_readers(),
-        ready_alone_after: config.ready_alone_after,
+        max_watchers: limits::max_watchers(),
+        ready_without_join_after: config.ready_without_join_after,
         registry: Arc::clone(registry),
         catalog: Arc::clone(catalog),
         default_zone: config.zone.clone(),
         gossip_timing: GossipTiming::from(config),
-        seeds_source: settings.describe_seeds_origin(),
+        seeds_setting_origin: settings.describe_seeds_origin(),
         gossip_address_settings: Some(GossipAddressSettings::new(settings)),
     }
 }
@@ -326,12 +326,12 @@ async fn stop_background_tasks(
     http_server.shut_down(deadline).await;
     // The processes of command checks must not outlive the agent.
     let _ = timeout_at(Instant::now() + CHECK_SHUTDOWN_TIMEOUT, registry.stop()).await;
-    let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, event_log.wait_until_saved()).await;
+    let _ = timeout_at(Instant::now() + HISTORY_SAVE_TIMEOUT, event_log.wait_until_timeline_saved()).await;
 }
 
 /// Returns the agent's exit result after its node has stopped. The result is `Ok` only if the node left the
 /// cluster and no other node had a conflicting name.
-fn exit_result_after_node_stop(node: &Node, has_left: bool) -> Result<(), CliError> {
+fn agent_exit_result(node: &Node, has_left: bool) -> Result<(), CliError> {
     if let Some(conflict) = node.name_conflict_error() {
         return Err(node_error_to_cli_error(&conflict));
     }
@@ -355,9 +355,9 @@ async fn leave_cluster(state: &AppState, deadline: Instant) -> Result<(), CliErr
 /// Validates `config`, and returns a node builder with its settings.
 pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     let mut builder = Node::builder(config.validate()?)
-        .cluster(&config.cluster)
+        .cluster(&config.cluster_name)
         .seeds(&config.seeds)
-        .expect_others(config.ready_alone_after.is_none())
+        .expect_others(config.ready_without_join_after.is_none())
         .neighbours(&config.neighbours)
         .mode(config.gossip_mode)
         .interval(config.gossip_interval)
@@ -368,30 +368,30 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
         .retention(config.topic_retention)
         .topic_limits(config.max_topic_keys, config.max_topic_bytes)
         .topic_budget(config.topic_datagrams_per_second, config.topic_bytes_per_second)
-        .flow_control(config.flow_control)
+        .flow_control(config.is_flow_control_enabled)
         .grace(config.tombstone_grace)
-        .forget_after(config.forget_after)
+        .forget_after(config.forget_node_after)
         .patience(config.patience_intervals)
         .datagram(config.max_datagram_bytes)
         .state_limits(config.max_keys_per_node, config.max_state_bytes_per_node)
         .allow_requests(&config.remote_write_patterns)
-        .weight(config.weight);
+        .weight(config.rendezvous_weight);
     if let Some(zone) = &config.zone {
         builder = builder.zone(zone);
     }
-    if let Some(listen) = config.listen {
+    if let Some(listen) = config.gossip_listen_address {
         builder = builder.listen(listen);
     }
-    if let Some(advertise) = &config.advertise {
+    if let Some(advertise) = &config.advertise_address {
         builder = builder.advertise_one_of(advertise.resolve()?);
     }
-    if let Some(former_name) = &config.renamed_from {
+    if let Some(former_name) = &config.previous_node_name {
         builder = builder.renamed_from(former_name);
     }
     if let Some(dir) = &config.data_dir {
         builder = builder.data_dir(dir);
     }
-    if let Some(file) = &config.key_file {
+    if let Some(file) = &config.encryption_key_file {
         builder = builder.key_file(file).encryption(config.encryption);
     }
     Ok(builder)
@@ -403,7 +403,7 @@ fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul
     let gossip_address = node.address();
     let api_address = state.api_address();
     let api_address_text = api_address.to_string();
-    let api_socket = api_address.socket_url();
+    let api_socket = api_address.unix_socket_url();
     let ready_body = ReadyBody {
         ready: true,
         name,

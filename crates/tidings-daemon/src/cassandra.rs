@@ -12,12 +12,12 @@ use tidings::Node;
 use crate::config::AgentConfig;
 use crate::config::cassandra::DEFAULT_INTERNODE_PORT;
 
-mod bridge;
-mod diagnosis;
-pub mod driver;
+mod service_registration;
+mod connection_errors;
+pub mod observer_driver;
 pub(crate) mod metrics;
 #[cfg(any(test, feature = "test-util"))]
-pub mod mock;
+pub mod mock_node;
 mod transport;
 
 /// Starts observing the configured Cassandra cluster, if there is one. The spawned task ends when `node`
@@ -28,8 +28,8 @@ mod transport;
 pub(crate) async fn start_observer(node: &Node, config: &AgentConfig) {
     if !config.cassandra.seeds.is_empty() {
         // If this fails, the bridge tries again and reports the error.
-        let _ = bridge::set_service_pending(node, true).await;
-        tokio::spawn(bridge::run(node.clone(), config.cassandra.clone()));
+        let _ = service_registration::set_service_discovery_pending(node, true).await;
+        tokio::spawn(service_registration::run(node.clone(), config.cassandra.clone()));
     }
 }
 

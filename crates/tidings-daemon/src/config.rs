@@ -1,7 +1,7 @@
 //! The agent's configuration. In order of precedence, values come from flags, environment variables, the
 //! configuration file and the defaults.
 //!
-//! [`SETTINGS`](settings::SETTINGS) is the single list of settings. The flags, the variables, the keys of the
+//! [`SETTINGS`](settings_table::SETTINGS) is the single list of settings. The flags, the variables, the keys of the
 //! file, their help texts and `tidings config show` are all generated from it.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidings::NodeName;
 use tidings::config::{Mode, RumorSpread};
 use tidings::diagnostics::Encryption;
-use tidings_api::address::ApiAddress;
+use tidings_api::listen_address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_core::Config;
 
@@ -19,43 +19,43 @@ use crate::config::token_scope::TokenScope;
 use crate::log::LogFormat;
 use crate::services::LocalInstance;
 
-pub(crate) use advertise::AdvertiseAddress;
-pub use layers::{AgentFlags, ResolvedConfig, SettingOrigin};
+pub(crate) use gossip_address::AdvertiseAddress;
+pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
 
-mod advertise;
+mod gossip_address;
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
-pub mod layers;
-mod normalise;
-pub mod settings;
+pub mod precedence;
+mod value_cleanup;
+pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;
 
-/// The values of all settings of an agent. [`SETTINGS`](settings::SETTINGS) has the help text of each.
+/// The values of all settings of an agent. [`SETTINGS`](settings_table::SETTINGS) has the help text of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentConfig {
     pub name: Option<String>,
     /// The address to gossip on. `None` selects the local address that routes to the first seed on another
     /// machine.
-    pub listen: Option<SocketAddr>,
-    pub advertise: Option<AdvertiseAddress>,
+    pub gossip_listen_address: Option<SocketAddr>,
+    pub advertise_address: Option<AdvertiseAddress>,
     pub seeds: Vec<String>,
     pub neighbours: Vec<String>,
-    pub api: ApiAddress,
+    pub api_address: ApiAddress,
     /// The host names that the API accepts requests for, in addition to IP addresses and `localhost`.
-    pub api_hosts: Vec<String>,
+    pub api_allowed_hosts: Vec<String>,
     /// The file with the API's bearer tokens. `None` if no request needs a token.
     pub api_token_file: Option<PathBuf>,
     pub api_token_scope: TokenScope,
     /// The file with the API's TLS certificate. `None` if the agent serves plain HTTP.
-    pub api_cert: Option<PathBuf>,
-    /// The file with the private key for `api_cert`.
-    pub api_key: Option<PathBuf>,
+    pub api_tls_cert_file: Option<PathBuf>,
+    /// The file with the private key for `api_tls_cert_file`.
+    pub api_tls_key_file: Option<PathBuf>,
     /// Whether the agent serves its web page.
     pub is_ui_enabled: bool,
-    pub cluster: String,
+    pub cluster_name: String,
     /// The file with the keys that encrypt traffic between nodes. `None` if traffic is not encrypted.
-    pub key_file: Option<PathBuf>,
+    pub encryption_key_file: Option<PathBuf>,
     pub encryption: Encryption,
     pub data_dir: Option<PathBuf>,
     /// The address of the DNS server. `None` if DNS is disabled.
@@ -63,7 +63,7 @@ pub struct AgentConfig {
     pub zone: Option<String>,
     /// This node's weight in rendezvous hashing. A node's share of the hashed keys is proportional to its
     /// weight.
-    pub weight: u16,
+    pub rendezvous_weight: u16,
     /// The service instances that the configuration file defines.
     pub services: Vec<LocalInstance>,
     /// The Cassandra cluster to observe. The observer is disabled if this has no seeds.
@@ -75,7 +75,7 @@ pub struct AgentConfig {
     /// The datacentre name that the Consul-compatible API reports.
     #[cfg(feature = "consul")]
     pub consul_datacenter: String,
-    pub renamed_from: Option<String>,
+    pub previous_node_name: Option<String>,
     /// How long the agent waits at startup for another process to release the node's name or data directory.
     pub name_conflict_timeout: Duration,
     pub gossip_interval: Duration,
@@ -92,17 +92,17 @@ pub struct AgentConfig {
     /// The maximum number of datagrams per second for rumors about topic messages.
     pub topic_datagrams_per_second: u32,
     pub topic_bytes_per_second: u32,
-    pub flow_control: bool,
+    pub is_flow_control_enabled: bool,
     pub patience_intervals: u32,
     pub max_datagram_bytes: usize,
     pub max_keys_per_node: usize,
     pub max_state_bytes_per_node: usize,
     pub tombstone_grace: Duration,
-    pub forget_after: Duration,
+    pub forget_node_after: Duration,
     pub remote_write_patterns: Vec<String>,
     /// How long after startup the node reports itself ready even though no seed has answered. If `None`, the
     /// node keeps waiting for a seed.
-    pub ready_alone_after: Option<Duration>,
+    pub ready_without_join_after: Option<Duration>,
     /// A log level such as `info`, or a filter with a level for each module.
     pub log_level: String,
     pub log_format: LogFormat,
@@ -115,26 +115,26 @@ impl Default for AgentConfig {
         let core_defaults = Config::new("tidings");
         Self {
             name: None,
-            listen: None,
-            advertise: None,
+            gossip_listen_address: None,
+            advertise_address: None,
             seeds: Vec::new(),
             neighbours: Vec::new(),
             // By default the API requires no token, so by default it is not reachable from other machines
             // either.
-            api: ApiAddress { address: Some((Ipv4Addr::LOCALHOST, 8435).into()), unix_socket: None },
-            api_hosts: Vec::new(),
+            api_address: ApiAddress { tcp_address: Some((Ipv4Addr::LOCALHOST, 8435).into()), unix_socket: None },
+            api_allowed_hosts: Vec::new(),
             api_token_file: None,
             api_token_scope: TokenScope::default(),
-            api_cert: None,
-            api_key: None,
+            api_tls_cert_file: None,
+            api_tls_key_file: None,
             is_ui_enabled: true,
-            cluster: core_defaults.cluster,
-            key_file: None,
+            cluster_name: core_defaults.cluster,
+            encryption_key_file: None,
             encryption: Encryption::On,
             data_dir: None,
             dns_address: None,
             zone: None,
-            weight: 1,
+            rendezvous_weight: 1,
             services: Vec::new(),
             #[cfg(feature = "cassandra")]
             cassandra: cassandra::CassandraConfig::default(),
@@ -142,7 +142,7 @@ impl Default for AgentConfig {
             consul_address: None,
             #[cfg(feature = "consul")]
             consul_datacenter: "dc1".to_owned(),
-            renamed_from: None,
+            previous_node_name: None,
             name_conflict_timeout: Duration::ZERO,
             gossip_interval: core_defaults.interval,
             gossip_mode: core_defaults.mode,
@@ -156,15 +156,15 @@ impl Default for AgentConfig {
             max_topic_bytes: core_defaults.topic_bytes,
             topic_datagrams_per_second: core_defaults.topic_datagrams,
             topic_bytes_per_second: core_defaults.topic_rate,
-            flow_control: core_defaults.flow_control,
+            is_flow_control_enabled: core_defaults.flow_control,
             patience_intervals: core_defaults.patience,
             max_datagram_bytes: core_defaults.datagram,
             max_keys_per_node: core_defaults.max_keys,
             max_state_bytes_per_node: core_defaults.max_bytes,
             tombstone_grace: core_defaults.grace,
-            forget_after: core_defaults.forget_after,
+            forget_node_after: core_defaults.forget_after,
             remote_write_patterns: Vec::new(),
-            ready_alone_after: Some(Duration::from_secs(30)),
+            ready_without_join_after: Some(Duration::from_secs(30)),
             log_level: "info".to_owned(),
             log_format: LogFormat::default(),
         }
@@ -182,8 +182,8 @@ impl AgentConfig {
 
     /// Returns the names of the settings whose values differ between `self` and `other`.
     pub(crate) fn changed_settings(&self, other: &Self) -> Vec<&'static str> {
-        let differs = |setting: &&settings::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
-        settings::SETTINGS.iter().filter(differs).map(|setting| setting.key).collect()
+        let differs = |setting: &&settings_table::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
+        settings_table::SETTINGS.iter().filter(differs).map(|setting| setting.key).collect()
     }
 
     /// Checks the constraints that involve more than one setting. Returns the node's name, which defaults to
@@ -198,10 +198,10 @@ impl AgentConfig {
                 fix,
             ));
         };
-        let advertised = match &self.advertise {
+        let advertised = match &self.advertise_address {
             Some(AdvertiseAddress::Literal(address)) => Some(*address),
             Some(AdvertiseAddress::InterfaceOrHost { .. }) => None,
-            None => self.listen,
+            None => self.gossip_listen_address,
         };
         if let Some(address) =
             advertised.filter(|address| address.ip().is_unspecified() || address.ip().is_multicast())
@@ -213,7 +213,7 @@ impl AgentConfig {
             let error = tidings::Error::SeedsAndNeighbours;
             return Err(usage_error(error.to_string(), &error.suggested_fix().unwrap_or_default()));
         }
-        match (&self.api_cert, &self.api_key) {
+        match (&self.api_tls_cert_file, &self.api_tls_key_file) {
             (Some(_), None) => {
                 return Err(usage_error(
                     "api_cert is given without api_key".to_owned(),

@@ -8,22 +8,22 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tidings_api::address::ApiAddress;
+use tidings_api::listen_address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
 use tokio::sync::oneshot;
 
 use crate::config::AgentConfig;
-use crate::http::state::AppState;
+use crate::http::app_state::AppState;
 use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
 use crate::services::{ServiceCatalog, ServiceRegistry};
-use catalog_view::CatalogView;
-use check_runner::RunningChecks;
+use watchable_catalog::CatalogView;
+use health_check_runner::RunningChecks;
 
-mod catalog_view;
-mod check_runner;
-mod probe;
-mod routes;
-mod writes;
+mod watchable_catalog;
+mod health_check_runner;
+mod check_execution;
+mod request_handlers;
+mod write_handlers;
 
 /// The listener for the Consul API. It is bound early in startup, but serves nothing until [`Self::serve`] is
 /// called. Holds `None` if the Consul API is disabled.
@@ -39,7 +39,7 @@ struct BoundConsulListener {
 
 /// The state shared by all Consul API request handlers and health check tasks.
 struct ConsulApi {
-    state: Arc<AppState>,
+    app_state: Arc<AppState>,
     registry: Arc<ServiceRegistry>,
     catalog: Arc<ServiceCatalog>,
     datacenter: String,
@@ -57,7 +57,7 @@ impl ConsulListener {
         connections: &ConnectionTracker,
     ) -> Result<Self, CliError> {
         let Some(address) = config.consul_address else { return Ok(Self(None)) };
-        let bind_result = Listeners::bind(&ApiAddress { address: Some(address), unix_socket: None }).await;
+        let bind_result = Listeners::bind(&ApiAddress { tcp_address: Some(address), unix_socket: None }).await;
         let (listeners, api_address) = bind_result.map_err(|BindError { address, error }| {
             let fix = "choose another address with --consul (port 0 takes a free one), or stop the process that uses this one, \
                        perhaps an agent of Consul";
@@ -77,7 +77,7 @@ impl ConsulListener {
     /// Returns the bound address, with the actual port if port 0 was configured, or `None` if the Consul API
     /// is disabled.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.0.as_ref()?.api_address.address
+        self.0.as_ref()?.api_address.tcp_address
     }
 
     /// Spawns a task that serves the Consul API until the node stops. First loads the [`CatalogView`], and
@@ -94,7 +94,7 @@ impl ConsulListener {
                  again: set data_dir"
             );
         }
-        if state.access().is_exposed_without_token(&api_address) {
+        if state.access_control().is_exposed_without_token(&api_address) {
             tracing::warn!(
                 "whoever reaches {api_address} can register services, and have this agent ask any address: ask for a token \
                  (api_token_file), or serve on loopback alone (consul)"
@@ -108,17 +108,17 @@ impl ConsulListener {
             datacenter,
             running_checks: RunningChecks::default(),
             instance_change_lock: tokio::sync::Mutex::default(),
-            state: Arc::clone(state),
+            app_state: Arc::clone(state),
         });
         let (ready_sender, ready_receiver) = oneshot::channel();
-        tokio::spawn(catalog_view::run_sync_loop(Arc::clone(&consul), ready_sender));
+        tokio::spawn(watchable_catalog::run_sync_loop(Arc::clone(&consul), ready_sender));
         if ready_receiver.await.is_err() {
             // The node has stopped, so the agent is shutting down.
             return;
         }
         consul.start_restored_checks().await;
         let node = node.clone();
-        let routes = routes::router(consul);
+        let routes = request_handlers::router(consul);
         let shutdown = async move { node.stopped().await };
         tokio::spawn(consul_server::serve(routes, listeners, connections, Arc::clone(state), shutdown));
     }

@@ -70,14 +70,14 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_file_system_that_cannot_sync_directories_is_accepted() {
+    fn unsupported_directory_sync_is_not_an_error() {
         let error = File::open("/proc").and_then(|dir| dir.sync_all()).expect_err("procfs has no fsync");
         assert!(is_sync_unsupported(&error), "{error}");
         sync_parent_directory(Path::new("/proc/version")).expect("the refusal is ignored");
     }
 
     #[test]
-    fn only_a_refused_sync_falls_back_to_plain_fsync() {
+    fn only_an_unsupported_sync_falls_back_to_plain_fsync() {
         let file = tempfile::tempfile().expect("a file");
         fall_back_to_plain_fsync(Err(Errno::NOTSUP.into()), &file).expect("fsync works");
         // After an I/O error, a second fsync could succeed although the data is lost.

@@ -24,12 +24,12 @@ use crate::http::{ConnectionLimiter, ConnectionPermit};
 use crate::limits;
 use crate::services::ServiceCatalog;
 use message::DnsTransport;
-use size_limits::LocalNetworks;
+use udp_response_limits::LocalNetworks;
 use udp_socket::DnsUdpSocket;
 
 mod message;
 mod name_resolution;
-mod size_limits;
+mod udp_response_limits;
 mod udp_socket;
 
 /// The agent's DNS server, which answers from the service catalog and the node's member list.
@@ -110,7 +110,7 @@ impl DnsServer {
     /// Answers one UDP query with at most `max_bytes`. If the kernel refuses a datagram of that size, sends a
     /// truncated response instead.
     async fn answer_udp_query(&self, query: &[u8], metadata: &RecvMeta, max_bytes: u16, udp: &DnsUdpSocket) {
-        for max_bytes in [max_bytes, size_limits::MAX_REMOTE_RESPONSE_BYTES] {
+        for max_bytes in [max_bytes, udp_response_limits::MAX_REMOTE_RESPONSE_BYTES] {
             let Some(response) =
                 self.build_response(query, DnsTransport::Udp { max_response_bytes: max_bytes }).await
             else {
@@ -118,7 +118,7 @@ impl DnsServer {
             };
             // A failure to send a small response is ignored, because the client may be gone.
             if udp.send_reply(&response, metadata).await.is_ok()
-                || response.len() <= size_limits::MAX_REMOTE_RESPONSE_BYTES.into()
+                || response.len() <= udp_response_limits::MAX_REMOTE_RESPONSE_BYTES.into()
             {
                 return;
             }

@@ -8,56 +8,56 @@ use std::sync::Arc;
 
 use axum::{Router, middleware};
 
-use crate::http::fallback::{method_not_allowed, reject_plain_http, route_not_found};
-use crate::http::state::AppState;
+use crate::http::fallback_handlers::{method_not_allowed, reject_plain_http, route_not_found};
+use crate::http::app_state::AppState;
 
 pub(crate) use connection_limit::{ConnectionLimiter, ConnectionPermit};
 pub use listeners::{BindError, Listeners};
 pub use server::ConnectionTracker;
 pub(crate) use startup_gate::StartupGate;
 
-pub mod access;
-mod admission;
+pub mod access_control;
+mod request_limits;
 mod agent_handlers;
 mod auth_middleware;
 mod cluster_views_cache;
 mod connection_limit;
 #[cfg(feature = "consul")]
 pub(crate) mod consul_server;
-mod diagnostics;
-mod drain;
+mod member_diagnostics_handlers;
+mod instance_drain_handler;
 pub mod event_log;
-pub(crate) mod events;
-mod exempt_paths;
+pub(crate) mod event_stream_handler;
+mod auth_exempt_paths;
 mod extractors;
-mod fallback;
+mod fallback_handlers;
 pub mod gossip_exchanges;
-pub mod gossip_timing;
-pub(crate) mod join_progress;
-mod keyring;
+pub mod propagation_settings;
+pub(crate) mod cluster_join_logging;
+mod keyring_handlers;
 mod kv_read;
 mod kv_write;
 mod listeners;
-mod members;
+mod member_handlers;
 mod memory_budget;
 mod metrics;
-mod not_found;
+mod not_found_errors;
 mod openapi;
-mod preconditions;
-pub mod problem;
-mod prometheus_sd;
+mod etag_preconditions;
+pub mod problem_details;
+mod prometheus_discovery;
 pub(crate) mod propagation_trace;
-mod route;
-mod routes;
+mod route_builder;
+mod route_table;
 mod server;
-mod services;
+mod service_handlers;
 mod stall_timeouts;
 mod startup_gate;
-pub mod state;
-mod timeline;
-mod topics;
+pub mod app_state;
+mod timeline_handler;
+mod topic_handlers;
 mod ui;
-mod unanswered_exchanges;
+mod one_way_link_detection;
 
 /// Serves `routes` until `shutdown` completes, and then finishes the responses in progress. That includes
 /// responses on connections that were accepted before this call and are tracked by `connections`.
@@ -69,12 +69,12 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
     let routers = (routes, Router::new().fallback(reject_plain_http));
-    server::serve(listeners, connections, routers, move || state.access().tls_config(), shutdown).await;
+    server::serve(listeners, connections, routers, move || state.access_control().tls_config(), shutdown).await;
 }
 
 /// Builds the router of the agent's API, merged with `extra_routes`. The same access control applies to both.
 pub fn router(extra_routes: Router<Arc<AppState>>, state: Arc<AppState>) -> Router {
-    routes::router(state.is_ui_enabled)
+    route_table::router(state.is_ui_enabled)
         .merge(extra_routes)
         .fallback(route_not_found)
         .method_not_allowed_fallback(method_not_allowed)

@@ -33,13 +33,13 @@ pub(crate) fn max_dns_connections() -> usize {
 
 /// Returns the maximum number of clients that may read events at once: half of the file descriptor limit, but
 /// at most 10,000.
-pub fn max_event_readers() -> usize {
-    (open_file_limit() / 2).min(MAX_EVENT_READERS)
+pub fn max_watchers() -> usize {
+    (open_file_limit() / 2).min(MAX_WATCHERS)
 }
 
 /// The upper bound on event readers, however high the file descriptor limit is. It is low enough that all
 /// readers can be notified of a change at once.
-const MAX_EVENT_READERS: usize = 10_000;
+const MAX_WATCHERS: usize = 10_000;
 /// The upper bound on API connections. It limits memory use, because each connection has buffers and
 /// containers often allow a million open files.
-const MAX_API_CONNECTIONS: usize = MAX_EVENT_READERS / 4 * 5;
+const MAX_API_CONNECTIONS: usize = MAX_WATCHERS / 4 * 5;

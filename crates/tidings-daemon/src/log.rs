@@ -157,24 +157,29 @@ pub(crate) fn parse_log_filter(text: &str) -> Option<Targets> {
 /// renamed.
 const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("tidings::agent::addresses", "tidings_daemon::agent::address_monitor"),
-    ("tidings::cassandra::link", "tidings_daemon::cassandra::driver"),
+    ("tidings::agent::api", "tidings_daemon::agent::http_listener_setup"),
+    ("tidings::agent::reload", "tidings_daemon::agent::config_reload"),
+    ("tidings::cassandra::bridge", "tidings_daemon::cassandra::service_registration"),
+    ("tidings::cassandra::link", "tidings_daemon::cassandra::observer_driver"),
     ("tidings::cassandra::link", "tidings_daemon::cassandra::transport"),
-    ("tidings::chronicle", "tidings_daemon::timeline::logger"),
-    ("tidings::config::places", "tidings_daemon::config::advertise"),
-    ("tidings::consul::keeper", "tidings_daemon::consul::check_runner"),
+    ("tidings::chronicle", "tidings_daemon::timeline::node_change_logger"),
+    ("tidings::config::places", "tidings_daemon::config::gossip_address"),
+    ("tidings::consul::keeper", "tidings_daemon::consul::health_check_runner"),
     ("tidings::decider", "tidings::change_request_handler"),
     ("tidings::driver::home", "tidings::driver::local_address"),
-    ("tidings::driver::keys", "tidings::driver::key_manager"),
+    ("tidings::driver::keys", "tidings::driver::keyring_manager"),
     ("tidings::driver::saving", "tidings::driver::persistence"),
-    ("tidings::history", "tidings_daemon::timeline::store"),
+    ("tidings::history", "tidings_daemon::timeline::history_file"),
     ("tidings::http::events", "tidings_daemon::http::event_log"),
-    ("tidings::http::joining", "tidings_daemon::http::join_progress"),
+    ("tidings::http::joining", "tidings_daemon::http::cluster_join_logging"),
     ("tidings::limit::follower", "tidings::rate_limit::sync_task"),
-    ("tidings::loads", "tidings::load_reports"),
+    ("tidings::loads", "tidings::instance_load_reports"),
     ("tidings::refused", "tidings::socket_errors"),
-    ("tidings::seeds::silence", "tidings::seeds::warnings"),
+    ("tidings::seeds::silence", "tidings::seeds::join_status"),
     ("tidings::services::registry::of_consul", "tidings_daemon::services::registry::consul_updates"),
-    ("tidings::services::saved", "tidings_daemon::services::store"),
+    ("tidings::services::saved", "tidings_daemon::services::disk_store"),
+    ("tidings::services::saver", "tidings_daemon::services::background_saver"),
+    ("tidings::streams", "tidings::peer_streams"),
 ];
 
 /// Extends `filter` so that the module names of earlier releases keep working in `log_level`.
@@ -221,16 +226,16 @@ mod tests {
     }
 
     #[test]
-    fn a_level_applies_to_a_module_under_its_former_name() {
+    fn log_filter_accepts_a_former_module_name() {
         let filter =
             parse_log_filter("warn,tidings::http=debug,tidings::chronicle=trace").expect("a valid filter");
         assert!(filter.would_enable("tidings_daemon::http::server", &tracing::Level::DEBUG));
-        assert!(filter.would_enable("tidings_daemon::timeline::logger", &tracing::Level::TRACE));
+        assert!(filter.would_enable("tidings_daemon::timeline::node_change_logger", &tracing::Level::TRACE));
         assert!(!filter.would_enable("tidings_daemon::dns", &tracing::Level::INFO));
     }
 
     #[test]
-    fn old_and_new_names_of_a_renamed_module_set_its_level() {
+    fn old_and_new_module_names_set_the_same_level() {
         let is_debug = |text: &str, target: &str| {
             parse_log_filter(text).expect("a valid filter").would_enable(target, &tracing::Level::DEBUG)
         };
@@ -243,7 +248,17 @@ mod tests {
             "tidings::driver=debug,tidings::driver::home=off",
             "tidings::driver::local_address"
         ));
-        assert!(is_debug("tidings=warn,tidings_daemon::timeline=debug", "tidings_daemon::timeline::logger"));
+        assert!(is_debug("tidings=warn,tidings_daemon::timeline=debug", "tidings_daemon::timeline::node_change_logger"));
         assert!(is_debug("tidings::refused=off,tidings::socket_errors=debug", "tidings::socket_errors"));
+    }
+
+    #[test]
+    fn every_renamed_target_is_an_existing_module() {
+        let crates_dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for (_, target) in RENAMED_TARGETS {
+            let (crate_name, module) = target.split_once("::").expect("a module path");
+            let file = format!("{}/src/{}.rs", crate_name.replace('_', "-"), module.replace("::", "/"));
+            assert!(crates_dir.join(file).is_file(), "{target}");
+        }
     }
 }

@@ -8,8 +8,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tidings::net::{address_argument, source_address};
-use tidings_api::body::LoopbackNotice;
-use tidings_api::text::format_truncated_list;
+use tidings_api::json_bodies::LoopbackNotice;
+use tidings_api::text_format::format_truncated_list;
 
 use crate::config::{AdvertiseAddress, ResolvedConfig, SettingOrigin};
 
@@ -33,8 +33,8 @@ impl GossipAddressSettings {
     pub fn new(settings: &ResolvedConfig) -> Self {
         let config = &settings.config;
         Self {
-            listen: config.listen,
-            advertise: config.advertise.clone(),
+            listen: config.gossip_listen_address,
+            advertise: config.advertise_address.clone(),
             has_seeds: !config.seeds.is_empty() || !config.neighbours.is_empty(),
             listen_origin: settings.setting_origin("listen").cloned(),
             advertise_origin: settings.setting_origin("advertise").cloned(),
@@ -149,7 +149,7 @@ fn describe_other_addresses(addresses: &[IpAddr]) -> String {
 }
 
 fn is_loopback(address: SocketAddr) -> bool {
-    tidings_api::address::is_loopback(address.ip())
+    tidings_api::listen_address::is_loopback(address.ip())
 }
 
 /// Returns the addresses of this machine that other machines may be able to reach, most likely first. Returns
@@ -182,7 +182,7 @@ pub(crate) fn log_loopback_notice(notice: &LoopbackNotice) {
 mod tests {
     use super::*;
 
-    const DEFAULTS: GossipAddressSettings = GossipAddressSettings {
+    const DEFAULT_ADDRESS_SETTINGS: GossipAddressSettings = GossipAddressSettings {
         listen: None,
         advertise: None,
         has_seeds: false,
@@ -207,21 +207,21 @@ mod tests {
     }
 
     #[test]
-    fn suggests_an_address_that_the_machine_has() {
-        assert_eq!(suggested_fix(&DEFAULTS, &["10.0.0.11"]), "restart with --listen 10.0.0.11");
-        assert_eq!(suggested_fix(&DEFAULTS, &["fd00::11"]), "restart with --listen '[fd00::11]'");
+    fn notice_suggests_an_address_of_this_machine() {
+        assert_eq!(suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["10.0.0.11"]), "restart with --listen 10.0.0.11");
+        assert_eq!(suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["fd00::11"]), "restart with --listen '[fd00::11]'");
         assert_eq!(
-            suggested_fix(&DEFAULTS, &["10.0.0.11", "172.17.0.1"]),
+            suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["10.0.0.11", "172.17.0.1"]),
             "restart with --listen 10.0.0.11 (this machine also has 172.17.0.1)"
         );
-        assert!(suggested_fix(&DEFAULTS, &[]).starts_with("this machine has no network address yet; "));
-        let notice = DEFAULTS.build_loopback_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
+        assert!(suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &[]).starts_with("this machine has no network address yet; "));
+        let notice = DEFAULT_ADDRESS_SETTINGS.build_loopback_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
         assert!(notice.message.ends_with("restart with --listen and an address of this machine"));
     }
 
     #[test]
-    fn suggested_fix_names_the_config_file_or_variable_and_keeps_the_port() {
-        let with_file = GossipAddressSettings { config_file: Some("t.toml".to_owned()), ..DEFAULTS };
+    fn suggested_fix_keeps_the_setting_origin_and_port() {
+        let with_file = GossipAddressSettings { config_file: Some("t.toml".to_owned()), ..DEFAULT_ADDRESS_SETTINGS };
         assert_eq!(
             suggested_fix(&with_file, &["fd00::11"]),
             "restart with --listen '[fd00::11]', or with listen = \"[fd00::11]\" in t.toml"
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_notice_names_each_setting_that_prevents_remote_joins() {
+    fn notice_names_each_setting_with_a_loopback_address() {
         for (listen, advertise, has_seeds, gossip_address, expected) in [
             ("", "", false, LOOPBACK, Some((false, "--listen 10.0.0.11"))),
             ("", "", true, LOOPBACK, Some((false, "--listen 10.0.0.11"))),
@@ -264,7 +264,7 @@ mod tests {
                 listen: listen.parse().ok(),
                 advertise: advertise_address,
                 has_seeds,
-                ..DEFAULTS
+                ..DEFAULT_ADDRESS_SETTINGS
             };
             let notice = loopback_notice(&settings, gossip_address, &["10.0.0.11"]);
             let actual = notice.as_ref().map(|notice| (notice.chosen, notice.flags.as_deref().unwrap()));

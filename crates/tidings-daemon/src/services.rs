@@ -10,24 +10,24 @@ mod draining;
 mod health_check;
 mod health_state;
 mod registry;
-mod remote_checks;
+mod remote_check_results;
 mod restart_detection;
-mod saved_files;
-mod saver;
-mod startup;
-mod store;
+mod disk_format;
+mod background_saver;
+mod startup_instances;
+mod disk_store;
 mod ttl_heartbeat;
-mod warnings;
+mod status_warnings;
 
 pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
 pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition, parse_service_tables};
 #[cfg(feature = "consul")]
 pub(crate) use detached_tasks::DetachedTasks;
 #[cfg(feature = "consul")]
-pub(crate) use health_check::{CheckError, http, sleep_restarting_on_pause, tcp};
+pub(crate) use health_check::{CheckError, http, sleep_for_unpaused_duration, tcp};
 pub(crate) use health_check::{CheckSchedule, HealthCheck};
 #[cfg(feature = "consul")]
-pub(crate) use registry::UpdateEffect;
+pub(crate) use registry::UpdatePersistence;
 pub use registry::{LocalInstanceStatus, ServiceRegistry};
-pub(crate) use remote_checks::RemoteCheckCache;
-pub use startup::StartupInstances;
+pub(crate) use remote_check_results::RemoteCheckCache;
+pub use startup_instances::StartupInstances;

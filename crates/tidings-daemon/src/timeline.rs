@@ -14,21 +14,21 @@ use std::time::Duration;
 use tidings::services::{Instance, Registration};
 use tidings::topics::WallClock;
 use tidings::{Event, EventKind, Key, Node, NodeName, Value};
-use tidings_api::time::{format_timestamp, timestamp_now};
+use tidings_api::timestamps::{format_timestamp, timestamp_now};
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tokio::sync::{mpsc, watch};
 
 use crate::timeline::activity_counts::{ActivityCounts, NodeCounts};
 use crate::timeline::change_history::{ChangeHistory, ChangeSubject, InstanceDetail, TimelineChange};
-use crate::timeline::logger::{NodeChangeCounts, NodeChangeRecord};
-use crate::timeline::store::SavedHistory;
+use crate::timeline::node_change_logger::{NodeChangeCounts, NodeChangeRecord};
+use crate::timeline::history_file::SavedHistory;
 
 mod activity_counts;
 mod change_history;
 mod liveness_evidence;
-pub(crate) mod logger;
-mod store;
-mod suspicion;
+pub(crate) mod node_change_logger;
+mod history_file;
+mod suspicion_monitor;
 
 pub(crate) use change_history::NodeOrInstanceState;
 
@@ -37,7 +37,7 @@ pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// How long the initial sync with a newly discovered node is assumed to take. If that node started before
 /// this agent, instances that appear within this time count as already existing rather than as newly
 /// registered.
-const DISCOVERY_WINDOW_MS: u64 = 5_000;
+const INITIAL_SYNC_WINDOW_MS: u64 = 5_000;
 
 /// The agent's record of recent node and instance changes, and of write counts.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ struct DiscoveredNode {
     discovered_at: WallClock,
     /// Whether the timeline already knew the node from an earlier run of the agent. If so, the timeline can
     /// tell what has changed since that run.
-    was_known_before: bool,
+    is_from_previous_run: bool,
 }
 
 impl Timeline {
@@ -84,7 +84,7 @@ impl Timeline {
     pub(crate) async fn start(node: &Node, snapshot: &[Event], data_dir: Option<&Path>) -> Arc<Self> {
         let file = data_dir.map(|dir| dir.join("history"));
         let mut node_changes = ChangeHistory::default();
-        let saved_history = file.as_deref().map(store::load).unwrap_or_default();
+        let saved_history = file.as_deref().map(history_file::load).unwrap_or_default();
         for (name, changes) in &saved_history {
             let Ok(name) = NodeName::new(name) else { continue };
             for change in changes {
@@ -93,14 +93,14 @@ impl Timeline {
         }
         // A node always knows itself.
         let local_subject = ChangeSubject { node: node.name().clone(), instance_key: None };
-        node_changes.set_baseline_state(
+        node_changes.set_initial_state(
             local_subject,
             NodeOrInstanceState::Live,
-            Some(WallClock(tidings_api::time::unix_time_ms())),
+            Some(WallClock(tidings_api::timestamps::unix_time_ms())),
         );
         let inner = TimelineState {
             local_name: node.name().clone(),
-            started_at: WallClock(tidings_api::time::unix_time_ms()),
+            started_at: WallClock(tidings_api::timestamps::unix_time_ms()),
             node_changes,
             instance_changes: ChangeHistory::default(),
             activity_counts: ActivityCounts::new(),
@@ -108,7 +108,7 @@ impl Timeline {
             joined_at: None,
             recently_discovered: HashMap::new(),
             change_counts: NodeChangeCounts::default(),
-            log_sender: logger::spawn_change_logger(),
+            log_sender: node_change_logger::spawn_change_logger(),
         };
         let (node_changed, change_receiver) = watch::channel(());
         let (done_sender, saver_done) = watch::channel(());
@@ -118,7 +118,7 @@ impl Timeline {
         timeline.lock().is_loading_initial_state = false;
         tokio::spawn(Arc::clone(&timeline).monitor_suspected_nodes(node.clone()));
         if let Some(file) = file {
-            tokio::spawn(store::save_on_change(
+            tokio::spawn(history_file::save_on_change(
                 file,
                 node.clone(),
                 Arc::clone(&timeline),
@@ -131,7 +131,7 @@ impl Timeline {
 
     /// Records that the node has joined its cluster. Anything that it learns from now on counts as a change.
     pub(crate) fn mark_joined(&self) {
-        self.lock().joined_at.get_or_insert(WallClock(tidings_api::time::unix_time_ms()));
+        self.lock().joined_at.get_or_insert(WallClock(tidings_api::timestamps::unix_time_ms()));
     }
 
     /// Records an event of `node`. If the event changes another node's state, also fetches the evidence for
@@ -211,8 +211,8 @@ impl Timeline {
     pub(crate) fn to_body(&self, period: Duration) -> TimelineBody {
         let mut inner = self.lock();
         let at = timestamp_now();
-        let now_ms = tidings_api::time::unix_time_ms();
-        let cutoff = WallClock(now_ms.saturating_sub(tidings_api::time::saturating_millis(period)));
+        let now_ms = tidings_api::timestamps::unix_time_ms();
+        let cutoff = WallClock(now_ms.saturating_sub(tidings_api::timestamps::saturating_millis(period)));
         let mut changes: Vec<_> = inner
             .node_changes
             .changes_since(cutoff)
@@ -284,17 +284,17 @@ impl TimelineState {
             let predates_agent = self.node_predates_agent(event);
             if predates_agent {
                 self.recently_discovered.retain(|_, discovered| {
-                    at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
+                    at.0.saturating_sub(discovered.discovered_at.0) < INITIAL_SYNC_WINDOW_MS
                 });
                 self.recently_discovered
-                    .insert(node.clone(), DiscoveredNode { discovered_at: *at, was_known_before: is_known });
+                    .insert(node.clone(), DiscoveredNode { discovered_at: *at, is_from_previous_run: is_known });
             }
             if is_known {
                 return None; // The next event gives the node's current state.
             }
             // The local node can finish joining shortly before it has discovered all other nodes.
             let is_still_joining =
-                self.joined_at.is_none_or(|joined_at| at.0.saturating_sub(joined_at.0) < DISCOVERY_WINDOW_MS);
+                self.joined_at.is_none_or(|joined_at| at.0.saturating_sub(joined_at.0) < INITIAL_SYNC_WINDOW_MS);
             if !predates_agent || !is_still_joining {
                 return change_to(state);
             }
@@ -313,7 +313,7 @@ impl TimelineState {
                 liveness_evidence: None,
             });
         }
-        self.node_changes.set_baseline_state(subject, state, Some(*at));
+        self.node_changes.set_initial_state(subject, state, Some(*at));
         self.record_node_counts();
         None
     }
@@ -321,8 +321,8 @@ impl TimelineState {
     /// Returns whether the node of `event` was already in `state` when this agent discovered it.
     fn is_state_at_discovery(&self, event: &Event, state: NodeOrInstanceState) -> bool {
         let is_newly_discovered = |discovered: &&DiscoveredNode| {
-            !discovered.was_known_before
-                && event.at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
+            !discovered.is_from_previous_run
+                && event.at.0.saturating_sub(discovered.discovered_at.0) < INITIAL_SYNC_WINDOW_MS
         };
         self.recently_discovered.get(&event.node).filter(is_newly_discovered).is_some_and(|discovered| {
             // Part of a departed node's state can arrive later.
@@ -382,7 +382,7 @@ impl TimelineState {
             return;
         }
         if !is_known && self.is_preexisting_state(event) {
-            self.instance_changes.set_baseline_state(subject, state, None);
+            self.instance_changes.set_initial_state(subject, state, None);
             return;
         }
         self.record_instance_change(TimelineChange {
@@ -407,7 +407,7 @@ impl TimelineState {
     /// the event arrived while this agent was joining, or just after this agent discovered the event's node.
     fn is_preexisting_state(&self, event: &Event) -> bool {
         let is_recently_discovered = |discovered: &DiscoveredNode| {
-            event.at.0.saturating_sub(discovered.discovered_at.0) < DISCOVERY_WINDOW_MS
+            event.at.0.saturating_sub(discovered.discovered_at.0) < INITIAL_SYNC_WINDOW_MS
         };
         self.node_predates_agent(event)
             && (self.joined_at.is_none_or(|joined_at| event.at <= joined_at)
@@ -421,7 +421,7 @@ impl TimelineState {
 
     /// Records nodes that are missing from `snapshot` as forgotten, and missing instances as deregistered.
     fn remove_absent_nodes_and_instances(&mut self, snapshot: &[Event]) {
-        let now = WallClock(tidings_api::time::unix_time_ms());
+        let now = WallClock(tidings_api::timestamps::unix_time_ms());
         let event_key = |event: &Event| {
             if let EventKind::Set { key, .. } = &event.kind { Some(key.clone()) } else { None }
         };
@@ -430,12 +430,12 @@ impl TimelineState {
             .map(|event| ChangeSubject { node: event.node.clone(), instance_key: event_key(event) })
             .collect();
         for subject in
-            self.instance_changes.present_subjects().filter(|subject| !present_subjects.contains(subject))
+            self.instance_changes.active_nodes_and_instances().filter(|subject| !present_subjects.contains(subject))
         {
             self.record_instance_change(TimelineChange::new(now, subject, NodeOrInstanceState::Deregistered));
         }
         for subject in
-            self.node_changes.present_subjects().filter(|subject| !present_subjects.contains(subject))
+            self.node_changes.active_nodes_and_instances().filter(|subject| !present_subjects.contains(subject))
         {
             self.record_node_change(TimelineChange::new(now, subject, NodeOrInstanceState::Forgotten));
         }
@@ -445,7 +445,7 @@ impl TimelineState {
 /// Returns the time of the oldest changes that are still within [`RETENTION`].
 fn retention_cutoff() -> WallClock {
     WallClock(
-        tidings_api::time::unix_time_ms().saturating_sub(tidings_api::time::saturating_millis(RETENTION)),
+        tidings_api::timestamps::unix_time_ms().saturating_sub(tidings_api::timestamps::saturating_millis(RETENTION)),
     )
 }
 

@@ -100,7 +100,7 @@ impl HandshakeQueues {
 
     /// Iterates over the addresses with queued messages, each with the time at which its oldest message was
     /// queued.
-    pub(crate) fn oldest_queued_at(&self) -> impl Iterator<Item = (SocketAddr, Moment)> {
+    pub(crate) fn oldest_message_times(&self) -> impl Iterator<Item = (SocketAddr, Moment)> {
         self.queues.iter().filter_map(|(peer, queue)| Some((*peer, queue.messages.front()?.0)))
     }
 
@@ -133,7 +133,7 @@ mod tests {
             queues.push(at_millis(10), local_address(port), vec![0]);
         }
         assert_eq!(
-            (queues.queues.len(), queues.oldest_queued_at().count()),
+            (queues.queues.len(), queues.oldest_message_times().count()),
             (MAX_PENDING_ADDRESSES, MAX_PENDING_ADDRESSES)
         );
         let take_drop_counts =

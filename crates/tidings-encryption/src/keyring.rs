@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_errors_name_the_line_but_not_its_contents() {
+    fn parse_errors_reveal_only_the_line_number() {
         for (text, error) in [
             ("", "there is no key in it"),
             ("# none\n", "there is no key in it"),

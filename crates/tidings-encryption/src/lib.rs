@@ -23,15 +23,15 @@
 //! sender's session id and the packet number.
 
 mod compat;
-mod datagrams;
+mod datagram_cipher;
 mod handshake_queues;
 mod keyring;
 mod replay_filter;
-mod streams;
+mod stream_cipher;
 
-pub use datagrams::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher, KeyHint};
+pub use datagram_cipher::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher, KeyHint};
 pub use keyring::{Fingerprint, Key, KeyError, Keyring, KeyringError};
-pub use streams::StreamCipher;
+pub use stream_cipher::StreamCipher;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -15,7 +15,7 @@ use domain::rdata::Srv;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::history::{ListedHealth, LookupInterface, Port, RequestOutcome};
+use crate::run_history::{ListedHealth, LookupInterface, Port, RequestOutcome};
 
 pub(crate) const HTTP_ADDRESS: &str = "127.0.0.1:8435";
 pub(crate) const CONSUL_ADDRESS: &str = "127.0.0.1:8500";

@@ -12,21 +12,21 @@ use fastrand::Rng;
 use rustix::process::Signal;
 
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
-use crate::history::ClusterCondition::{
+use crate::run_history::ClusterCondition::{
     self, Ballast, Degraded, Healthy, Isolated, MaybeHealthy, PacketLoss, Paused, PreviousRelease, Replaced,
     ReportedLoss,
 };
-use crate::history::{HOSTS, Node, Port, RequestOutcome};
-use crate::network::{Machine, with_packets_dropped};
-use crate::plan::{Fault, PlannedFault, TestService};
-use crate::process::{AgentProcess, data_dir, send_signal};
-use crate::run::{TestRun, sleep_secs};
+use crate::run_history::{HOSTS, Node, Port, RequestOutcome};
+use crate::network_namespaces::{Machine, with_packets_dropped};
+use crate::fault_plan::{Fault, PlannedFault, TestService};
+use crate::child_processes::{AgentProcess, data_dir, send_signal};
+use crate::test_run::{TestRun, sleep_secs};
 use crate::workload::{self, POD_SERVICES, send_until_acknowledged};
 
 /// The longest pause of an agent that must have no visible effect, in seconds. It is well below the two
 /// seconds that the failure detector waits by default (the `patience` setting).
 const MAX_HARMLESS_PAUSE_SECS: f64 = 1.5;
-const BALLAST_KEY_COUNT: u32 = 40;
+const FILLER_KEY_COUNT: u32 = 40;
 const DATA_FILES: [&str; 10] = [
     "state-0",
     "state-1",
@@ -47,10 +47,10 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
     let mut rng = Rng::with_seed(seed);
     let wait_for_fault_end = || sleep_secs(duration_secs);
     match planned_fault.fault {
-        Fault::Crash { host, under_load, kills_during_startup } => {
+        Fault::CrashAgent { host, under_load, kills_during_startup } => {
             crash_agent(run, host, duration_secs, under_load, kills_during_startup, &mut rng)
         }
-        Fault::Leave { host } => restart_agent(run, host, Signal::TERM, || {
+        Fault::StopAgentGracefully { host } => restart_agent(run, host, Signal::TERM, || {
             wait_for_fault_end();
             Ok(())
         }),
@@ -70,8 +70,8 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             run.lock_service(host, service).pause(run, duration_secs);
             Ok(())
         }
-        Fault::Drain { host, crashes_first } => drain_web_service(run, host, duration_secs, crashes_first),
-        Fault::Maintenance { host } => run_maintenance_window(run, host, duration_secs),
+        Fault::DrainService { host, crashes_first } => drain_web_service(run, host, duration_secs, crashes_first),
+        Fault::ServiceMaintenance { host } => run_maintenance_window(run, host, duration_secs),
         Fault::PodChurn { waves, pods_per_wave } => {
             for _ in 0..waves {
                 run_short_lived_pods(run, pods_per_wave, duration_secs / f64::from(waves), &mut rng)?;
@@ -87,37 +87,37 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             let incoming_rule =
                 blocks_incoming.then(|| format!("ip daddr {isolated_set} ip saddr != {isolated_set}"));
             let rules: Vec<_> = outgoing_rule.into_iter().chain(incoming_rule).collect();
-            with_conditions(run, hosts.iter().copied().map(Isolated), || {
+            record_conditions_during(run, hosts.iter().copied().map(Isolated), || {
                 with_packets_dropped(seed, &rules, wait_for_fault_end)
             })
         }
         Fault::PacketLoss { percent } => {
             let rule = format!("numgen random mod 100 < {percent}");
-            with_conditions(run, [PacketLoss], || with_packets_dropped(seed, &[rule], wait_for_fault_end))
+            record_conditions_during(run, [PacketLoss], || with_packets_dropped(seed, &[rule], wait_for_fault_end))
         }
         Fault::LowMtu { host, max_packet_bytes } => {
             let address = Machine::from_host(host).address();
             let rules = ["saddr", "daddr"].map(|address_field| {
                 format!("ip {address_field} {address} meta length > {max_packet_bytes}")
             });
-            with_conditions(run, [Degraded(host)], || with_packets_dropped(seed, &rules, wait_for_fault_end))
+            record_conditions_during(run, [Degraded(host)], || with_packets_dropped(seed, &rules, wait_for_fault_end))
         }
-        Fault::LowBandwidth { host, kbit_per_sec } => with_conditions(run, [Degraded(host)], || {
+        Fault::LowBandwidth { host, kbit_per_sec } => record_conditions_during(run, [Degraded(host)], || {
             Machine::from_host(host).limit_bandwidth(Some(kbit_per_sec))?;
             wait_for_fault_end();
             Machine::from_host(host).limit_bandwidth(None)
         }),
-        Fault::Ballast { host } => {
-            with_conditions(run, [Ballast(host)], || hold_ballast_keys(run, host, duration_secs))
+        Fault::OversizedState { host } => {
+            record_conditions_during(run, [Ballast(host)], || hold_filler_keys(run, host, duration_secs))
         }
         Fault::StalledReaders { host, count } => {
-            open_connections_that_never_read(host, count, duration_secs, &mut rng)
+            open_stalled_reader_connections(host, count, duration_secs, &mut rng)
         }
     }
 }
 
 /// Records that `conditions` hold while `action` runs.
-fn with_conditions(
+fn record_conditions_during(
     run: &TestRun,
     conditions: impl IntoIterator<Item = ClusterCondition>,
     action: impl FnOnce() -> Result<()>,
@@ -143,11 +143,11 @@ fn restart_agent(
 ) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let mut agent = run.lock_agent(host);
-    let is_upgrade = run.recorder.is_active(PreviousRelease(host));
+    let is_upgrade = run.recorder.is_condition_active(PreviousRelease(host));
     agent.stop(run, signal)?;
     if is_upgrade {
         // The previous release may not have saved the job's last TTL heartbeat.
-        run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
+        run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeWithTtlCheck)));
     }
     while_stopped()?;
     *agent = AgentProcess::start(run, host, Machine::from_host(host), None)?;
@@ -163,7 +163,7 @@ fn crash_agent(
     rng: &mut Rng,
 ) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    if under_load && !run.recorder.is_active(PreviousRelease(host)) {
+    if under_load && !run.recorder.is_condition_active(PreviousRelease(host)) {
         thread::spawn(move || workload::register_instance_burst(run, host));
         sleep_secs(rng.f64() * 0.1);
     }
@@ -190,12 +190,12 @@ fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
         history.add_span(Paused(host), pause_span.start, pause_span.end);
     }
     // A paused agent cannot receive TTL heartbeats, so it restarts any running TTL when it resumes.
-    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::NativeTtl));
+    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::NativeWithTtlCheck));
     if history.was_true_during(job_maybe_healthy, pause_span) {
         history.add_span(
             job_maybe_healthy,
             pause_span.start,
-            pause_span.end + f64::from(workload::job_ttl_secs(host)),
+            pause_span.end + f64::from(workload::job_service_ttl_secs(host)),
         );
     }
 }
@@ -203,11 +203,11 @@ fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
 /// Kills a host's agent, damages one file in its data directory, and restarts it. Like an operator, the test
 /// registers the host's services again only if the agent reports the damage.
 fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: &mut Rng) -> Result<()> {
-    if run.recorder.is_active(PreviousRelease(host)) {
+    if run.recorder.is_condition_active(PreviousRelease(host)) {
         // Files of the previous release have fewer checksums, so not all damage to them can be detected.
         return crash_agent(run, host, duration_secs, false, 0, rng);
     }
-    let web_process = run.lock_service(host, TestService::NativeHttp);
+    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
     let file_name = DATA_FILES[rng.usize(..DATA_FILES.len())];
     let killed_at = run.recorder.now();
     restart_agent(run, host, Signal::KILL, || {
@@ -227,12 +227,12 @@ fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: 
     if file_name == "journal" {
         run.recorder.lock_history().add_span(ReportedLoss(host), killed_at, run.recorder.now());
     }
-    run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
+    run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeWithTtlCheck)));
     for service in TestService::ALL {
         workload::register_service(run, host, service, run.service_port(host, service));
     }
     set_maintenance(run, host, web_process.port, "off");
-    expire_ballast_keys(run, host);
+    expire_filler_keys(run, host);
     Ok(())
 }
 
@@ -267,8 +267,8 @@ fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
 /// service.
 fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_first: bool) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let mut web_process = run.lock_service(host, TestService::NativeHttp);
-    if run.recorder.is_active(PreviousRelease(host)) {
+    let mut web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    if run.recorder.is_condition_active(PreviousRelease(host)) {
         // The instance's own agent decides whether a drain ends by itself, so this cannot be tested on the
         // previous release.
         return Ok(());
@@ -288,7 +288,7 @@ fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_firs
 
 fn run_maintenance_window(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let web_process = run.lock_service(host, TestService::NativeHttp);
+    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
     let ends_at = run.recorder.now() + duration_secs;
     run.recorder.end_condition(Healthy(web_process.port));
     set_maintenance(run, host, web_process.port, "on");
@@ -340,7 +340,7 @@ fn run_short_lived_pods(
         thread::spawn(move || workload::run_service_lookups(run, pod, rng));
         thread::spawn(move || workload::register_pod_instance(run, pod, service));
     }
-    with_conditions(run, replaced_conditions, || {
+    record_conditions_during(run, replaced_conditions, || {
         sleep_secs(lifetime_secs);
         Ok(())
     })?;
@@ -351,10 +351,10 @@ fn run_short_lived_pods(
     Ok(())
 }
 
-fn hold_ballast_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
+fn hold_filler_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
     let client = AgentClient::new();
-    for index in 0..BALLAST_KEY_COUNT {
+    for index in 0..FILLER_KEY_COUNT {
         client.send_request(
             "PUT",
             HTTP_ADDRESS,
@@ -363,14 +363,14 @@ fn hold_ballast_keys(run: &TestRun, host: Node, duration_secs: f64) -> Result<()
         );
     }
     sleep_secs(duration_secs);
-    expire_ballast_keys(run, host);
+    expire_filler_keys(run, host);
     Ok(())
 }
 
 /// Removes the host's ballast keys (filler that exists only to create load) by overwriting them with a short
 /// TTL. Unlike a deletion, this succeeds whether or not a key exists.
-fn expire_ballast_keys(run: &TestRun, host: Node) {
-    for index in 0..BALLAST_KEY_COUNT {
+fn expire_filler_keys(run: &TestRun, host: Node) {
+    for index in 0..FILLER_KEY_COUNT {
         send_until_acknowledged(
             run,
             host,
@@ -382,7 +382,7 @@ fn expire_ballast_keys(run: &TestRun, host: Node) {
     }
 }
 
-fn open_connections_that_never_read(
+fn open_stalled_reader_connections(
     host: Node,
     reader_count: u32,
     duration_secs: f64,

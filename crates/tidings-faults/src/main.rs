@@ -18,19 +18,19 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 
-use crate::plan::FaultPlan;
+use crate::fault_plan::FaultPlan;
 use crate::report::TestRunReport;
-use crate::run::TestRun;
+use crate::test_run::TestRun;
 
 mod agent_client;
-mod check;
+mod guarantee_checker;
 mod fault_injection;
-mod history;
-mod network;
-mod plan;
-mod process;
+mod run_history;
+mod network_namespaces;
+mod fault_plan;
+mod child_processes;
 mod report;
-mod run;
+mod test_run;
 mod workload;
 
 /// The exit code of a run that could neither confirm nor refute the guarantees. A run that finds a violation
@@ -71,7 +71,7 @@ struct Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     let result = match args.serve {
-        Some(port) => process::serve_http_ok(port).map(|()| ExitCode::SUCCESS),
+        Some(port) => child_processes::serve_http_ok(port).map(|()| ExitCode::SUCCESS),
         None if args.isolated => run_test(&args),
         None => reexec_in_namespaces(&args),
     };
@@ -126,14 +126,14 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     let run = TestRun::new(args.binary.clone().expect("it is required"), output_dir.clone(), plan);
     let history = run.execute(seed, args.previous.as_deref())?;
 
-    let results = check::check_history(&history);
+    let results = guarantee_checker::check_history(&history);
     let report = TestRunReport { history: &history, results: &results, started_at };
     fs::write(output_dir.join("timeline.txt"), report.format_timeline())?;
     history.save(&output_dir.join("history.txt"))?;
     print!("{}", report.format_summary());
     let (outcome, exit_code) = if !results.has_no_violations() {
         ("FAILED", ExitCode::FAILURE)
-    } else if check::is_inconclusive(&history) {
+    } else if guarantee_checker::is_inconclusive(&history) {
         ("inconclusive, because the machine kept stalling", EXIT_INCONCLUSIVE.into())
     } else {
         ("clean", ExitCode::SUCCESS)

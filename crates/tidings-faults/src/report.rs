@@ -4,8 +4,8 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use crate::check::{self, DEGRADED_LINK_WINDOW_SECS, Guarantee, GuaranteeCheckResults, Violation};
-use crate::history::{ElapsedSecs, History, TimelineEvent};
+use crate::guarantee_checker::{self, DEGRADED_LINK_WINDOW_SECS, Guarantee, GuaranteeCheckResults, Violation};
+use crate::run_history::{ElapsedSecs, History, TimelineEvent};
 
 /// The maximum number of incidents (groups of related violations) per guarantee for which the report prints a
 /// timeline.
@@ -34,7 +34,7 @@ impl TestRunReport<'_> {
                 let _ = write!(explanations, "\nVIOLATED: {guarantee}\n{}", self.format_incident(incident));
             }
         }
-        for trend in check::resource_trends(self.history) {
+        for trend in guarantee_checker::resource_trends(self.history) {
             let _ = writeln!(
                 summary,
                 "{}'s {} by quarter: {:?}",

@@ -14,13 +14,13 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
-use crate::history::ClusterCondition::{Healthy, MaybeHealthy, Rejecting, Running};
-use crate::history::{
+use crate::run_history::ClusterCondition::{Healthy, MaybeHealthy, Rejecting, Running};
+use crate::run_history::{
     Delivery, HOSTS, Key, Lookup, LookupInterface, Node, Port, Publication, Read, RequestOutcome, Value,
     Write,
 };
-use crate::plan::TestService;
-use crate::run::{TestRun, sleep_secs};
+use crate::fault_plan::TestService;
+use crate::test_run::{TestRun, sleep_secs};
 
 /// The names of the services that short-lived nodes (pods) register. Because pods come and go, such a service
 /// often has no live instance.
@@ -36,7 +36,7 @@ pub(crate) fn run_service_lookups(run: &TestRun, observer: Node, mut rng: Rng) {
     let mut services = TestService::ALL.map(TestService::name).repeat(2);
     services.extend(POD_SERVICES.into_iter().chain([BURST_SERVICE_NAME]));
     let mut consecutive_successes = 0;
-    while !observer.is_pod() || run.recorder.is_active(Running(observer)) {
+    while !observer.is_pod() || run.recorder.is_condition_active(Running(observer)) {
         let interface =
             [LookupInterface::Http, LookupInterface::Dns, LookupInterface::Consul][rng.usize(..3)];
         let service = services[rng.usize(..services.len())];
@@ -44,7 +44,7 @@ pub(crate) fn run_service_lookups(run: &TestRun, observer: Node, mut rng: Rng) {
             .recorder
             .run_timed(|| client.lookup_instances(interface, service).map_err(|error| format!("{error:#}")));
         consecutive_successes = if answer.is_ok() { consecutive_successes + 1 } else { 0 };
-        if run.recorder.is_active(Running(observer)) {
+        if run.recorder.is_condition_active(Running(observer)) {
             run.recorder.lock_history().lookups.push(Lookup {
                 observer,
                 interface,
@@ -60,7 +60,7 @@ pub(crate) fn run_service_lookups(run: &TestRun, observer: Node, mut rng: Rng) {
 
 /// Keeps setting and deleting random keys of `owner`. About one value in thirty is large, usually too large
 /// for a datagram.
-pub(crate) fn write_keys(run: &TestRun, owner: Node, mut rng: Rng) {
+pub(crate) fn run_key_writer(run: &TestRun, owner: Node, mut rng: Rng) {
     let client = AgentClient::new();
     for sequence_number in 0.. {
         let key = Key { owner, index: rng.u8(..KEYS_PER_HOST) };
@@ -95,7 +95,7 @@ struct KeyValueResponse {
 }
 
 /// Reads the keys of all hosts every two seconds.
-pub(crate) fn read_keys(run: &TestRun, observer: Node) {
+pub(crate) fn run_key_reader(run: &TestRun, observer: Node) {
     let client = AgentClient::new();
     loop {
         if let (request_span, Ok(owners)) = run
@@ -142,7 +142,7 @@ pub(crate) fn watch_for_rejected_updates(run: &TestRun, observer: Node) {
 }
 
 /// Keeps publishing consecutive numbers to the test topic, and records the outcome of each request.
-pub(crate) fn publish_messages(run: &TestRun, publisher: Node, mut rng: Rng) {
+pub(crate) fn run_publisher(run: &TestRun, publisher: Node, mut rng: Rng) {
     let client = AgentClient::new();
     for sequence_number in 0_usize.. {
         let (request_span, outcome) = run.recorder.run_timed(|| {
@@ -195,17 +195,17 @@ pub(crate) fn run_subscriber(run: &TestRun, subscriber: Node) {
 ///
 /// Half of the hosts use a long TTL. If an agent loses a TTL renewal during a restart, its answers then stay
 /// wrong long enough for the checker to notice.
-pub(crate) fn job_ttl_secs(host: Node) -> u32 {
+pub(crate) fn job_service_ttl_secs(host: Node) -> u32 {
     if host.0.is_multiple_of(2) { 60 } else { 5 }
 }
 
 /// Keeps renewing the TTL check of the host's `job` service whenever the service's process responds.
 pub(crate) fn send_ttl_heartbeats(run: &TestRun, host: Node) {
-    let port = run.service_port(host, TestService::NativeTtl);
-    let ttl_secs = job_ttl_secs(host);
+    let port = run.service_port(host, TestService::NativeWithTtlCheck);
+    let ttl_secs = job_service_ttl_secs(host);
     loop {
         let was_renewed = ensure_service_responds(port).is_ok()
-            && register_with_ttl(run, TestService::NativeTtl.name(), port, ttl_secs);
+            && register_with_ttl(run, TestService::NativeWithTtlCheck.name(), port, ttl_secs);
         sleep_secs(if was_renewed { f64::from(ttl_secs) * 0.6 } else { 0.5 });
     }
 }
@@ -254,7 +254,7 @@ pub(crate) fn register_instance_burst(run: &TestRun, host: Node) {
 pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, port: Port) {
     let url = format!("http://127.0.0.1:{port}/");
     match service {
-        TestService::NativeHttp => {
+        TestService::NativeWithHttpCheck => {
             let body = json!({"address": format!(":{port}"), "check": url, "every": "2s", "timeout": "1s"});
             send_until_acknowledged(
                 run,
@@ -265,7 +265,7 @@ pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, 
                 &body.to_string(),
             );
         }
-        TestService::ConsulHttp => {
+        TestService::ConsulWithHttpCheck => {
             let health_check = json!({"HTTP": url, "Interval": "2s", "Timeout": "2s"});
             let body = json!({"Name": "pay", "Port": port, "Check": health_check});
             send_until_acknowledged(
@@ -277,7 +277,7 @@ pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, 
                 &body.to_string(),
             );
         }
-        TestService::NativeTtl => {}
+        TestService::NativeWithTtlCheck => {}
     }
 }
 
@@ -289,7 +289,7 @@ pub(crate) fn register_pod_instance(run: &TestRun, pod: Node, service: &'static 
     let path = format!("/v1/services/{service}/{port}");
     let body = json!({"address": format!(":{port}")}).to_string();
     // Stop retrying once this pod is dead, because the next pod on its machine serves the same address.
-    while run.recorder.is_active(Running(pod))
+    while run.recorder.is_condition_active(Running(pod))
         && client.send_request("PUT", HTTP_ADDRESS, &path, &body) == RequestOutcome::Refused
     {
         sleep_secs(0.02);

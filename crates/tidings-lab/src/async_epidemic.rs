@@ -49,10 +49,10 @@ struct InFlightMessage {
 }
 
 // Each kind of message is identified by the index of its queue in `EpidemicRun::in_flight_by_kind`.
-const SYN_QUEUE: usize = 0;
-const ACK_WITH_VALUE_QUEUE: usize = 1;
-const ACK_WITH_REQUEST_QUEUE: usize = 2;
-const ACK2_QUEUE: usize = 3;
+const SYN_QUEUE_INDEX: usize = 0;
+const VALUE_ACK_QUEUE_INDEX: usize = 1;
+const REQUEST_ACK_QUEUE_INDEX: usize = 2;
+const ACK2_QUEUE_INDEX: usize = 3;
 
 /// The length of one gossip interval in ticks, the time unit of this model.
 const TICKS_PER_INTERVAL: u64 = 1 << 32;
@@ -93,15 +93,15 @@ impl AsyncEpidemic {
                 let outcome = scaled_model.run(rng);
                 EpidemicOutcome {
                     time_to_last_node: outcome.time_to_last_node / fanout,
-                    mean_time_to_node: outcome.mean_time_to_node / fanout,
+                    mean_arrival_time: outcome.mean_arrival_time / fanout,
                     ..outcome
                 }
             }
-            ExchangeTiming::Burst | ExchangeTiming::Staggered => self.run_burst(rng),
+            ExchangeTiming::Burst | ExchangeTiming::Staggered => self.run_with_burst_timing(rng),
         }
     }
 
-    fn run_burst(&self, rng: &mut LabRng) -> EpidemicOutcome {
+    fn run_with_burst_timing(&self, rng: &mut LabRng) -> EpidemicOutcome {
         let to_u32 = |node: usize| u32::try_from(node).expect("fewer nodes than that");
         let mut timers: Vec<(u64, u32)> =
             (0..self.nodes).map(|node| (rng.next_u64() % TICKS_PER_INTERVAL, to_u32(node))).collect();
@@ -136,7 +136,7 @@ impl AsyncEpidemic {
         let nodes = self.nodes as f64;
         EpidemicOutcome {
             time_to_last_node: run.last_informed_at as f64 / TICKS_PER_INTERVAL as f64,
-            mean_time_to_node: run.sum_of_informed_times / TICKS_PER_INTERVAL as f64 / (nodes - 1.0),
+            mean_arrival_time: run.sum_of_informed_times / TICKS_PER_INTERVAL as f64 / (nodes - 1.0),
             copies_per_node: run.copies_sent as f64 / nodes,
             differing_exchanges_per_node: run.exchanges_with_one_informed_node as f64 / nodes,
         }
@@ -148,7 +148,7 @@ impl EpidemicRun<'_> {
         for _ in 0..self.model.fanout {
             let responder = self.rng.gen_index_excluding(initiator as usize, self.model.nodes);
             let responder = u32::try_from(responder).expect("fewer nodes than that");
-            self.send(SYN_QUEUE, now, initiator, responder, self.is_informed(initiator, now));
+            self.send(SYN_QUEUE_INDEX, now, initiator, responder, self.is_informed(initiator, now));
         }
     }
 
@@ -169,9 +169,9 @@ impl EpidemicRun<'_> {
             let Some(message) = self.in_flight_by_kind[kind].pop_front() else { return };
             let InFlightMessage { arrives_at, initiator, responder, initiator_is_informed } = message;
             match kind {
-                SYN_QUEUE => self.on_syn(arrives_at, initiator, responder, initiator_is_informed),
-                ACK_WITH_VALUE_QUEUE => self.mark_informed(initiator, arrives_at),
-                ACK_WITH_REQUEST_QUEUE => self.send_value(ACK2_QUEUE, arrives_at, initiator, responder),
+                SYN_QUEUE_INDEX => self.on_syn(arrives_at, initiator, responder, initiator_is_informed),
+                VALUE_ACK_QUEUE_INDEX => self.mark_informed(initiator, arrives_at),
+                REQUEST_ACK_QUEUE_INDEX => self.send_value(ACK2_QUEUE_INDEX, arrives_at, initiator, responder),
                 _ => self.mark_informed(responder, arrives_at),
             }
         }
@@ -181,8 +181,8 @@ impl EpidemicRun<'_> {
         let responder_is_informed = self.is_informed(responder, now);
         self.exchanges_with_one_informed_node += u64::from(responder_is_informed != initiator_is_informed);
         match (initiator_is_informed, responder_is_informed) {
-            (false, true) => self.send_value(ACK_WITH_VALUE_QUEUE, now, initiator, responder),
-            (true, false) => self.send(ACK_WITH_REQUEST_QUEUE, now, initiator, responder, true),
+            (false, true) => self.send_value(VALUE_ACK_QUEUE_INDEX, now, initiator, responder),
+            (true, false) => self.send(REQUEST_ACK_QUEUE_INDEX, now, initiator, responder, true),
             (true, true) | (false, false) => {}
         }
     }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn spread_time_and_copies_sent_for_100_nodes_match_the_reference_values() {
+    fn spread_time_and_copy_count_match_reference_values() {
         let no_loss = Probability::from_fraction(0.0);
         let baseline = AsyncEpidemic {
             nodes: 100,
@@ -265,7 +265,7 @@ mod tests {
     /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy,
     /// whatever the latency.
     #[test]
-    fn lossless_exchange_with_one_informed_node_sends_exactly_one_copy() {
+    fn lossless_exchange_between_informed_and_uninformed_nodes_sends_one_copy() {
         let no_loss = Probability::from_fraction(0.0);
         let model = AsyncEpidemic {
             nodes: 300,

@@ -10,10 +10,10 @@ use crate::async_epidemic::{AsyncEpidemic, ExchangeTiming};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Param, Row};
-use crate::full_protocol::{self, GOSSIP_INTERVAL};
+use crate::sim_cluster_setup::{self, GOSSIP_INTERVAL};
 use crate::rng::{LabRng, Probability};
 use crate::runner::Lab;
-use crate::sample::Sample;
+use crate::statistics::Sample;
 use crate::{phi_accrual, swim_probe_model};
 use tidings_world::PerMille;
 
@@ -23,7 +23,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     rows.extend(measure_swim_false_suspicions(lab));
     let (phi_rows, figure) = measure_phi_accrual(lab);
     rows.extend(phi_rows);
-    rows.extend(measure_protocol_crashes(lab));
+    rows.extend(measure_tidings_crash_detection(lab));
     Findings { experiment: Experiment::Detect, rows, figures: vec![figure] }
 }
 
@@ -37,7 +37,7 @@ fn result_row(detector: &str, params: Vec<(&'static str, Param)>, metric: &str, 
 fn measure_swim_first_detection(lab: &Lab<'_>) -> Vec<Row> {
     let row_for_size = |member_count| {
         let label = format!("detect, SWIM, {member_count} members");
-        let periods = lab.measure_runs(&label, 20_000, |rng| {
+        let periods = lab.collect_parallel_runs(&label, 20_000, |rng| {
             f64::from(swim_probe_model::simulate_first_detection_period(member_count, rng))
         });
         let row = result_row(
@@ -64,7 +64,7 @@ fn measure_swim_false_suspicions(lab: &Lab<'_>) -> Vec<Row> {
     const PROBES_PER_RUN: usize = 100_000;
     let row_for_helpers = |helper_count: u8| {
         let label = format!("detect, SWIM, {helper_count} helpers");
-        let suspicion_counts = lab.measure_runs(&label, 100, |rng| {
+        let suspicion_counts = lab.collect_parallel_runs(&label, 100, |rng| {
             swim_probe_model::count_false_suspicions(
                 helper_count.into(),
                 Probability::from_fraction(0.1),
@@ -85,7 +85,7 @@ fn measure_swim_false_suspicions(lab: &Lab<'_>) -> Vec<Row> {
 
 fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
     let qualities_by_run =
-        lab.measure_runs("detect, phi accrual", 40, |rng| phi_accrual::evaluate_thresholds(200_000, rng));
+        lab.collect_parallel_runs("detect, phi accrual", 40, |rng| phi_accrual::evaluate_thresholds(200_000, rng));
     let mean = |threshold_index: usize, metric: fn(&phi_accrual::DetectorQuality) -> f64| {
         Sample::new(qualities_by_run.iter().map(|qualities| metric(&qualities[threshold_index]))).mean()
     };
@@ -101,7 +101,7 @@ fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
         let (threshold, _) = phi_accrual::PHI_THRESHOLDS[index];
         let row =
             |metric, measured| result_row("phi", vec![("threshold", threshold.into())], metric, measured);
-        let mistake_rate = mean(index, |quality| quality.mistakes_per_second);
+        let mistake_rate = mean(index, |quality| quality.false_suspicions_per_second);
         let detection_secs = mean(index, |quality| quality.detection_time_secs);
         mistake_rates.push((threshold, mistake_rate));
         detection_times_secs.push(detection_secs);
@@ -167,15 +167,15 @@ const SMALL_CLUSTER_MAX_NODES: usize = 8;
 /// first node marks the crashed node as unreachable after 2.9 intervals (median) or 7.0 intervals (99th
 /// percentile), at any cluster size. The remaining nodes may need as much additional time as a write takes to
 /// spread.
-fn measure_protocol_crashes(lab: &Lab<'_>) -> Vec<Row> {
+fn measure_tidings_crash_detection(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (node_count, loss_permille) in [(5, 0), (30, 0), (30, 250), (100, 0)] {
         let label = format!("detect, the full protocol, {node_count} nodes, loss {loss_permille} in 1000");
         let conviction_times =
-            lab.measure_runs(&label, 250, |rng| simulate_crash(node_count, PerMille(loss_permille), rng));
+            lab.collect_parallel_runs(&label, 250, |rng| simulate_crash(node_count, PerMille(loss_permille), rng));
         let first_observer = Sample::new(conviction_times.iter().map(|times| times.first_observer_intervals));
         let last_observer = Sample::new(conviction_times.iter().map(|times| times.last_observer_intervals));
-        let spread_intervals = model_spread_intervals(lab, node_count, f64::from(loss_permille) / 1_000.0);
+        let spread_intervals = predict_spread_intervals(lab, node_count, f64::from(loss_permille) / 1_000.0);
         let row = |metric: &str, measured| {
             let params =
                 vec![("nodes", node_count.into()), ("loss", (f64::from(loss_permille) / 1_000.0).into())];
@@ -201,7 +201,7 @@ fn measure_protocol_crashes(lab: &Lab<'_>) -> Vec<Row> {
 
 /// Returns the mean number of gossip intervals that an update takes to reach all nodes in the
 /// [`AsyncEpidemic`] model.
-fn model_spread_intervals(lab: &Lab<'_>, node_count: usize, loss: f64) -> f64 {
+fn predict_spread_intervals(lab: &Lab<'_>, node_count: usize, loss: f64) -> f64 {
     let model = AsyncEpidemic {
         nodes: node_count,
         fanout: 1,
@@ -210,11 +210,11 @@ fn model_spread_intervals(lab: &Lab<'_>, node_count: usize, loss: f64) -> f64 {
         loss_probability: Probability::from_fraction(loss),
     };
     let label = format!("detect, the model of {node_count}, loss {loss}");
-    Sample::new(lab.measure_runs(&label, 400, |rng| model.run(rng).time_to_last_node)).mean()
+    Sample::new(lab.collect_parallel_runs(&label, 400, |rng| model.run(rng).time_to_last_node)).mean()
 }
 
 fn simulate_crash(node_count: usize, loss: PerMille, rng: &mut LabRng) -> ConvictionTimes {
-    let (mut sim, nodes) = full_protocol::start_warm_cluster(node_count, &Config::new("lab"), rng);
+    let (mut sim, nodes) = sim_cluster_setup::start_converged_cluster(node_count, &Config::new("lab"), rng);
     sim.network.loss = loss;
     sim.run(10 * GOSSIP_INTERVAL);
     let victim = nodes[rng.gen_below(node_count)];
@@ -240,10 +240,10 @@ mod tests {
     /// In this cluster, every node reports failed probes of the crashed node, but only some of those reports
     /// count towards marking it as unreachable.
     #[test]
-    fn all_of_100_nodes_convict_a_crashed_node_despite_high_latency() {
+    fn all_nodes_detect_a_crash_despite_high_latency() {
         let lab = Lab { runs: Some(24), ..Lab::default() };
         let conviction_times =
-            lab.measure_runs("detect, the full protocol, 100 nodes, loss 0 in 1000", 24, |rng| {
+            lab.collect_parallel_runs("detect, the full protocol, 100 nodes, loss 0 in 1000", 24, |rng| {
                 simulate_crash(100, PerMille(0), rng)
             });
         let last_observer = Sample::new(conviction_times.iter().map(|times| times.last_observer_intervals));
@@ -251,9 +251,9 @@ mod tests {
     }
 
     #[test]
-    fn detects_a_crash_after_the_suspicion_timeout_and_within_ten_intervals() {
+    fn crash_detection_takes_between_suspicion_timeout_and_ten_intervals() {
         let lab = Lab { runs: Some(5), ..Lab::default() };
-        for times in lab.measure_runs("crash", 5, |rng| simulate_crash(12, PerMille(0), rng)) {
+        for times in lab.collect_parallel_runs("crash", 5, |rng| simulate_crash(12, PerMille(0), rng)) {
             assert!(
                 times.first_observer_intervals >= 2.0
                     && times.first_observer_intervals <= times.last_observer_intervals,

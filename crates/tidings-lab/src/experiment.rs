@@ -109,21 +109,21 @@ impl Experiment {
     #[must_use]
     pub fn description(self) -> ExperimentDescription {
         match self {
-            Self::Spread => SPREAD_DESCRIPTION,
-            Self::Scale => SCALE_DESCRIPTION,
-            Self::Rumors => RUMORS_DESCRIPTION,
-            Self::Mongering => MONGERING_DESCRIPTION,
-            Self::Messages => MESSAGES_DESCRIPTION,
-            Self::Broadcast => BROADCAST_DESCRIPTION,
-            Self::Staleness => STALENESS_DESCRIPTION,
-            Self::Flow => FLOW_DESCRIPTION,
-            Self::Digest => DIGEST_DESCRIPTION,
-            Self::Detect => DETECT_DESCRIPTION,
-            Self::Detection => DETECTION_DESCRIPTION,
-            Self::SickLinks => SICK_LINKS_DESCRIPTION,
-            Self::Heal => HEAL_DESCRIPTION,
-            Self::Join => JOIN_DESCRIPTION,
-            Self::Balancing => BALANCING_DESCRIPTION,
+            Self::Spread => WRITE_SPREAD_DESCRIPTION,
+            Self::Scale => SPREAD_AT_SCALE_DESCRIPTION,
+            Self::Rumors => RUMOR_MODEL_DESCRIPTION,
+            Self::Mongering => RUMOR_STRATEGIES_DESCRIPTION,
+            Self::Messages => TOPIC_DELIVERY_DESCRIPTION,
+            Self::Broadcast => BROADCAST_CHALLENGE_DESCRIPTION,
+            Self::Staleness => REPLICA_STALENESS_DESCRIPTION,
+            Self::Flow => FLOW_CONTROL_DESCRIPTION,
+            Self::Digest => DIGEST_DIFFERENCES_DESCRIPTION,
+            Self::Detect => DETECTOR_MODELS_DESCRIPTION,
+            Self::Detection => FAILURE_DETECTION_DESCRIPTION,
+            Self::SickLinks => FAULTY_LINKS_DESCRIPTION,
+            Self::Heal => PARTITION_RECOVERY_DESCRIPTION,
+            Self::Join => JOIN_TIME_DESCRIPTION,
+            Self::Balancing => LOAD_BALANCING_DESCRIPTION,
         }
     }
 }
@@ -152,7 +152,7 @@ impl fmt::Display for UnknownExperimentError {
 
 impl std::error::Error for UnknownExperimentError {}
 
-const SPREAD_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const WRITE_SPREAD_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "How long one write takes to reach all nodes. `sync` counts synchronous rounds: each node calls others, and all act \
            on what they knew when the round began. `event` has timers that run freely, without latency or (`event-0.1T`) \
            with a tenth of the interval one way; with several exchanges an interval it spreads them, and `burst` begins \
@@ -176,7 +176,7 @@ const SPREAD_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const SCALE_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const SPREAD_AT_SCALE_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "One write of 64 bytes in the full protocol at up to 10,000 nodes, by rounds alone: with one exchange an interval, and \
            with three. `event` and `burst` are the models of `spread`: three exchanges that are spread over the interval, and \
            three at once. The full protocol spreads its own.",
@@ -196,7 +196,7 @@ const SCALE_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const RUMORS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const RUMOR_MODEL_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "A rumour that 1000 sites spread until they lose interest: who never gets it (residue), how many copies each site \
            sends (traffic), when a site that gets it does so on the mean (t_ave) and at last (t_last), in cycles. Table 1: \
            push, until k contacts in a row were unnecessary. Table 2: push, and after each contact one in k loses interest. \
@@ -215,7 +215,7 @@ const RUMORS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const MONGERING_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const RUMOR_STRATEGIES_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "One write of 64 bytes in the full protocol, on a local network (0.5 to 1.5 ms one way), with one round a second \
            behind it. `ring`: whoever learns it offers it to the nodes 1, 4, 16, ... places away on the ring of ids, both ways, \
            and who lacks it asks; `ring+1` sends it unasked to the farthest of them. The others send it to a random node every \
@@ -236,7 +236,7 @@ const MONGERING_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const MESSAGES_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const TOPIC_DELIVERY_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "Messages of 64 bytes on a topic, with a subscriber at each of 30 nodes, in the default configuration and on links of \
            0.5 ms, as on one host or a local network. `to_one` is how long a message takes to a subscriber at another node, and \
            `to_all` to the last one.",
@@ -252,7 +252,7 @@ const MESSAGES_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const BROADCAST_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const BROADCAST_CHALLENGE_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "The broadcast challenge of fly.io: 25 nodes, of which each message takes 100 ms to another one, and 100 broadcasts in a second from \
            all nodes, for 20 s. Each broadcast is a message on a topic. `to_all` is how long it takes to the last node. \
            `messages_per_broadcast` counts all messages between nodes, those of the rounds as well.",
@@ -265,7 +265,7 @@ const BROADCAST_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const STALENESS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const REPLICA_STALENESS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "128 participants with 64 keys each gossip once a second; an exchange carries 100 updates each way from 15 s on. Each \
            writes once a second, twice from 25 to 75 s, once again until 120 s, and then not at all. Which updates go first \
            is the ordering. Then owners that adapt how much they write to what fits. `protocol` is the full protocol under the same \
@@ -285,7 +285,7 @@ const STALENESS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const FLOW_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const FLOW_CONTROL_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "All nodes would write twenty datagrams' worth in an interval together, by rounds alone, and where nothing else is said no \
            stream can be had: more than datagrams carry. `datagrams_of_writes_per_interval` is what they do write. With `greed`, \
            one would write forty times as much as each other, who want a quarter of that. Staleness is the age of \
@@ -300,7 +300,7 @@ const FLOW_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const DIGEST_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const DIGEST_DIFFERENCES_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "How many owners two nodes differ in when they gossip, if U owners change in an interval and each node begins f \
            exchanges in it: d. And what it takes to encode them in a rateless sketch.",
     source: "d = c U / f, where c is the copies that each node is sent, by conservation: every change must reach all nodes, in \
@@ -315,7 +315,7 @@ const DIGEST_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const DETECT_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const DETECTOR_MODELS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "How soon a crash is seen, and how often running nodes are suspected. `swim`: each member probes one other at random in \
            each period, and asks helpers if it gets no answer. `phi`: the accrual detector with a normal distribution. \
            `protocol`: the full protocol, a tenth of the interval one way, with its recommended configuration.",
@@ -335,7 +335,7 @@ const DETECT_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const DETECTION_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const FAILURE_DETECTION_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "The full protocol on a local network (0.5 to 1.5 ms one way), one exchange an interval. `crash`: when the first, the median \
            and the last observer mark a crashed node as unreachable (convict it), as the median of all runs. Others: how often running \
            nodes are marked, while none crashes; each observer counts. `probes` are SYNs and messages about helpers.",
@@ -370,7 +370,7 @@ const DETECTION_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const SICK_LINKS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const FAULTY_LINKS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "Three hundred nodes of which three have sick links; ten of a thousand that crash at once; a thousand that join through one \
            seed. The full protocol beside plain SWIM, which has memberlist's settings for a local network and the same sick \
            links.",
@@ -387,7 +387,7 @@ const SICK_LINKS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const HEAL_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const PARTITION_RECOVERY_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "How soon all agree. `sync`: from a share of nodes that know to all of them, by synchronous push-pull. `protocol`: two \
            halves saw nothing of each other for sixty intervals, in which every owner wrote once.",
     source: "An independent computation of the same rounds. With three calls it has two, three and four rounds as whole numbers, \
@@ -400,7 +400,7 @@ const HEAL_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const JOIN_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const JOIN_TIME_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "How soon newcomers are known, and know all, in the full protocol: one newcomer that is given one of the others as its \
            seed, and all nodes starting at once with the first as their seed.",
     source: "Word of a newcomer spreads like a write: the model of free timers, and one interval more in which it may ask who \
@@ -411,7 +411,7 @@ const JOIN_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     ],
 };
 
-const BALANCING_DESCRIPTION: ExperimentDescription = ExperimentDescription {
+const LOAD_BALANCING_DESCRIPTION: ExperimentDescription = ExperimentDescription {
     what: "Thirty servers are busy for 80 % of their time, and ten callers choose among them, each by itself. Each server says how many \
            requests it has, so often that what is known of it is `age_s` old on the mean. `wait` is how long a request waits until \
            it is begun, as a multiple of how long it takes. `oracle` sees all queues as they are.",

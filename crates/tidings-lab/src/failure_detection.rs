@@ -12,11 +12,11 @@ use tidings_core::{Config, EventKind, Gossiper, MemberState, Moment};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Param, Row};
-use crate::full_protocol::GOSSIP_INTERVAL;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::rng::LabRng;
 use crate::runner::Lab;
-use crate::sample::Sample;
-use crate::{lifeguard, membership_incidents};
+use crate::statistics::Sample;
+use crate::{swim_comparison, membership_incidents};
 use tidings_world::{LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, Simulation};
 
 /// Runs the `detection` experiment.
@@ -25,8 +25,8 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     rows.extend(measure_stalls(lab));
     rows.extend(measure_false_positives(lab));
     rows.extend(membership_incidents::measure_incidents(lab));
-    rows.extend(lifeguard::measure_against_swim(lab));
-    let figures = vec![build_figure(&rows)];
+    rows.extend(swim_comparison::compare_tidings_with_swim(lab));
+    let figures = vec![plot_false_positive_tradeoff(&rows)];
     Findings { experiment: Experiment::Detection, rows, figures }
 }
 
@@ -44,13 +44,13 @@ pub(crate) fn start_lan_cluster(
     sim.network.latency = (GOSSIP_INTERVAL / 2_000, GOSSIP_INTERVAL * 3 / 2_000);
     let nodes = sim.start_with_known_members(node_count, config);
     sim.network.loss = loss;
-    sim.run(30 * GOSSIP_INTERVAL + random_phase(rng));
+    sim.run(30 * GOSSIP_INTERVAL + random_offset_within_interval(rng));
     (sim, nodes)
 }
 
 /// Returns a random fraction of the gossip interval, so that the next event is not in phase with the gossip
 /// rounds.
-fn random_phase(rng: &mut LabRng) -> Duration {
+fn random_offset_within_interval(rng: &mut LabRng) -> Duration {
     GOSSIP_INTERVAL * u32::try_from(rng.gen_below(1_000)).unwrap_or(0) / 1_000
 }
 
@@ -92,7 +92,7 @@ fn measure_crashes(lab: &Lab<'_>) -> Vec<Row> {
             format!("detection, a crash among {node_count}, loss {loss} in 1000, patience {patience}");
         let runs = (8_000 / node_count).clamp(1, 60);
         let stats_by_run =
-            lab.measure_runs(&label, runs, |rng| simulate_crashes(node_count, PerMille(loss), patience, rng));
+            lab.collect_parallel_runs(&label, runs, |rng| simulate_crashes(node_count, PerMille(loss), patience, rng));
         let crash_stats: Vec<_> = stats_by_run.into_iter().flatten().collect();
         let row = |metric: &str, measured: f64| {
             let loss = f64::from(loss) / 1_000.0;
@@ -152,7 +152,7 @@ fn simulate_one_crash(
     nodes: &mut Vec<NodeIndex>,
     rng: &mut LabRng,
 ) -> CrashDetectionStats {
-    sim.run(GOSSIP_INTERVAL + random_phase(rng));
+    sim.run(GOSSIP_INTERVAL + random_offset_within_interval(rng));
     let victim = nodes.swap_remove(rng.gen_below(nodes.len()));
     let victim_id = sim.id(victim);
     let counts_before = sim.counts();
@@ -181,12 +181,12 @@ pub(crate) fn count_convictions(
     since: Moment,
     is_subject: impl Fn(NodeIndex) -> bool,
 ) -> usize {
-    count_convictions_by(sim, since, |_| true, is_subject)
+    count_convictions_by_observers(sim, since, |_| true, is_subject)
 }
 
 /// Counts how often nodes selected by `is_observer` marked nodes selected by `is_subject` as unreachable, at
 /// or after `since`.
-pub(crate) fn count_convictions_by(
+pub(crate) fn count_convictions_by_observers(
     sim: &Simulation,
     since: Moment,
     is_observer: impl Fn(NodeIndex) -> bool,
@@ -209,7 +209,7 @@ fn measure_stalls(lab: &Lab<'_>) -> Vec<Row> {
         [(2, 19, 0.0), (2, 25, 0.28), (2, 40, 0.84), (5, 25, 0.0), (5, 40, 0.0)]
     {
         let label = format!("detection, stalls of {stall_tenths} tenths, patience {patience}");
-        let convicted_fractions = lab.measure_runs(&label, 8, |rng| {
+        let convicted_fractions = lab.collect_parallel_runs(&label, 8, |rng| {
             simulate_stalls(patience, GOSSIP_INTERVAL * stall_tenths / 10, rng)
         });
         let params = vec![
@@ -235,7 +235,7 @@ fn simulate_stalls(patience: u32, stall_duration: Duration, rng: &mut LabRng) ->
         sim.pause(victim, PausedDelivery::Wait);
         sim.run(stall_duration);
         sim.resume(victim);
-        sim.run(12 * GOSSIP_INTERVAL + random_phase(rng));
+        sim.run(12 * GOSSIP_INTERVAL + random_offset_within_interval(rng));
         convicted_stalls += usize::from(count_convictions(&sim, since, |node| node == victim) > 0);
     }
     convicted_stalls as f64 / STALLS_PER_RUN as f64
@@ -334,7 +334,7 @@ fn measure_false_positives(lab: &Lab<'_>) -> Vec<Row> {
             // node-hours.
             let runs = if patience == 2 { 4 } else { 2 };
             let stats_by_run =
-                lab.measure_runs(&label, runs, |rng| simulate_without_crashes(conditions, patience, rng));
+                lab.collect_parallel_runs(&label, runs, |rng| simulate_without_crashes(conditions, patience, rng));
             let mean =
                 |metric: fn(&FalsePositiveStats) -> f64| Sample::new(stats_by_run.iter().map(metric)).mean();
             let row = |metric: &str, measured| {
@@ -417,7 +417,7 @@ fn simulate_without_crashes(
 
 /// Plots the false positive rate against the crash detection time, with one series per loss rate and one
 /// point per value of the `patience` setting (the suspicion timeout).
-fn build_figure(rows: &[Row]) -> Figure {
+fn plot_false_positive_tradeoff(rows: &[Row]) -> Figure {
     let find_measured = |scenario: &str, metric: &str, loss: f64, patience: f64| {
         let is_match = |row: &&Row| {
             let node_count = row.numeric_param("nodes");
@@ -458,7 +458,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_observers_convict_shortly_after_the_first() {
+    fn all_nodes_detect_a_crash_at_nearly_the_same_time() {
         let stats = &simulate_crashes(40, PerMille(0), 2, &mut LabRng::new(1, "crash", 0))[0];
         assert!(
             stats.first_observer_intervals >= 2.0
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn lossless_run_counts_traffic_and_no_false_convictions() {
+    fn lossless_run_has_traffic_but_no_false_positives() {
         let stats = simulate_without_crashes(NetworkConditions::Loss(0), 2, &mut LabRng::new(1, "calm", 0));
         assert!(
             stats.healthy_convictions_per_node_hour == 0.0

@@ -11,13 +11,13 @@ use std::time::Duration;
 use tidings_core::{Config, Gossiper, MemberState};
 
 use crate::experiment::Experiment;
-use crate::failure_detection::{count_convictions_by, start_lan_cluster};
+use crate::failure_detection::{count_convictions_by_observers, start_lan_cluster};
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Param, Row};
-use crate::full_protocol::GOSSIP_INTERVAL;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::rng::LabRng;
 use crate::runner::Lab;
-use crate::sample::Sample;
+use crate::statistics::Sample;
 use crate::swim_cluster::{self, SwimCluster};
 use tidings_world::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
 
@@ -29,16 +29,16 @@ const CRASHED_NODE_COUNT: usize = 10;
 /// The number of nodes in the simultaneous-crash and mass-join scenarios.
 const LARGE_CLUSTER_SIZE: usize = 1_000;
 /// The length of a faulty-link scenario, in gossip intervals.
-const OBSERVED_INTERVALS: u32 = 160;
+const RUN_LENGTH_INTERVALS: u32 = 160;
 /// The time between two samples of each healthy node's live member count, in gossip intervals.
 const SAMPLE_EVERY_INTERVALS: u32 = 4;
 /// The time that a suspected SWIM member has to refute the suspicion, in microseconds. Twelve protocol
 /// periods is memberlist's value for hundreds of members on a LAN.
-const SWIM_SUSPICION_TIMEOUT: u64 = 12 * swim_cluster::MICROS_PER_SECOND;
+const SWIM_SUSPICION_TIMEOUT_MICROS: u64 = 12 * swim_cluster::MICROS_PER_SECOND;
 
 /// The way in which the links of the faulty nodes misbehave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum NodeFault {
+enum LinkFault {
     /// The faulty nodes lose 80 % of the messages that they send.
     OutboundLoss,
     /// The faulty nodes receive nothing for 20 of every 40 intervals.
@@ -61,12 +61,12 @@ struct MembershipObservations {
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
     let mut figures = Vec::new();
-    for fault in [NodeFault::OutboundLoss, NodeFault::InboundOutages, NodeFault::OutboundOutages] {
-        let measure = |detector: &str, simulate: fn(NodeFault, &mut LabRng) -> MembershipObservations| {
+    for fault in [LinkFault::OutboundLoss, LinkFault::InboundOutages, LinkFault::OutboundOutages] {
+        let measure = |detector: &str, simulate: fn(LinkFault, &mut LabRng) -> MembershipObservations| {
             let label = format!("sick-links, {}, {detector}", fault.name());
-            lab.measure_runs(&label, 1, |rng| simulate(fault, rng))
+            lab.collect_parallel_runs(&label, 1, |rng| simulate(fault, rng))
         };
-        let protocol_runs = measure("protocol", simulate_protocol);
+        let protocol_runs = measure("protocol", simulate_tidings);
         let swim_runs = measure("swim", simulate_swim);
         for (detector, runs) in [("protocol", &protocol_runs), ("swim", &swim_runs)] {
             let row = |metric, measured| result_row(fault.name(), detector, NODE_COUNT, metric, measured);
@@ -101,7 +101,7 @@ fn result_row(scenario: &str, detector: &str, node_count: usize, metric: &str, m
     Row::new(Experiment::SickLinks, params, measured)
 }
 
-impl NodeFault {
+impl LinkFault {
     fn name(self) -> &'static str {
         match self {
             Self::OutboundLoss => "3 lose 80 % of what they send",
@@ -111,35 +111,35 @@ impl NodeFault {
     }
 
     /// Returns whether the fault is active during gossip interval number `interval`.
-    fn is_active_in(self, interval: u32) -> bool {
+    fn is_active_in_interval(self, interval: u32) -> bool {
         self == Self::OutboundLoss || interval % 40 < 20
     }
 }
 
-fn simulate_protocol(fault: NodeFault, rng: &mut LabRng) -> MembershipObservations {
+fn simulate_tidings(fault: LinkFault, rng: &mut LabRng) -> MembershipObservations {
     let (mut sim, nodes) = start_lan_cluster(NODE_COUNT, &Config::new("lab"), PerMille(0), rng);
     let (faulty_nodes, healthy_nodes) = nodes.split_at(FAULTY_NODE_COUNT);
     let since = sim.moment();
     let mut active_rule = None;
     let mut cluster_sizes = BTreeSet::new();
     let mut mean_cluster_sizes = Vec::new();
-    for interval in (0..OBSERVED_INTERVALS).step_by(SAMPLE_EVERY_INTERVALS as usize) {
+    for interval in (0..RUN_LENGTH_INTERVALS).step_by(SAMPLE_EVERY_INTERVALS as usize) {
         match active_rule {
-            None if fault.is_active_in(interval) => {
+            None if fault.is_active_in_interval(interval) => {
                 let [faulty_nodes, all_nodes] = [faulty_nodes, &nodes].map(|group| group.iter().copied());
-                let links = if fault == NodeFault::InboundOutages {
+                let links = if fault == LinkFault::InboundOutages {
                     Links::from_to(all_nodes, faulty_nodes)
                 } else {
                     Links::from_to(faulty_nodes, all_nodes)
                 };
-                let link_fault = if fault == NodeFault::OutboundLoss {
+                let link_fault = if fault == LinkFault::OutboundLoss {
                     LinkFault::Loss(PerMille(800))
                 } else {
                     LinkFault::Cut
                 };
                 active_rule = Some(sim.network.add_rule(Rule { links, trouble: link_fault }));
             }
-            Some(rule_id) if !fault.is_active_in(interval) => {
+            Some(rule_id) if !fault.is_active_in_interval(interval) => {
                 sim.network.remove_rule(rule_id);
                 active_rule = None;
             }
@@ -148,7 +148,7 @@ fn simulate_protocol(fault: NodeFault, rng: &mut LabRng) -> MembershipObservatio
         sim.run(SAMPLE_EVERY_INTERVALS * GOSSIP_INTERVAL);
         mean_cluster_sizes.push(sample_live_counts(&sim, healthy_nodes, &mut cluster_sizes));
     }
-    let false_convictions = count_convictions_by(
+    let false_convictions = count_convictions_by_observers(
         &sim,
         since,
         |node| node.0 >= FAULTY_NODE_COUNT,
@@ -172,21 +172,21 @@ fn sample_live_counts(
     live_counts.iter().sum::<usize>() as f64 / live_counts.len() as f64
 }
 
-fn simulate_swim(fault: NodeFault, rng: &mut LabRng) -> MembershipObservations {
+fn simulate_swim(fault: LinkFault, rng: &mut LabRng) -> MembershipObservations {
     const WARMUP_MICROS: u64 = 30 * swim_cluster::MICROS_PER_SECOND;
-    let mut swim = SwimCluster::new(NODE_COUNT, SWIM_SUSPICION_TIMEOUT, rng);
+    let mut swim = SwimCluster::new(NODE_COUNT, SWIM_SUSPICION_TIMEOUT_MICROS, rng);
     swim.run_until(WARMUP_MICROS);
     let mut cluster_sizes = BTreeSet::new();
     let mut mean_cluster_sizes = Vec::new();
-    for interval in (0..OBSERVED_INTERVALS).step_by(SAMPLE_EVERY_INTERVALS as usize) {
-        let is_active = fault.is_active_in(interval);
+    for interval in (0..RUN_LENGTH_INTERVALS).step_by(SAMPLE_EVERY_INTERVALS as usize) {
+        let is_active = fault.is_active_in_interval(interval);
         for member in 0..FAULTY_NODE_COUNT {
             match fault {
-                NodeFault::OutboundLoss => swim.set_loss_permille(member, 800, 0),
-                NodeFault::InboundOutages => {
+                LinkFault::OutboundLoss => swim.set_loss_permille(member, 800, 0),
+                LinkFault::InboundOutages => {
                     swim.set_loss_permille(member, 0, if is_active { 1_000 } else { 0 });
                 }
-                NodeFault::OutboundOutages => {
+                LinkFault::OutboundOutages => {
                     swim.set_loss_permille(member, if is_active { 1_000 } else { 0 }, 0);
                 }
             }
@@ -213,7 +213,7 @@ fn simulate_swim(fault: NodeFault, rng: &mut LabRng) -> MembershipObservations {
 /// Crashes ten nodes at once, and measures the time until every survivor has marked all ten as unreachable.
 fn measure_simultaneous_crashes(lab: &Lab<'_>) -> Vec<Row> {
     const SCENARIO_LABEL: &str = "10 crash at once";
-    let protocol_runs = lab.measure_runs("sick-links, 10 crash, protocol", 4, |rng| {
+    let protocol_runs = lab.collect_parallel_runs("sick-links, 10 crash, protocol", 4, |rng| {
         let (mut sim, nodes) = start_lan_cluster(LARGE_CLUSTER_SIZE, &Config::new("lab"), PerMille(0), rng);
         let (crashed_nodes, survivors) = nodes.split_at(CRASHED_NODE_COUNT);
         let counts_before = sim.counts();
@@ -230,10 +230,10 @@ fn measure_simultaneous_crashes(lab: &Lab<'_>) -> Vec<Row> {
             (sim.counts() - counts_before).bytes as f64 / survivors.len() as f64 / elapsed_secs;
         (times[times.len() - 1].as_secs_f64(), bytes_per_node_second / 1e3)
     });
-    let swim_runs = lab.measure_runs("sick-links, 10 crash, swim", 4, |rng| {
+    let swim_runs = lab.collect_parallel_runs("sick-links, 10 crash, swim", 4, |rng| {
         let crashed_at =
             30 * swim_cluster::MICROS_PER_SECOND + rng.next_u64() % swim_cluster::MICROS_PER_SECOND;
-        let mut swim = SwimCluster::new(LARGE_CLUSTER_SIZE, SWIM_SUSPICION_TIMEOUT, rng);
+        let mut swim = SwimCluster::new(LARGE_CLUSTER_SIZE, SWIM_SUSPICION_TIMEOUT_MICROS, rng);
         swim.run_until(crashed_at);
         for member in 0..CRASHED_NODE_COUNT {
             swim.crash(member);
@@ -267,7 +267,7 @@ fn measure_simultaneous_crashes(lab: &Lab<'_>) -> Vec<Row> {
 /// node sees all others as live.
 fn measure_mass_join(lab: &Lab<'_>) -> Vec<Row> {
     const SCENARIO_LABEL: &str = "all join through one seed";
-    let runs = lab.measure_runs("sick-links, 1000 join", 2, |rng| {
+    let runs = lab.collect_parallel_runs("sick-links, 1000 join", 2, |rng| {
         let mut sim = Simulation::new(rng.next_u64());
         sim.network.latency = (GOSSIP_INTERVAL / 2_000, GOSSIP_INTERVAL * 3 / 2_000);
         let start_node = |index| sim.start(&format!("node-{index}"), Config::new("lab"), &[NodeIndex(0)]);
@@ -309,7 +309,7 @@ fn measure_mass_join(lab: &Lab<'_>) -> Vec<Row> {
 }
 
 fn build_figure(
-    fault: NodeFault,
+    fault: LinkFault,
     protocol_runs: &[MembershipObservations],
     swim_runs: &[MembershipObservations],
 ) -> Figure {
@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn swim_member_that_receives_nothing_declares_others_failed() {
+    fn inbound_outage_makes_swim_member_declare_healthy_members_failed() {
         let rng = &mut LabRng::new(1, "deaf", 0);
         let mut swim = SwimCluster::new(32, 2 * swim_cluster::MICROS_PER_SECOND, rng);
         swim.set_loss_permille(0, 0, 1_000);

@@ -13,10 +13,10 @@ use tidings_core::{Config, Key, NodeId, Value};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::full_protocol::{GOSSIP_INTERVAL, config_without_rumors, start_warm_cluster};
+use crate::sim_cluster_setup::{GOSSIP_INTERVAL, config_without_rumors, start_converged_cluster};
 use crate::rng::LabRng;
 use crate::runner::Lab;
-use crate::sample::Sample;
+use crate::statistics::Sample;
 use tidings_world::{NodeIndex, Simulation, StreamFault};
 
 /// The number of runs for each [`Setup`].
@@ -33,7 +33,7 @@ const WARMUP_AND_MEASURED_INTERVALS: (usize, usize) = (120, 40);
 const OBSERVER_COUNT: usize = 8;
 /// The total write load that the nodes would produce without throttling, in full datagrams per gossip
 /// interval.
-const DEMAND_DATAGRAMS_PER_INTERVAL: f64 = 20.0;
+const OFFERED_DATAGRAMS_PER_INTERVAL: f64 = 20.0;
 
 /// Runs the `flow` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
@@ -50,7 +50,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
         Setup { streams: true, flow_control: false, ..Setup::BASELINE },
     ];
     for (colour, setup) in setups.into_iter().enumerate() {
-        let runs = lab.measure_runs(&format!("flow, {setup:?}"), RUN_COUNT, |rng| {
+        let runs = lab.collect_parallel_runs(&format!("flow, {setup:?}"), RUN_COUNT, |rng| {
             setup.run(WARMUP_AND_MEASURED_INTERVALS, rng)
         });
         rows.extend(setup.result_rows(&runs));
@@ -102,7 +102,7 @@ impl Setup {
             flow_control: self.flow_control,
             ..config_without_rumors()
         };
-        let fair_share = DEMAND_DATAGRAMS_PER_INTERVAL * self.deltas as f64 / self.nodes as f64;
+        let fair_share = OFFERED_DATAGRAMS_PER_INTERVAL * self.deltas as f64 / self.nodes as f64;
         // When one node is greedy, the others demand about half of the rate that flow control would allow
         // them.
         let desired_write_rate = |node| match self.greed {
@@ -193,7 +193,7 @@ impl WriteWorkload {
         desired_write_rate: impl Fn(usize) -> f64,
         rng: &mut LabRng,
     ) -> Self {
-        let (sim, nodes) = start_warm_cluster(node_count, config, rng);
+        let (sim, nodes) = start_converged_cluster(node_count, config, rng);
         let initial_history =
             |node: &NodeIndex| (sim.name(*node).id(), (sim.core(*node).own_version().0, Vec::new()));
         let write_history = nodes.iter().map(initial_history).collect();
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn throttles_overloading_writers_fairly() {
+    fn flow_control_throttles_writers_fairly_under_overload() {
         let throttled = run_small_cluster(Setup::BASELINE);
         let unthrottled = run_small_cluster(Setup { flow_control: false, ..Setup::BASELINE });
         assert!(
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn greedy_writer_gets_the_capacity_that_others_leave_unused() {
+    fn greedy_writer_gets_the_spare_capacity() {
         let stats = run_small_cluster(Setup { greed: 10.0, ..Setup::BASELINE });
         let other_rates = &stats.write_rate_by_node[1..];
         let min_other_rate = other_rates.iter().copied().fold(f64::MAX, f64::min);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn does_not_throttle_when_streams_carry_the_load() {
+    fn writers_are_not_throttled_when_streams_are_available() {
         let with_flow_control = Setup { streams: true, ..Setup::BASELINE };
         let without_flow_control = Setup { flow_control: false, ..with_flow_control };
         assert_eq!(

@@ -20,59 +20,59 @@ mod compat;
 mod experiment;
 mod findings;
 
-mod scale;
-mod spread;
-mod theory;
+mod spread_at_scale;
+mod write_spread;
+mod epidemic_theory;
 
 mod rumor_model;
 mod rumor_strategies;
 
-mod broadcast;
+mod broadcast_challenge;
 mod publish_workload;
 mod topic_delivery;
 
 mod flow_control;
-mod overload;
+mod write_overload;
 mod scuttlebutt;
-mod staleness;
+mod replica_staleness;
 
-mod digest;
-mod sketch;
+mod digest_differences;
+mod rateless_iblt;
 
 mod detector_models;
 mod failure_detection;
 mod faulty_links;
-mod lifeguard;
+mod swim_comparison;
 mod membership_incidents;
 mod phi_accrual;
 mod swim_cluster;
 mod swim_probe_model;
 
-mod heal;
-mod join;
+mod partition_recovery;
+mod join_time;
 
-mod balancing;
+mod load_balancing;
 
 mod async_epidemic;
-mod full_protocol;
+mod sim_cluster_setup;
 mod sync_epidemic;
 
 mod rng;
 mod runner;
-mod sample;
+mod statistics;
 
 mod figure;
 mod html_report;
-mod markdown;
-mod page_layout;
+mod markdown_report;
+mod markdown_layout;
 
 pub use experiment::{Experiment, ExperimentDescription, UnknownExperimentError};
 pub use figure::{Axis, Figure, Series, SeriesStyle};
 pub use findings::{Findings, Param, Row};
 pub use html_report::render_html_report;
-pub use markdown::{render_markdown_page, render_page_figures};
+pub use markdown_report::{render_markdown_page, render_page_figures};
 pub use runner::{Lab, Progress};
-pub use spread::SpreadSettings;
+pub use write_spread::SpreadSettings;
 
 #[doc(hidden)]
 pub use compat::*;

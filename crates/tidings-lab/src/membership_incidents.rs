@@ -9,9 +9,9 @@ use tidings_core::{Config, Gossiper, MemberState};
 
 use crate::failure_detection::{count_convictions, result_row, start_lan_cluster};
 use crate::findings::Row;
-use crate::full_protocol::GOSSIP_INTERVAL;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::runner::Lab;
-use crate::sample::Sample;
+use crate::statistics::Sample;
 use tidings_world::{PausedDelivery, PerMille};
 
 /// Runs all incident scenarios, and returns their rows.
@@ -29,7 +29,7 @@ fn measure_stalling_nodes(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for faulty_count in [1, 4, 16, 32] {
         let label = format!("detection, {faulty_count} of {NODE_COUNT} stall");
-        let convictions_by_run = lab.measure_runs(&label, 6, |rng| {
+        let convictions_by_run = lab.collect_parallel_runs(&label, 6, |rng| {
             let (mut sim, nodes) = start_lan_cluster(NODE_COUNT, &Config::new("lab"), PerMille(0), rng);
             let since = sim.moment();
             let mut stall_states: Vec<_> = (0..faulty_count).map(|_| (sim.now(), false)).collect();
@@ -64,7 +64,7 @@ fn measure_stalling_nodes(lab: &Lab<'_>) -> Vec<Row> {
 /// Counts how often healthy nodes are marked as unreachable while 4 of 100 nodes are starved of CPU for five
 /// minutes. A starved node runs for only 50 ms of each second.
 fn measure_cpu_starved_nodes(lab: &Lab<'_>) -> Row {
-    let convictions_by_run = lab.measure_runs("detection, 4 of 100 starve", 4, |rng| {
+    let convictions_by_run = lab.collect_parallel_runs("detection, 4 of 100 starve", 4, |rng| {
         let (mut sim, nodes) = start_lan_cluster(100, &Config::new("lab"), PerMille(0), rng);
         let since = sim.moment();
         for _ in 0..300 {
@@ -89,7 +89,7 @@ fn measure_cpu_starved_nodes(lab: &Lab<'_>) -> Row {
 /// The node never restarted, so it returns in the same incarnation.
 fn measure_return_after_partition(lab: &Lab<'_>) -> Row {
     const NODE_COUNT: usize = 1_000;
-    let recovery_times = lab.measure_runs("detection, a return among 1000", 6, |rng| {
+    let recovery_times = lab.collect_parallel_runs("detection, a return among 1000", 6, |rng| {
         let (mut sim, nodes) = start_lan_cluster(NODE_COUNT, &Config::new("lab"), PerMille(0), rng);
         let isolated_node = nodes[0];
         let others = &nodes[1..];

@@ -13,7 +13,7 @@ use crate::rng::LabRng;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DetectorQuality {
     /// The number of times per second that the detector wrongly suspected the running sender.
-    pub(crate) mistakes_per_second: f64,
+    pub(crate) false_suspicions_per_second: f64,
     /// The time from a crash until the detector suspects the sender, in seconds, averaged over all possible
     /// crash times.
     pub(crate) detection_time_secs: f64,
@@ -47,13 +47,13 @@ const HEARTBEAT_JITTER_SECS: f64 = 0.013;
 const WINDOW_SIZE: usize = 1_000;
 
 /// The probability that an isolated heartbeat is lost, as `(numerator, denominator)`.
-const SINGLE_LOSS_RATIO: (usize, usize) = (2, 1_000);
+const SINGLE_LOSS_PROBABILITY: (usize, usize) = (2, 1_000);
 /// The probability that a burst of losses starts at a heartbeat, as `(numerator, denominator)`.
 ///
 /// As in Hayashibara et al. 2004, a burst lasts 28.7 heartbeats on average, because it continues with a
 /// probability of 277/287. Bursts therefore lose two of every thousand heartbeats, in addition to the
 /// isolated losses.
-const BURST_START_RATIO: (usize, usize) = (2_000, 28_700_000);
+const LOSS_BURST_PROBABILITY: (usize, usize) = (2_000, 28_700_000);
 
 /// Generates a trace of `heartbeat_count` heartbeats, and returns the detector's quality on that trace for
 /// each of [`PHI_THRESHOLDS`].
@@ -68,9 +68,9 @@ pub(crate) fn evaluate_thresholds(heartbeat_count: usize, rng: &mut LabRng) -> V
         in_burst = if in_burst {
             rng.gen_below(287) < 277
         } else {
-            rng.gen_below(BURST_START_RATIO.1) < BURST_START_RATIO.0
+            rng.gen_below(LOSS_BURST_PROBABILITY.1) < LOSS_BURST_PROBABILITY.0
         };
-        if in_burst || rng.gen_below(SINGLE_LOSS_RATIO.1) < SINGLE_LOSS_RATIO.0 {
+        if in_burst || rng.gen_below(SINGLE_LOSS_PROBABILITY.1) < SINGLE_LOSS_PROBABILITY.0 {
             continue;
         }
         let now = sequence_number as f64 * HEARTBEAT_INTERVAL_SECS
@@ -90,7 +90,7 @@ pub(crate) fn evaluate_thresholds(heartbeat_count: usize, rng: &mut LabRng) -> V
     }
     let evaluated_secs = f64::from(evaluated_heartbeats) * HEARTBEAT_INTERVAL_SECS;
     let to_quality = |(mistake_count, timeout_sum): (u32, f64)| DetectorQuality {
-        mistakes_per_second: f64::from(mistake_count) / evaluated_secs,
+        false_suspicions_per_second: f64::from(mistake_count) / evaluated_secs,
         // On average, a crash happens half a heartbeat interval after the last heartbeat.
         detection_time_secs: timeout_sum / f64::from(evaluated_heartbeats) - HEARTBEAT_INTERVAL_SECS / 2.0,
     };
@@ -135,18 +135,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn higher_thresholds_make_fewer_mistakes_but_detect_later() {
+    fn higher_phi_threshold_gives_fewer_false_suspicions_but_slower_detection() {
         let qualities = evaluate_thresholds(300_000, &mut LabRng::new(1, "accrual", 0));
         for pair in qualities.windows(2) {
             assert!(
-                pair[0].mistakes_per_second >= pair[1].mistakes_per_second
+                pair[0].false_suspicions_per_second >= pair[1].false_suspicions_per_second
                     && pair[0].detection_time_secs < pair[1].detection_time_secs
             );
         }
         let at_threshold_8 = qualities[3];
         let at_threshold_12 = qualities[5];
         assert!(
-            at_threshold_8.mistakes_per_second > 3.0 * at_threshold_12.mistakes_per_second,
+            at_threshold_8.false_suspicions_per_second > 3.0 * at_threshold_12.false_suspicions_per_second,
             "{at_threshold_8:?} {at_threshold_12:?}"
         );
         assert!(

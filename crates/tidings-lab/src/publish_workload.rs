@@ -10,7 +10,7 @@ use tidings_core::{Config, Delivery, Moment, NodeName};
 
 use crate::figure::{Series, SeriesStyle};
 use crate::rng::LabRng;
-use crate::sample::Sample;
+use crate::statistics::Sample;
 use tidings_world::{NodeIndex, Simulation, SubscriberId, TrafficCounts};
 
 const TOPIC: &str = "news";
@@ -24,7 +24,7 @@ pub(crate) struct PublishWorkload {
     published_at: BTreeMap<(NodeName, u64), Moment>,
     refused_publish_count: usize,
     /// The network's traffic counters before the first message was published.
-    baseline_counts: TrafficCounts,
+    traffic_before_publishing: TrafficCounts,
 }
 
 /// The latencies, failures and network cost of all messages that a [`PublishWorkload`] published.
@@ -66,7 +66,7 @@ impl PublishWorkload {
             subscribers,
             published_at: BTreeMap::new(),
             refused_publish_count: 0,
-            baseline_counts,
+            traffic_before_publishing: baseline_counts,
         }
     }
 
@@ -74,8 +74,8 @@ impl PublishWorkload {
     /// `(datagrams per second, bytes per second)`. Later delivery statistics exclude this traffic.
     pub(crate) fn measure_idle_traffic(&mut self, duration: Duration) -> (f64, f64) {
         self.sim.run(duration);
-        let traffic = self.sim.counts() - self.baseline_counts;
-        self.baseline_counts = self.sim.counts();
+        let traffic = self.sim.counts() - self.traffic_before_publishing;
+        self.traffic_before_publishing = self.sim.counts();
         (traffic.messages() as f64 / duration.as_secs_f64(), traffic.bytes as f64 / duration.as_secs_f64())
     }
 
@@ -141,14 +141,14 @@ impl PublishWorkload {
             last_subscriber_latencies_ms,
             reported_gaps,
             refused_publish_count: self.refused_publish_count,
-            network_traffic: self.sim.counts() - self.baseline_counts,
+            network_traffic: self.sim.counts() - self.traffic_before_publishing,
         }
     }
 }
 
 impl DeliveryStats {
     /// Returns whether every subscriber received every message without gaps, and no node refused to publish.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub(crate) fn is_fully_delivered(&self) -> bool {
         (self.undelivered_messages, self.reported_gaps, self.refused_publish_count) == (0, 0, 0)
     }
 }

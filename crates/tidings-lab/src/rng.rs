@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stream_is_determined_by_seed_label_and_run_index() {
+    fn seed_label_and_run_index_determine_the_random_sequence() {
         let first_outputs = |seed, label, run_index| {
             let mut rng = LabRng::new(seed, label, run_index);
             [(); 4].map(|()| rng.next_u64())

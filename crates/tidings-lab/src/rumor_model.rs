@@ -49,7 +49,7 @@ struct RumorOutcome {
 ///
 /// The tolerances of `residue` and `traffic` are relative, and those of the delays are in cycles. A mean
 /// delay without a tolerance is shown but not checked.
-struct PublishedRow {
+struct DemersTableRow {
     loss_of_interest_k: usize,
     residue: (f64, f64),
     traffic: (f64, f64),
@@ -73,8 +73,8 @@ impl DemersTable {
     /// All values are from Demers et al. 1987, except the residue and traffic of table 1. Those two were
     /// computed independently, to more digits than the paper prints, using the two extra rules that the
     /// module documentation describes.
-    fn published_rows(self) -> Vec<PublishedRow> {
-        let new_row = |k, residue, traffic, mean_delay, last_delay| PublishedRow {
+    fn published_rows(self) -> Vec<DemersTableRow> {
+        let new_row = |k, residue, traffic, mean_delay, last_delay| DemersTableRow {
             loss_of_interest_k: k,
             residue,
             traffic,
@@ -134,7 +134,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
         for published in table.published_rows() {
             let label =
                 format!("rumors, table {}, k = {}", table.table_number(), published.loss_of_interest_k);
-            let outcomes = lab.measure_runs(&label, RUN_COUNT, |rng| {
+            let outcomes = lab.collect_parallel_runs(&label, RUN_COUNT, |rng| {
                 table.simulate_rumor(published.loss_of_interest_k, rng)
             });
             rows.extend(compare_with_paper(table, &published, &mean_outcome(&outcomes)));
@@ -155,7 +155,7 @@ fn mean_outcome(outcomes: &[RumorOutcome]) -> RumorOutcome {
     }
 }
 
-fn compare_with_paper(table: DemersTable, published: &PublishedRow, outcome: &RumorOutcome) -> Vec<Row> {
+fn compare_with_paper(table: DemersTable, published: &DemersTableRow, outcome: &RumorOutcome) -> Vec<Row> {
     let row = |metric: &str, measured| {
         let params = vec![
             ("table", table.table_number().into()),
@@ -360,9 +360,9 @@ mod tests {
     /// know it. Without that reset, the residue in table 1 of Demers et al. for k = 2 would be 0.059 instead
     /// of 0.037.
     #[test]
-    fn resetting_the_unnecessary_contact_counter_gives_the_published_residue() {
+    fn push_with_counter_reset_matches_the_papers_residue() {
         let lab = Lab { runs: Some(1_500), ..Lab::default() };
-        let outcomes = lab.measure_runs("reset", 1, |rng| simulate_push(DemersTable::PushCounter, 2, rng));
+        let outcomes = lab.collect_parallel_runs("reset", 1, |rng| simulate_push(DemersTable::PushCounter, 2, rng));
         let residue = mean_outcome(&outcomes).residue;
         assert!((residue - 0.037).abs() < 0.003, "{residue}, not the 0.059 of a counter that is never reset");
     }

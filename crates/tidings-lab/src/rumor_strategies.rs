@@ -11,10 +11,10 @@ use tidings_core::{Config, RumorSpread};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::full_protocol::GOSSIP_INTERVAL;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::rng::LabRng;
 use crate::runner::Lab;
-use crate::sample::Sample;
+use crate::statistics::Sample;
 use tidings_world::{NodeIndex, PerMille, Simulation};
 
 /// The rumor strategies to compare, in the syntax that [`RumorSpread`] parses.
@@ -27,9 +27,9 @@ enum Disturbance {
     /// No disturbance. The scenario's message loss still applies.
     None,
     /// A tenth of the nodes have just crashed, and the others have not detected that yet.
-    TenthCrashed,
+    TenPercentCrashed,
     /// The cluster has just grown by a tenth, and not all nodes know the new ones yet.
-    TenthJustJoined,
+    TenPercentJustJoined,
     /// Every other node also writes a key, within the same second.
     AllNodesWrite,
 }
@@ -38,8 +38,8 @@ impl Disturbance {
     fn name(self) -> &'static str {
         match self {
             Self::None => "none",
-            Self::TenthCrashed => "a tenth dead",
-            Self::TenthJustJoined => "a tenth new",
+            Self::TenPercentCrashed => "a tenth dead",
+            Self::TenPercentJustJoined => "a tenth new",
             Self::AllNodesWrite => "all write",
         }
     }
@@ -62,9 +62,9 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
         }
     }
     for (disturbance, loss_rate) in [
-        (Disturbance::TenthCrashed, 0.0),
-        (Disturbance::TenthCrashed, 0.25),
-        (Disturbance::TenthJustJoined, 0.0),
+        (Disturbance::TenPercentCrashed, 0.0),
+        (Disturbance::TenPercentCrashed, 0.25),
+        (Disturbance::TenPercentJustJoined, 0.0),
         (Disturbance::AllNodesWrite, 0.0),
     ] {
         for strategy in ["ring", "ring+1", "feedback-counter-2", "off"] {
@@ -110,7 +110,7 @@ fn measure_scenario(lab: &Lab<'_>, scenario: RumorScenario) -> Vec<Row> {
     let RumorScenario { strategy, node_count, loss_rate, disturbance } = scenario;
     let label =
         format!("mongering, {strategy}, {node_count} nodes, loss {loss_rate}, {}", disturbance.name());
-    let runs = lab.measure_runs(&label, 12_000 / node_count, |rng| simulate_write_spread(scenario, rng));
+    let runs = lab.collect_parallel_runs(&label, 12_000 / node_count, |rng| simulate_write_spread(scenario, rng));
     let sample = |metric: fn(&RumorSpreadStats) -> f64| Sample::new(runs.iter().map(metric));
     let row = |metric: &str, measured| {
         let params = vec![
@@ -164,12 +164,12 @@ fn simulate_write_spread(scenario: RumorScenario, rng: &mut LabRng) -> RumorSpre
     let idle_exchange_bytes = measure_idle_exchange_bytes(&mut sim);
     match scenario.disturbance {
         Disturbance::None | Disturbance::AllNodesWrite => {}
-        Disturbance::TenthCrashed => {
+        Disturbance::TenPercentCrashed => {
             for node in nodes.split_off(node_count - node_count / 10) {
                 sim.crash(node);
             }
         }
-        Disturbance::TenthJustJoined => {
+        Disturbance::TenPercentJustJoined => {
             nodes.extend(start_new_nodes(&mut sim, node_count / 10, scenario.strategy));
         }
     }
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ring_strategy_reaches_all_nodes_faster_than_random_rumors_or_none() {
+    fn ring_strategy_spreads_faster_than_random_rumors_or_no_rumors() {
         let lab = Lab { runs: Some(10), ..Lab::default() };
         let time_to_all_ms = |strategy| {
             let rows = measure_scenario(

@@ -11,8 +11,8 @@ use crate::experiment::Experiment;
 use crate::findings::Findings;
 use crate::rng::LabRng;
 use crate::{
-    balancing, broadcast, detector_models, digest, failure_detection, faulty_links, flow_control, heal, join,
-    rumor_model, rumor_strategies, scale, spread, staleness, topic_delivery,
+    load_balancing, broadcast_challenge, detector_models, digest_differences, failure_detection, faulty_links, flow_control, partition_recovery, join_time,
+    rumor_model, rumor_strategies, spread_at_scale, write_spread, replica_staleness, topic_delivery,
 };
 
 /// The settings for running experiments. Call [`Lab::run`] to run one.
@@ -61,28 +61,28 @@ impl Lab<'_> {
     #[must_use]
     pub fn run(&self, experiment: Experiment) -> Findings {
         match experiment {
-            Experiment::Spread => self.run_spread(&spread::SpreadSettings::default()),
-            Experiment::Scale => scale::run(self),
+            Experiment::Spread => self.run_spread(&write_spread::SpreadSettings::default()),
+            Experiment::Scale => spread_at_scale::run(self),
             Experiment::Rumors => rumor_model::run(self),
             Experiment::Mongering => rumor_strategies::run(self),
             Experiment::Messages => topic_delivery::run(self),
-            Experiment::Broadcast => broadcast::run(self),
-            Experiment::Staleness => staleness::run(self),
+            Experiment::Broadcast => broadcast_challenge::run(self),
+            Experiment::Staleness => replica_staleness::run(self),
             Experiment::Flow => flow_control::run(self),
-            Experiment::Digest => digest::run(self),
+            Experiment::Digest => digest_differences::run(self),
             Experiment::Detect => detector_models::run(self),
             Experiment::Detection => failure_detection::run(self),
-            Experiment::Heal => heal::run(self),
+            Experiment::Heal => partition_recovery::run(self),
             Experiment::SickLinks => faulty_links::run(self),
-            Experiment::Join => join::run(self),
-            Experiment::Balancing => balancing::run(self),
+            Experiment::Join => join_time::run(self),
+            Experiment::Balancing => load_balancing::run(self),
         }
     }
 
     /// Runs [`Experiment::Spread`] with custom settings.
     #[must_use]
-    pub fn run_spread(&self, settings: &spread::SpreadSettings) -> Findings {
-        spread::run(self, settings)
+    pub fn run_spread(&self, settings: &write_spread::SpreadSettings) -> Findings {
+        write_spread::run(self, settings)
     }
 
     /// Calls `run_once` repeatedly, and returns the results in run order. The number of runs is [`Lab::runs`]
@@ -90,7 +90,7 @@ impl Lab<'_> {
     ///
     /// Each run gets its own generator, seeded from the lab's seed, `label` and the run's index. Changing a
     /// label, including any `Debug` text formatted into it, therefore changes the results.
-    pub(crate) fn measure_runs<T: Send>(
+    pub(crate) fn collect_parallel_runs<T: Send>(
         &self,
         label: &str,
         default_runs: usize,
@@ -142,12 +142,12 @@ mod tests {
     fn results_do_not_depend_on_the_number_of_threads() {
         let results_with_threads = |threads| {
             let lab = Lab { threads, ..Lab::default() };
-            lab.measure_runs("words", 100, LabRng::next_u64)
+            lab.collect_parallel_runs("words", 100, LabRng::next_u64)
         };
         assert_eq!(results_with_threads(1), results_with_threads(2));
         assert_eq!(results_with_threads(1), results_with_threads(7));
         let lab = Lab { seed: 2, ..Lab::default() };
-        assert_ne!(results_with_threads(1), lab.measure_runs("words", 100, LabRng::next_u64));
+        assert_ne!(results_with_threads(1), lab.collect_parallel_runs("words", 100, LabRng::next_u64));
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
             max_done.fetch_max(progress.done, Ordering::Relaxed);
         };
         let lab = Lab { runs: Some(9), progress: &progress, ..Lab::default() };
-        assert_eq!(lab.measure_runs("words", 100, LabRng::next_u64).len(), 9);
+        assert_eq!(lab.collect_parallel_runs("words", 100, LabRng::next_u64).len(), 9);
         assert_eq!(max_done.into_inner(), 9);
     }
 }

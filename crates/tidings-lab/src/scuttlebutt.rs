@@ -34,19 +34,19 @@ pub(crate) struct ScuttlebuttModel<'a> {
     ordering: UpdateOrdering,
     rng: &'a mut LabRng,
     /// Each observer's copy of each owner's keys, flattened in the order observer, owner, key. See
-    /// [`Self::copy_index`].
-    key_copies: Vec<KeyCopy>,
+    /// [`Self::replica_index`].
+    key_replicas: Vec<KeyReplica>,
     /// The highest version that each observer holds of each owner, at index `observer * node_count + owner`.
     max_versions: Vec<u32>,
     /// For each node, the number of its key copies that are stale.
-    pub(crate) stale_copy_counts: Vec<usize>,
+    pub(crate) stale_replica_counts: Vec<usize>,
     /// The maximum number of updates that an exchange carries in each direction.
     pub(crate) max_updates_per_message: usize,
 }
 
 /// One node's copy of one key.
 #[derive(Debug, Clone, Copy)]
-struct KeyCopy {
+struct KeyReplica {
     version: u32,
     /// The time at which the owner wrote this version, in microseconds.
     written_at: u64,
@@ -64,7 +64,7 @@ struct KeyUpdate {
     written_at: u64,
 }
 
-/// The value of [`KeyCopy::stale_since`] for a copy that is current.
+/// The value of [`KeyReplica::stale_since`] for a copy that is current.
 const NOT_STALE: u64 = u64::MAX;
 
 /// An action that a node performs at a scheduled time within a simulated second.
@@ -94,12 +94,12 @@ impl<'a> ScuttlebuttModel<'a> {
             node_count,
             ordering,
             rng,
-            key_copies: vec![
-                KeyCopy { version: 0, written_at: 0, stale_since: NOT_STALE };
+            key_replicas: vec![
+                KeyReplica { version: 0, written_at: 0, stale_since: NOT_STALE };
                 node_count * node_count * KEYS_PER_NODE
             ],
             max_versions: vec![0; node_count * node_count],
-            stale_copy_counts: vec![0; node_count],
+            stale_replica_counts: vec![0; node_count],
             max_updates_per_message: usize::MAX,
         }
     }
@@ -146,14 +146,14 @@ impl<'a> ScuttlebuttModel<'a> {
     /// Returns zero if all copies are current.
     pub(crate) fn max_staleness_secs(&self, observer: usize, second: u64) -> f64 {
         let observer_copies =
-            &self.key_copies[observer * self.node_count * KEYS_PER_NODE..][..self.node_count * KEYS_PER_NODE];
+            &self.key_replicas[observer * self.node_count * KEYS_PER_NODE..][..self.node_count * KEYS_PER_NODE];
         let oldest_stale_since =
             observer_copies.iter().map(|copy| copy.stale_since).min().unwrap_or(NOT_STALE);
         ((second + 1) * MICROS_PER_SECOND).saturating_sub(oldest_stale_since) as f64
             / MICROS_PER_SECOND as f64
     }
 
-    fn copy_index(&self, observer: usize, owner: usize, key: usize) -> usize {
+    fn replica_index(&self, observer: usize, owner: usize, key: usize) -> usize {
         (observer * self.node_count + owner) * KEYS_PER_NODE + key
     }
 
@@ -163,13 +163,13 @@ impl<'a> ScuttlebuttModel<'a> {
         *max_version += 1;
         let version = *max_version;
         for observer in 0..self.node_count {
-            let index = self.copy_index(observer, owner, key);
-            let copy = &mut self.key_copies[index];
+            let index = self.replica_index(observer, owner, key);
+            let copy = &mut self.key_replicas[index];
             if observer == owner {
-                *copy = KeyCopy { version, written_at: now, stale_since: NOT_STALE };
+                *copy = KeyReplica { version, written_at: now, stale_since: NOT_STALE };
             } else if copy.stale_since == NOT_STALE {
                 copy.stale_since = now;
-                self.stale_copy_counts[observer] += 1;
+                self.stale_replica_counts[observer] += 1;
             }
         }
     }
@@ -224,11 +224,11 @@ impl<'a> ScuttlebuttModel<'a> {
     fn updates_for_all_differing_keys(&self, sender: usize, receiver: usize) -> Vec<KeyUpdate> {
         let mut updates = Vec::new();
         for owner in 0..self.node_count {
-            let sender_start = self.copy_index(sender, owner, 0);
-            let receiver_start = self.copy_index(receiver, owner, 0);
-            let pairs = self.key_copies[sender_start..][..KEYS_PER_NODE]
+            let sender_start = self.replica_index(sender, owner, 0);
+            let receiver_start = self.replica_index(receiver, owner, 0);
+            let pairs = self.key_replicas[sender_start..][..KEYS_PER_NODE]
                 .iter()
-                .zip(&self.key_copies[receiver_start..][..KEYS_PER_NODE]);
+                .zip(&self.key_replicas[receiver_start..][..KEYS_PER_NODE]);
             for (key, (sender_copy, _)) in pairs
                 .enumerate()
                 .filter(|(_, (sender_copy, receiver_copy))| sender_copy.version > receiver_copy.version)
@@ -253,10 +253,10 @@ impl<'a> ScuttlebuttModel<'a> {
             if self.max_versions[sender * self.node_count + owner] <= receiver_max_version {
                 continue;
             }
-            let sender_copies = &self.key_copies[self.copy_index(sender, owner, 0)..][..KEYS_PER_NODE];
+            let sender_copies = &self.key_replicas[self.replica_index(sender, owner, 0)..][..KEYS_PER_NODE];
             let newer_copies =
                 sender_copies.iter().enumerate().filter(|(_, copy)| copy.version > receiver_max_version);
-            let to_update = |(key, copy): (usize, &KeyCopy)| KeyUpdate {
+            let to_update = |(key, copy): (usize, &KeyReplica)| KeyUpdate {
                 owner,
                 key,
                 version: copy.version,
@@ -273,15 +273,15 @@ impl<'a> ScuttlebuttModel<'a> {
 
     fn apply_updates(&mut self, observer: usize, updates: &[KeyUpdate]) {
         for &KeyUpdate { owner, key, version, written_at } in updates {
-            let index = self.copy_index(observer, owner, key);
-            let owner_version = self.key_copies[self.copy_index(owner, owner, key)].version;
-            let copy = &mut self.key_copies[index];
+            let index = self.replica_index(observer, owner, key);
+            let owner_version = self.key_replicas[self.replica_index(owner, owner, key)].version;
+            let copy = &mut self.key_replicas[index];
             if version > copy.version {
                 let stale_since = if version == owner_version { NOT_STALE } else { copy.stale_since };
                 if stale_since == NOT_STALE && copy.stale_since != NOT_STALE {
-                    self.stale_copy_counts[observer] -= 1;
+                    self.stale_replica_counts[observer] -= 1;
                 }
-                *copy = KeyCopy { version, written_at, stale_since };
+                *copy = KeyReplica { version, written_at, stale_since };
             }
             let max_version = &mut self.max_versions[observer * self.node_count + owner];
             *max_version = version.max(*max_version);
@@ -307,7 +307,7 @@ mod tests {
     /// at the owner is above the highest version that the observer holds of that owner. Equal highest
     /// versions therefore imply equal states.
     #[test]
-    fn owner_version_of_a_stale_key_exceeds_the_observers_max_version() {
+    fn missing_updates_are_always_newer_than_the_observers_max_version() {
         for ordering in [UpdateOrdering::ScuttleBreadth, UpdateOrdering::ScuttleDepth] {
             let mut rng = LabRng::new(1, "invariant", 0);
             let mut model = ScuttlebuttModel::new(12, ordering, &mut rng);
@@ -315,11 +315,11 @@ mod tests {
             model.max_updates_per_message = 7;
             for second in 0..40 {
                 model.run_second(second, &phases, |_| 3, |_, _, _| ());
-                for (observer, owner, key) in all_copy_coordinates(12) {
-                    let observer_index = model.copy_index(observer, owner, key);
-                    let owner_index = model.copy_index(owner, owner, key);
-                    let observer_version = model.key_copies[observer_index].version;
-                    let owner_version = model.key_copies[owner_index].version;
+                for (observer, owner, key) in observer_owner_key_triples(12) {
+                    let observer_index = model.replica_index(observer, owner, key);
+                    let owner_index = model.replica_index(owner, owner, key);
+                    let observer_version = model.key_replicas[observer_index].version;
+                    let owner_version = model.key_replicas[owner_index].version;
                     let max_version = model.max_versions[observer * 12 + owner];
                     assert!(
                         observer_version == owner_version || owner_version > max_version,
@@ -327,7 +327,7 @@ mod tests {
                     );
                 }
             }
-            assert!(model.stale_copy_counts.iter().sum::<usize>() > 0, "there was too little room");
+            assert!(model.stale_replica_counts.iter().sum::<usize>() > 0, "there was too little room");
         }
     }
 
@@ -340,12 +340,12 @@ mod tests {
             for second in 0..20 {
                 model.run_second(second, &phases, |_| usize::from(second < 8), |_, _, _| ());
             }
-            assert_eq!(model.stale_copy_counts, [0; 12], "{ordering:?}");
+            assert_eq!(model.stale_replica_counts, [0; 12], "{ordering:?}");
             assert_eq!(model.max_staleness_secs(3, 20), 0.0, "{ordering:?}");
         }
     }
 
-    fn all_copy_coordinates(node_count: usize) -> impl Iterator<Item = (usize, usize, usize)> {
+    fn observer_owner_key_triples(node_count: usize) -> impl Iterator<Item = (usize, usize, usize)> {
         (0..node_count * node_count * KEYS_PER_NODE).map(move |index| {
             (index / KEYS_PER_NODE / node_count, index / KEYS_PER_NODE % node_count, index % KEYS_PER_NODE)
         })

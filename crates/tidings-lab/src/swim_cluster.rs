@@ -12,18 +12,18 @@ use crate::rng::LabRng;
 
 /// One second in microseconds, the unit of all times in this module.
 pub(crate) const MICROS_PER_SECOND: u64 = 1_000_000;
-const PROTOCOL_PERIOD: u64 = MICROS_PER_SECOND;
+const PROTOCOL_PERIOD_MICROS: u64 = MICROS_PER_SECOND;
 /// The time that a member waits for an ack before it asks helpers to probe indirectly, in microseconds.
-const PING_TIMEOUT: u64 = MICROS_PER_SECOND / 2;
+const PING_TIMEOUT_MICROS: u64 = MICROS_PER_SECOND / 2;
 const INDIRECT_PROBE_COUNT: usize = 3;
-const GOSSIP_INTERVAL: u64 = MICROS_PER_SECOND / 5;
+const GOSSIP_INTERVAL_MICROS: u64 = MICROS_PER_SECOND / 5;
 /// The number of random members that receive a gossip message at each gossip tick.
 const GOSSIP_FANOUT: usize = 3;
 /// The maximum number of membership updates that one message carries.
 const MAX_PIGGYBACKED_UPDATES: usize = 20;
 /// The one-way latency of every message, in microseconds. It equals the mean latency of the simulated LAN on
 /// which Tidings itself is measured.
-const MESSAGE_LATENCY: u64 = MICROS_PER_SECOND / 1_000;
+const MESSAGE_LATENCY_MICROS: u64 = MICROS_PER_SECOND / 1_000;
 
 /// A simulated cluster of members that run plain SWIM.
 pub(crate) struct SwimCluster<'a> {
@@ -132,8 +132,8 @@ impl<'a> SwimCluster<'a> {
             convictions: Vec::new(),
         };
         for member_id in 0..member_count {
-            let first_probe_at = cluster.rng.next_u64() % PROTOCOL_PERIOD;
-            let first_gossip_at = cluster.rng.next_u64() % GOSSIP_INTERVAL;
+            let first_probe_at = cluster.rng.next_u64() % PROTOCOL_PERIOD_MICROS;
+            let first_gossip_at = cluster.rng.next_u64() % GOSSIP_INTERVAL_MICROS;
             cluster.schedule(first_probe_at, member_id, SwimEvent::ProbeTick);
             cluster.schedule(first_gossip_at, member_id, SwimEvent::GossipTick);
         }
@@ -186,7 +186,7 @@ impl<'a> SwimCluster<'a> {
                         self.send(member_id, receiver, SwimMessage::Gossip);
                     }
                 }
-                self.schedule(self.now + GOSSIP_INTERVAL, member_id, SwimEvent::GossipTick);
+                self.schedule(self.now + GOSSIP_INTERVAL_MICROS, member_id, SwimEvent::GossipTick);
             }
             SwimEvent::PingTimeout { probe_id, target } if self.is_awaiting_ack(member_id, probe_id) => {
                 for _ in 0..INDIRECT_PROBE_COUNT {
@@ -235,7 +235,7 @@ impl<'a> SwimCluster<'a> {
     /// Starts a protocol period of the member `member_id`: pings its next target that is not dead, and
     /// schedules the probe's timeouts.
     fn start_protocol_period(&mut self, member_id: usize) {
-        self.schedule(self.now + PROTOCOL_PERIOD, member_id, SwimEvent::ProbeTick);
+        self.schedule(self.now + PROTOCOL_PERIOD_MICROS, member_id, SwimEvent::ProbeTick);
         for _ in 0..self.members.len() {
             let member = &mut self.members[member_id];
             if member.next_probe_index >= member.probe_order.len() {
@@ -251,10 +251,10 @@ impl<'a> SwimCluster<'a> {
             member.is_probe_acked = false;
             let probe_id = member.current_probe_id;
             self.send(member_id, target, SwimMessage::Ping { prober: member_id, probe_id });
-            self.schedule(self.now + PING_TIMEOUT, member_id, SwimEvent::PingTimeout { probe_id, target });
+            self.schedule(self.now + PING_TIMEOUT_MICROS, member_id, SwimEvent::PingTimeout { probe_id, target });
             // The probe must time out just before the next period starts a new one.
             self.schedule(
-                self.now + PROTOCOL_PERIOD - 1,
+                self.now + PROTOCOL_PERIOD_MICROS - 1,
                 member_id,
                 SwimEvent::ProbeTimeout { probe_id, target },
             );
@@ -299,7 +299,7 @@ impl<'a> SwimCluster<'a> {
             return;
         }
         self.schedule(
-            departs_at + MESSAGE_LATENCY,
+            departs_at + MESSAGE_LATENCY_MICROS,
             receiver,
             SwimEvent::MessageArrival { from: member_id, message, updates },
         );
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn member_with_long_message_delays_declares_running_members_dead() {
+    fn delayed_member_declares_healthy_members_dead() {
         let rng = &mut LabRng::new(1, "mute", 0);
         let mut cluster = SwimCluster::new(32, 2 * MICROS_PER_SECOND, rng);
         cluster.delay_messages(0, 20 * MICROS_PER_SECOND);

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_detection_time_matches_the_formula_at_any_size() {
+    fn first_detection_time_matches_swim_formula_at_any_cluster_size() {
         assert!((expected_detection_periods(100_000) - 1.582).abs() < 0.001);
         for member_count in [8, 128] {
             let total_periods: u32 = (0..4_000)

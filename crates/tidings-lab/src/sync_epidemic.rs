@@ -20,7 +20,7 @@ pub(crate) struct SyncEpidemic {
     /// The probability that a message is lost.
     pub(crate) loss_probability: Probability,
     /// The number of nodes that know the value at the start.
-    pub(crate) initially_informed: usize,
+    pub(crate) initially_informed_count: usize,
 }
 
 /// The time and cost of spreading one value to all nodes. Times are in rounds for the synchronous model, and
@@ -30,7 +30,7 @@ pub(crate) struct EpidemicOutcome {
     /// The time until the last node learned the value.
     pub(crate) time_to_last_node: f64,
     /// The mean time at which a node learned the value, excluding the nodes that knew it from the start.
-    pub(crate) mean_time_to_node: f64,
+    pub(crate) mean_arrival_time: f64,
     /// The number of copies of the value that were sent, divided by the number of nodes.
     pub(crate) copies_per_node: f64,
     /// The number of exchanges in which exactly one of the two nodes knew the value, divided by the number of
@@ -56,14 +56,14 @@ impl SyncEpidemic {
     /// Runs rounds until all nodes know the value, and returns the time and cost.
     pub(crate) fn run(&self, rng: &mut LabRng) -> EpidemicOutcome {
         let mut round = RoundState {
-            informed_nodes: NodeBitSet::with_first_nodes(self.initially_informed, self.nodes),
+            informed_nodes: NodeBitSet::with_first_nodes(self.initially_informed_count, self.nodes),
             newly_informed_nodes: NodeBitSet::with_first_nodes(0, self.nodes),
             newly_informed_count: 0,
             copies_sent: 0,
             exchanges_with_one_informed_node: 0,
         };
         let mut rounds = 0_u32;
-        let mut informed_count = self.initially_informed;
+        let mut informed_count = self.initially_informed_count;
         let mut sum_of_informed_rounds = 0.0;
         while informed_count < self.nodes {
             rounds += 1;
@@ -76,7 +76,7 @@ impl SyncEpidemic {
         let node_count = self.nodes as f64;
         EpidemicOutcome {
             time_to_last_node: f64::from(rounds),
-            mean_time_to_node: sum_of_informed_rounds / (self.nodes - self.initially_informed).max(1) as f64,
+            mean_arrival_time: sum_of_informed_rounds / (self.nodes - self.initially_informed_count).max(1) as f64,
             copies_per_node: round.copies_sent as f64 / node_count,
             differing_exchanges_per_node: round.exchanges_with_one_informed_node as f64 / node_count,
         }
@@ -179,7 +179,7 @@ mod tests {
             nodes: node_count,
             fanout: 1,
             loss_probability: Probability::from_fraction(0.0),
-            initially_informed: 1,
+            initially_informed_count: 1,
         }
     }
 
@@ -187,12 +187,12 @@ mod tests {
     fn two_nodes_need_one_round() {
         for mode in [Mode::Push, Mode::Pull, Mode::PushPull] {
             let outcome = lossless_epidemic(mode, 2).run(&mut LabRng::new(1, "two", 0));
-            assert_eq!((outcome.time_to_last_node, outcome.mean_time_to_node), (1.0, 1.0), "{mode}");
+            assert_eq!((outcome.time_to_last_node, outcome.mean_arrival_time), (1.0, 1.0), "{mode}");
         }
     }
 
     #[test]
-    fn push_at_most_doubles_per_round_and_pull_sends_one_copy_per_node() {
+    fn push_and_pull_obey_growth_and_copy_count_bounds() {
         for run_index in 0..50 {
             let rng = &mut LabRng::new(1, "bounds", run_index);
             assert!(lossless_epidemic(Mode::Push, 1_000).run(rng).time_to_last_node >= 10.0);
@@ -204,7 +204,7 @@ mod tests {
     /// Without loss, each exchange between an informed and an uninformed node sends exactly one copy of the
     /// value. The `digest` experiment relies on this to predict how many digest entries differ.
     #[test]
-    fn lossless_exchange_with_one_informed_node_sends_exactly_one_copy() {
+    fn lossless_exchange_between_informed_and_uninformed_nodes_sends_one_copy() {
         let outcome = lossless_epidemic(Mode::PushPull, 777).run(&mut LabRng::new(1, "law", 0));
         assert_eq!(outcome.copies_per_node, outcome.differing_exchanges_per_node);
     }

@@ -11,11 +11,11 @@ use tidings_core::Config;
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::full_protocol::GOSSIP_INTERVAL;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::publish_workload::{DeliveryStats, PublishWorkload, cdf_series};
 use crate::rng::LabRng;
 use crate::runner::Lab;
-use crate::sample::Sample;
+use crate::statistics::Sample;
 
 const NODE_COUNT: usize = 30;
 /// The payload size of each published message.
@@ -34,7 +34,7 @@ const SERF_COPIES_PER_NODE: f64 = 8.0;
 
 /// Runs the `messages` experiment.
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
-    let (mut rows, isolated_latencies) = measure_isolated_messages(lab);
+    let (mut rows, isolated_latencies) = measure_infrequent_messages(lab);
     let (steady_load_rows, steady_load_latencies) = measure_steady_load(lab);
     rows.extend(steady_load_rows);
     rows.push(measure_max_sustained_rate(lab));
@@ -59,9 +59,9 @@ fn result_row(load: &str, system: &str, metric: &str, measured: f64) -> Row {
 
 /// Measures messages that are published seconds apart, so that they do not affect each other. Returns the
 /// rows, and each message's latency to its last subscriber in milliseconds.
-fn measure_isolated_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
+fn measure_infrequent_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     const MESSAGES_PER_RUN: usize = 20;
-    let runs = lab.measure_runs("messages, one alone", 25, |rng| {
+    let runs = lab.collect_parallel_runs("messages, one alone", 25, |rng| {
         let mut workload = PublishWorkload::new(NODE_COUNT, &Config::new("lab"), LINK_LATENCY, rng);
         let (idle_datagram_rate, idle_byte_rate) = workload.measure_idle_traffic(20 * GOSSIP_INTERVAL);
         let started_at = workload.sim.now();
@@ -73,7 +73,7 @@ fn measure_isolated_messages(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
         workload.sim.run(2 * GOSSIP_INTERVAL);
         let elapsed_secs = (workload.sim.now() - started_at).as_secs_f64();
         let stats = workload.delivery_stats();
-        assert!(stats.is_complete(), "all have each message");
+        assert!(stats.is_fully_delivered(), "all have each message");
         let traffic = stats.network_traffic;
         let cost_per_message =
             |total: u64, idle_rate: f64| (total as f64 - idle_rate * elapsed_secs) / MESSAGES_PER_RUN as f64;
@@ -119,7 +119,7 @@ fn copies_per_node(run: &DeliveryStats) -> f64 {
 /// latency to its last subscriber in milliseconds.
 fn measure_steady_load(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
     const PUBLISH_DURATION: Duration = Duration::from_secs(20);
-    let runs = lab.measure_runs("messages, 100 a second", 4, |rng| {
+    let runs = lab.collect_parallel_runs("messages, 100 a second", 4, |rng| {
         let mut workload = PublishWorkload::new(NODE_COUNT, &Config::new("lab"), LINK_LATENCY, rng);
         workload.publish_for(PUBLISH_DURATION, 100, MESSAGE_BYTES, rng);
         workload.sim.run(GOSSIP_INTERVAL);
@@ -135,7 +135,7 @@ fn measure_steady_load(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
         row("copies_per_node", mean(&copies_per_node)).with_expected(1.0).at_most(1.1),
         row("datagrams_per_node_second", mean(&|run| run.network_traffic.messages() as f64 / node_seconds)),
         row("bytes_per_node_second", mean(&|run| run.network_traffic.bytes as f64 / node_seconds)),
-        row("incomplete", runs.iter().filter(|run| !run.is_complete()).count() as f64).at_most(0.0),
+        row("incomplete", runs.iter().filter(|run| !run.is_fully_delivered()).count() as f64).at_most(0.0),
     ];
     (rows, to_all_ms)
 }
@@ -145,10 +145,10 @@ fn measure_steady_load(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
 fn measure_max_sustained_rate(lab: &Lab<'_>) -> Row {
     const RATE_STEP: usize = 500;
     let is_sustained = |messages_per_second: &usize| {
-        let runs = lab.measure_runs(&format!("messages, {messages_per_second} a second"), 1, |rng| {
+        let runs = lab.collect_parallel_runs(&format!("messages, {messages_per_second} a second"), 1, |rng| {
             simulate_publishing_at_rate(*messages_per_second, rng)
         });
-        runs.iter().all(DeliveryStats::is_complete)
+        runs.iter().all(DeliveryStats::is_fully_delivered)
     };
     let rates = (2..).map(|steps| steps * RATE_STEP);
     let max_rate = rates.take_while(is_sustained).last().unwrap_or(0);
@@ -181,8 +181,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn isolated_messages_meet_the_latency_and_copy_goals() {
-        let (rows, _) = measure_isolated_messages(&Lab { runs: Some(2), ..Lab::default() });
+    fn infrequent_messages_meet_latency_and_redundancy_targets() {
+        let (rows, _) = measure_infrequent_messages(&Lab { runs: Some(2), ..Lab::default() });
         let rejected_rows: Vec<_> = rows.iter().filter(|row| !row.is_accepted()).collect();
         assert!(rejected_rows.is_empty(), "{rejected_rows:#?}");
     }

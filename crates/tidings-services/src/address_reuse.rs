@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidings_core::{Member, NodeName, UnresponsiveNodes};
 
-use crate::instance::is_responsive;
+use crate::service_instance::is_responsive;
 
 /// Returns the names of the `members` that do not respond, and whose gossip address has been used more
 /// recently by another member.

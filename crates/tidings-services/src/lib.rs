@@ -13,34 +13,34 @@
 //! - A [`Quota`](limit::Quota) is one node's share of a cluster-wide rate limit.
 
 mod address_reuse;
-mod bounded_load;
+mod bounded_load_ring;
 mod compat;
-mod directory;
+mod service_directory;
 mod dns_label;
-mod drain;
-mod instance;
+mod instance_drain;
+mod service_instance;
 pub mod limit;
 mod lost_health_check;
 mod node_description;
-mod picker;
+mod load_balancer;
 mod registration;
 mod rendezvous_ring;
 pub mod wave;
-mod zone_picker;
+mod zone_aware_balancer;
 mod zone_routing;
 
 pub use address_reuse::displaced_nodes;
-pub use bounded_load::{Assignment, BoundedLoadRing};
-pub use directory::{ClientKind, Directory, LookupError};
+pub use bounded_load_ring::{Assignment, BoundedLoadRing};
+pub use service_directory::{ClientKind, Directory, LookupError};
 pub use dns_label::{Label, LabelError};
-pub use drain::{clear_drained, mark_drained};
-pub use instance::{Instance, Load, collect_instances};
+pub use instance_drain::{clear_drained, mark_drained};
+pub use service_instance::{Instance, Load, collect_instances};
 pub use lost_health_check::mark_check_lost;
 pub use node_description::NodeDescription;
-pub use picker::{BalancingStrategy, ParseStrategyError, Picker};
+pub use load_balancer::{BalancingStrategy, ParseStrategyError, Picker};
 pub use registration::{Health, InvalidRegistration, Registration, load_key};
 pub use rendezvous_ring::{Ring, RingMemberSpec};
-pub use zone_picker::ZoneAwarePicker;
+pub use zone_aware_balancer::ZoneAwarePicker;
 pub use zone_routing::{TrafficShare, ZonePreference};
 
 #[doc(hidden)]

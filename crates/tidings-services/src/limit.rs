@@ -101,14 +101,14 @@ pub struct Quota {
     published_at: Option<Moment>,
     /// The total capacity that each other node has given to this node, keyed by the ID of the giver's
     /// [`Ledger`].
-    received_by_ledger: BTreeMap<u32, f64>,
+    capacity_received_by_giver: BTreeMap<u32, f64>,
     /// Whether this node's ledger (the record of its share) has a change that cannot be gossiped until
     /// [`MIN_PUBLISH_INTERVAL`] has passed.
     has_unpublished_change: bool,
     imbalance: Option<CapacityImbalance>,
     /// When this node last took a part of the rate limit that no node held.
     free_capacity_acquired_at: Option<Moment>,
-    startup: Option<FastStartState>,
+    fast_start: Option<FastStartState>,
     demand_estimator: DemandEstimator,
     bucket: TokenBucket,
     rng: Rng,
@@ -120,7 +120,7 @@ pub struct Quota {
 struct CapacityImbalance {
     /// The part of the rate limit that no node held, measured before any node took some of it. A negative
     /// amount means that the nodes together held more than the limit.
-    amount: f64,
+    unheld_capacity: f64,
     detected_at: Moment,
     /// The IDs of the peers' ledgers (their records of their shares) from which `amount` was computed.
     counted_ledger_ids: BTreeSet<u32>,
@@ -130,7 +130,7 @@ struct CapacityImbalance {
 /// gossiped [`Ledger`]s.
 #[derive(Debug)]
 struct LedgerBalance {
-    id: u32,
+    ledger_id: u32,
     demand_rate: f64,
     share_rate: f64,
     is_live: bool,
@@ -141,10 +141,10 @@ struct LedgerBalance {
 pub const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a part of the rate limit must belong to no node before the nodes take it. This is longer than
 /// gossip needs to spread a change of shares.
-const FREE_CAPACITY_DELAY: Duration = Duration::from_secs(1);
+const ACQUIRE_FREE_CAPACITY_DELAY: Duration = Duration::from_secs(1);
 /// How long the nodes' shares must add up to more than the rate limit before the nodes give up the excess.
 /// This is longer than gossip needs to spread a change of shares.
-const EXCESS_CAPACITY_DELAY: Duration = Duration::from_millis(300);
+const RELEASE_EXCESS_CAPACITY_DELAY: Duration = Duration::from_millis(300);
 /// The capacity that an idle node keeps, as a fraction of an equal share of the rate limit. It lets the node
 /// admit its first requests without waiting for capacity from other nodes.
 const IDLE_SHARE_FRACTION: f64 = 0.02;
@@ -229,11 +229,11 @@ impl Quota {
             limit,
             ledger,
             published_at: None,
-            received_by_ledger: BTreeMap::new(),
+            capacity_received_by_giver: BTreeMap::new(),
             has_unpublished_change: false,
             imbalance: None,
             free_capacity_acquired_at: None,
-            startup: None,
+            fast_start: None,
             demand_estimator: DemandEstimator::new(now),
             bucket: TokenBucket::new(now),
             rng,
@@ -284,7 +284,7 @@ impl Quota {
     /// Returns this node's current share of the limit, in requests per second.
     #[must_use]
     pub fn share(&self) -> f64 {
-        let received: f64 = self.received_by_ledger.values().sum();
+        let received: f64 = self.capacity_received_by_giver.values().sum();
         let given: f64 = self.ledger.given.values().sum();
         (self.ledger.start + received - given - self.claimed_capacity()).max(0.0)
     }
@@ -316,7 +316,7 @@ impl Quota {
             peers.iter().copied().filter(|peer| peer.lost.is_none_or(is_retained)).collect();
         for peer in &active_peers {
             if let Some(amount) = peer.ledger.given.get(&self.ledger.id) {
-                let received = self.received_by_ledger.entry(peer.ledger.id).or_default();
+                let received = self.capacity_received_by_giver.entry(peer.ledger.id).or_default();
                 *received = received.max(*amount);
             }
         }
@@ -333,7 +333,7 @@ impl Quota {
             should_publish |= self.claim_free_capacity(limit, demand, &active_peers, now);
             should_publish |= std::mem::take(&mut self.has_unpublished_change);
             // A provisional share may have to be surrendered, which is impossible once it is given away.
-            let is_provisional = self.published_at.is_none() && self.startup.is_some();
+            let is_provisional = self.published_at.is_none() && self.fast_start.is_some();
             should_publish |= !is_provisional && self.transfer_surplus(limit, demand, &active_peers);
             should_publish |= self.ledger.limit.total_cmp(&self.limit).is_ne();
         }
@@ -342,7 +342,7 @@ impl Quota {
             return None;
         }
         self.ledger.limit = self.limit;
-        self.ledger.demand = round_amount(demand, limit);
+        self.ledger.demand = round_capacity(demand, limit);
         self.published_at = Some(now);
         Some(self.ledger.clone())
     }
@@ -367,25 +367,25 @@ impl Quota {
         active_ids: &BTreeSet<u32>,
         is_expired: impl Fn(&u32) -> bool,
     ) -> bool {
-        let counterparty_ids = self.received_by_ledger.keys().chain(self.ledger.given.keys());
+        let counterparty_ids = self.capacity_received_by_giver.keys().chain(self.ledger.given.keys());
         let absent_ids: BTreeSet<_> =
             counterparty_ids.filter(|id| !active_ids.contains(id)).copied().collect();
         if absent_ids.is_empty() {
             return false;
         }
         if absent_ids.iter().any(is_expired) {
-            self.ledger.start = round_amount(self.share(), self.limit);
+            self.ledger.start = round_capacity(self.share(), self.limit);
             self.ledger.id = random_ledger_id(&mut self.rng);
             self.ledger.given = BTreeMap::new();
-            self.received_by_ledger.clear();
-            self.startup = None;
+            self.capacity_received_by_giver.clear();
+            self.fast_start = None;
             return true;
         }
         for id in absent_ids {
-            let received = self.received_by_ledger.remove(&id).unwrap_or_default();
+            let received = self.capacity_received_by_giver.remove(&id).unwrap_or_default();
             self.ledger.start += received - self.ledger.given.remove(&id).unwrap_or_default();
         }
-        self.ledger.start = round_amount(self.ledger.start, self.limit);
+        self.ledger.start = round_capacity(self.ledger.start, self.limit);
         true
     }
 
@@ -411,17 +411,17 @@ impl Quota {
         let is_reserved_for_peers = free_capacity > 0.0
             && self
                 .free_capacity_acquired_at
-                .is_some_and(|acquired_at| now.since(acquired_at) < FREE_CAPACITY_DELAY);
+                .is_some_and(|acquired_at| now.since(acquired_at) < ACQUIRE_FREE_CAPACITY_DELAY);
         if free_capacity.abs() < limit / 1_000.0 || is_reserved_for_peers {
             self.imbalance = None;
             return false;
         }
         let ledger_ids: BTreeSet<_> = active_peers.iter().map(|peer| peer.ledger.id).collect();
         let same_sign =
-            |imbalance: &&mut CapacityImbalance| (imbalance.amount > 0.0) == (free_capacity > 0.0);
+            |imbalance: &&mut CapacityImbalance| (imbalance.unheld_capacity > 0.0) == (free_capacity > 0.0);
         let Some(imbalance) = self.imbalance.as_mut().filter(same_sign) else {
             self.imbalance = Some(CapacityImbalance {
-                amount: free_capacity,
+                unheld_capacity: free_capacity,
                 detected_at: now,
                 counted_ledger_ids: ledger_ids,
             });
@@ -429,10 +429,10 @@ impl Quota {
         };
         if free_capacity > 0.0 && !ledger_ids.is_subset(&imbalance.counted_ledger_ids) {
             // A new ledger has started with some of the free capacity.
-            imbalance.amount = imbalance.amount.min(free_capacity);
+            imbalance.unheld_capacity = imbalance.unheld_capacity.min(free_capacity);
             imbalance.counted_ledger_ids = ledger_ids;
         }
-        let delay = if free_capacity > 0.0 { FREE_CAPACITY_DELAY } else { EXCESS_CAPACITY_DELAY };
+        let delay = if free_capacity > 0.0 { ACQUIRE_FREE_CAPACITY_DELAY } else { RELEASE_EXCESS_CAPACITY_DELAY };
         if now.since(imbalance.detected_at) < delay {
             return false;
         }
@@ -440,8 +440,8 @@ impl Quota {
             let acquired = self.acquire_free_capacity(limit, active_peers, now);
             self.add_provisional_share(acquired);
         } else {
-            let excess = imbalance.amount;
-            self.ledger.start = round_amount(
+            let excess = imbalance.unheld_capacity;
+            self.ledger.start = round_capacity(
                 self.ledger.start + (excess * self.share() / total_held).max(free_capacity),
                 limit,
             );
@@ -457,13 +457,13 @@ impl Quota {
         // All nodes do this at about the same time. A late node sees less free capacity than there was, so
         // the part is computed from the original amount, and capped at what is still free.
         let mut acquired =
-            (imbalance.amount / live_count).min(limit - self.total_capacity_held(active_peers));
-        if self.startup.is_some() {
+            (imbalance.unheld_capacity / live_count).min(limit - self.total_capacity_held(active_peers));
+        if self.fast_start.is_some() {
             // Leave enough for nodes that started without a provisional share, such as those of earlier
             // releases, because they acquire a whole equal share.
             acquired = acquired.min(limit / live_count - self.ledger.start).max(0.0);
         }
-        self.ledger.start = round_amount(self.ledger.start + acquired, limit);
+        self.ledger.start = round_capacity(self.ledger.start + acquired, limit);
         self.free_capacity_acquired_at = Some(now);
         acquired
     }
@@ -498,8 +498,8 @@ impl Quota {
             .sum::<f64>();
         for index in recipients {
             let amount = (fair_share[index] - live_balances[index].share_rate) * own_surplus / total_surplus;
-            let given = self.ledger.given.entry(live_balances[index].id).or_default();
-            *given = round_amount(*given + amount, limit);
+            let given = self.ledger.given.entry(live_balances[index].ledger_id).or_default();
+            *given = round_capacity(*given + amount, limit);
         }
         true
     }
@@ -517,13 +517,13 @@ impl Quota {
             (ledger.start + received - ledger.given.values().sum::<f64>()).max(0.0)
         };
         let own_balance = LedgerBalance {
-            id: self.ledger.id,
+            ledger_id: self.ledger.id,
             demand_rate: demand,
             share_rate: self.share(),
             is_live: true,
         };
         let peer_balances = active_peers.iter().map(|PeerLedger { ledger, lost }| LedgerBalance {
-            id: ledger.id,
+            ledger_id: ledger.id,
             demand_rate: ledger.demand,
             share_rate: balance_of(ledger),
             is_live: lost.is_none(),
@@ -538,7 +538,7 @@ fn random_ledger_id(rng: &mut Rng) -> u32 {
 
 /// Rounds `amount` to a precision of about a millionth of `limit`, which keeps the gossiped JSON short.
 /// Negative amounts become zero.
-fn round_amount(amount: f64, limit: f64) -> f64 {
+fn round_capacity(amount: f64, limit: f64) -> f64 {
     let mut scale = 1.0;
     while limit * scale < 1e5 && scale < 1e12 {
         scale *= 10.0;

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_an_instance_failing_only_if_it_has_a_health_check_and_is_not_in_maintenance() {
+    fn lost_check_fails_only_health_checked_instances_outside_maintenance() {
         let checked = r#"{"port":80,"checked":true,"consul":{"Checks":[["a","b","passing",""]]},"later":1}"#;
         let failed = mark_check_lost(&Value::from(checked)).expect("it claims a check");
         let expected = json!({

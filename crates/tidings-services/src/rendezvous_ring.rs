@@ -11,7 +11,7 @@ use std::ops::Range;
 use sha2::{Digest as _, Sha256};
 use tidings_core::{Member, NodeName, UnresponsiveNodes};
 
-use crate::instance::{Instance, is_responsive, usable_instances};
+use crate::service_instance::{Instance, is_responsive, live_or_fallback_instances};
 use crate::node_description::NodeDescription;
 
 /// A mapping from keys to the members that own them, by weighted rendezvous hashing.
@@ -222,7 +222,7 @@ impl Ring<Instance> {
     /// and zones.
     #[must_use]
     pub fn from_instances<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> Self {
-        Self::new(usable_instances(instances).map(|instance| {
+        Self::new(live_or_fallback_instances(instances).map(|instance| {
             let name = format!("{}/{}/{}", instance.node, instance.service, instance.id);
             let spec = RingMemberSpec {
                 zone: instance.zone.clone(),
@@ -292,7 +292,7 @@ mod tests {
 
     /// Later releases must compute the same owners, because a cluster can run several releases at once.
     #[test]
-    fn owners_are_stable_across_releases() {
+    fn key_owners_are_stable_across_releases() {
         let ring = Ring::new(weighted_members(9, 3));
         let owners: Vec<_> = (0..6).map(|key| ring.owners(format!("key {key}"), 4)).collect();
         expect_test::expect![
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn members_own_keys_in_proportion_to_their_weight() {
+    fn key_ownership_is_proportional_to_member_weight() {
         let ring = Ring::new([
             ("a", RingMemberSpec::from_name("a")),
             ("b", RingMemberSpec::from_name("b").with_weight(3)),

@@ -91,7 +91,7 @@ struct SpreadSimulationRun<'a> {
     /// For each node, whether it has requested the write after another node announced the write without
     /// sending it.
     has_requested_write: Vec<bool>,
-    remaining_nodes: usize,
+    unreached_node_count: usize,
 }
 
 /// An event that is scheduled for one node in a run of the model.
@@ -122,7 +122,7 @@ impl<'a> SpreadSimulationRun<'a> {
             events,
             received_at,
             has_requested_write: is_pulling,
-            remaining_nodes,
+            unreached_node_count: remaining_nodes,
         };
         let exchange_interval = run.exchange_interval();
         for node in 0..model.nodes {
@@ -134,7 +134,7 @@ impl<'a> SpreadSimulationRun<'a> {
 
     /// Runs the model until all nodes have the write, and returns the arrival times in ascending order.
     fn arrival_times(mut self) -> Vec<u64> {
-        while self.remaining_nodes > 0 {
+        while self.unreached_node_count > 0 {
             let Some(Reverse((now, node, event))) = self.events.pop() else { break };
             match event {
                 SpreadEvent::ReceiveWrite => self.on_write_received(now, node),
@@ -175,7 +175,7 @@ impl<'a> SpreadSimulationRun<'a> {
             return;
         }
         self.received_at[node] = Some(now);
-        self.remaining_nodes -= 1;
+        self.unreached_node_count -= 1;
         if self.model.spread == RumorSpread::Off {
             return;
         }

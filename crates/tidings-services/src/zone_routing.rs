@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::instance::Instance;
+use crate::service_instance::Instance;
 
 /// The zones from which a caller wants an instance to be chosen.
 ///
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_stay_in_their_zone_without_overloading_instances() {
+    fn requests_stay_zone_local_without_overloading_instances() {
         for (zones, expected_local_fraction) in [
             ([("a", 10, 4), ("b", 10, 4), ("c", 10, 4)], 1.0),
             ([("a", 10, 6), ("b", 10, 4), ("c", 10, 2)], 0.83),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn zone_preference_any_is_a_keyword_and_not_a_zone_name() {
+    fn zone_preference_parses_any_as_a_keyword() {
         assert_eq!(
             [" ANY\n", "Any-1"].map(str::parse),
             [Ok(ZonePreference::Any), Ok(ZonePreference::Zone("Any-1".to_owned()))]

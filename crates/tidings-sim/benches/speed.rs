@@ -14,10 +14,10 @@ use std::time::Duration;
 use cpu_time::ThreadTime;
 use tidings_core::Config;
 use tidings_sim::Simulation;
-use tidings_sim::scenario::{Scenario, run};
+use tidings_sim::scenario::{Scenario, runner};
 
 /// The idle clusters to measure by default, as the command-line arguments `[nodes, fan-out, rounds]`.
-const DEFAULT_CASES: [[&str; 3]; 3] = [["64", "1", "7200"], ["100", "3", "1000"], ["1000", "1", "100"]];
+const DEFAULT_IDLE_CLUSTER_ARGS: [[&str; 3]; 3] = [["64", "1", "7200"], ["100", "3", "1000"], ["1000", "1", "100"]];
 
 const IDLE_TABLE_HEADER: &str =
     "   nodes  fan-out  start  us per node-round  times real time  hours per core-minute  bytes per pair";
@@ -39,7 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     if let [node_count, fanout, rounds] = &positional_args[..] {
         return measure_idle_cluster(node_count.parse()?, fanout.parse()?, rounds.parse()?);
     }
-    for size in DEFAULT_CASES {
+    for size in DEFAULT_IDLE_CLUSTER_ARGS {
         // Each case runs in its own process, so that its peak memory does not include that of earlier cases.
         Command::new(std::env::current_exe()?).arg(NO_HEADER_FLAG).args(size).status()?;
     }

@@ -22,11 +22,11 @@ fn main() {
          a tenth killed: first and last know all, s, messages, processor time, false verdicts"
     );
     for node_count in sizes {
-        measure_cluster_size(node_count);
+        measure_cluster_of_size(node_count);
     }
 }
 
-fn measure_cluster_size(node_count: usize) {
+fn measure_cluster_of_size(node_count: usize) {
     const IDLE_SECS: u32 = 30;
     let mut sim = Simulation::new(node_count as u64);
     sim.network.latency = (SECOND / 10_000, SECOND / 1_000);
@@ -43,12 +43,12 @@ fn measure_cluster_size(node_count: usize) {
     let writer = nodes[node_count / 3];
     let owner = sim.name(writer).clone();
     sim.set(writer, "key", "value");
-    let write_secs = secs_until_all_nodes_done(&mut sim, &nodes, |core| core.value(&owner, "key").is_some());
+    let write_secs = measure_secs_until_done(&mut sim, &nodes, |core| core.value(&owner, "key").is_some());
 
     let (crashed, survivors) = nodes.split_at(1);
     sim.crash(crashed[0]);
     let crash_detection_secs =
-        secs_until_all_nodes_done(&mut sim, survivors, |core| unreachable_count(core) == 1);
+        measure_secs_until_done(&mut sim, survivors, |core| unreachable_count(core) == 1);
 
     let (crashed, survivors) = survivors.split_at(node_count / 10);
     for &node in crashed {
@@ -76,7 +76,7 @@ fn measure_cluster_size(node_count: usize) {
 
 /// Runs the simulation until `is_done` holds at each of `nodes`, and returns the simulated time that took, in
 /// seconds.
-fn secs_until_all_nodes_done(
+fn measure_secs_until_done(
     sim: &mut Simulation,
     nodes: &[NodeIndex],
     is_done: impl Fn(&Gossiper) -> bool,

@@ -7,12 +7,12 @@
 
 mod campaign;
 mod cluster_faults;
-mod generate;
+mod scenario_generator;
 mod shrink;
-mod transfer_faults;
+mod state_transfer_faults;
 
 pub use campaign::{Campaign, FailingSeed, Report, Shard};
-pub use generate::generate_scenario;
+pub use scenario_generator::generate_scenario;
 pub use shrink::shrink;
 
 // Former names, kept so that existing programs still compile.

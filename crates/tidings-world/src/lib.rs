@@ -6,31 +6,31 @@
 //! run in insertion order. The same random seed therefore produces the same [trace](Simulation::trace), byte
 //! for byte, on every machine.
 
-pub mod checker;
+pub mod invariant_checker;
 pub mod model;
 pub mod scenario;
 
 mod compat;
-mod counts;
-mod driver;
-mod hosts;
+mod traffic_counts;
+mod core_driver;
+mod host_cpu_scheduler;
 mod network;
-mod node;
+mod sim_node;
 mod node_control;
-mod observer;
-mod queue;
+mod run_observer;
+mod event_queue;
 mod simulation;
-mod streams;
-mod topics;
-mod trace;
-mod warm_start;
+mod sim_streams;
+mod pubsub;
+mod simulation_trace;
+mod preconverged_cluster;
 
-pub use counts::TrafficCounts;
-pub use hosts::{Host, HostId};
+pub use traffic_counts::TrafficCounts;
+pub use host_cpu_scheduler::{Host, HostId};
 pub use network::{LinkFault, Links, Network, PerMille, Rule, RuleId, StreamFault};
-pub use node::{DiskAfterCrash, NodeIndex, PausedDelivery, RequestAnswer};
+pub use sim_node::{DiskAfterCrash, NodeIndex, PausedDelivery, RequestAnswer};
 pub use simulation::{CapturedDatagram, Simulation};
-pub use topics::SubscriberId;
+pub use pubsub::SubscriberId;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -4,7 +4,7 @@
 //! All randomness comes from the simulation's seeded generator and uses integer arithmetic, so results are
 //! the same on every machine.
 
-mod rule;
+mod fault_rule;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use crate::node::NodeIndex;
-use rule::ActiveRule;
-pub use rule::{LinkFault, Links, Rule, RuleId};
+use crate::sim_node::NodeIndex;
+use fault_rule::ActiveRule;
+pub use fault_rule::{LinkFault, Links, Rule, RuleId};
 
 /// A probability or fraction in thousandths. For example, `PerMille(100)` is 10%.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -97,7 +97,7 @@ pub(crate) struct DatagramFaultEffects {
 
 /// The metadata of a datagram that is entering the network.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SentDatagram {
+pub(crate) struct DatagramMetadata {
     /// When the datagram was sent, measured from the start of the simulation.
     pub sent_at: Duration,
     pub from: NodeIndex,
@@ -140,7 +140,7 @@ impl Network {
     pub(crate) fn sample_link_effects(
         &mut self,
         rng: &mut Rng,
-        datagram: SentDatagram,
+        datagram: DatagramMetadata,
     ) -> DatagramFaultEffects {
         let mut effects = DatagramFaultEffects::default();
         for rule in self.rules.values_mut().filter(|rule| rule.affects_link(datagram.from, datagram.to)) {
@@ -157,7 +157,7 @@ impl Network {
     }
 
     /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue is full.
-    fn apply_bandwidth_limit(&mut self, datagram: SentDatagram, effects: &mut DatagramFaultEffects) {
+    fn apply_bandwidth_limit(&mut self, datagram: DatagramMetadata, effects: &mut DatagramFaultEffects) {
         const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
         let Some(bandwidth) = self.bandwidth else { return };
         let busy_until = self.link_busy_until.entry((datagram.from, datagram.to)).or_default();

@@ -13,9 +13,9 @@ use tidings_core::{
     RemoveError, RemovedNode, Request, RequestError, RequestId, Time, Value, Version, WriteError,
 };
 
-use crate::checker::WriteBatch;
-use crate::hosts::NodeSchedulingState;
-use crate::node::{DiskAfterCrash, NodeIndex, PauseState, PausedDelivery, SimNode};
+use crate::invariant_checker::WriteBatch;
+use crate::host_cpu_scheduler::NodeSchedulingState;
+use crate::sim_node::{DiskAfterCrash, NodeIndex, PauseState, PausedDelivery, SimNode};
 use crate::simulation::Simulation;
 
 impl Simulation {
@@ -59,13 +59,13 @@ impl Simulation {
             clock_drift_ppm: 0,
             processing_delay: Duration::ZERO,
             busy_until: Moment::default(),
-            scheduling: NodeSchedulingState::default(),
-            has_yielded_name: false,
+            cpu_scheduling: NodeSchedulingState::default(),
+            has_lost_name_conflict: false,
             boot_count: 0,
             next_timer_at: Moment::NEVER,
             pause: None,
-            events: Vec::new(),
-            request_answers: Vec::new(),
+            emitted_events: Vec::new(),
+            change_request_outcomes: Vec::new(),
         });
         node_index
     }
@@ -82,7 +82,7 @@ impl Simulation {
     pub fn crash(&mut self, node_index: NodeIndex) {
         self.trace.record_event_as_text(self.now, node_index, format_args!("crash"));
         let mut is_crash = false;
-        self.observe(|observer, sim| is_crash = observer.before_stop(sim, node_index));
+        self.with_observer(|observer, sim| is_crash = observer.before_node_stop(sim, node_index));
         self.break_streams(node_index);
         self.detach_subscribers(node_index);
         let node = &mut self.nodes[node_index.0];
@@ -92,7 +92,7 @@ impl Simulation {
         if let Some(checker) = &mut self.checker {
             checker.on_crash(self.now, node_index);
         }
-        self.observe(|observer, sim| observer.after_stop(sim, is_crash));
+        self.with_observer(|observer, sim| observer.after_node_stop(sim, is_crash));
     }
 
     /// Restarts a crashed node. `disk` selects what is left on its disk.
@@ -302,7 +302,7 @@ impl Simulation {
         if let (Ok(version), Some(checker)) = (&result, &mut self.checker) {
             checker.on_write(self.now, node_index, *version, write, is_announced);
         }
-        self.mark_node_changed(node_index);
+        self.mark_node_for_recheck(node_index);
         self.drain_core_output(node_index);
         result
     }

@@ -26,9 +26,9 @@
 //! sides = [[0, 1, 2], [3, 4, 5]]
 //! ```
 
-mod actions;
-mod file;
-mod run;
+mod action_execution;
+mod toml_file;
+mod runner;
 mod step;
 mod validate;
 
@@ -37,11 +37,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidings_core::{Config, Mode, RequestPolicy, RumorSpread};
 
-pub use crate::observer::{
+pub use crate::run_observer::{
     Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
 };
-pub use file::{ScenarioFile, Setup};
-pub use run::{Outcome, run, run_with_trace};
+pub use toml_file::{ScenarioFile, Setup};
+pub use runner::{Outcome, run, run_with_trace};
 pub use step::{Action, LossDirection, Step, StreamFaultKind, WritePrecondition};
 
 /// A simulation scenario: the cluster's settings, and the timed steps that inject faults and writes. Times

@@ -11,16 +11,16 @@ use std::time::Duration;
 use tidings_core::{Event, Gossiper, Interner, Moment, NodeId, NodeName, Rng, VersionedValue};
 use tidings_encryption::Keyring;
 
-use crate::checker::{Checker, Violation};
-use crate::counts::TrafficCounts;
-use crate::hosts::HostScheduler;
+use crate::invariant_checker::{Checker, Violation};
+use crate::traffic_counts::TrafficCounts;
+use crate::host_cpu_scheduler::HostScheduler;
 use crate::network::Network;
-use crate::node::{NodeIndex, RequestAnswer, SimNode};
-use crate::observer::Observer;
-use crate::queue::{EventQueue, SimEvent};
-use crate::streams::StreamTable;
-use crate::topics::Subscription;
-use crate::trace::SimulationTrace;
+use crate::sim_node::{NodeIndex, RequestAnswer, SimNode};
+use crate::run_observer::RunObserver;
+use crate::event_queue::{EventQueue, SimEvent};
+use crate::sim_streams::StreamTable;
+use crate::pubsub::Subscription;
+use crate::simulation_trace::SimulationTrace;
 
 /// A copy of a datagram, captured as it entered the simulated network.
 #[derive(Debug, Clone)]
@@ -55,9 +55,9 @@ pub struct Simulation {
     /// The checker that verifies every step, or `None` if checking is disabled.
     pub(crate) checker: Option<Box<Checker>>,
     /// The observer that measures the run, or `None` if no report was requested.
-    pub(crate) observer: Option<Box<Observer>>,
+    pub(crate) observer: Option<Box<RunObserver>>,
     /// The interner through which all cores share equal node records, to save memory.
-    pub(crate) interner: Interner,
+    pub(crate) node_record_interner: Interner,
     /// The encryption keys for nodes that boot from now on, or `None` for no encryption.
     pub(crate) keyring: Option<Keyring>,
     pub(crate) accepts_plaintext: bool,
@@ -65,7 +65,7 @@ pub struct Simulation {
     pub(crate) captured_datagrams: Option<Vec<CapturedDatagram>>,
     /// The nodes that have handled an input since [`Self::run_until_each`] last tested them, or `None`
     /// outside that method.
-    changed_nodes: Option<BTreeSet<NodeIndex>>,
+    nodes_to_recheck: Option<BTreeSet<NodeIndex>>,
 }
 
 impl Simulation {
@@ -86,11 +86,11 @@ impl Simulation {
             subscriptions: Vec::new(),
             checker: None,
             observer: None,
-            interner: Interner::default(),
+            node_record_interner: Interner::default(),
             keyring: None,
             accepts_plaintext: false,
             captured_datagrams: None,
-            changed_nodes: None,
+            nodes_to_recheck: None,
         }
     }
 
@@ -128,14 +128,14 @@ impl Simulation {
 
     /// Starts recording a text [trace](Self::trace) of the run.
     pub fn enable_trace(&mut self) {
-        self.trace.text.get_or_insert_default();
+        self.trace.text_log.get_or_insert_default();
     }
 
     /// Returns the text trace, which has a line for each datagram sent, each event and each crash. It is
     /// empty unless [`enable_trace`](Self::enable_trace) was called.
     #[must_use]
     pub fn trace(&self) -> &str {
-        self.trace.text.as_deref().unwrap_or_default()
+        self.trace.text_log.as_deref().unwrap_or_default()
     }
 
     /// Returns a hash of the run so far, which covers each datagram's checksum, each event and each crash.
@@ -254,12 +254,12 @@ impl Simulation {
     /// Returns all events that a node has emitted so far, each with its time.
     #[must_use]
     pub fn events(&self, node_index: NodeIndex) -> &[(Moment, Event)] {
-        &self.nodes[node_index.0].events
+        &self.nodes[node_index.0].emitted_events
     }
 
     /// Returns the outcomes of a node's change requests so far.
     pub fn answers(&self, node_index: NodeIndex) -> &[RequestAnswer] {
-        &self.nodes[node_index.0].request_answers
+        &self.nodes[node_index.0].change_request_outcomes
     }
 
     /// Returns whether all running nodes agree. Only the state of the nodes that each of them considers live
@@ -310,9 +310,9 @@ impl Simulation {
         let deadline = self.now + timeout;
         let mut pending_nodes: BTreeSet<NodeIndex> = node_indices.iter().copied().collect();
         let mut elapsed_times = Vec::new();
-        self.changed_nodes = Some(pending_nodes.clone());
+        self.nodes_to_recheck = Some(pending_nodes.clone());
         loop {
-            for node_index in self.changed_nodes.replace(BTreeSet::new()).unwrap_or_default() {
+            for node_index in self.nodes_to_recheck.replace(BTreeSet::new()).unwrap_or_default() {
                 let core = self.nodes[node_index.0].core.as_ref();
                 if pending_nodes.contains(&node_index) && core.is_some_and(&condition) {
                     pending_nodes.remove(&node_index);
@@ -320,7 +320,7 @@ impl Simulation {
                 }
             }
             if pending_nodes.is_empty() || !self.process_next_event(deadline) {
-                self.changed_nodes = None;
+                self.nodes_to_recheck = None;
                 return elapsed_times;
             }
         }
@@ -335,7 +335,7 @@ impl Simulation {
         let Some((due_at, node_index, event)) = self.queue.pop_due(deadline) else { return false };
         self.now = due_at;
         if let SimEvent::ProcessorFreed { host } = event {
-            self.free_processor(host);
+            self.release_processor(host);
             return true;
         }
         let Some(event) = self.queue_for_processor(node_index, event) else { return true };
@@ -343,7 +343,7 @@ impl Simulation {
             self.schedule_event(retry_at, node_index, event);
             return true;
         }
-        self.mark_node_changed(node_index);
+        self.mark_node_for_recheck(node_index);
         match event {
             SimEvent::DatagramArrived { from, bytes } => self.receive_datagram(node_index, from, bytes),
             SimEvent::StreamEvent { endpoint, event } => self.on_stream_event(node_index, endpoint, event),
@@ -399,8 +399,8 @@ impl Simulation {
 
     /// Records that a node has handled an input, so that a running [`Self::run_until_each`] tests the node
     /// again.
-    pub(crate) fn mark_node_changed(&mut self, node_index: NodeIndex) {
-        if let Some(changed_nodes) = &mut self.changed_nodes {
+    pub(crate) fn mark_node_for_recheck(&mut self, node_index: NodeIndex) {
+        if let Some(changed_nodes) = &mut self.nodes_to_recheck {
             changed_nodes.insert(node_index);
         }
     }

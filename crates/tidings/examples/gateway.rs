@@ -18,10 +18,10 @@ use tidings::{Error, Node};
 use tokio::time::{Instant, sleep};
 
 /// The rate limit that all gateways share.
-const REQUESTS_PER_SECOND: u32 = 500;
+const RATE_LIMIT_PER_SECOND: u32 = 500;
 const WORKER_COUNT: u16 = 10;
 /// The number of distinct request prefixes.
-const PREFIX_COUNT: u64 = 1_000;
+const REQUEST_PREFIX_COUNT: u64 = 1_000;
 /// The number of prefixes that a worker can cache.
 const CACHE_CAPACITY: usize = 150;
 
@@ -53,7 +53,7 @@ impl Worker {
 /// How a gateway chooses a worker.
 #[derive(Clone, Copy)]
 enum RoutingPolicy {
-    Balanced(BalancingStrategy),
+    LoadBalancer(BalancingStrategy),
     PrefixHash,
 }
 
@@ -61,7 +61,7 @@ enum RoutingPolicy {
 ///
 /// Of the first workers in ring order for `prefix`, it takes the first with at most about 1.25 times the mean
 /// load. Each worker reports its own load, which includes the requests from all gateways.
-fn pick_by_prefix(instances: &[Instance], prefix: u64) -> Option<Instance> {
+fn pick_by_prefix_hash(instances: &[Instance], prefix: u64) -> Option<Instance> {
     let load = |instance: &Instance| instance.load.map_or(0.0, |load| load.requests);
     let max_load = 1.25 * instances.iter().map(load).sum::<f64>() / instances.len() as f64 + 1.0;
     let ring = Ring::from_instances(instances);
@@ -85,7 +85,7 @@ async fn start_node(network: &Network, name: &str) -> Result<Node, Error> {
 
 /// Runs the gateways for twenty seconds, and returns the workers' cache hit rate over the last ten seconds,
 /// in percent.
-async fn measure_hit_rate(
+async fn measure_cache_hit_rate(
     gateway_count: usize,
     routing: RoutingPolicy,
 ) -> Result<f64, Box<dyn std::error::Error>> {
@@ -102,9 +102,9 @@ async fn measure_hit_rate(
         let node = start_node(&network, &format!("gateway-{number}")).await?;
         let workers = Arc::clone(&workers);
         tasks.push(tokio::spawn(async move {
-            let rate_limit = node.rate_limit("model", REQUESTS_PER_SECOND.into()).await?;
+            let rate_limit = node.rate_limit("model", RATE_LIMIT_PER_SECOND.into()).await?;
             let strategy = match routing {
-                RoutingPolicy::Balanced(strategy) => strategy,
+                RoutingPolicy::LoadBalancer(strategy) => strategy,
                 RoutingPolicy::PrefixHash => BalancingStrategy::default(),
             };
             let balancer = node.balancer("model", strategy).await?;
@@ -120,12 +120,12 @@ async fn measure_hit_rate(
                     continue; // 429 Too Many Requests
                 }
                 // The minimum of two draws makes some prefixes more popular than others.
-                let prefix = random_below(&mut rng_state, PREFIX_COUNT)
-                    .min(random_below(&mut rng_state, PREFIX_COUNT));
+                let prefix = random_below(&mut rng_state, REQUEST_PREFIX_COUNT)
+                    .min(random_below(&mut rng_state, REQUEST_PREFIX_COUNT));
                 let picked = balancer.pick().await?;
                 let chosen = match routing {
-                    RoutingPolicy::Balanced(_) => picked.as_deref().cloned(),
-                    RoutingPolicy::PrefixHash => pick_by_prefix(&services.current().await?, prefix),
+                    RoutingPolicy::LoadBalancer(_) => picked.as_deref().cloned(),
+                    RoutingPolicy::PrefixHash => pick_by_prefix_hash(&services.current().await?, prefix),
                 };
                 let Some(chosen) = chosen else { continue };
                 let workers = Arc::clone(&workers);
@@ -159,18 +159,18 @@ async fn measure_hit_rate(
 /// The requests per second that arrive at each of eight gateways. The list rotates by one every five seconds.
 const ARRIVAL_RATE_PER_GATEWAY: [usize; 8] = [500, 200, 40, 20, 10, 10, 10, 10];
 /// The time between two batches of requests, in milliseconds.
-const BATCH_INTERVAL_MS: usize = 5;
+const REQUEST_BATCH_INTERVAL_MS: usize = 5;
 
 /// Overloads eight gateways, and prints how many requests they admit through a crash and a network partition.
-async fn measure_admitted_requests() -> Result<(), Error> {
+async fn demonstrate_shared_rate_limit() -> Result<(), Error> {
     let network = Network::new();
     let mut gateways = Vec::<(Node, RateLimit)>::new();
     for number in 0..8 {
         let node = start_node(&network, &worker_name(number)).await?;
-        let rate_limit = node.rate_limit("model", REQUESTS_PER_SECOND.into()).await?;
+        let rate_limit = node.rate_limit("model", RATE_LIMIT_PER_SECOND.into()).await?;
         gateways.push((node, rate_limit));
     }
-    println!("\nadmitted a second, with a limit of {REQUESTS_PER_SECOND}:");
+    println!("\nadmitted a second, with a limit of {RATE_LIMIT_PER_SECOND}:");
     println!("{:26}{:>8}{:>16}{:>14}", "", "mean", "busiest second", "fixed eighths");
     let arrival_rate = |gateway: usize, second: usize| {
         let base_demand = |gateway: usize| ARRIVAL_RATE_PER_GATEWAY[(gateway + second / 5) % 8];
@@ -195,11 +195,11 @@ async fn measure_admitted_requests() -> Result<(), Error> {
         let first_step = admitted_per_step.len();
         let mut fixed_split = 0;
         while second < end_second {
-            for step in (0..1_000).step_by(BATCH_INTERVAL_MS) {
-                sleep(Duration::from_millis(BATCH_INTERVAL_MS as u64)).await;
+            for step in (0..1_000).step_by(REQUEST_BATCH_INTERVAL_MS) {
+                sleep(Duration::from_millis(REQUEST_BATCH_INTERVAL_MS as u64)).await;
                 let demand_until = |gateway: usize, step: usize| arrival_rate(gateway, second) * step / 1_000;
                 let arrivals = |gateway: usize| {
-                    demand_until(gateway, step + BATCH_INTERVAL_MS) - demand_until(gateway, step)
+                    demand_until(gateway, step + REQUEST_BATCH_INTERVAL_MS) - demand_until(gateway, step)
                 };
                 let count_admitted = |gateway: usize| {
                     (0..arrivals(gateway)).filter(|_| gateways[gateway].1.try_acquire(1).is_ok()).count()
@@ -207,12 +207,12 @@ async fn measure_admitted_requests() -> Result<(), Error> {
                 admitted_per_step.push((0..8).map(count_admitted).sum::<usize>());
             }
             fixed_split += (0..8)
-                .map(|gateway| arrival_rate(gateway, second).min(REQUESTS_PER_SECOND as usize / 8))
+                .map(|gateway| arrival_rate(gateway, second).min(RATE_LIMIT_PER_SECOND as usize / 8))
                 .sum::<usize>();
             second += 1;
         }
-        let seconds = (admitted_per_step.len() - first_step) * BATCH_INTERVAL_MS / 1_000;
-        let steps_per_second = 1_000 / BATCH_INTERVAL_MS;
+        let seconds = (admitted_per_step.len() - first_step) * REQUEST_BATCH_INTERVAL_MS / 1_000;
+        let steps_per_second = 1_000 / REQUEST_BATCH_INTERVAL_MS;
         let mean = admitted_per_step[first_step..].iter().sum::<usize>() / seconds;
         let fixed_split = fixed_split / seconds;
         let peak_per_second = admitted_per_step[first_step.saturating_sub(steps_per_second)..]
@@ -242,16 +242,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("requests that find a worker which remembers their beginning, of 100:");
     println!("{:16}{:>12}{:>12}", "", "1 gateway", "8 gateways");
     for (name, routing) in [
-        ("random", RoutingPolicy::Balanced(BalancingStrategy::Random)),
-        ("in turn", RoutingPolicy::Balanced(BalancingStrategy::RoundRobin)),
+        ("random", RoutingPolicy::LoadBalancer(BalancingStrategy::Random)),
+        ("in turn", RoutingPolicy::LoadBalancer(BalancingStrategy::RoundRobin)),
         ("by beginning", RoutingPolicy::PrefixHash),
     ] {
         println!(
             "{name:16}{:12.1}{:12.1}",
-            measure_hit_rate(1, routing).await?,
-            measure_hit_rate(8, routing).await?
+            measure_cache_hit_rate(1, routing).await?,
+            measure_cache_hit_rate(8, routing).await?
         );
     }
-    measure_admitted_requests().await?;
+    demonstrate_shared_rate_limit().await?;
     Ok(())
 }

@@ -19,7 +19,7 @@ struct Store {
     services: tokio::sync::Mutex<Services>,
     client: ureq::Agent,
     /// This node's replicas, by key. Each starts with a 16-byte timestamp, and the newest write wins.
-    replicas: Mutex<HashMap<String, Vec<u8>>>,
+    local_replicas: Mutex<HashMap<String, Vec<u8>>>,
 }
 
 impl Store {
@@ -44,7 +44,7 @@ impl Store {
 }
 
 /// Collects responses until a majority has answered, so that a crashed owner does not delay the caller.
-async fn collect_quorum(mut requests: JoinSet<Option<Vec<u8>>>) -> Vec<Vec<u8>> {
+async fn collect_quorum_responses(mut requests: JoinSet<Option<Vec<u8>>>) -> Vec<Vec<u8>> {
     let quorum = requests.len() / 2 + 1;
     let mut responses = Vec::new();
     while responses.len() < quorum
@@ -59,7 +59,7 @@ async fn put_value(State(store): State<Arc<Store>>, Path(key): Path<String>, val
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let requests = store.send_to_owners(&key, Some([&now.to_be_bytes(), value.as_ref()].concat())).await;
     let quorum = requests.len() / 2 + 1;
-    if collect_quorum(requests).await.len() < quorum {
+    if collect_quorum_responses(requests).await.len() < quorum {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
         StatusCode::NO_CONTENT
@@ -67,12 +67,12 @@ async fn put_value(State(store): State<Arc<Store>>, Path(key): Path<String>, val
 }
 
 async fn get_value(State(store): State<Arc<Store>>, Path(key): Path<String>) -> Result<Vec<u8>, StatusCode> {
-    let newest = collect_quorum(store.send_to_owners(&key, None).await).await.into_iter().max();
+    let newest = collect_quorum_responses(store.send_to_owners(&key, None).await).await.into_iter().max();
     newest.map(|copy| copy[16..].to_vec()).ok_or(StatusCode::NOT_FOUND)
 }
 
 async fn put_replica(State(store): State<Arc<Store>>, Path(key): Path<String>, copy: Bytes) {
-    let mut copies = store.replicas.lock().expect("the lock is not poisoned");
+    let mut copies = store.local_replicas.lock().expect("the lock is not poisoned");
     let stored = copies.entry(key).or_default();
     *stored = copy.to_vec().max(std::mem::take(stored));
 }
@@ -81,7 +81,7 @@ async fn get_replica(
     State(store): State<Arc<Store>>,
     Path(key): Path<String>,
 ) -> Result<Vec<u8>, StatusCode> {
-    store.replicas.lock().expect("the lock is not poisoned").get(&key).cloned().ok_or(StatusCode::NOT_FOUND)
+    store.local_replicas.lock().expect("the lock is not poisoned").get(&key).cloned().ok_or(StatusCode::NOT_FOUND)
 }
 
 #[tokio::main]
@@ -100,14 +100,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         ureq::Agent::config_builder().timeout_global(Some(Duration::from_millis(700))).build().into();
     let services = tokio::sync::Mutex::new(node.services().await?);
     let mut service_watcher = node.services().await?;
-    let store = Arc::new(Store { services, client, replicas: Mutex::default() });
+    let store = Arc::new(Store { services, client, local_replicas: Mutex::default() });
     let routes = Router::new()
         .route("/{key}", get(get_value).put(put_value))
         .route("/copies/{key}", get(get_replica).put(put_replica));
     tokio::spawn(axum::serve(listener, routes.with_state(Arc::clone(&store))).into_future());
     // When membership changes, some keys get new owners, so this node sends its copies to the current ones.
     while service_watcher.changed().await.is_ok() {
-        let copies = store.replicas.lock().expect("the lock is not poisoned").clone();
+        let copies = store.local_replicas.lock().expect("the lock is not poisoned").clone();
         for (key, copy) in copies {
             store.send_to_owners(&key, Some(copy)).await.join_all().await;
         }

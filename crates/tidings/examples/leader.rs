@@ -17,7 +17,7 @@ const LEASE_STORE_NODE: &str = "keeper";
 const LEASE_TTL: Duration = Duration::from_secs(15);
 
 /// Competes for the lease, and leads while holding it, until the node stops.
-async fn run_worker(node: Node) -> Result<(), Error> {
+async fn compete_for_leadership(node: Node) -> Result<(), Error> {
     let mut lease_revision = ABSENT_REVISION;
     loop {
         let requested_at = Instant::now();
@@ -58,7 +58,7 @@ async fn main() -> Result<(), Error> {
     for (index, name) in ["ann", "bob"].into_iter().enumerate() {
         let worker = Node::builder(name).network(&network).seeds([LEASE_STORE_NODE]).start().await?;
         watcher.wait_for(|nodes| nodes.len() == index + 2).await?;
-        tokio::spawn(run_worker(worker.clone()));
+        tokio::spawn(compete_for_leadership(worker.clone()));
         workers.push(worker);
         sleep(Duration::from_secs(6)).await;
     }

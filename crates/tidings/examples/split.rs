@@ -16,7 +16,7 @@ const NODE_NAMES: [&str; 5] = ["ann", "bob", "cyd", "dan", "eve"];
 
 /// Returns the primary: the first live node by name, provided that a majority is live. This is the logic
 /// under test.
-fn primary(live_nodes: &LiveNodes) -> Option<&str> {
+fn elect_primary(live_nodes: &LiveNodes) -> Option<&str> {
     let is_majority = live_nodes.len() > NODE_NAMES.len() / 2;
     if !is_majority {
         return None;
@@ -29,7 +29,7 @@ fn primary(live_nodes: &LiveNodes) -> Option<&str> {
 async fn wait_for_primary(nodes: &[Node], expected: Option<&str>) -> Result<(), Error> {
     for node in nodes {
         let mut watcher = node.live_nodes().await?;
-        let agreement = watcher.wait_for(|live_nodes| primary(live_nodes) == expected);
+        let agreement = watcher.wait_for(|live_nodes| elect_primary(live_nodes) == expected);
         timeout(Duration::from_secs(300), agreement).await.expect("it agrees within five minutes")?;
         println!("{}: {expected:?}", node.name());
     }

@@ -15,7 +15,7 @@ use tidings_services::{
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::node::{KeepAlive, Node};
+use crate::node::{NodeKeepAliveGuard, Node};
 use crate::services::Services;
 
 /// A client-side load balancer, which picks an instance of one service for each request. Created by
@@ -53,7 +53,7 @@ use crate::services::Services;
 #[derive(Debug, Clone)]
 pub struct Balancer {
     inner: Arc<SharedBalancer>,
-    _keep_alive: Option<KeepAlive>,
+    _keep_alive: Option<NodeKeepAliveGuard>,
 }
 
 /// The data that all clones of a [`Balancer`] share.
@@ -85,7 +85,7 @@ struct BalancerState {
     picker: ZoneAwarePicker,
     /// The service directory (the list of all instances) from which `picker` was last updated. `None` forces
     /// an update at the next pick.
-    last_directory: Option<Arc<Directory>>,
+    last_service_directory: Option<Arc<Directory>>,
     /// The reason why the last lookup of the service returned no instances, or `None` if it returned some.
     lookup_error: Option<LookupError>,
 }
@@ -114,7 +114,7 @@ impl Balancer {
         let state = Mutex::new(BalancerState {
             zone_preference: ZonePreference::default(),
             picker: ZoneAwarePicker::new(strategy, rng_seed),
-            last_directory: None,
+            last_service_directory: None,
             lookup_error: None,
         });
         let filter = InstanceFilter(AssertUnwindSafe(filter));
@@ -147,7 +147,7 @@ impl Balancer {
         {
             let mut state = self.lock_state();
             state.zone_preference = preference;
-            state.last_directory = None;
+            state.last_service_directory = None;
         }
         self
     }
@@ -182,12 +182,12 @@ impl Balancer {
         let directory = services.lock().await.directory().await?;
         let now = Moment::default() + created_at.elapsed();
         let mut state = self.lock_state();
-        if state.last_directory.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &directory)) {
+        if state.last_service_directory.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &directory)) {
             let shares =
                 directory.traffic_shares(service, &state.zone_preference, |instance| (filter.0)(instance));
             state.lookup_error = shares.as_ref().err().copied();
             state.picker.update(&shares.unwrap_or_default(), now);
-            state.last_directory = Some(Arc::clone(&directory));
+            state.last_service_directory = Some(Arc::clone(&directory));
         }
         let picked = state.picker.pick(now);
         let picked = picked.ok_or(Error::NoInstance(state.lookup_error.unwrap_or(LookupError::NoneLive)))?;

@@ -7,15 +7,15 @@
 // Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
 mod start;
 
-mod cluster;
+mod cluster_settings;
 
 mod initial_state;
 
-mod access_control;
+mod security_settings;
 
-mod tuning;
+mod protocol_tuning;
 
-mod testing;
+mod simulation_settings;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,11 +26,11 @@ use tidings_services::{Label, NodeDescription, Registration};
 use tokio::net::TcpListener;
 
 use self::initial_state::InitialStateError;
-use crate::change_request_handler::RequestHandler;
+use crate::change_request_handler::ChangeRequestHandler;
 use crate::error::Error;
 use crate::memory_network::Network;
 use crate::net;
-use crate::queries;
+use crate::cluster_queries;
 use crate::seeds;
 use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::status::Encryption;
@@ -86,15 +86,15 @@ pub struct Builder {
     renamed_from: Option<String>,
     rng_seed: Option<u64>,
     packet_loss: f64,
-    request_handler: Option<RequestHandler>,
+    request_handler: Option<ChangeRequestHandler>,
     /// The metadata that the node publishes about itself, such as its zone and weight.
-    description: NodeDescription,
+    node_description: NodeDescription,
     /// The service instances to register at startup, as service name, instance ID and registration.
-    services: Vec<(Label, Label, Registration)>,
+    initial_instances: Vec<(Label, Label, Registration)>,
     /// The keys to write at startup, in atomic batches.
-    initial_keys: Vec<(Vec<(Key, Value)>, Lifetime)>,
+    initial_key_batches: Vec<(Vec<(Key, Value)>, Lifetime)>,
     /// The first invalid key or instance that a setter was given. `start` returns it as its error.
-    first_setter_error: Option<InitialStateError>,
+    initial_state_error: Option<InitialStateError>,
     /// The path of the encryption key file. It is always `None` without the `encryption` feature.
     key_file: Option<PathBuf>,
     encryption: Encryption,
@@ -107,7 +107,7 @@ impl Builder {
         let config = Config::new("tidings");
         let mut description = NodeDescription::default();
         env!("CARGO_PKG_VERSION").clone_into(&mut description.release);
-        description.level = queries::QUERY_FEATURE_LEVEL;
+        description.level = cluster_queries::MIN_QUERY_FEATURE_LEVEL;
         Self {
             name,
             config,
@@ -121,10 +121,10 @@ impl Builder {
             rng_seed: None,
             packet_loss: 0.0,
             request_handler: None,
-            description,
-            services: Vec::new(),
-            initial_keys: Vec::new(),
-            first_setter_error: None,
+            node_description: description,
+            initial_instances: Vec::new(),
+            initial_key_batches: Vec::new(),
+            initial_state_error: None,
             key_file: None,
             encryption: Encryption::On,
             network: None,
@@ -137,7 +137,7 @@ impl Builder {
 ///
 /// This is the first address in `advertise` that is not link-local and whose IP version the socket supports,
 /// or `local` itself if `advertise` is empty. Port 0 is replaced by the socket's port.
-pub(crate) fn advertised_address(advertise: &[SocketAddr], local: SocketAddr) -> Result<SocketAddr, Error> {
+pub(crate) fn choose_advertised_address(advertise: &[SocketAddr], local: SocketAddr) -> Result<SocketAddr, Error> {
     let mut candidates = advertise.iter().copied().map(seeds::canonical_address);
     let is_link_local =
         |address: &SocketAddr| matches!(address.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());

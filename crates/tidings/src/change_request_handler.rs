@@ -12,14 +12,14 @@ use tokio::task::JoinHandle;
 
 /// The user's callback that grants or refuses other nodes' requests to change this node's keys.
 #[derive(Clone)]
-pub(crate) struct RequestHandler(Arc<DecideFn>);
+pub(crate) struct ChangeRequestHandler(Arc<DecideFn>);
 
 /// A request from another node with the callback's decision: `Ok` to grant it, or the reason for refusing it.
-pub(crate) type RequestDecision = (IncomingRequest, Result<(), String>);
+pub(crate) type DecidedChangeRequest = (IncomingRequest, Result<(), String>);
 
 type DecideFn = dyn Fn(&IncomingRequest) -> Result<(), String> + Send + Sync;
 
-impl RequestHandler {
+impl ChangeRequestHandler {
     pub(crate) fn new(
         decide: impl Fn(&IncomingRequest) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
@@ -28,7 +28,7 @@ impl RequestHandler {
 
     /// Runs the callback on tokio's blocking thread pool, where it may safely call the node, block or panic.
     /// A panic refuses the request.
-    pub(crate) fn spawn_decision(&self, request: IncomingRequest) -> JoinHandle<RequestDecision> {
+    pub(crate) fn spawn_decision(&self, request: IncomingRequest) -> JoinHandle<DecidedChangeRequest> {
         let Self(decide) = self.clone();
         tokio::task::spawn_blocking(move || {
             let decision = catch_unwind(AssertUnwindSafe(|| decide(&request)));
@@ -41,7 +41,7 @@ impl RequestHandler {
     }
 }
 
-impl fmt::Debug for RequestHandler {
+impl fmt::Debug for ChangeRequestHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Decider")
     }

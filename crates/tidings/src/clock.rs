@@ -21,16 +21,16 @@ pub(crate) struct Clock {
     /// The machine's uptime at the start, on a clock that keeps running during suspend.
     uptime_at_start: Duration,
     /// The total time that the machine has spent suspended since the start.
-    suspended_for: Duration,
+    total_suspended_time: Duration,
     /// The Unix time at which this clock started, recalculated after each jump of the wall clock. A system
     /// suspend counts as a jump.
     wall_clock_at_start: Duration,
-    /// Whether the wall clock has jumped since the last call of [`take_jump_flag`](Self::take_jump_flag).
+    /// Whether the wall clock has jumped since the last call of [`take_clock_jump_flag`](Self::take_clock_jump_flag).
     has_wall_clock_jumped: bool,
     /// A tokio instant and the Unix time at that instant, if the wall clock follows tokio's clock. This is
     /// set on an in-memory network, where hours of virtual time can pass at once. `None` means the system's
     /// wall clock is used.
-    virtual_epoch: Option<(tokio::time::Instant, Duration)>,
+    simulated_wall_clock_origin: Option<(tokio::time::Instant, Duration)>,
 }
 
 /// The smallest change of the wall clock, relative to monotonic time, that counts as a jump.
@@ -57,21 +57,21 @@ impl Clock {
             started_at,
             started_at_excluding_suspend,
             uptime_at_start,
-            suspended_for: Duration::ZERO,
+            total_suspended_time: Duration::ZERO,
             wall_clock_at_start,
             has_wall_clock_jumped: false,
-            virtual_epoch: None,
+            simulated_wall_clock_origin: None,
         }
     }
 
     /// Creates a clock that follows the virtual time of `network`, or the system's time if `network` is
     /// `None`.
     pub(crate) fn for_network(network: Option<&Network>) -> Self {
-        Self { virtual_epoch: network.map(Network::clock_origin), ..Self::start() }
+        Self { simulated_wall_clock_origin: network.map(Network::clock_origin), ..Self::start() }
     }
 
     pub(crate) fn now(&mut self) -> Time {
-        if let Some((epoch_instant, epoch_unix_time)) = self.virtual_epoch {
+        if let Some((epoch_instant, epoch_unix_time)) = self.simulated_wall_clock_origin {
             let moment = Moment::default() + self.started_at.elapsed();
             return Time { moment, wall: to_wall_clock(epoch_unix_time + epoch_instant.elapsed()) };
         }
@@ -81,7 +81,7 @@ impl Clock {
         self.detect_suspend(uptime, awake_for);
         self.detect_clock_jump(wall_time, awake_for);
         Time {
-            moment: Moment::default() + self.started_at.elapsed() + self.suspended_for,
+            moment: Moment::default() + self.started_at.elapsed() + self.total_suspended_time,
             wall: to_wall_clock(wall_time),
         }
     }
@@ -90,13 +90,13 @@ impl Clock {
     /// [`Moment::NEVER`] does not overflow.
     pub(crate) fn to_instant(&self, moment: Moment) -> tokio::time::Instant {
         const MAX_TIMER_DELAY: Duration = Duration::from_secs(365 * 24 * 3_600);
-        let since_start = moment.since(Moment::default()).saturating_sub(self.suspended_for);
+        let since_start = moment.since(Moment::default()).saturating_sub(self.total_suspended_time);
         self.started_at + since_start.min(self.started_at.elapsed() + MAX_TIMER_DELAY)
     }
 
     fn detect_suspend(&mut self, uptime: Duration, awake_for: Duration) {
         let suspended_for = uptime.saturating_sub(self.uptime_at_start).saturating_sub(awake_for);
-        self.suspended_for = self.suspended_for.max(suspended_for);
+        self.total_suspended_time = self.total_suspended_time.max(suspended_for);
     }
 
     fn detect_clock_jump(&mut self, wall_time: Duration, awake_for: Duration) {
@@ -121,7 +121,7 @@ impl Clock {
     ///
     /// Inside a virtual machine, such a jump is the only sign that the machine was cloned or restored from a
     /// snapshot.
-    pub(crate) fn take_jump_flag(&mut self) -> bool {
+    pub(crate) fn take_clock_jump_flag(&mut self) -> bool {
         std::mem::take(&mut self.has_wall_clock_jumped)
     }
 }
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn time_spent_suspended_counts_as_elapsed() {
+    async fn elapsed_time_includes_system_suspend() {
         let mut clock = Clock::start();
         let started_at = clock.now().moment;
         let hour = Duration::from_millis(3_600_500);
@@ -178,9 +178,9 @@ mod tests {
         let awake_for = Duration::from_secs(7);
         for wall_time in [clock.wall_clock_at_start + hour, clock.wall_clock_at_start] {
             clock.detect_clock_jump(wall_time + awake_for, awake_for);
-            assert!(clock.take_jump_flag() && !clock.take_jump_flag());
+            assert!(clock.take_clock_jump_flag() && !clock.take_clock_jump_flag());
             clock.detect_clock_jump(wall_time + awake_for + MIN_CLOCK_JUMP / 2, awake_for);
-            assert!(!clock.take_jump_flag());
+            assert!(!clock.take_clock_jump_flag());
         }
     }
 }

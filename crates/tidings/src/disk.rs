@@ -29,14 +29,14 @@
 //! An embedded database would also work, but it would add its own pages and format for a single value that is
 //! always read in full.
 
-mod damage;
+mod damage_report;
 #[cfg(test)]
-mod fake;
+mod fake_disk;
 mod file_system;
-mod format;
+mod file_formats;
 pub(crate) mod fsync;
 mod journal;
-mod preflight;
+mod preflight_check;
 #[cfg(test)]
 mod tests;
 
@@ -51,20 +51,20 @@ use tidings_core::{NodeName, SavedChanges, SavedState};
 
 use crate::error::Error;
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
-pub(crate) use damage::DamageReport;
-use damage::RecoveredDamage;
-use file_system::{FileSystem, OsDirectory, is_file_damage, with_file_context};
+pub(crate) use damage_report::DamageReport;
+use damage_report::RecoverableDamage;
+use file_system::{FileSystem, OsDirectory, indicates_damaged_file, add_file_name_context};
 use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
-pub(crate) use preflight::check_data_dir;
+pub(crate) use preflight_check::check_data_dir_usable;
 
 const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
-const PEERS_FILE: &str = "peers";
-const MEMBERS_FILE: &str = "members";
+const PEER_ADDRESSES_FILE: &str = "peers";
+const MEMBER_NAMES_FILE: &str = "members";
 const NODE_LIST_TEMP_FILE: &str = "peers.new";
 const LOCK_FILE: &str = "lock";
 /// The bytes of encoding overhead for one set of changes in the journal. This excludes the node's name, and
 /// the size of the changes as the protocol core estimates it.
-const CHANGES_OVERHEAD_BYTES: usize = 64;
+const CHANGE_SET_OVERHEAD_BYTES: usize = 64;
 
 /// A node's data directory.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub(crate) struct Disk {
     dir: PathBuf,
     files: Box<dyn FileSystem>,
     node_name: NodeName,
-    write_position: Mutex<WritePosition>,
+    write_position: Mutex<NextWritePosition>,
     /// The lock on the directory, held until the node stops. It excludes other processes and other nodes in
     /// this process.
     _lock: Option<(File, ResourceReservation)>,
@@ -80,12 +80,12 @@ pub(crate) struct Disk {
 
 /// The position of the next write: which of the two state files (slots) is next, and where the journal ends.
 #[derive(Debug, Default)]
-struct WritePosition {
+struct NextWritePosition {
     /// The index of the state file (slot) to overwrite next. Invariant: this slot never holds the only copy
     /// of the newest state.
-    next_slot: usize,
+    next_state_slot: usize,
     /// The sequence number of the newest intact snapshot of the state.
-    sequence: u64,
+    snapshot_sequence: u64,
     /// The journal to which changes are appended. `None` if the full state must be written first.
     journal: Option<Journal>,
 }
@@ -104,23 +104,23 @@ pub(crate) struct RecoveredState {
 }
 
 /// The decoded contents of the newest intact slot (one of the two files that hold the full state).
-struct NewestSlot {
+struct NewestStateSlot {
     index: usize,
-    sequence: u64,
+    snapshot_sequence: u64,
     node_name: NodeName,
     saved_state: SavedState,
 }
 
 /// The result of reading both slots, the two files that each hold a copy of the full state.
-struct SlotScan {
-    newest: Option<NewestSlot>,
+struct StateSlotScan {
+    newest: Option<NewestStateSlot>,
     intact_slot_count: usize,
     damaged_files: Vec<&'static str>,
 }
 
 /// The result of reading one slot (a file that holds the full state). An intact slot has a sequence number,
 /// the owning node's name and the state.
-enum SlotContent {
+enum StateSlotContent {
     Empty,
     Damaged,
     Intact(u64, NodeName, SavedState),
@@ -157,8 +157,8 @@ impl Disk {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
         let write_position = Mutex::default();
         let disk = Self { dir: dir.to_owned(), files, node_name: name.clone(), write_position, _lock: lock };
-        let slot_scan = disk.scan_slots().map_err(data_dir_error)?;
-        if let Some(NewestSlot { node_name: owner, .. }) = &slot_scan.newest
+        let slot_scan = disk.scan_state_slots().map_err(data_dir_error)?;
+        if let Some(NewestStateSlot { node_name: owner, .. }) = &slot_scan.newest
             && owner != name
             && former_name != Some(owner)
         {
@@ -166,9 +166,9 @@ impl Disk {
         }
         let mut damage = DamageReport::default();
         let saved = disk.recover_state(slot_scan, &mut damage).map_err(data_dir_error)?;
-        let peers = disk.load_peers(&mut damage).map_err(data_dir_error)?;
-        let members = disk.load_members(&mut damage);
-        disk.create_files().map_err(data_dir_error)?;
+        let peers = disk.load_peer_addresses(&mut damage).map_err(data_dir_error)?;
+        let members = disk.load_member_names(&mut damage);
+        disk.create_missing_files().map_err(data_dir_error)?;
         let recovered =
             RecoveredState { saved_state: saved, peer_addresses: peers, member_names: members, damage };
         Ok((disk, recovered))
@@ -178,26 +178,26 @@ impl Disk {
     /// either the old state or the new one.
     pub(crate) fn save(&self, state: &SavedState) -> io::Result<()> {
         let mut write_position = self.lock_write_position();
-        let body = format::encode_state(&self.node_name, state);
-        let sequence = write_position.sequence + 1;
+        let body = file_formats::encode_state(&self.node_name, state);
+        let sequence = write_position.snapshot_sequence + 1;
         write_position.journal = None;
         for _ in STATE_SLOT_FILES {
             self.files.write(
-                STATE_SLOT_FILES[write_position.next_slot],
+                STATE_SLOT_FILES[write_position.next_state_slot],
                 0,
-                &format::encode_slot(sequence, &body),
+                &file_formats::encode_state_slot(sequence, &body),
             )?;
-            write_position.next_slot = 1 - write_position.next_slot;
+            write_position.next_state_slot = 1 - write_position.next_state_slot;
         }
-        write_position.sequence = sequence;
+        write_position.snapshot_sequence = sequence;
         write_position.journal = Journal::create(&*self.files, sequence, body.len()).ok();
         Ok(())
     }
 
     /// Returns how many bytes of changes the journal can still take. Zero means that the full state must be
     /// saved.
-    pub(crate) fn journal_capacity(&self) -> usize {
-        let overhead_bytes = self.node_name.as_str().len() + CHANGES_OVERHEAD_BYTES;
+    pub(crate) fn remaining_journal_bytes(&self) -> usize {
+        let overhead_bytes = self.node_name.as_str().len() + CHANGE_SET_OVERHEAD_BYTES;
         self.lock_write_position()
             .journal
             .as_ref()
@@ -209,7 +209,7 @@ impl Disk {
     pub(crate) fn save_changes(&self, changes: &SavedChanges) -> io::Result<()> {
         let mut write_position = self.lock_write_position();
         let mut journal = write_position.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
-        journal.append(&*self.files, &format::encode_changes(&self.node_name, changes))?;
+        journal.append(&*self.files, &file_formats::encode_changes(&self.node_name, changes))?;
         write_position.journal = Some(journal);
         Ok(())
     }
@@ -223,10 +223,10 @@ impl Disk {
         }
         let damage_error = |message| io::Error::new(io::ErrorKind::InvalidData, message);
         let newest =
-            self.scan_slots()?.newest.ok_or_else(|| damage_error("both copies of the state are damaged"))?;
+            self.scan_state_slots()?.newest.ok_or_else(|| damage_error("both copies of the state are damaged"))?;
         let journal =
-            self.files.read(JOURNAL_FILE).map_err(with_file_context(JOURNAL_FILE))?.unwrap_or_default();
-        match journal::replay(&*self.files, &journal, newest.sequence, newest.saved_state) {
+            self.files.read(JOURNAL_FILE).map_err(add_file_name_context(JOURNAL_FILE))?.unwrap_or_default();
+        match journal::replay(&*self.files, &journal, newest.snapshot_sequence, newest.saved_state) {
             (saved, JournalIntegrity::Intact) => self.save(&saved),
             (_, JournalIntegrity::TornEnd | JournalIntegrity::RecordsLost) => {
                 Err(damage_error("the journal is damaged"))
@@ -234,34 +234,34 @@ impl Disk {
         }
     }
 
-    fn lock_write_position(&self) -> MutexGuard<'_, WritePosition> {
+    fn lock_write_position(&self) -> MutexGuard<'_, NextWritePosition> {
         self.write_position.lock().expect("saving does not panic")
     }
 
     /// Saves the addresses of other nodes.
-    pub(crate) fn save_peers(&self, peers: &[SocketAddr]) -> io::Result<()> {
+    pub(crate) fn save_peer_addresses(&self, peers: &[SocketAddr]) -> io::Result<()> {
         // A crash may have left a longer temporary file, and `write` does not truncate.
         self.files.remove(NODE_LIST_TEMP_FILE)?;
-        self.files.write(NODE_LIST_TEMP_FILE, 0, &format::add_checksum(&format::encode_peers(peers)))?;
-        self.files.rename(NODE_LIST_TEMP_FILE, PEERS_FILE)?;
+        self.files.write(NODE_LIST_TEMP_FILE, 0, &file_formats::encode_checksummed_file(&file_formats::encode_peer_addresses(peers)))?;
+        self.files.rename(NODE_LIST_TEMP_FILE, PEER_ADDRESSES_FILE)?;
         self.files.sync_directory()
     }
 
     /// Saves the names of other nodes.
-    pub(crate) fn save_members(&self, names: &[NodeName]) -> io::Result<()> {
+    pub(crate) fn save_member_names(&self, names: &[NodeName]) -> io::Result<()> {
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
         self.files.remove(NODE_LIST_TEMP_FILE)?;
-        self.files.write(NODE_LIST_TEMP_FILE, 0, &format::add_checksum(text.as_bytes()))?;
-        self.files.rename(NODE_LIST_TEMP_FILE, MEMBERS_FILE)
+        self.files.write(NODE_LIST_TEMP_FILE, 0, &file_formats::encode_checksummed_file(text.as_bytes()))?;
+        self.files.rename(NODE_LIST_TEMP_FILE, MEMBER_NAMES_FILE)
     }
 
     /// Loads the saved names of other nodes. A damaged file counts as empty, because the names serve only to
     /// report missing nodes in the status.
-    fn load_members(&self, damage: &mut DamageReport) -> Vec<NodeName> {
-        let Some(bytes) = self.read_node_list(MEMBERS_FILE, damage) else { return Vec::new() };
-        let Some(text) = format::verify_checksum(&bytes).and_then(|text| std::str::from_utf8(text).ok())
+    fn load_member_names(&self, damage: &mut DamageReport) -> Vec<NodeName> {
+        let Some(bytes) = self.read_node_list(MEMBER_NAMES_FILE, damage) else { return Vec::new() };
+        let Some(text) = file_formats::decode_checksummed_file(&bytes).and_then(|text| std::str::from_utf8(text).ok())
         else {
-            self.discard_node_list(MEMBERS_FILE, &io::ErrorKind::InvalidData.into(), damage);
+            self.discard_node_list(MEMBER_NAMES_FILE, &io::ErrorKind::InvalidData.into(), damage);
             return Vec::new();
         };
         text.lines().filter_map(|name| NodeName::new(name).ok()).collect()
@@ -273,35 +273,35 @@ impl Disk {
     }
 
     fn discard_node_list(&self, file: &'static str, error: &io::Error, damage: &mut DamageReport) {
-        if is_file_damage(error) {
+        if indicates_damaged_file(error) {
             // If the rename fails, the file is reported again at the next start, unless a new list has
             // replaced it by then.
             let _ = self.quarantine_file(file);
         }
-        damage.recovered_damage.push(RecoveredDamage::UnusableNodeList { file, error: error.to_string() });
+        damage.recoverable_damage.push(RecoverableDamage::UnusableNodeListFile { file, error: error.to_string() });
     }
 
     /// Reads both state files (slots) without modifying them. Fails if one slot is unreadable and the other
     /// is not intact, because the unreadable slot may hold the state.
-    fn scan_slots(&self) -> io::Result<SlotScan> {
-        let mut slot_scan = SlotScan { newest: None, intact_slot_count: 0, damaged_files: Vec::new() };
+    fn scan_state_slots(&self) -> io::Result<StateSlotScan> {
+        let mut slot_scan = StateSlotScan { newest: None, intact_slot_count: 0, damaged_files: Vec::new() };
         let mut read_error = None;
         for (slot_index, file) in STATE_SLOT_FILES.into_iter().enumerate() {
-            match self.read_slot(file) {
-                Ok(SlotContent::Intact(sequence, owner, saved)) => {
+            match self.read_state_slot(file) {
+                Ok(StateSlotContent::Intact(sequence, owner, saved)) => {
                     slot_scan.intact_slot_count += 1;
-                    if slot_scan.newest.as_ref().is_none_or(|newest| sequence >= newest.sequence) {
-                        slot_scan.newest = Some(NewestSlot {
+                    if slot_scan.newest.as_ref().is_none_or(|newest| sequence >= newest.snapshot_sequence) {
+                        slot_scan.newest = Some(NewestStateSlot {
                             index: slot_index,
-                            sequence,
+                            snapshot_sequence: sequence,
                             node_name: owner,
                             saved_state: saved,
                         });
                     }
                 }
-                Ok(SlotContent::Empty) => {}
-                Ok(SlotContent::Damaged) => slot_scan.damaged_files.push(file),
-                Err(error) => read_error = Some(with_file_context(file)(error)),
+                Ok(StateSlotContent::Empty) => {}
+                Ok(StateSlotContent::Damaged) => slot_scan.damaged_files.push(file),
+                Err(error) => read_error = Some(add_file_name_context(file)(error)),
             }
         }
         match read_error {
@@ -314,35 +314,35 @@ impl Disk {
     /// moves the damaged files aside and returns `None`.
     fn recover_state(
         &self,
-        slot_scan: SlotScan,
+        slot_scan: StateSlotScan,
         damage: &mut DamageReport,
     ) -> io::Result<Option<SavedState>> {
         let journal_contents = self.read_journal(damage)?;
         let journal = journal_contents.as_deref().unwrap_or_default();
-        let Some(NewestSlot { index: slot_index, sequence, saved_state: saved, .. }) = slot_scan.newest
+        let Some(NewestStateSlot { index: slot_index, snapshot_sequence: sequence, saved_state: saved, .. }) = slot_scan.newest
         else {
             for file in slot_scan.damaged_files {
                 damage.quarantined_files.push(self.quarantine_file(file)?);
             }
-            journal::clear_if_stale(&*self.files, journal, 0).map_err(with_file_context(JOURNAL_FILE))?;
+            journal::clear_if_stale(&*self.files, journal, 0).map_err(add_file_name_context(JOURNAL_FILE))?;
             return Ok(None);
         };
         if slot_scan.intact_slot_count < STATE_SLOT_FILES.len() {
-            damage.recovered_damage.push(RecoveredDamage::DamagedStateSlot);
+            damage.recoverable_damage.push(RecoverableDamage::DamagedStateSlot);
         }
-        *self.lock_write_position() = WritePosition { next_slot: 1 - slot_index, sequence, journal: None };
+        *self.lock_write_position() = NextWritePosition { next_state_slot: 1 - slot_index, snapshot_sequence: sequence, journal: None };
         if journal_contents.is_none() {
             return Ok(Some(saved));
         }
         let (saved, integrity) = journal::replay(&*self.files, journal, sequence, saved);
         match integrity {
             JournalIntegrity::Intact => {}
-            JournalIntegrity::TornEnd => damage.recovered_damage.push(RecoveredDamage::DamagedJournalEnd),
+            JournalIntegrity::TornEnd => damage.recoverable_damage.push(RecoverableDamage::DamagedJournalEnd),
             JournalIntegrity::RecordsLost => {
-                damage.recovered_damage.push(RecoveredDamage::LostJournalRecords);
+                damage.recoverable_damage.push(RecoverableDamage::LostJournalRecords);
             }
         }
-        journal::clear_if_stale(&*self.files, journal, sequence).map_err(with_file_context(JOURNAL_FILE))?;
+        journal::clear_if_stale(&*self.files, journal, sequence).map_err(add_file_name_context(JOURNAL_FILE))?;
         Ok(Some(saved))
     }
 
@@ -352,48 +352,48 @@ impl Disk {
         // succeeds on network storage.
         let read_result = self.files.read(JOURNAL_FILE).or_else(|error| {
             let bytes = self.files.read(JOURNAL_FILE)?;
-            damage.recovered_damage.push(RecoveredDamage::JournalReadRetried { error: error.to_string() });
+            damage.recoverable_damage.push(RecoverableDamage::JournalReadRetried { error: error.to_string() });
             Ok(bytes)
         });
         match read_result {
             Ok(bytes) => Ok(Some(bytes.unwrap_or_default())),
-            Err(error) if is_file_damage(&error) => {
+            Err(error) if indicates_damaged_file(&error) => {
                 let quarantined_as = self.quarantine_file(JOURNAL_FILE)?;
                 damage
-                    .recovered_damage
-                    .push(RecoveredDamage::UnreadableJournal { error: error.to_string(), quarantined_as });
+                    .recoverable_damage
+                    .push(RecoverableDamage::UnreadableJournal { error: error.to_string(), quarantined_as });
                 Ok(None)
             }
-            Err(error) => Err(with_file_context(JOURNAL_FILE)(error)),
+            Err(error) => Err(add_file_name_context(JOURNAL_FILE)(error)),
         }
     }
 
-    fn read_slot(&self, file: &str) -> io::Result<SlotContent> {
+    fn read_state_slot(&self, file: &str) -> io::Result<StateSlotContent> {
         let bytes = self.files.read(file)?.unwrap_or_default();
         if bytes.is_empty() {
-            return Ok(SlotContent::Empty);
+            return Ok(StateSlotContent::Empty);
         }
-        let intact = format::decode_slot(&bytes).and_then(|(sequence, body)| {
-            let (owner, saved) = format::decode_state(body)?;
-            Some(SlotContent::Intact(sequence, owner, saved))
+        let intact = file_formats::decode_state_slot(&bytes).and_then(|(sequence, body)| {
+            let (owner, saved) = file_formats::decode_state(body)?;
+            Some(StateSlotContent::Intact(sequence, owner, saved))
         });
-        Ok(intact.unwrap_or(SlotContent::Damaged))
+        Ok(intact.unwrap_or(StateSlotContent::Damaged))
     }
 
     /// Creates the slot files and the journal if they are missing, so that no later save needs to sync the
     /// directory.
-    fn create_files(&self) -> io::Result<()> {
+    fn create_missing_files(&self) -> io::Result<()> {
         for file in STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
-            self.files.write(file, 0, b"").map_err(with_file_context(file))?;
+            self.files.write(file, 0, b"").map_err(add_file_name_context(file))?;
         }
         self.files.sync_directory()
     }
 
-    fn load_peers(&self, damage: &mut DamageReport) -> io::Result<Vec<SocketAddr>> {
-        let Some(bytes) = self.read_node_list(PEERS_FILE, damage) else { return Ok(Vec::new()) };
-        let peers = format::verify_checksum(&bytes).and_then(format::decode_peers);
+    fn load_peer_addresses(&self, damage: &mut DamageReport) -> io::Result<Vec<SocketAddr>> {
+        let Some(bytes) = self.read_node_list(PEER_ADDRESSES_FILE, damage) else { return Ok(Vec::new()) };
+        let peers = file_formats::decode_checksummed_file(&bytes).and_then(file_formats::decode_peer_addresses);
         if peers.is_none() {
-            damage.quarantined_files.push(self.quarantine_file(PEERS_FILE)?);
+            damage.quarantined_files.push(self.quarantine_file(PEER_ADDRESSES_FILE)?);
         }
         Ok(peers.unwrap_or_default())
     }
@@ -402,7 +402,7 @@ impl Disk {
     fn quarantine_file(&self, file: &str) -> io::Result<PathBuf> {
         let timestamp_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let quarantine_name = format!("{file}.damaged-{timestamp_ms}");
-        self.files.rename(file, &quarantine_name).map_err(with_file_context(file))?;
+        self.files.rename(file, &quarantine_name).map_err(add_file_name_context(file))?;
         Ok(self.dir.join(quarantine_name))
     }
 }

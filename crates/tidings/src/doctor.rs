@@ -5,9 +5,9 @@
 //! every seed. No node is started, and none needs to be running on this machine.
 
 mod diagnosis;
-mod probe_socket;
+mod diagnostic_socket;
 mod probe_target;
-mod prober;
+mod connectivity_prober;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tidings_core::{Config, Generation, NodeName};
 use tokio::sync::watch;
 
-use crate::builder::advertised_address;
+use crate::builder::choose_advertised_address;
 use crate::disk;
 use crate::encryption;
 use crate::error::Error;
@@ -26,9 +26,9 @@ use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
 
 pub use diagnosis::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
-use probe_socket::ProbeSocket;
+use diagnostic_socket::ProbeSocket;
 use probe_target::ProbeTarget;
-use prober::Prober;
+use connectivity_prober::Prober;
 
 /// The settings of the node to diagnose, taken from its builder.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     let mut startup_errors = Vec::new();
     let probe_socket = ProbeSocket::open(listen)?;
     let advertised =
-        advertised_address(&settings.advertise, probe_socket.listen_address).unwrap_or_else(|error| {
+        choose_advertised_address(&settings.advertise, probe_socket.listen_address).unwrap_or_else(|error| {
             startup_errors.push(error);
             probe_socket.listen_address
         });
@@ -75,14 +75,14 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         });
     if let Some(dir) = &settings.data_dir {
         let check_dir =
-            || std::future::ready(disk::check_data_dir(dir, &name, settings.former_name.as_ref()));
+            || std::future::ready(disk::check_data_dir_usable(dir, &name, settings.former_name.as_ref()));
         let resource = ExclusiveResource::directory(dir);
         startup_errors.extend(resource_reservations::retry_while_in_use(resource, check_dir).await.err());
     }
 
     let resolved_seeds: Vec<_> = resolved_seeds
         .into_iter()
-        .map(|(seed, addresses)| (seed, addresses.map(truncate_addresses)))
+        .map(|(seed, addresses)| (seed, addresses.map(cap_address_count)))
         .collect();
     let addresses: BTreeSet<_> =
         resolved_seeds.iter().flat_map(|(_, addresses)| addresses.iter().flatten()).copied().collect();
@@ -91,7 +91,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         prober.add_target(ProbeTarget::for_seed(address));
     }
     // If the port is in use, probe its owner too, because that may be the node that is being diagnosed.
-    let port_owner = probe_socket.bind_error.is_some().then(|| probe_socket.local_probe_address());
+    let port_owner = probe_socket.bind_error.is_some().then(|| probe_socket.port_holder_address());
     if let Some(port_owner) = port_owner {
         prober.add_target(ProbeTarget::for_name_conflict(port_owner));
     }
@@ -99,7 +99,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     let targets = prober.probe_all(&probe_socket.socket, own_address).await;
 
     let generation_at =
-        |address| targets.iter().find(|target| target.address == address)?.generation_of(&name);
+        |address| targets.iter().find(|target| target.address == address)?.responder_generation_if_named(&name);
     let running_generation: Option<Generation> = port_owner.and_then(generation_at);
     startup_errors.extend(probe_socket.bind_error);
     if running_generation.is_some() {
@@ -107,12 +107,12 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         startup_errors.retain(|fault| !fault.is_port_or_data_dir_in_use());
     }
     let is_name_conflict = |target: &&ProbeTarget| {
-        target.generation_of(&name).is_some_and(|generation| Some(generation) != running_generation)
+        target.responder_generation_if_named(&name).is_some_and(|generation| Some(generation) != running_generation)
     };
     let conflicting_address = targets.iter().find(is_name_conflict).map(|target| target.address);
     let diagnose_address = |address: SocketAddr| {
         let target = targets.iter().find(|target| target.address == address)?;
-        let is_this_node = running_generation.is_some() && target.generation_of(&name) == running_generation;
+        let is_this_node = running_generation.is_some() && target.responder_generation_if_named(&name) == running_generation;
         Some(target.to_diagnosis(is_this_node))
     };
     let seeds = resolved_seeds
@@ -146,7 +146,7 @@ fn diagnose_seed(
     }
 }
 
-fn truncate_addresses(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn cap_address_count(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     addresses.truncate(MAX_ADDRESSES_PER_SEED);
     addresses
 }
@@ -157,6 +157,6 @@ async fn default_listen_address(resolved_seeds: &[(String, io::Result<Vec<Socket
         .iter()
         .filter_map(|(seed, addresses)| Some((seed.clone(), addresses.as_ref().ok()?.clone())));
     let usable_seeds = usable_seeds.filter(|(_, addresses)| !addresses.is_empty()).collect();
-    let (_sender, mut receiver) = watch::channel(ResolvedSeeds { seeds: usable_seeds, is_complete: true });
+    let (_sender, mut receiver) = watch::channel(ResolvedSeeds { seeds: usable_seeds, has_looked_up_all: true });
     seeds::default_listen_address(&mut receiver, false).await
 }

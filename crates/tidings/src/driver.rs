@@ -4,11 +4,11 @@
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
 //! only the fields they need: `Transmitter`, `StateSaver`, `KeyManager` and `AddressUpdater`.
 
-mod caller_replies;
-mod key_manager;
+mod pending_replies;
+mod keyring_manager;
 pub(crate) mod local_address;
 mod persistence;
-mod seed_socket;
+mod seed_retry_socket;
 mod transmitter;
 mod unresponsive_node_waiters;
 
@@ -29,30 +29,30 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::change_request_handler::{RequestDecision, RequestHandler};
+use crate::change_request_handler::{DecidedChangeRequest, ChangeRequestHandler};
 use crate::clock::Clock;
 use crate::disk::{DamageReport, Disk};
 use crate::encryption::{Encryptor, KeyReload, ReloadedKeys};
 use crate::error::Error;
-use crate::exchange_log::{Exchange, ExchangeLog};
+use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::fault_injection::FaultInjector;
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
-use crate::queries::{PendingQueries, QueryReplies};
+use crate::cluster_queries::{PendingQueries, QueryReplyReceiver};
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::seeds::contact_attempts;
-use crate::seeds::warnings::SeedWarningLog;
-use crate::seeds::{self, ContactPoints, ResolvedSeeds, Seed, canonical_address, to_socket_family};
+use crate::seeds::join_status::SeedWarningLogThrottle;
+use crate::seeds::{self, ContactPoints, ResolvedSeeds, Seed, canonical_address, map_to_socket_family};
 use crate::socket::{DatagramSocket, Sockets, StreamListener};
-use crate::status_report::{DriverStats, DriverView};
-use crate::streams::{ENCRYPTED_MARKER, StreamEvent, Streams};
+use crate::status_builder::{DriverStats, DriverStateView};
+use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent, PeerStreams};
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup, Subscriptions};
 use crate::transport::ByteStream;
 
-use self::key_manager::read_clock_and_renew_session_if_jumped;
-use self::local_address::{LocalAddress, is_local_ip};
+use self::keyring_manager::read_clock_and_renew_session_if_jumped;
+use self::local_address::{LocalAddressState, is_local_ip};
 use self::persistence::PendingSave;
-use self::seed_socket::SeedSocket;
+use self::seed_retry_socket::SeedRetrySocket;
 use self::unresponsive_node_waiters::UnresponsiveNodeWaiters;
 
 /// The sending half of the channel that returns the result of a write to its caller.
@@ -84,7 +84,7 @@ pub(crate) enum Command {
     /// Removes another node that is no longer live from the cluster.
     RemoveNode(NodeName, oneshot::Sender<Result<RemovedNode, Error>>),
     /// Runs a closure with read-only access to the core and the driver's statistics.
-    Inspect(Box<dyn FnOnce(&DriverView<'_>) + Send>),
+    Inspect(Box<dyn FnOnce(&DriverStateView<'_>) + Send>),
     /// Checks at the given interval for live nodes that have stopped responding, and replies once there is at
     /// least one.
     WaitForSilentNode(Duration, oneshot::Sender<UnresponsiveNodes>),
@@ -99,13 +99,13 @@ pub(crate) enum Command {
     /// Subscribes to a topic, starting at the given position.
     Subscribe(Topic, StartPosition, oneshot::Sender<Result<SubscriptionInboxAndWakeup, Error>>),
     /// Sends a query to the subscribers of a topic, and collects their replies until the given timeout.
-    Query(Topic, Value, Duration, oneshot::Sender<Result<QueryReplies, Error>>),
+    Query(Topic, Value, Duration, oneshot::Sender<Result<QueryReplyReceiver, Error>>),
     /// Asks every node which state it sees for each other node, and collects the replies until the given
     /// timeout.
-    QueryViews(Duration, oneshot::Sender<Result<QueryReplies, Error>>),
+    QueryViews(Duration, oneshot::Sender<Result<QueryReplyReceiver, Error>>),
     /// Changes a key of this node, and asks all nodes how the write reached them. Collects the replies until
     /// the given timeout.
-    Trace(Request, Duration, oneshot::Sender<Result<(QueryReplies, WriteReplyReceiver), Error>>),
+    Trace(Request, Duration, oneshot::Sender<Result<(QueryReplyReceiver, WriteReplyReceiver), Error>>),
     /// Answers a query on behalf of the local subscriber with the given index. The reply says whether the
     /// querying node was still waiting.
     AnswerQuery(QueryId, u32, Value, oneshot::Sender<Result<bool, Error>>),
@@ -176,22 +176,22 @@ pub(crate) struct Driver {
     core: Gossiper,
     codec: MessageCodec,
     /// The cipher state for datagrams and streams. `None` if the node has no encryption keys.
-    encryption: Option<Encryptor>,
+    encryptor: Option<Encryptor>,
     /// The metadata that this node publishes about itself, such as its API address and key fingerprints.
-    description: NodeDescription,
+    own_description: NodeDescription,
     keyring_save_task: Option<JoinHandle<io::Result<()>>>,
     /// For each known node, the fingerprints of the encryption keys that it last reported as saved in its key
     /// file.
     ///
     /// A node's published metadata disappears when the node leaves, but the node will restart with these
     /// keys. The driver therefore keeps its own copy.
-    saved_key_fingerprints: BTreeMap<NodeName, Vec<String>>,
+    saved_fingerprints_by_node: BTreeMap<NodeName, Vec<String>>,
     clock: Clock,
     // Fields are dropped in declaration order. The socket comes before `commands`, so that the port is free
     // by the time callers see that the node has stopped.
     socket: DatagramSocket,
-    seed_socket: SeedSocket,
-    local_address: LocalAddress,
+    seed_socket: SeedRetrySocket,
+    local_address: LocalAddressState,
     /// The end of the backoff after a receive error, during which no datagrams are read. `None` if there was
     /// no error.
     receive_paused_until: Option<Instant>,
@@ -200,7 +200,7 @@ pub(crate) struct Driver {
     /// The end of the backoff after an accept error, during which no streams are accepted. `None` if there
     /// was no error.
     accept_paused_until: Option<Instant>,
-    streams: Streams,
+    streams: PeerStreams,
     stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
     disk: Option<Arc<Disk>>,
     state_save_task: Option<JoinHandle<(PersistMark, io::Result<()>)>>,
@@ -208,21 +208,21 @@ pub(crate) struct Driver {
     peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
     saved_peers: SavedPeers,
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
-    peer_refresh_deadline: Instant,
+    peer_save_deadline: Instant,
     /// The callers whose writes have been accepted but cannot be read yet, each with the version of its
     /// write.
     pending_writes: Vec<(Version, WriteReplySender)>,
     /// The callers that wait for another node to answer a change request. The owner's name and the timeout
     /// are kept for the error that is returned if no answer comes.
     pending_change_requests: BTreeMap<RequestId, (NodeName, Duration, ChangeRequestReplySender)>,
-    change_request_handler: Option<RequestHandler>,
-    change_request_decision_task: Option<JoinHandle<RequestDecision>>,
+    change_request_handler: Option<ChangeRequestHandler>,
+    change_request_decision_task: Option<JoinHandle<DecidedChangeRequest>>,
     contact_points: ContactPoints,
-    seed_warning_log: SeedWarningLog,
+    seed_warning_log: SeedWarningLogThrottle,
     events: broadcast::Sender<Arc<Event>>,
     /// The channel that shares a snapshot of the cluster with readers on any thread. `None` until the first
     /// reader subscribes.
-    live_snapshot: Option<watch::Sender<LiveSnapshot>>,
+    live_snapshot_sender: Option<watch::Sender<LiveSnapshot>>,
     subscriptions: Subscriptions,
     pending_queries: PendingQueries,
     unresponsive_node_waiters: UnresponsiveNodeWaiters,
@@ -232,7 +232,7 @@ pub(crate) struct Driver {
     /// The log of recent gossip exchanges. `None` unless a user has asked for it recently.
     exchange_log: Option<Box<ExchangeLog>>,
     /// The channel that tells `Builder::start` whether the node has started. `None` once the result is sent.
-    startup_reply: Option<oneshot::Sender<io::Result<()>>>,
+    startup_result_sender: Option<oneshot::Sender<io::Result<()>>>,
     has_failed_to_start: bool,
     /// The name conflict that stopped the node, if any. The `Node` handles share this cell.
     name_conflict: Arc<OnceLock<NameConflict>>,
@@ -249,13 +249,13 @@ const MAX_RECEIVE_BATCH: usize = 64;
 const SOCKET_ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// The longest interval between two checks whether the addresses and names of other nodes must be saved
 /// again.
-const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+const PEER_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How much earlier than its deadline the periodic save of known peers may run, if the driver is awake
 /// anyway. Sharing a wakeup matters because wakeups are most of an idle node's CPU cost.
-const PEER_REFRESH_SLACK: Duration = Duration::from_secs(1);
+const PEER_SAVE_TIMER_SLACK: Duration = Duration::from_secs(1);
 
 /// The arguments of [`Driver::new`].
-pub(crate) struct DriverSetup {
+pub(crate) struct DriverParams {
     pub(crate) core: Gossiper,
     pub(crate) codec: MessageCodec,
     pub(crate) sockets: Sockets,
@@ -267,14 +267,14 @@ pub(crate) struct DriverSetup {
     pub(crate) disk: Option<Disk>,
     pub(crate) contact_points: ContactPoints,
     /// The channel on which the driver reports that the node has started, or why it could not start.
-    pub(crate) startup_reply: oneshot::Sender<io::Result<()>>,
+    pub(crate) startup_result_sender: oneshot::Sender<io::Result<()>>,
     /// The cell that the driver fills if the node stops because another process uses the same node name.
     pub(crate) name_conflict: Arc<OnceLock<NameConflict>>,
 }
 
 impl Driver {
-    pub(crate) fn new(setup: DriverSetup) -> Self {
-        let DriverSetup {
+    pub(crate) fn new(setup: DriverParams) -> Self {
+        let DriverParams {
             core,
             codec,
             sockets,
@@ -284,7 +284,7 @@ impl Driver {
             events,
             disk,
             contact_points,
-            startup_reply,
+            startup_result_sender: startup_reply,
             name_conflict,
         } = setup;
         let (socket, listener, connector) = sockets;
@@ -294,20 +294,20 @@ impl Driver {
             has_custom_transport,
             ..DriverStats::default()
         };
-        let local_address = LocalAddress::new(core.address());
+        let local_address = LocalAddressState::new(core.address());
         let (streams, stream_events) =
-            Streams::new(codec.clone(), core.config().max_stream_message_len(), connector);
+            PeerStreams::new(codec.clone(), core.config().max_stream_message_len(), connector);
         Self {
             core,
             codec,
-            encryption: None,
-            description: NodeDescription::default(),
+            encryptor: None,
+            own_description: NodeDescription::default(),
             keyring_save_task: None,
-            saved_key_fingerprints: BTreeMap::new(),
+            saved_fingerprints_by_node: BTreeMap::new(),
             clock,
-            _port_reservation: occupied_port(&socket).map(ExclusiveResource::reserve),
+            _port_reservation: bound_port_resource(&socket).map(ExclusiveResource::reserve),
             socket,
-            seed_socket: SeedSocket::default(),
+            seed_socket: SeedRetrySocket::default(),
             local_address,
             receive_paused_until: None,
             listener,
@@ -319,22 +319,22 @@ impl Driver {
             pending_save: PendingSave::default(),
             peers_save_task: None,
             saved_peers: SavedPeers::default(),
-            peer_refresh_deadline: Instant::now(),
+            peer_save_deadline: Instant::now(),
             pending_writes: Vec::new(),
             pending_change_requests: BTreeMap::new(),
             change_request_handler: None,
             change_request_decision_task: None,
             contact_points,
-            seed_warning_log: SeedWarningLog::default(),
+            seed_warning_log: SeedWarningLogThrottle::default(),
             events,
-            live_snapshot: None,
+            live_snapshot_sender: None,
             subscriptions: Subscriptions::default(),
             pending_queries: PendingQueries::default(),
             unresponsive_node_waiters: UnresponsiveNodeWaiters::default(),
             stats,
             fault_injector: None,
             exchange_log: None,
-            startup_reply: Some(startup_reply),
+            startup_result_sender: Some(startup_reply),
             has_failed_to_start: false,
             name_conflict,
             commands,
@@ -344,8 +344,8 @@ impl Driver {
 
     /// Adds the damage that was found in the data directory at startup to the node's status.
     pub(crate) fn with_damage_report(mut self, damage_report: DamageReport) -> Self {
-        self.stats.custom_warnings.insert("tidings/disk".to_owned(), damage_report.warnings());
-        self.stats.recovered_from_damage = !damage_report.recovered_damage.is_empty();
+        self.stats.custom_warnings.insert("tidings/disk".to_owned(), damage_report.lost_write_warnings());
+        self.stats.recovered_from_damage = !damage_report.recoverable_damage.is_empty();
         self.stats.quarantined_files = damage_report.quarantined_files;
         self
     }
@@ -366,15 +366,15 @@ impl Driver {
         accepts_plaintext: bool,
         description: NodeDescription,
     ) -> Self {
-        self.encryption = encryption;
-        self.description = description;
-        self.key_manager().set_accept_plaintext(accepts_plaintext);
-        self.key_manager().apply_current_keys();
+        self.encryptor = encryption;
+        self.own_description = description;
+        self.keyring_manager().set_accept_plaintext(accepts_plaintext);
+        self.keyring_manager().apply_current_keys();
         self
     }
 
     /// Sets the node's address, together with how that address was chosen.
-    pub(crate) fn with_local_address(mut self, local_address: LocalAddress) -> Self {
+    pub(crate) fn with_local_address(mut self, local_address: LocalAddressState) -> Self {
         self.local_address = local_address;
         self
     }
@@ -386,7 +386,7 @@ impl Driver {
     }
 
     /// Sets the application's handler that grants or refuses change requests from other nodes.
-    pub(crate) fn with_request_handler(mut self, request_handler: Option<RequestHandler>) -> Self {
+    pub(crate) fn with_request_handler(mut self, request_handler: Option<ChangeRequestHandler>) -> Self {
         self.change_request_handler = request_handler;
         self
     }
@@ -416,16 +416,16 @@ impl Driver {
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
             self.flush_core_output().await;
-            if self.has_node_ended() {
+            if self.should_shut_down() {
                 return;
             }
             self.stats.sample_drops_and_log_rejections(&self.core);
-            let encryption_deadline = self.encryption.as_ref().map_or(Moment::NEVER, Encryptor::poll_timeout);
+            let encryption_deadline = self.encryptor.as_ref().map_or(Moment::NEVER, Encryptor::poll_timeout);
             let protocol_deadline = self.clock.to_instant(self.core.poll_timeout().min(encryption_deadline));
             let wake_at = self
                 .next_wakeup(protocol_deadline)
                 .min(self.local_address.address_check_deadline())
-                .min(self.peer_refresh_deadline);
+                .min(self.peer_save_deadline);
             if wake_at != timer.deadline() {
                 // The timer is replaced because one that is `reset` to a later time still wakes the runtime
                 // at the earlier time.
@@ -433,13 +433,13 @@ impl Driver {
             }
             tokio::select! {
                 () = &mut timer => self.on_timer().await,
-                readable = after_backoff(self.receive_paused_until, self.socket.readable()) => {
-                    self.receive_batch(readable, false, &mut buffer).await;
+                readable = await_after_backoff(self.receive_paused_until, self.socket.readable()) => {
+                    self.receive_datagram_batch(readable, false, &mut buffer).await;
                 }
-                readable = after_backoff(self.receive_paused_until, self.seed_socket.readable()) => {
-                    self.receive_batch(readable, true, &mut buffer).await;
+                readable = await_after_backoff(self.receive_paused_until, self.seed_socket.readable()) => {
+                    self.receive_datagram_batch(readable, true, &mut buffer).await;
                 }
-                stream = after_backoff(self.accept_paused_until, self.listener.accept()) => self.on_stream_accepted(stream),
+                stream = await_after_backoff(self.accept_paused_until, self.listener.accept()) => self.on_stream_accepted(stream),
                 Some((stream, event)) = self.stream_events.recv() => self.on_stream_event(stream, event),
                 command = self.commands.recv() => match command {
                     Some(Command::Stop) | None => return,
@@ -454,7 +454,7 @@ impl Driver {
                 result = join_task_if_running(&mut self.state_save_task) => self.state_saver().on_state_saved(result),
                 () = self.pending_save.wait_until_overdue(), if self.state_save_task.is_some() => self.state_saver().on_save_overdue(),
                 result = join_task_if_running(&mut self.peers_save_task) => self.state_saver().on_peers_saved(result),
-                result = join_task_if_running(&mut self.keyring_save_task) => self.key_manager().on_keys_saved(result),
+                result = join_task_if_running(&mut self.keyring_save_task) => self.keyring_manager().on_keys_saved(result),
                 (request, decision) = join_task_if_running(&mut self.change_request_decision_task) => {
                     self.core.handle_decision(self.clock.now(), &request, decision);
                 }
@@ -470,23 +470,23 @@ impl Driver {
     /// until the refresh is due.
     fn refresh_saved_peers(&mut self) {
         let now = Instant::now();
-        if now + PEER_REFRESH_SLACK < self.peer_refresh_deadline {
+        if now + PEER_SAVE_TIMER_SLACK < self.peer_save_deadline {
             return;
         }
-        self.peer_refresh_deadline = now + PEER_REFRESH_INTERVAL;
+        self.peer_save_deadline = now + PEER_SAVE_INTERVAL;
         self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();
-        self.contact_points.isolation.set(live_count <= 1);
+        self.contact_points.is_node_isolated.set(live_count <= 1);
         let view =
-            DriverView { core: &self.core, now: self.clock.now(), stats: &self.stats, events: &self.events };
+            DriverStateView { core: &self.core, now: self.clock.now(), stats: &self.stats, events: &self.events };
         let warning = view.silent_seeds_warning();
-        self.seed_warning_log.update(warning.as_deref());
+        self.seed_warning_log.log_if_due(warning.as_deref());
     }
 
     /// Runs all timer-driven work: encryption and core timeouts, delayed datagrams, and the periodic checks.
     async fn on_timer(&mut self) {
         let now = self.clock.now();
-        if let Some(encryption) = &mut self.encryption {
+        if let Some(encryption) = &mut self.encryptor {
             encryption.handle_timeout(now.moment);
             self.transmitter().flush_encrypted_datagrams().await;
         }
@@ -499,7 +499,7 @@ impl Driver {
 
     /// Returns whether the node has left, failed to start, or lost a name conflict. As a side effect,
     /// notifies the caller of `Builder::start` once the node has started.
-    fn has_node_ended(&mut self) -> bool {
+    fn should_shut_down(&mut self) -> bool {
         if let Some(conflict) = self.core.name_conflict() {
             tracing::error!(here = %conflict.here, there = %conflict.there, "another process uses this node's name");
             // This cannot fail, because nothing else sets the cell.
@@ -507,7 +507,7 @@ impl Driver {
             return true;
         }
         if self.core.has_started()
-            && let Some(startup_reply) = self.startup_reply.take()
+            && let Some(startup_reply) = self.startup_result_sender.take()
         {
             // The caller of `start` may have gone.
             let _ = startup_reply.send(Ok(()));
@@ -520,7 +520,7 @@ impl Driver {
     async fn flush_core_output(&mut self) {
         self.update_cluster_founder_flag();
         self.decide_next_change_request();
-        self.key_manager().apply_peer_descriptions();
+        self.keyring_manager().apply_peer_descriptions();
         self.emit_events();
         let now = self.clock.now();
         self.update_snapshot_addresses();
@@ -528,7 +528,7 @@ impl Driver {
         self.subscriptions.dispatch_queries(&mut self.core, now, &self.command_sender);
         self.pending_queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
-        self.retry_looped_back_seeds().await;
+        self.retry_self_routed_seeds().await;
         while let Some(transmit) = self.core.poll_transmit() {
             match transmit {
                 Transmit::Datagram { to, message } => self.transmitter().send_message(to, &message).await,
@@ -547,15 +547,15 @@ impl Driver {
         while let Some(event) = self.core.poll_event() {
             tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
             if crate::services::affects_services(&event.kind) {
-                self.stats.service_changes.send_replace(());
+                self.stats.service_change_signal.send_replace(());
             }
             if matches!(event.kind, EventKind::Forgotten { .. }) {
-                self.saved_key_fingerprints.remove(&event.node);
+                self.saved_fingerprints_by_node.remove(&event.node);
             }
             // The event is sent while the snapshot is locked, so that a reader of both never sees one ahead
             // of the other. Sending fails only if there is no reader.
             let event = Arc::new(event);
-            if let Some(snapshot_sender) = &self.live_snapshot {
+            if let Some(snapshot_sender) = &self.live_snapshot_sender {
                 snapshot_sender.send_if_modified(|snapshot| {
                     let has_changed = snapshot.apply_event(&self.core, &event);
                     let _ = self.events.send(event);
@@ -571,22 +571,22 @@ impl Driver {
     /// Updates the live snapshot with the new addresses of nodes that have moved.
     fn update_snapshot_addresses(&mut self) {
         while let Some(name) = self.core.poll_address_change() {
-            if let Some(snapshot_sender) = &self.live_snapshot {
+            if let Some(snapshot_sender) = &self.live_snapshot_sender {
                 snapshot_sender.send_if_modified(|snapshot| snapshot.update_address(&self.core, &name));
             }
         }
     }
 
     /// Returns a receiver of the live snapshot of the cluster. The first call creates the snapshot.
-    fn watch_snapshot(&mut self, now: Time) -> watch::Receiver<LiveSnapshot> {
-        self.expire_and_emit_events(now);
+    fn subscribe_to_live_snapshot(&mut self, now: Time) -> watch::Receiver<LiveSnapshot> {
+        self.expire_values_and_emit_events(now);
         let create_sender = || watch::Sender::new(LiveSnapshot::from_core(&self.core, now));
-        self.live_snapshot.get_or_insert_with(create_sender).subscribe()
+        self.live_snapshot_sender.get_or_insert_with(create_sender).subscribe()
     }
 
     /// Retries the seeds whose address turned out to reach this node itself, from a new source port. If such
     /// a seed is a load balancer, it may route the new port to another node.
-    async fn retry_looped_back_seeds(&mut self) {
+    async fn retry_self_routed_seeds(&mut self) {
         while let Some(seed) = self.core.poll_self_seed() {
             // When all nodes share one seed list, one seed really is this node, and another port would not
             // help.
@@ -617,7 +617,7 @@ impl Driver {
                 // well. All other work continues during the backoff.
                 self.accept_paused_until = Some(Instant::now() + Duration::from_secs(1));
                 self.stats.accept_errors.record(self.core.address(), 0, &error);
-                self.stats.count_drop("socket");
+                self.stats.record_dropped_message("socket");
             }
         }
     }
@@ -632,7 +632,7 @@ impl Driver {
                     tracing::debug!(stream = stream.0, %rejected, "a message was refused");
                 }
             }
-            StreamEvent::InvalidData(reason) => self.stats.count_drop(reason),
+            StreamEvent::InvalidData(reason) => self.stats.record_dropped_message(reason),
             StreamEvent::ReadProgress => self.core.handle_stream_progress(now, stream),
             StreamEvent::MessageWritten => self.core.handle_stream_written(now, stream),
             StreamEvent::Closed(stream_end) => self.on_stream_closed(stream, stream_end),
@@ -650,7 +650,7 @@ impl Driver {
 
     /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from the main socket or the seed socket. A socket error
     /// is counted and starts a short backoff, but does not stop the node.
-    async fn receive_batch(&mut self, readable: io::Result<()>, is_seed_socket: bool, buffer: &mut [u8]) {
+    async fn receive_datagram_batch(&mut self, readable: io::Result<()>, is_seed_socket: bool, buffer: &mut [u8]) {
         self.receive_paused_until = None;
         let mut result = readable;
         for _ in 0..MAX_RECEIVE_BATCH {
@@ -672,7 +672,7 @@ impl Driver {
         }
         if let Err(error) = result {
             tracing::warn!(%error, "the socket reported an error");
-            self.stats.count_drop("socket");
+            self.stats.record_dropped_message("socket");
             self.receive_paused_until = Some(Instant::now() + SOCKET_ERROR_BACKOFF);
         }
     }
@@ -681,8 +681,8 @@ impl Driver {
     /// rejected.
     fn receive_datagram(&mut self, bytes: &[u8], from: SocketAddr) {
         self.stats.received.record_datagram(bytes.len());
-        let now = read_clock_and_renew_session_if_jumped(&mut self.clock, &mut self.encryption);
-        let decoded = if let Some(encryption) = &mut self.encryption {
+        let now = read_clock_and_renew_session_if_jumped(&mut self.clock, &mut self.encryptor);
+        let decoded = if let Some(encryption) = &mut self.encryptor {
             let decoded = encryption.decrypt_datagram(now, from, bytes);
             let key = encryption.unknown_peer_key_fingerprint(now);
             if let (Some(key), None) = (&key, &self.stats.unknown_peer_key_fingerprint) {
@@ -690,7 +690,7 @@ impl Driver {
             }
             self.stats.unknown_peer_key_fingerprint = key;
             decoded
-        } else if let [ENCRYPTED_MARKER, 1..=3, ..] = bytes {
+        } else if let [ENCRYPTED_PREFIX_BYTE, 1..=3, ..] = bytes {
             self.stats.record_peer_key_fingerprint(bytes);
             Err("encrypted")
         } else {
@@ -715,7 +715,7 @@ impl Driver {
             Err(reason) => {
                 tracing::debug!(%from, reason, "a datagram was refused");
                 self.stats.record_rejected_sender(reason, from);
-                self.stats.count_drop(reason);
+                self.stats.record_dropped_message(reason);
             }
         }
     }
@@ -726,24 +726,24 @@ impl Driver {
         match command {
             Command::Set(key_values, lifetime, reply) => {
                 let result = self.core.set_with_lifetime(now, key_values, lifetime);
-                self.reply_when_visible(result, reply);
+                self.reply_when_write_visible(result, reply);
             }
             Command::Announce(key_values, reply) => {
                 let result = self.core.announce(now, key_values);
-                self.reply_when_visible(result, reply);
+                self.reply_when_write_visible(result, reply);
             }
             Command::WaitUntilSaved(reply) => self.state_saver().reply_when_saved(reply),
             Command::ChangeKey(request, reply) => {
                 let result = self.core.compare_and_write(now, request);
-                self.reply_when_visible(result, reply);
+                self.reply_when_write_visible(result, reply);
             }
             Command::RequestChange(owner, request, timeout, reply) => {
                 self.request_change(now, owner, request, timeout, reply);
             }
             Command::RemoveNode(name, reply) => respond(reply, self.remove_node(now, &name)),
             Command::Inspect(inspect) => {
-                self.expire_and_emit_events(now);
-                inspect(&DriverView { core: &self.core, now, stats: &self.stats, events: &self.events });
+                self.expire_values_and_emit_events(now);
+                inspect(&DriverStateView { core: &self.core, now, stats: &self.stats, events: &self.events });
             }
             Command::WaitForSilentNode(check_interval, reply) => {
                 self.unresponsive_node_waiters.add(now.moment, check_interval, reply);
@@ -752,7 +752,7 @@ impl Driver {
             Command::SetWarnings(subject, warnings) => {
                 self.stats.custom_warnings.insert(subject, warnings);
             }
-            Command::WatchSnapshot(reply) => respond(reply, self.watch_snapshot(now)),
+            Command::WatchSnapshot(reply) => respond(reply, self.subscribe_to_live_snapshot(now)),
             Command::Publish(topic, value, reply) => {
                 respond(reply, self.core.publish(now, &topic, value).map_err(Error::from));
             }
@@ -775,15 +775,15 @@ impl Driver {
                 respond(reply, result.map_err(Error::from));
             }
             Command::Reconfigure(reconfigure) => reconfigure(&mut self.core),
-            Command::BeginKeyReload(reply) => respond(reply, self.key_manager().begin_key_file_reload()),
+            Command::BeginKeyReload(reply) => respond(reply, self.keyring_manager().begin_key_file_reload()),
             Command::FinishKeyReload(keys, reply) => {
-                respond(reply, self.key_manager().finish_key_file_reload(keys));
+                respond(reply, self.keyring_manager().finish_key_file_reload(keys));
             }
             Command::ChangeKeyring(change, is_forced, reply) => {
-                respond(reply, self.key_manager().change_keys(&change, is_forced));
+                respond(reply, self.keyring_manager().change_keys(&change, is_forced));
             }
             Command::RequireEncryption(is_required, reply) => {
-                respond(reply, self.key_manager().require_encryption(is_required));
+                respond(reply, self.keyring_manager().require_encryption(is_required));
             }
             Command::UpdateSeeds(seeds, keep_existing, reply) => {
                 self.update_seeds(seeds, keep_existing);
@@ -840,7 +840,7 @@ impl Driver {
     ///
     /// Call this before a read. The read then returns no expired value, and no later event repeats a change
     /// that the read already showed.
-    fn expire_and_emit_events(&mut self, now: Time) {
+    fn expire_values_and_emit_events(&mut self, now: Time) {
         self.core.handle_timeout(now);
         self.emit_events();
     }
@@ -854,7 +854,7 @@ impl Driver {
         let resolved_seeds = if seeds.is_empty() {
             None
         } else {
-            Some(seeds::spawn_resolver(seeds, &self.contact_points.isolation))
+            Some(seeds::spawn_resolver(seeds, &self.contact_points.is_node_isolated))
         };
         self.stats.seeds.clone_from(&resolved_seeds);
         let addresses =
@@ -866,7 +866,7 @@ impl Driver {
 }
 
 /// Returns the UDP port that `socket` occupies on this machine, or `None` for a custom transport.
-fn occupied_port(socket: &DatagramSocket) -> Option<ExclusiveResource> {
+fn bound_port_resource(socket: &DatagramSocket) -> Option<ExclusiveResource> {
     let is_udp = matches!(socket, DatagramSocket::Udp(_));
     let address = socket.local_addr().ok()?;
     is_udp.then(|| ExclusiveResource::Port(address.port()))
@@ -896,7 +896,7 @@ async fn next_seed_addresses(resolved_seeds: &mut Option<watch::Receiver<Resolve
 }
 
 /// Sleeps until `paused_until`, if it is set, and then awaits `future`.
-async fn after_backoff<T>(paused_until: Option<Instant>, future: impl Future<Output = T>) -> T {
+async fn await_after_backoff<T>(paused_until: Option<Instant>, future: impl Future<Output = T>) -> T {
     if let Some(deadline) = paused_until {
         sleep_until(deadline).await;
     }

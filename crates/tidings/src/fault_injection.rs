@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidings_core::ConfigError;
 use tokio::time::Instant;
 
-use crate::packet_loss::PacketLoss;
+use crate::simulated_packet_loss::PacketLossSimulator;
 
 /// The faults to apply to a node's outgoing traffic, for tests and demonstrations. Pass them to
 /// [`Node::inject_faults`](crate::Node::inject_faults). The default has no faults.
@@ -56,7 +56,7 @@ impl NetworkFaults {
 /// Applies [`NetworkFaults`] to a node's outgoing datagrams, and holds those that are delayed.
 #[derive(Debug)]
 pub(crate) struct FaultInjector {
-    loss: PacketLoss,
+    loss: PacketLossSimulator,
     delay: Duration,
     blocked_addresses: Arc<BTreeSet<SocketAddr>>,
     /// The due time, destination and bytes of each delayed datagram, earliest first.
@@ -89,7 +89,7 @@ impl FaultInjector {
             });
         }
         Ok(Self {
-            loss: PacketLoss::new(loss, rng_seed)?,
+            loss: PacketLossSimulator::new(loss, rng_seed)?,
             delay,
             blocked_addresses: Arc::clone(blocked_addresses),
             delayed_datagrams: VecDeque::new(),
@@ -107,7 +107,7 @@ impl FaultInjector {
 
     /// Decides whether to deliver, discard or delay a datagram to `to`. A delayed one is queued for
     /// [`poll_delayed_datagram`](Self::poll_delayed_datagram).
-    pub(crate) fn apply(&mut self, to: SocketAddr, bytes: Vec<u8>) -> FaultAction {
+    pub(crate) fn apply_faults(&mut self, to: SocketAddr, bytes: Vec<u8>) -> FaultAction {
         if self.is_blocked(to) || self.loss.should_drop() {
             return FaultAction::Discard;
         }

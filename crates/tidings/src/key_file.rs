@@ -17,7 +17,7 @@ pub(crate) enum KeyChange {
     /// Adds the keys in the given text, which has the format of a key file.
     Install(String),
     /// Makes the key with the given fingerprint the primary key, which encrypts.
-    Use(String),
+    MakePrimary(String),
     /// Removes the key with the given fingerprint.
     Remove(String),
 }
@@ -30,7 +30,7 @@ impl KeyChange {
     pub(crate) fn would_lock_out_node(&self, fingerprints: &[String]) -> bool {
         match self {
             Self::Install(_) => false,
-            Self::Use(fingerprint) => {
+            Self::MakePrimary(fingerprint) => {
                 !fingerprints.is_empty()
                     && !fingerprints.iter().any(|candidate| matches_fingerprint(candidate, fingerprint))
             }
@@ -45,7 +45,7 @@ impl KeyChange {
     pub(crate) fn may_lock_out_unknown_node(&self, fingerprints: &[String]) -> bool {
         match self {
             Self::Install(_) => false,
-            Self::Use(fingerprint) => {
+            Self::MakePrimary(fingerprint) => {
                 fingerprints.iter().skip(1).any(|candidate| matches_fingerprint(candidate, fingerprint))
             }
             Self::Remove(fingerprint) => {

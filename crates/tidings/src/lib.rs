@@ -79,24 +79,24 @@ mod clock;
 mod compat;
 mod disk;
 mod doctor;
-mod drain;
+mod service_drain;
 mod driver;
 mod encryption;
 mod error;
-mod events;
-mod exchange_log;
+mod event_reader;
+mod gossip_exchange_log;
 mod fault_injection;
 mod key_file;
 mod live_nodes;
 mod live_service;
-mod load_reports;
+mod instance_load_reports;
 mod memory_network;
 #[doc(hidden)]
 pub mod net;
 mod node;
-mod packet_loss;
-mod queries;
-mod reader_stream;
+mod simulated_packet_loss;
+mod cluster_queries;
+mod stream_adapter;
 mod recent_message_drops;
 mod resource_reservations;
 mod seeds;
@@ -105,9 +105,9 @@ mod serde_impls;
 mod socket;
 mod socket_errors;
 mod status;
-mod status_report;
-mod streams;
-mod watch;
+mod status_builder;
+mod peer_streams;
+mod state_watch;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,
@@ -118,9 +118,9 @@ pub use builder::Builder;
 #[doc(hidden)]
 pub use compat::*;
 pub use error::Error;
-pub use events::{Events, Notice};
+pub use event_reader::{Events, Notice};
 pub use node::{KeyRecord, Node};
-pub use watch::Watch;
+pub use state_watch::Watch;
 
 /// Compiles the example in the package's README.
 #[cfg(doctest)]

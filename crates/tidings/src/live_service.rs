@@ -55,7 +55,7 @@ impl LiveService {
         let mut services = node.services().await?.detached();
         let initial = lookup_without_loads(&*services.directory().await?, &service);
         let (sender, mut receiver) = watch::channel(initial);
-        tokio::spawn(forward_changes(services, service, sender));
+        tokio::spawn(publish_lookup_changes(services, service, sender));
         // The first call of `changed` must return the current instances at once.
         receiver.mark_changed();
         Ok(Self(receiver))
@@ -129,7 +129,7 @@ fn lookup_without_loads(directory: &Directory, service: &Label) -> LookupResult 
 
 /// Publishes each new lookup result for `service` on `sender`, until all receivers are dropped or the node
 /// stops.
-async fn forward_changes(mut services: Services, service: Label, sender: watch::Sender<LookupResult>) {
+async fn publish_lookup_changes(mut services: Services, service: Label, sender: watch::Sender<LookupResult>) {
     loop {
         let changed_result = |directory: &Directory| {
             let result = lookup_without_loads(directory, &service);

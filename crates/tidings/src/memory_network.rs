@@ -68,14 +68,14 @@ struct SharedNetwork {
 struct Topology {
     /// The address of each node name, including names that so far only appeared as seeds.
     addresses_by_name: BTreeMap<String, SocketAddr>,
-    endpoints: BTreeMap<SocketAddr, Endpoint>,
+    endpoints: BTreeMap<SocketAddr, NodeEndpoint>,
     /// The node names on the two sides of each partition.
     partitions: Vec<[BTreeSet<String>; 2]>,
 }
 
 /// The name and the receive queues of a running node.
 #[derive(Debug)]
-struct Endpoint {
+struct NodeEndpoint {
     name: String,
     datagram_sender: mpsc::Sender<(Vec<u8>, SocketAddr)>,
     stream_sender: mpsc::Sender<(ByteStream, SocketAddr)>,
@@ -169,7 +169,7 @@ impl Network {
         let (streams, stream_receiver) = mpsc::channel(STREAM_BACKLOG);
         topology.endpoints.insert(
             address,
-            Endpoint { name: name.to_owned(), datagram_sender: datagrams, stream_sender: streams },
+            NodeEndpoint { name: name.to_owned(), datagram_sender: datagrams, stream_sender: streams },
         );
         Ok(MemoryTransport {
             network: self.clone(),
@@ -191,7 +191,7 @@ impl Network {
 
 impl Topology {
     /// Returns the endpoint at `to`, unless no node runs there or a partition separates it from `from`.
-    fn reachable_endpoint(&self, from: SocketAddr, to: SocketAddr) -> Option<&Endpoint> {
+    fn reachable_endpoint(&self, from: SocketAddr, to: SocketAddr) -> Option<&NodeEndpoint> {
         let receiver = self.endpoints.get(&to)?;
         let Some(sender) = self.endpoints.get(&from) else { return Some(receiver) };
         let separates_endpoints = |[one_side, other_side]: &[BTreeSet<String>; 2]| {

@@ -7,25 +7,25 @@
 // Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
 mod lifecycle;
 
-mod own_keys;
+mod write_state;
 
 mod read_state;
 
-mod watching;
+mod change_watchers;
 
-mod services;
+mod service_discovery;
 
-mod topics;
+mod pubsub;
 
 mod change_requests;
 
 mod administration;
 
-mod diagnostics;
+mod monitoring;
 
 mod encryption_keys;
 
-mod testing;
+mod failure_simulation;
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -37,13 +37,13 @@ use tokio::sync::{OnceCell, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::driver::Command;
-use crate::driver::local_address::SharedAddress;
+use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::error::Error;
 use crate::live_nodes::LiveSnapshot;
-use crate::load_reports::LoadReports;
+use crate::instance_load_reports::LoadReports;
 use crate::memory_network::Network;
 use crate::rate_limit::RateLimitRegistry;
-use crate::status_report::DriverView;
+use crate::status_builder::DriverStateView;
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
 ///
@@ -94,8 +94,8 @@ use crate::status_report::DriverView;
 ///
 /// # Shutdown
 /// The node runs until [`leave`](Self::leave) or [`stop`](Self::stop) is called, or the last handle is
-/// dropped. [`Services`](crate::services::Services) and [`Balancer`](crate::services::Balancer) count as handles unless they are
-/// [detached](crate::services::Balancer::detached); other readers do not. Only `leave` announces the shutdown, so to
+/// dropped. [`Services`](crate::service_discovery::Services) and [`Balancer`](crate::service_discovery::Balancer) count as handles unless they are
+/// [detached](crate::service_discovery::Balancer::detached); other readers do not. Only `leave` announces the shutdown, so to
 /// other nodes anything else looks like a crash. A node also stops by itself if another process uses its
 /// name: see [`name_conflict_error`](Self::name_conflict_error).
 ///
@@ -122,7 +122,7 @@ use crate::status_report::DriverView;
 pub struct Node {
     name: NodeName,
     cluster: String,
-    address: SharedAddress,
+    address: SharedAdvertisedAddress,
     commands: mpsc::Sender<Command>,
     /// A weak sender of the event channel. Only the driver task holds a strong sender, so event readers end
     /// when the driver stops.
@@ -151,7 +151,7 @@ impl fmt::Debug for Node {
 
 /// A guard that keeps a node running, like a [`Node`] without any methods.
 #[derive(Debug, Clone)]
-pub(crate) struct KeepAlive {
+pub(crate) struct NodeKeepAliveGuard {
     _commands: mpsc::Sender<Command>,
 }
 
@@ -161,7 +161,7 @@ pub(crate) struct WeakNode {
     commands: mpsc::WeakSender<Command>,
     name: NodeName,
     cluster: String,
-    address: SharedAddress,
+    address: SharedAdvertisedAddress,
     events: broadcast::WeakSender<Arc<Event>>,
     name_conflict: Arc<OnceLock<NameConflict>>,
     load_reports: LoadReports,
@@ -248,7 +248,7 @@ impl Node {
     pub(crate) fn new(
         name: NodeName,
         cluster: String,
-        address: SharedAddress,
+        address: SharedAdvertisedAddress,
         commands: mpsc::Sender<Command>,
         events: broadcast::WeakSender<Arc<Event>>,
         name_conflict: Arc<OnceLock<NameConflict>>,
@@ -301,8 +301,8 @@ impl Node {
     }
 
     /// Returns a guard that keeps the node running until the guard is dropped.
-    pub(crate) fn keep_alive(&self) -> KeepAlive {
-        KeepAlive { _commands: self.commands.clone() }
+    pub(crate) fn keep_alive(&self) -> NodeKeepAliveGuard {
+        NodeKeepAliveGuard { _commands: self.commands.clone() }
     }
 
     /// Returns the loads that were reported for this node's service instances.
@@ -374,7 +374,7 @@ impl Node {
     /// Runs `read` on the node's state in the driver task, and returns its result.
     pub(crate) async fn inspect_state<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&DriverView<'_>) -> T + Send + 'static,
+        read: impl FnOnce(&DriverStateView<'_>) -> T + Send + 'static,
     ) -> Result<T, Error> {
         self.call_driver(|reply| {
             Command::Inspect(Box::new(move |view| {

@@ -62,13 +62,13 @@ pub struct RateLimit(Arc<SharedRateLimit>);
 struct SharedRateLimit {
     name: String,
     state: Mutex<RateLimitState>,
-    task_signal: Arc<SyncTaskSignal>,
+    sync_task_signal: Arc<SyncTaskSignal>,
 }
 
 /// This node's state for one rate limit.
 struct RateLimitState {
     /// This node's share of the limit and its available permits. `None` once the node has stopped.
-    quota: Option<Quota>,
+    local_quota: Option<Quota>,
     /// How long an unreachable node's share of the rate limit stays reserved. `None` means until that node
     /// returns or is removed.
     unreachable_share_ttl: Option<Duration>,
@@ -76,7 +76,7 @@ struct RateLimitState {
     /// often, until the next request wakes the task.
     is_idle: bool,
     /// Whether the background task has yet to calculate this node's share of the limit for the first time.
-    needs_first_update: bool,
+    needs_initial_share: bool,
 }
 
 /// The rate limits that a node uses, and the signal for the task that synchronises them with other nodes.
@@ -88,7 +88,7 @@ struct RateLimitRegistryState {
     by_name: BTreeMap<String, Weak<SharedRateLimit>>,
     /// The signal that wakes the background task that synchronises the limits. `None` until the first limit
     /// spawns that task.
-    task_signal: Option<Arc<SyncTaskSignal>>,
+    sync_task_signal: Option<Arc<SyncTaskSignal>>,
 }
 
 /// Wakes the background task that synchronises rate limits between nodes. Also holds the start time from
@@ -122,12 +122,12 @@ impl RateLimit {
         let task_signal = node.rate_limits().ensure_sync_task(node);
         let quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
         let state = Mutex::new(RateLimitState {
-            quota: Some(quota),
+            local_quota: Some(quota),
             unreachable_share_ttl: Some(DEFAULT_UNREACHABLE_SHARE_TTL),
             is_idle: false,
-            needs_first_update: true,
+            needs_initial_share: true,
         });
-        let limit = Self(Arc::new(SharedRateLimit { name: name.to_owned(), state, task_signal }));
+        let limit = Self(Arc::new(SharedRateLimit { name: name.to_owned(), state, sync_task_signal: task_signal }));
         Ok(node.rate_limits().insert_or_get(limit, per_second))
     }
 
@@ -141,12 +141,12 @@ impl RateLimit {
     /// [`Duration::MAX`] if the request costs more than the whole limit admits in a minute, because it can
     /// never be admitted.
     pub fn try_acquire(&self, permits: u32) -> Result<(), Duration> {
-        let now = self.0.task_signal.now();
+        let now = self.0.sync_task_signal.now();
         let mut state = self.0.lock_state();
         if std::mem::take(&mut state.is_idle) {
-            self.0.task_signal.wake.notify_one();
+            self.0.sync_task_signal.wake.notify_one();
         }
-        state.quota.as_mut().map_or(Err(RETRY_DELAY_AFTER_STOP), |quota| quota.try_acquire(permits, now))
+        state.local_quota.as_mut().map_or(Err(RETRY_DELAY_AFTER_STOP), |quota| quota.try_acquire(permits, now))
     }
 
     /// Admits a request that costs `permits`, waiting up to `timeout` if necessary. Waiting smooths out
@@ -167,13 +167,13 @@ impl RateLimit {
         let mut result = self.try_acquire(permits);
         while let Err(retry_delay) = result {
             if started_at.elapsed().saturating_add(retry_delay) > timeout
-                || self.0.lock_state().quota.is_none()
+                || self.0.lock_state().local_quota.is_none()
             {
                 break;
             }
             sleep(retry_delay).await;
-            let now = self.0.task_signal.now();
-            result = match &mut self.0.lock_state().quota {
+            let now = self.0.sync_task_signal.now();
+            result = match &mut self.0.lock_state().local_quota {
                 Some(quota) => quota.retry_acquire(permits, now),
                 None => Err(RETRY_DELAY_AFTER_STOP),
             };
@@ -185,7 +185,7 @@ impl RateLimit {
     /// stopped.
     #[must_use]
     pub fn share(&self) -> f64 {
-        self.0.lock_state().quota.as_ref().map_or(0.0, Quota::share)
+        self.0.lock_state().local_quota.as_ref().map_or(0.0, Quota::share)
     }
 
     /// Sets how long this node reserves the share of an unreachable node. The default is one minute.
@@ -233,7 +233,7 @@ impl SharedRateLimit {
 impl Drop for SharedRateLimit {
     /// Wakes the sync task, which releases this node's share to the other nodes.
     fn drop(&mut self) {
-        self.task_signal.wake.notify_one();
+        self.sync_task_signal.wake.notify_one();
     }
 }
 
@@ -256,10 +256,10 @@ impl RateLimitRegistry {
     /// Returns the limit called `name`, if it is in use, after setting its rate to `per_second`.
     fn find_and_set_rate(&self, name: &str, per_second: f64) -> Option<RateLimit> {
         let limit = self.lock().by_name.get(name).and_then(Weak::upgrade)?;
-        if let Some(quota) = &mut limit.lock_state().quota {
+        if let Some(quota) = &mut limit.lock_state().local_quota {
             quota.set_limit(per_second);
         }
-        limit.task_signal.wake.notify_one();
+        limit.sync_task_signal.wake.notify_one();
         Some(RateLimit(limit))
     }
 
@@ -270,7 +270,7 @@ impl RateLimitRegistry {
             return existing;
         }
         self.lock().by_name.insert(limit.0.name.clone(), Arc::downgrade(&limit.0));
-        limit.0.task_signal.wake.notify_one();
+        limit.0.sync_task_signal.wake.notify_one();
         limit
     }
 
@@ -290,6 +290,6 @@ impl RateLimitRegistry {
             tokio::spawn(sync_task::run(node.downgrade(), self.clone(), Arc::clone(&task_signal)));
             task_signal
         };
-        Arc::clone(registry.task_signal.get_or_insert_with(spawn_task))
+        Arc::clone(registry.sync_task_signal.get_or_insert_with(spawn_task))
     }
 }

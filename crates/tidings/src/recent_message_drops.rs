@@ -18,9 +18,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Timestamped samples of the dropped-message counters from the last five minutes, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct RecentDrops(VecDeque<(Instant, DropCounts)>);
+pub(crate) struct RecentMessageDrops(VecDeque<(Instant, DropCounts)>);
 
-impl RecentDrops {
+impl RecentMessageDrops {
     /// Stores a sample from `read_counts`, unless the last sample is newer than [`SAMPLE_INTERVAL`].
     pub(crate) fn sample_if_due(&mut self, read_counts: impl FnOnce() -> DropCounts) {
         let now = Instant::now();
@@ -47,7 +47,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn counts_a_drop_as_recent_for_five_minutes() {
-        let mut recent = RecentDrops::default();
+        let mut recent = RecentMessageDrops::default();
         let mut total = 0;
         for half_minutes in 0..40 {
             total += u64::from(half_minutes == 10);

@@ -15,17 +15,17 @@ use crate::error::Error;
 static RESERVED_RESOURCES: Mutex<BTreeSet<ExclusiveResource>> = Mutex::new(BTreeSet::new());
 
 /// How long a starting node waits for another node in this process to release a resource.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+const IN_PROCESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a starting node waits for a busy port or directory that no node in this process has reserved. The
 /// wait helps because a child process that is being spawned may briefly hold a file descriptor inherited from
 /// an earlier node.
-const INHERITED_FD_TIMEOUT: Duration = Duration::from_millis(250);
+const EXTERNAL_RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A port or data directory that only one node can use at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ExclusiveResource {
     Port(u16),
-    Directory(PathBuf),
+    DataDirectory(PathBuf),
 }
 
 /// A guard that marks a resource as used by a node in this process, until the guard is dropped.
@@ -36,7 +36,7 @@ impl ExclusiveResource {
     /// Returns the resource for the directory `dir`. The path is canonicalised, so all paths to one directory
     /// are equal.
     pub(crate) fn directory(dir: &Path) -> Self {
-        Self::Directory(dir.canonicalize().unwrap_or_else(|_| dir.to_owned()))
+        Self::DataDirectory(dir.canonicalize().unwrap_or_else(|_| dir.to_owned()))
     }
 
     pub(crate) fn reserve(self) -> ResourceReservation {
@@ -71,7 +71,7 @@ pub(crate) async fn retry_while_in_use<T, F: Future<Output = Result<T, Error>>>(
     loop {
         // The reservation is checked first, because the other node may release it just after `acquire` has
         // failed.
-        let timeout = if resource.is_reserved() { RELEASE_TIMEOUT } else { INHERITED_FD_TIMEOUT };
+        let timeout = if resource.is_reserved() { IN_PROCESS_RELEASE_TIMEOUT } else { EXTERNAL_RELEASE_TIMEOUT };
         match acquire().await {
             Err(error) if error.is_port_or_data_dir_in_use() && started_at.elapsed() < timeout => {
                 sleep(Duration::from_millis(5)).await;

@@ -5,9 +5,9 @@
 //! determine the default listen address.
 
 pub(crate) mod contact_attempts;
-mod resolver_files;
-mod srv;
-pub(crate) mod warnings;
+mod system_dns_config;
+mod dns_srv;
+pub(crate) mod join_status;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -47,7 +47,7 @@ impl Seed {
         if host.chars().all(|character| character.is_ascii_digit() || character == '.') {
             return Err(invalid_seed());
         }
-        let is_srv_name = host == text && srv::is_srv_name(host);
+        let is_srv_name = host == text && dns_srv::is_srv_name(host);
         let is_host_character =
             |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_');
         if host.is_empty() || port == 0 || !host.chars().all(is_host_character) {
@@ -101,7 +101,7 @@ pub(crate) struct ResolvedSeeds {
     /// Each configured seed with its addresses. The list of addresses is empty while the name is unresolved.
     pub seeds: Vec<(String, Vec<SocketAddr>)>,
     /// Whether every seed has been looked up at least once, successfully or not.
-    pub is_complete: bool,
+    pub has_looked_up_all: bool,
 }
 
 impl ResolvedSeeds {
@@ -122,7 +122,7 @@ pub(crate) struct ContactPoints {
     pub are_neighbours: bool,
     /// The resolver's latest results. `None` if the node has neither seeds nor neighbours.
     pub resolved: Option<watch::Receiver<ResolvedSeeds>>,
-    pub isolation: IsolationFlag,
+    pub is_node_isolated: IsolationFlag,
 }
 
 /// A flag, shared with the resolver task, that is true while the node knows no other live node.
@@ -164,9 +164,9 @@ impl ContactPoints {
 /// The maximum number of addresses that are used from all seeds together.
 const MAX_SEED_ADDRESSES: usize = 1_024;
 /// How long a starting node waits for the first seed to resolve.
-const FIRST_SEED_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_SEED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much longer a starting node waits for the remaining seeds to resolve.
-const REMAINING_SEEDS_TIMEOUT: Duration = Duration::from_millis(200);
+const REMAINING_SEEDS_RESOLVE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The interval between lookups of a name that resolves, and the upper bound of the backoff.
 const MAX_RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The initial delay before a name is looked up again after a failure, or while the node is alone. The delay
@@ -176,20 +176,20 @@ const MIN_RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 const RESOLVE_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 /// How long a node that is choosing its listen address waits for a seed on another machine. This applies
 /// while all usable seeds are on the node's own machine.
-const REMOTE_SEED_TIMEOUT: Duration = Duration::from_secs(10);
+const REMOTE_SEED_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits briefly for the seeds to resolve at startup, and returns the addresses found. Before it takes part
 /// in gossip, the node asks these addresses whether its name is in use.
 ///
 /// An unresponsive DNS server delays the start by at most 2.2 seconds, and by less if another seed has an
 /// address.
-pub(crate) async fn initial_addresses(resolved: &mut watch::Receiver<ResolvedSeeds>) -> Vec<SocketAddr> {
+pub(crate) async fn wait_for_initial_addresses(resolved: &mut watch::Receiver<ResolvedSeeds>) -> Vec<SocketAddr> {
     let has_any_address = |seeds: &ResolvedSeeds| {
-        seeds.is_complete || seeds.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
+        seeds.has_looked_up_all || seeds.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
     };
     // A timeout is not an error: the node starts with the addresses that were found by then.
-    let _ = timeout(FIRST_SEED_TIMEOUT, resolved.wait_for(has_any_address)).await;
-    let _ = timeout(REMAINING_SEEDS_TIMEOUT, resolved.wait_for(|seeds| seeds.is_complete)).await;
+    let _ = timeout(FIRST_SEED_RESOLVE_TIMEOUT, resolved.wait_for(has_any_address)).await;
+    let _ = timeout(REMAINING_SEEDS_RESOLVE_TIMEOUT, resolved.wait_for(|seeds| seeds.has_looked_up_all)).await;
     resolved.borrow_and_update().addresses()
 }
 
@@ -205,8 +205,8 @@ pub(crate) fn spawn_resolver(seeds: Vec<Seed>, isolation: &IsolationFlag) -> wat
 /// Resolves one seed to its addresses. The error is [`io::ErrorKind::NotFound`] if the name definitely has no
 /// address.
 async fn resolve(seed: String) -> io::Result<Vec<SocketAddr>> {
-    if srv::is_srv_name(&seed) && !seed.contains(':') {
-        return srv::resolve(&seed).await;
+    if dns_srv::is_srv_name(&seed) && !seed.contains(':') {
+        return dns_srv::resolve(&seed).await;
     }
     let lookup_result = tokio::net::lookup_host(seed).await;
     let classify_error = |error| {
@@ -263,13 +263,13 @@ async fn run_resolver<R>(
             next_lookup_at: Some(Instant::now()),
             retry_delay: MIN_RESOLVE_INTERVAL,
             next_delay_while_alone: MIN_RESOLVE_INTERVAL,
-            warned_at: None,
+            failure_logged_at: None,
         })
         .collect();
     let mut lookups = JoinSet::new();
     let has_hostnames = seeds.iter().any(|Seed(seed)| seed.parse::<SocketAddr>().is_err());
     loop {
-        if !has_hostnames && resolved.borrow().is_complete {
+        if !has_hostnames && resolved.borrow().has_looked_up_all {
             // IP addresses never change, so no timer needs to wake the node for them.
             resolved.closed().await;
             return;
@@ -300,7 +300,7 @@ async fn run_resolver<R>(
                         (Err(error), Some(addresses)) if error.kind() == io::ErrorKind::NotFound => addresses.clear(),
                         _ => {}
                     }
-                    current.is_complete |= is_complete;
+                    current.has_looked_up_all |= is_complete;
                     *current != previous
                 });
             }
@@ -317,7 +317,7 @@ struct ResolveSchedule {
     retry_delay: Duration,
     /// The delay to use after the next successful lookup while the node is alone.
     next_delay_while_alone: Duration,
-    warned_at: Option<Instant>,
+    failure_logged_at: Option<Instant>,
 }
 
 impl ResolveSchedule {
@@ -327,22 +327,22 @@ impl ResolveSchedule {
             Ok(_) if is_alone => {
                 self.retry_delay = self.next_delay_while_alone;
                 self.next_delay_while_alone = (2 * self.next_delay_while_alone).min(MAX_RESOLVE_INTERVAL);
-                self.warned_at = None;
+                self.failure_logged_at = None;
             }
             Ok(_) => {
                 self.retry_delay = MAX_RESOLVE_INTERVAL;
                 self.next_delay_while_alone = MIN_RESOLVE_INTERVAL;
-                self.warned_at = None;
+                self.failure_logged_at = None;
             }
             Err(error) => {
-                self.retry_delay = if self.retry_delay == MAX_RESOLVE_INTERVAL && self.warned_at.is_none() {
+                self.retry_delay = if self.retry_delay == MAX_RESOLVE_INTERVAL && self.failure_logged_at.is_none() {
                     MIN_RESOLVE_INTERVAL
                 } else {
                     (2 * self.retry_delay).min(MAX_RESOLVE_INTERVAL)
                 };
-                if self.warned_at.is_none_or(|warned_at| now - warned_at >= RESOLVE_FAILURE_LOG_INTERVAL) {
+                if self.failure_logged_at.is_none_or(|warned_at| now - warned_at >= RESOLVE_FAILURE_LOG_INTERVAL) {
                     tracing::warn!(%seed, %error, "the name of a seed was not found: it is looked up again later");
-                    self.warned_at = Some(now);
+                    self.failure_logged_at = Some(now);
                 }
             }
         }
@@ -356,7 +356,7 @@ fn unresolved_seeds(seeds: &[Seed]) -> ResolvedSeeds {
     let with_literal_address = |Seed(seed): &Seed| {
         (seed.clone(), seed.parse().into_iter().map(canonical_address).collect::<Vec<_>>())
     };
-    ResolvedSeeds { seeds: seeds.iter().map(with_literal_address).collect(), is_complete: false }
+    ResolvedSeeds { seeds: seeds.iter().map(with_literal_address).collect(), has_looked_up_all: false }
 }
 
 /// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to plain IPv4. Other addresses
@@ -367,7 +367,7 @@ pub(crate) fn canonical_address(address: SocketAddr) -> SocketAddr {
 
 /// Converts the destination `to` into the form that this node's socket needs. A dual-stack socket needs IPv4
 /// addresses as IPv4-mapped IPv6 addresses.
-pub(crate) fn to_socket_family(to: SocketAddr, family: AddressFamily) -> SocketAddr {
+pub(crate) fn map_to_socket_family(to: SocketAddr, family: AddressFamily) -> SocketAddr {
     match to {
         SocketAddr::V4(ipv4_address) if family == AddressFamily::All => {
             (ipv4_address.ip().to_ipv6_mapped(), ipv4_address.port()).into()
@@ -409,12 +409,12 @@ pub(crate) async fn default_listen_address(
         let has_no_route =
             !remote_addresses.is_empty() && remote_addresses.iter().all(|to| source_ip_for(*to).is_none());
         let should_wait = has_unresolved_names || (wait_for_network && has_no_route);
-        let has_waited_for_remote_seed = own_address.is_some() && started_at.elapsed() >= REMOTE_SEED_TIMEOUT;
+        let has_waited_for_remote_seed = own_address.is_some() && started_at.elapsed() >= REMOTE_SEED_WAIT_TIMEOUT;
         if !should_wait || has_waited_for_remote_seed {
             let ip = own_address.map_or(Ipv4Addr::LOCALHOST.into(), SocketAddr::ip);
             return (ip, DEFAULT_PORT).into();
         }
-        if !has_warned && started_at.elapsed() >= FIRST_SEED_TIMEOUT {
+        if !has_warned && started_at.elapsed() >= FIRST_SEED_RESOLVE_TIMEOUT {
             let wait_reason =
                 if has_no_route { "a network that leads to the seeds" } else { "the name of a seed" };
             tracing::warn!(
@@ -453,7 +453,7 @@ mod tests {
     /// Covers names that change or lose their addresses, DNS servers that fail or hang, and a name with
     /// thousands of addresses.
     #[tokio::test(start_paused = true)]
-    async fn resolves_names_concurrently_and_keeps_addresses_when_dns_fails() {
+    async fn seeds_resolve_concurrently_and_survive_dns_failures() {
         let seeds: Vec<_> = ["silent:1", "moves:1", "fails:1", "many:1", "ends:1"]
             .map(|seed| Seed::new(seed).unwrap())
             .into();
@@ -476,7 +476,7 @@ mod tests {
         let (sender, mut resolved) = watch::channel(unresolved_seeds(&seeds));
         tokio::spawn(run_resolver(seeds, sender, IsolationFlag::default(), resolve));
         let started_at = Instant::now();
-        assert!(!initial_addresses(&mut resolved).await.is_empty());
+        assert!(!wait_for_initial_addresses(&mut resolved).await.is_empty());
         assert!(started_at.elapsed() < Duration::from_secs(1), "a silent name delays nobody");
         for current_phase in 1..=2 {
             phase.store(current_phase, Ordering::SeqCst);
@@ -493,7 +493,7 @@ mod tests {
 
     /// When DNS lists the instances of a service one by one, the first lookup may return only this node.
     #[tokio::test(start_paused = true)]
-    async fn an_isolated_node_resolves_its_seeds_more_often() {
+    async fn an_isolated_node_resolves_seeds_more_often() {
         let started_at = Instant::now();
         let isolation = IsolationFlag::default();
         let lookup_times = Arc::new(std::sync::Mutex::new(Vec::new()));
@@ -531,7 +531,7 @@ mod tests {
                 "it lasts as long as the receiver"
             );
             assert_eq!(
-                (lookup_count.load(Ordering::SeqCst), resolved.borrow().is_complete),
+                (lookup_count.load(Ordering::SeqCst), resolved.borrow().has_looked_up_all),
                 (expected_lookups, true)
             );
             drop(resolved);
@@ -590,7 +590,7 @@ mod tests {
     /// Uses a seed with a link-local address and no scope ID. No machine has a route to such an address, so
     /// it simulates a network that is not up yet.
     #[tokio::test(start_paused = true)]
-    async fn waits_for_a_route_to_the_seeds_before_choosing_an_address() {
+    async fn listen_address_selection_waits_for_a_route_to_seeds() {
         let unroutable_seeds = [Seed::new("[fe80::7]:1").unwrap()];
         let (sender, mut resolved) = watch::channel(unresolved_seeds(&unroutable_seeds));
         let pending_choice = timeout(Duration::from_secs(60), default_listen_address(&mut resolved, true));

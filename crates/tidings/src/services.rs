@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::error::Error;
-use crate::node::{KeepAlive, Node, WeakNode};
+use crate::node::{NodeKeepAliveGuard, Node, WeakNode};
 
 pub use tidings_services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
@@ -28,7 +28,7 @@ pub use tidings_services::{
 };
 
 pub use crate::balancer::{Balancer, PickedInstance};
-pub use crate::drain::DrainReport;
+pub use crate::service_drain::DrainReport;
 pub use crate::live_service::LiveService;
 
 /// A reader of the instances of all services in the cluster. Created by [`Node::services`].
@@ -64,7 +64,7 @@ pub use crate::live_service::LiveService;
 #[derive(Debug)]
 pub struct Services {
     node: WeakNode,
-    _keep_alive: Option<KeepAlive>,
+    _keep_alive: Option<NodeKeepAliveGuard>,
     /// Signals that an event may have affected services.
     ///
     /// This is a bare signal because a receiver of the events would keep their values in memory for as long
@@ -108,7 +108,7 @@ impl Node {
 impl Services {
     pub(crate) async fn new(node: &Node) -> Result<Self, Error> {
         // Subscribe before reading the state, so that no change is missed in between.
-        let changes = node.inspect_state(|view| view.stats.service_changes.subscribe()).await?;
+        let changes = node.inspect_state(|view| view.stats.service_change_signal.subscribe()).await?;
         let directory = node.build_directory(false).await?;
         let instances = Arc::clone(directory.instances());
         Ok(Self {

@@ -25,7 +25,7 @@ struct SocketErrorRecord {
 }
 
 /// How long an error stays in the status after it last occurred.
-const ERROR_TTL: Duration = Duration::from_secs(30);
+const ERROR_WARNING_TTL: Duration = Duration::from_secs(30);
 /// The minimum interval between two log lines about the same error.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The maximum number of distinct error messages that are recorded.
@@ -61,7 +61,7 @@ impl SocketErrors {
     }
 
     fn recent_errors(&self) -> impl Iterator<Item = (&String, &SocketErrorRecord)> {
-        self.0.iter().filter(|(_, record)| record.last_seen_at.elapsed() < ERROR_TTL)
+        self.0.iter().filter(|(_, record)| record.last_seen_at.elapsed() < ERROR_WARNING_TTL)
     }
 
     /// Returns a warning for each recent error from sending datagrams from `own_address`.

@@ -22,7 +22,7 @@ use crate::error::Error;
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
 
-pub use crate::queries::{Answer, Answers, Query};
+pub use crate::cluster_queries::{Answer, Answers, Query};
 
 /// An item that a [`Subscription`] delivers.
 #[derive(Debug, Clone)]
@@ -87,20 +87,20 @@ pub(crate) struct SubscriptionInbox {
     /// The items that were fetched from the core but not yet returned to the caller.
     buffered_deliveries: VecDeque<CoreDelivery>,
     /// The nodes that may have published messages which are not yet fetched.
-    unread_publishers: BTreeSet<NodeId>,
+    publishers_to_fetch: BTreeSet<NodeId>,
     /// Whether the subscription answers queries.
     answers_queries: bool,
     /// The queries that were not yet returned to the caller.
-    queries: VecDeque<Query>,
+    undelivered_queries: VecDeque<Query>,
 }
 
 /// The point in a topic's history at which a new subscription starts.
 #[derive(Debug)]
 pub(crate) enum StartPosition {
     /// Start with the retained messages that are at most this old.
-    Since(Duration),
+    MaxAge(Duration),
     /// Start at the encoded position of an earlier subscription.
-    Position(Vec<u8>),
+    ResumeFrom(Vec<u8>),
 }
 
 /// The number of buffered messages at which a subscription stops fetching from further publishers.
@@ -110,7 +110,7 @@ const MAX_BUFFERED_MESSAGES: usize = 256;
 const MAX_BUFFERED_BYTES: usize = 128 << 10;
 /// Sets the minimum size of one fetch: it may take a publisher's backlog divided by this number, even if that
 /// exceeds the byte limit. Each fetch decodes the whole backlog again, so small fetches would be slow.
-const BACKLOG_BATCH_DIVISOR: usize = 16;
+const MAX_FETCHES_PER_BACKLOG: usize = 16;
 /// The maximum number of queries that wait for a subscription. Further ones are dropped, and go unanswered.
 const MAX_QUEUED_QUERIES: usize = 64;
 
@@ -141,10 +141,10 @@ impl Subscription {
         loop {
             let (delivery, has_more) = {
                 let mut inbox = lock_inbox(&self.inbox);
-                if let Some(query) = inbox.queries.pop_front() {
+                if let Some(query) = inbox.undelivered_queries.pop_front() {
                     return Some(Delivery::Query(query));
                 }
-                (inbox.buffered_deliveries.pop_front(), !inbox.unread_publishers.is_empty())
+                (inbox.buffered_deliveries.pop_front(), !inbox.publishers_to_fetch.is_empty())
             };
             if let Some(delivery) = delivery {
                 self.delivered_cursor.advance_past(&delivery);
@@ -156,7 +156,7 @@ impl Subscription {
                 });
             }
             if has_more {
-                self.request_refill().await?;
+                self.request_inbox_refill().await?;
             } else {
                 self.wakeup.recv().await?;
             }
@@ -170,7 +170,7 @@ impl Subscription {
     }
 
     /// Asks the driver to fetch more messages into the inbox. Returns `None` if the node has stopped.
-    async fn request_refill(&self) -> Option<()> {
+    async fn request_inbox_refill(&self) -> Option<()> {
         let (reply, response) = oneshot::channel();
         let inbox = Arc::clone(&self.inbox);
         let command = Command::Inspect(Box::new(move |view| {
@@ -203,32 +203,32 @@ impl SubscriptionInbox {
         Self {
             fetched_cursor: reader,
             buffered_deliveries: VecDeque::new(),
-            unread_publishers,
+            publishers_to_fetch: unread_publishers,
             answers_queries: false,
-            queries: VecDeque::new(),
+            undelivered_queries: VecDeque::new(),
         }
     }
 
     /// Fetches messages from the unread publishers until the buffer is full.
     fn refill(&mut self, core: &Gossiper, now: Time) {
-        let mut buffered_bytes: usize = self.buffered_deliveries.iter().map(buffered_size).sum();
+        let mut buffered_bytes: usize = self.buffered_deliveries.iter().map(approximate_delivery_bytes).sum();
         while self.buffered_deliveries.len() < MAX_BUFFERED_MESSAGES
             && buffered_bytes < MAX_BUFFERED_BYTES
-            && let Some(publisher) = self.unread_publishers.pop_first()
+            && let Some(publisher) = self.publishers_to_fetch.pop_first()
         {
             let backlog = core.read_topic(now, &mut self.fetched_cursor, publisher);
             let max_bytes = MAX_BUFFERED_BYTES
-                .max(backlog.iter().map(buffered_size).sum::<usize>() / BACKLOG_BATCH_DIVISOR);
+                .max(backlog.iter().map(approximate_delivery_bytes).sum::<usize>() / MAX_FETCHES_PER_BACKLOG);
             let mut backlog = backlog.into_iter().peekable();
             while let Some(delivery) = backlog.next() {
-                buffered_bytes += buffered_size(&delivery);
+                buffered_bytes += approximate_delivery_bytes(&delivery);
                 let is_batch_full = buffered_bytes >= max_bytes
                     && matches!(delivery, CoreDelivery::Message(_))
                     && backlog.peek().is_some();
                 if is_batch_full {
                     // Rewind the reader to this message. The rest stays in the core until it is needed.
                     self.fetched_cursor.advance_past(&delivery);
-                    self.unread_publishers.insert(publisher);
+                    self.publishers_to_fetch.insert(publisher);
                     self.buffered_deliveries.push_back(delivery);
                     return;
                 }
@@ -239,7 +239,7 @@ impl SubscriptionInbox {
 }
 
 /// Returns the approximate number of bytes that a buffered delivery occupies.
-fn buffered_size(delivery: &CoreDelivery) -> usize {
+fn approximate_delivery_bytes(delivery: &CoreDelivery) -> usize {
     let value_bytes =
         if let CoreDelivery::Message(message) = delivery { message.value.as_bytes().len() } else { 0 };
     size_of::<CoreDelivery>() + value_bytes
@@ -269,8 +269,8 @@ impl Subscriptions {
         start: StartPosition,
     ) -> Result<SubscriptionInboxAndWakeup, Error> {
         let reader = match start {
-            StartPosition::Since(max_age) => core.topic_reader(now, topic.clone(), max_age),
-            StartPosition::Position(position) => {
+            StartPosition::MaxAge(max_age) => core.topic_reader(now, topic.clone(), max_age),
+            StartPosition::ResumeFrom(position) => {
                 core.resume_topic_reader(now, topic.clone(), &position).map_err(|_| Error::Position)?
             }
         };
@@ -293,7 +293,7 @@ impl Subscriptions {
             {
                 subscribers.retain(|subscriber| !subscriber.wakeup.is_closed());
                 for Subscriber { inbox, wakeup } in subscribers.iter() {
-                    lock_inbox(inbox).unread_publishers.insert(publisher);
+                    lock_inbox(inbox).publishers_to_fetch.insert(publisher);
                     // A full channel means that a wakeup is already pending.
                     let _ = wakeup.try_send(());
                 }
@@ -319,8 +319,8 @@ impl Subscriptions {
             core.handle_subscriber_count(now, query.id, u32::try_from(answering.len()).unwrap_or(u32::MAX));
             for (subscriber_index, Subscriber { inbox, wakeup }) in (0..).zip(answering) {
                 let mut inbox = lock_inbox(inbox);
-                if inbox.queries.len() < MAX_QUEUED_QUERIES {
-                    inbox.queries.push_back(Query::new(&query, subscriber_index, commands.clone()));
+                if inbox.undelivered_queries.len() < MAX_QUEUED_QUERIES {
+                    inbox.undelivered_queries.push_back(Query::new(&query, subscriber_index, commands.clone()));
                 }
                 // A full channel means that a wakeup is already pending.
                 let _ = wakeup.try_send(());

@@ -19,7 +19,7 @@ use futures_core::Stream as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
-use crate::reader_stream::ReaderStream;
+use crate::stream_adapter::ReaderStream;
 
 /// A custom way to carry a node's traffic instead of UDP and TCP, such as a relay, Unix sockets or a
 /// simulated network.

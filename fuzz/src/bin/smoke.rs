@@ -13,11 +13,11 @@ use tidings_core::Rng;
 use tidings_fuzz::{FuzzTarget, TARGETS, mutate};
 
 /// The maximum number of successfully parsed inputs that are kept for further mutation.
-const MAX_POOL_SIZE: usize = 2_000;
+const MAX_INPUT_POOL_SIZE: usize = 2_000;
 
 struct Options {
     seconds: u64,
-    seed: u64,
+    rng_seed: u64,
     target: Option<String>,
 }
 
@@ -31,8 +31,8 @@ fn main() -> Result<ExitCode, String> {
         return Err("there is no such target".to_owned());
     };
     for target in targets {
-        let seeds = read_seeds(target).map_err(|error| format!("the seeds of {}: {error}", target.name))?;
-        if let Err(bytes) = run_target(target, seeds, options.seed, time_per_target) {
+        let seeds = read_seed_corpus(target).map_err(|error| format!("the seeds of {}: {error}", target.name))?;
+        if let Err(bytes) = run_target(target, seeds, options.rng_seed, time_per_target) {
             println!("{} breaks on {}", target.name, to_hex(&bytes));
             return Ok(ExitCode::FAILURE);
         }
@@ -41,13 +41,13 @@ fn main() -> Result<ExitCode, String> {
 }
 
 fn parse_options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
-    let mut options = Options { seconds: 10, seed: 1, target: None };
+    let mut options = Options { seconds: 10, rng_seed: 1, target: None };
     while let Some(flag) = args.next() {
         let value = args.next().ok_or_else(|| format!("{flag} wants a value"))?;
         let number = value.parse().map_err(|_| format!("{value} is no number"));
         match flag.as_str() {
             "--seconds" => options.seconds = number?,
-            "--seed" => options.seed = number?,
+            "--seed" => options.rng_seed = number?,
             "--target" => options.target = Some(value),
             _ => return Err(format!("{flag} is not known here")),
         }
@@ -56,7 +56,7 @@ fn parse_options(mut args: impl Iterator<Item = String>) -> Result<Options, Stri
 }
 
 /// Reads the seed corpus of `target`, sorted by file name.
-fn read_seeds(target: &FuzzTarget) -> io::Result<Vec<Vec<u8>>> {
+fn read_seed_corpus(target: &FuzzTarget) -> io::Result<Vec<Vec<u8>>> {
     let mut paths =
         target.seed_dir().read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.sort();
@@ -83,10 +83,10 @@ fn run_target(
         let (bytes, is_parsed) = run_input(target, mutate(&mut rng, target.shape, &pool))?;
         tried_count += 1;
         parsed_count += u64::from(is_parsed);
-        if is_parsed && pool.len() < MAX_POOL_SIZE {
+        if is_parsed && pool.len() < MAX_INPUT_POOL_SIZE {
             pool.push(bytes);
         } else if is_parsed {
-            let index = rng.random_below(MAX_POOL_SIZE);
+            let index = rng.random_below(MAX_INPUT_POOL_SIZE);
             pool[index] = bytes;
         }
     }

@@ -11,8 +11,8 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use tidings::topics::WallClock;
 use tidings_api::error::CliError;
-use tidings_api::text::{format_count, format_truncated_list};
-use tidings_api::time::format_timestamp;
+use tidings_api::text_format::{format_count, format_truncated_list};
+use tidings_api::timestamps::format_timestamp;
 use tidings_cassandra::{Member, Observer, Status, value};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_daemon::cassandra::format_node_address;
@@ -32,7 +32,7 @@ pub(crate) struct StatusArgs {
 
 /// How long to wait for the nodes to respond. A node counts as down if it does not respond in this time and
 /// no other node reports a newer heartbeat for it.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_ALL_NODES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of `tidings cassandra status`, which is also its JSON output.
 #[derive(Debug, Serialize, Deserialize)]
@@ -81,24 +81,24 @@ struct ReplicaLagBody {
 
 /// Runs `tidings cassandra status`.
 pub(super) async fn run(args: &StatusArgs) -> Result<(), CliError> {
-    let report = survey_cluster(&args.cluster).await?;
+    let report = poll_all_nodes(&args.cluster).await?;
     let body = serde_json::to_string(&report).expect("text and numbers are JSON");
     output::print_object(args.output_args.output, &body, |report| {
         Ok(format_table(&report, args.output_args.output == OutputFormat::Wide))
     })
 }
 
-/// Polls every Cassandra node, and returns the status report once all have answered or [`SURVEY_TIMEOUT`] has
+/// Polls every Cassandra node, and returns the status report once all have answered or [`POLL_ALL_NODES_TIMEOUT`] has
 /// passed.
-async fn survey_cluster(config: &CassandraConfig) -> Result<CassandraStatusReport, CliError> {
+async fn poll_all_nodes(config: &CassandraConfig) -> Result<CassandraStatusReport, CliError> {
     let mut driver = connect(config).await?;
     driver.observer.start_survey();
-    let deadline = Instant::now() + SURVEY_TIMEOUT;
-    while is_waiting_for_replies(&driver.observer) && timeout_at(deadline, driver.step()).await.is_ok() {}
+    let deadline = Instant::now() + POLL_ALL_NODES_TIMEOUT;
+    while is_waiting_for_replies(&driver.observer) && timeout_at(deadline, driver.handle_next_event()).await.is_ok() {}
     let now = driver.now();
     let members = driver.observer.members().iter();
     let nodes =
-        members.map(|(node, member)| CassandraNodeBody::new(*node, member, now, SURVEY_TIMEOUT)).collect();
+        members.map(|(node, member)| CassandraNodeBody::new(*node, member, now, POLL_ALL_NODES_TIMEOUT)).collect();
     Ok(CassandraStatusReport::new(config.name.clone(), nodes))
 }
 
@@ -140,14 +140,14 @@ impl CassandraNodeBody {
         statuses.iter().any(|status| status.to_string() == self.status)
     }
 
-    fn is_gone(&self) -> bool {
+    fn has_left_ring(&self) -> bool {
         self.has_any_status(&[Status::Left, Status::Removing, Status::Removed])
     }
 
     /// Returns whether `nodetool status` would list this node.
     fn is_in_ring(&self) -> bool {
         let has_left = self.has_any_status(&[Status::Shutdown, Status::Hibernating]) && self.tokens == 0;
-        !self.is_gone() && !self.has_any_status(&[Status::Outside]) && !has_left
+        !self.has_left_ring() && !self.has_any_status(&[Status::Outside]) && !has_left
     }
 
     /// Returns the two-letter code that `nodetool status` shows, for example `UN` for up and normal.
@@ -187,17 +187,17 @@ impl CassandraStatusReport {
             } else {
                 format!(
                     "{name} does not answer, and no node has heard of it for {} seconds",
-                    SURVEY_TIMEOUT.as_secs()
+                    POLL_ALL_NODES_TIMEOUT.as_secs()
                 )
             });
         }
         reasons.extend(nodes.iter().flat_map(CassandraNodeBody::describe_lag));
         reasons.extend(describe_schema_disagreement(&nodes));
-        let gone_nodes = nodes.iter().filter(|node| node.is_gone());
+        let gone_nodes = nodes.iter().filter(|node| node.has_left_ring());
         let gone_nodes: Vec<_> = gone_nodes
             .map(|node| format!("{} ({})", format_node_address(&node.address), node.status))
             .collect();
-        let tokenless_nodes = nodes.iter().filter(|node| !node.is_gone() && !node.is_in_ring());
+        let tokenless_nodes = nodes.iter().filter(|node| !node.has_left_ring() && !node.is_in_ring());
         let tokenless_nodes: Vec<_> =
             tokenless_nodes.map(|node| format_node_address(&node.address)).collect();
         let mut notes = Vec::new();
@@ -327,12 +327,12 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use tidings_daemon::cassandra::mock::{self, MockNode};
+    use tidings_daemon::cassandra::mock_node::{self, MockNodeConfig};
 
     #[tokio::test]
     async fn reports_a_responding_node_as_up() {
-        let mock = MockNode::default().start();
-        let report = survey_cluster(&mock.config()).await.expect("the node answers");
+        let mock = MockNodeConfig::default().start();
+        let report = poll_all_nodes(&mock.observer_config()).await.expect("the node answers");
         let [node] = &report.nodes[..] else { panic!("{report:?}") };
         assert_eq!((node.address, node.up, node.tokens), (mock.address, Some(true), 1));
         assert_eq!((node.nodetool_status_code().as_str(), node.datacenter.as_deref()), ("UN", Some("south")));
@@ -340,16 +340,16 @@ mod tests {
     }
 
     #[test]
-    fn lists_a_node_that_has_been_down_since_the_ring_restarted() {
+    fn lists_a_node_down_since_the_ring_restart() {
         let up_address = ([10, 0, 0, 1], 7000).into();
         let down_address = ([10, 0, 0, 2], 7000).into();
-        let observer = mock::observer_with_states(vec![
-            (up_address, mock::normal_state("a")),
-            (down_address, mock::never_seen_peer_state("b")),
+        let observer = mock_node::observer_with_states(vec![
+            (up_address, mock_node::running_node_state("a")),
+            (down_address, mock_node::placeholder_peer_state("b")),
         ]);
         let members = observer.members().iter();
         let mut nodes: Vec<_> = members
-            .map(|(node, member)| CassandraNodeBody::new(*node, member, SURVEY_TIMEOUT, SURVEY_TIMEOUT))
+            .map(|(node, member)| CassandraNodeBody::new(*node, member, POLL_ALL_NODES_TIMEOUT, POLL_ALL_NODES_TIMEOUT))
             .collect();
         nodes[0].up = Some(true);
         expect![[r#"

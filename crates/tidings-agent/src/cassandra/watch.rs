@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use clap::Args;
 use serde::Serialize;
 use tidings_api::error::CliError;
-use tidings_api::text::escape_for_terminal;
-use tidings_api::time;
+use tidings_api::text_format::escape_for_terminal;
+use tidings_api::timestamps;
 use tidings_cassandra::{Change, Event, Member, SILENCE_TIMEOUT, Status};
 use tidings_cli::output::{self, OutputArgs};
-use tidings_daemon::cassandra::driver::ObserverDriver;
+use tidings_daemon::cassandra::observer_driver::ObserverDriver;
 use tidings_daemon::cassandra::format_node_address;
 use tidings_daemon::config::cassandra::CassandraConfig;
 use tokio::signal::unix::{SignalKind, signal};
@@ -46,8 +46,8 @@ struct CassandraEventBody {
 impl CassandraEventBody {
     /// Creates an event about this command's own connection to the cluster, rather than about a Cassandra
     /// node.
-    fn without_node(kind: &'static str) -> Self {
-        Self { at: time::timestamp_now(), kind, node: None, state: None }
+    fn connection_event(kind: &'static str) -> Self {
+        Self { at: timestamps::timestamp_now(), kind, node: None, state: None }
     }
 }
 
@@ -78,22 +78,22 @@ async fn watch_cluster(args: &WatchArgs) -> Result<(), CliError> {
     if is_human_readable {
         output::print_line("changes:")?;
     } else {
-        print_json(&CassandraEventBody::without_node("synced"))?;
+        print_json(&CassandraEventBody::connection_event("synced"))?;
     }
     loop {
         let was_connected = driver.observer.is_connected();
-        driver.step().await;
+        driver.handle_next_event().await;
         match (was_connected, driver.observer.is_connected()) {
             (true, false) => {
                 let detail = "no node answers, so the state of the cluster is unknown".to_owned();
                 print_event(
-                    &CassandraEventBody::without_node("disconnected"),
+                    &CassandraEventBody::connection_event("disconnected"),
                     Some(detail),
                     is_human_readable,
                 )?;
             }
             (false, true) => {
-                print_event(&CassandraEventBody::without_node("reconnected"), None, is_human_readable)?;
+                print_event(&CassandraEventBody::connection_event("reconnected"), None, is_human_readable)?;
             }
             _ => {}
         }
@@ -111,7 +111,7 @@ fn print_changes(driver: &mut ObserverDriver, is_human_readable: bool) -> Result
             .strip_prefix("BOOT_REPLACE,")
             .map(|node| format!("replaces {}", escape_for_terminal(node)));
         let body = CassandraEventBody {
-            at: time::timestamp_now(),
+            at: timestamps::timestamp_now(),
             kind: event_type_name(&event),
             node: Some(event.node),
             state,

@@ -11,7 +11,7 @@ const SERF_FLAG_EQUIVALENTS: [(&str, &str); 4] =
 
 /// Returns a replacement for clap's error if the user typed a Serf or Consul command or flag, and `None`
 /// otherwise. `args` excludes the program's name.
-pub(crate) fn translate_error(error: &clap::Error, args: &[String]) -> Option<CliError> {
+pub(crate) fn error_with_serf_hint(error: &clap::Error, args: &[String]) -> Option<CliError> {
     let (command, command_args) = args.split_first()?;
     match (error.kind(), command.as_str()) {
         (ErrorKind::InvalidSubcommand, "join") => Some(join_command_error(command_args)),

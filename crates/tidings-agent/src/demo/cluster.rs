@@ -15,7 +15,7 @@ use tidings::{Error, Event, Generation, Member, Node, NodeState, Notice};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::demo::actions::InjectedFaults;
+use crate::demo::web_actions::InjectedFaults;
 
 /// The demo's nodes, which run in this process on loopback, with their events and traffic counters.
 pub(super) struct DemoCluster {
@@ -31,14 +31,14 @@ pub(super) struct DemoCluster {
     running_nodes: BTreeMap<String, Node>,
     seed_address: Option<SocketAddr>,
     /// The number of nodes that have been started, including those killed since. Restarts do not count.
-    started_count: usize,
+    started_node_count: usize,
     /// The traffic that killed nodes had sent before they stopped.
-    stopped_nodes_traffic: TrafficTotals,
+    killed_nodes_traffic: TrafficTotals,
     phase_start: PhaseStart,
     /// The most recent traffic totals and the time they were computed. They are reused during a burst of
     /// events, because querying every node's counters for each event would be too slow.
     cached_traffic: (Instant, TrafficTotals),
-    /// The index in `running_nodes` of the node at which [`Self::common_digest`] last found a mismatch. The
+    /// The index in `running_nodes` of the node at which [`Self::digest_if_all_agree`] last found a mismatch. The
     /// next call checks that node first.
     last_divergent_node_index: AtomicUsize,
     event_sender: mpsc::UnboundedSender<ObservedEvent>,
@@ -48,7 +48,7 @@ pub(super) struct DemoCluster {
 /// An event emitted by one of the demo's nodes.
 pub(super) struct ObservedEvent {
     /// The name of the node that emitted the event.
-    pub(super) observer: String,
+    pub(super) emitting_node: String,
     /// The time at which the demo received the event.
     pub(super) observed_at: Instant,
     pub(super) event: Event,
@@ -116,8 +116,8 @@ impl DemoCluster {
             node_names: (1..=node_count).map(|number| format!("node-{number:0digit_count$}")).collect(),
             running_nodes: BTreeMap::new(),
             seed_address: None,
-            started_count: 0,
-            stopped_nodes_traffic: TrafficTotals::default(),
+            started_node_count: 0,
+            killed_nodes_traffic: TrafficTotals::default(),
             phase_start: PhaseStart { started_at: now, traffic_at_start: TrafficTotals::default() },
             cached_traffic: (now, TrafficTotals::default()),
             last_divergent_node_index: AtomicUsize::new(0),
@@ -134,19 +134,19 @@ impl DemoCluster {
     pub(super) async fn start_next_batch(&mut self) -> Result<bool, Error> {
         let batch_size =
             if self.seed_address.is_none() { 1 } else { MIN_START_BATCH_SIZE.max(self.node_count() / 16) };
-        let batch = self.node_names.iter().zip(0..).skip(self.started_count).take(batch_size);
+        let batch = self.node_names.iter().zip(0..).skip(self.started_node_count).take(batch_size);
         let started_nodes =
             try_join_all(batch.map(|(name, node_index)| self.start_node(name, node_index, self.rng_seed)))
                 .await?;
-        self.started_count += started_nodes.len();
+        self.started_node_count += started_nodes.len();
         self.seed_address = self.seed_address.or(started_nodes.first().map(Node::address));
         self.running_nodes.extend(started_nodes.into_iter().map(|node| (node.name().to_string(), node)));
-        Ok(self.started_count < self.node_names.len())
+        Ok(self.started_node_count < self.node_names.len())
     }
 
     /// Returns the number of nodes that have been started, including those killed since.
-    pub(super) fn started_count(&self) -> usize {
-        self.started_count
+    pub(super) fn started_node_count(&self) -> usize {
+        self.started_node_count
     }
 
     /// Returns the node called `name`, or `None` if it is not running.
@@ -163,7 +163,7 @@ impl DemoCluster {
     pub(super) async fn kill(&mut self, name: &str) {
         let Some(node) = self.running_nodes.remove(name) else { return };
         if let Ok(counters) = node.counters().await {
-            self.stopped_nodes_traffic = self.stopped_nodes_traffic + TrafficTotals::from(&counters);
+            self.killed_nodes_traffic = self.killed_nodes_traffic + TrafficTotals::from(&counters);
         }
         node.stop().await;
     }
@@ -202,7 +202,7 @@ impl DemoCluster {
                 while let Some(notice) = events.next().await {
                     let Notice::Event(event) = notice else { continue };
                     let observed =
-                        ObservedEvent { observer: observer.clone(), observed_at: Instant::now(), event };
+                        ObservedEvent { emitting_node: observer.clone(), observed_at: Instant::now(), event };
                     if event_sender.send(observed).is_err() {
                         return;
                     }
@@ -217,7 +217,7 @@ impl DemoCluster {
     }
 
     /// Starts measuring a new phase, and discards any unread events.
-    pub(super) async fn start_measurement(&mut self) {
+    pub(super) async fn start_phase_measurement(&mut self) {
         while self.event_receiver.try_recv().is_ok() {}
         self.phase_start =
             PhaseStart { traffic_at_start: self.total_traffic().await, started_at: Instant::now() };
@@ -255,7 +255,7 @@ impl DemoCluster {
         counters_by_node
             .iter()
             .flatten()
-            .fold(self.stopped_nodes_traffic, |total, counters| total + TrafficTotals::from(counters))
+            .fold(self.killed_nodes_traffic, |total, counters| total + TrafficTotals::from(counters))
     }
 
     /// Returns whether every running node has a replica of the node `name` that satisfies `condition`.
@@ -271,7 +271,7 @@ impl DemoCluster {
     /// Returns whether every node sees all others as live and has received a key from each of them. Once all
     /// digests are equal, it is enough to check the keys on one node.
     pub(super) async fn is_fully_joined(&self) -> bool {
-        if self.common_digest(|status| status.live == self.node_count()).await.is_none() {
+        if self.digest_if_all_agree(|status| status.live == self.node_count()).await.is_none() {
             return false;
         }
         let Some(seed) = self.running_nodes.values().next() else { return false };
@@ -282,7 +282,7 @@ impl DemoCluster {
     /// more to send, and all have the same digest.
     pub(super) async fn is_converged(&self) -> bool {
         self.running_nodes.len() == self.node_count()
-            && self.common_digest(|status| status.converged).await.is_some()
+            && self.digest_if_all_agree(|status| status.converged).await.is_some()
     }
 
     /// Returns the digest that all running nodes share. Returns `None` if the digests differ, or if any
@@ -290,7 +290,7 @@ impl DemoCluster {
     ///
     /// Computing a status costs more CPU in a larger cluster. The check therefore stops at the first node
     /// that fails, and the next call starts from that node.
-    pub(super) async fn common_digest(&self, condition: impl Fn(&Status) -> bool) -> Option<String> {
+    pub(super) async fn digest_if_all_agree(&self, condition: impl Fn(&Status) -> bool) -> Option<String> {
         let nodes: Vec<_> = self.running_nodes.values().collect();
         let first_digest = nodes.first()?.status().await.ok().filter(&condition)?.digest;
         let start_index = self.last_divergent_node_index.load(Relaxed).min(nodes.len());
@@ -357,7 +357,7 @@ impl DemoCluster {
     }
 
     /// Returns the made-up address that the node `name` stores under [`SERVICE_ADDRESS_KEY`].
-    pub(super) fn service_address(&self, name: &str) -> String {
+    pub(super) fn fake_service_address(&self, name: &str) -> String {
         let number = self.node_names.iter().position(|other| other == name).map_or(0, |index| index + 1);
         format!("10.0.0.{number}:8080")
     }
@@ -374,7 +374,7 @@ impl DemoCluster {
             .rng_seed(rng_seed.wrapping_mul(1_000).wrapping_add(node_index))
             .start()
             .await?;
-        node.set(SERVICE_ADDRESS_KEY, self.service_address(name)).await?;
+        node.set(SERVICE_ADDRESS_KEY, self.fake_service_address(name)).await?;
         Ok(node)
     }
 }

@@ -97,9 +97,9 @@ pub(super) struct DemoPrinter {
     /// step of the phase has been printed.
     phase_traffic: Option<(u64, u64, u64)>,
     /// The text of the live table that is currently on the screen.
-    drawn_table: String,
+    table_on_screen: String,
     /// The steps collected for `-o json`, which prints them as one array at the end.
-    buffered_steps: Vec<DemoStep>,
+    buffered_json_steps: Vec<DemoStep>,
     /// The web page's state, which receives the same phases and steps as the terminal.
     page_state: Arc<DemoPageState>,
 }
@@ -114,8 +114,8 @@ impl DemoPrinter {
             use_colours: output::should_use_colour(),
             phase_count: 0,
             phase_traffic: None,
-            drawn_table: String::new(),
-            buffered_steps: Vec::new(),
+            table_on_screen: String::new(),
+            buffered_json_steps: Vec::new(),
             page_state,
         }
     }
@@ -195,9 +195,9 @@ impl DemoPrinter {
             return Ok(());
         }
         let table_text = render_live_table(cluster, self.use_colours).await;
-        let erase_sequence = self.erase_table_sequence();
-        self.drawn_table = table_text;
-        output::print_bytes(format!("{erase_sequence}{}", self.drawn_table).as_bytes())
+        let erase_sequence = self.ansi_erase_table();
+        self.table_on_screen = table_text;
+        output::print_bytes(format!("{erase_sequence}{}", self.table_on_screen).as_bytes())
     }
 
     /// Shows the remaining measurement time below the live table. A duration of zero removes the countdown.
@@ -205,16 +205,16 @@ impl DemoPrinter {
         if !self.has_live_table {
             return Ok(());
         }
-        let erase_sequence = self.erase_table_sequence();
-        if self.drawn_table.lines().last().is_some_and(|line| line.starts_with(COUNTDOWN_PREFIX)) {
-            self.drawn_table.truncate(
-                self.drawn_table.trim_end().rfind('\n').map_or(0, |newline_index| newline_index + 1),
+        let erase_sequence = self.ansi_erase_table();
+        if self.table_on_screen.lines().last().is_some_and(|line| line.starts_with(COUNTDOWN_PREFIX)) {
+            self.table_on_screen.truncate(
+                self.table_on_screen.trim_end().rfind('\n').map_or(0, |newline_index| newline_index + 1),
             );
         }
         if !remaining.is_zero() {
-            let _ = writeln!(self.drawn_table, "{COUNTDOWN_PREFIX} {:.1} s", remaining.as_secs_f64());
+            let _ = writeln!(self.table_on_screen, "{COUNTDOWN_PREFIX} {:.1} s", remaining.as_secs_f64());
         }
-        output::print_bytes(format!("{erase_sequence}{}", self.drawn_table).as_bytes())
+        output::print_bytes(format!("{erase_sequence}{}", self.table_on_screen).as_bytes())
     }
 
     /// Prints the collected steps as one JSON array if the format is `-o json`, and does nothing otherwise.
@@ -222,7 +222,7 @@ impl DemoPrinter {
         match self.format {
             OutputFormat::Table | OutputFormat::Wide | OutputFormat::Jsonl => Ok(()),
             OutputFormat::Json => output::print_line(
-                &serde_json::to_string(&self.buffered_steps).expect("text and numbers are JSON"),
+                &serde_json::to_string(&self.buffered_json_steps).expect("text and numbers are JSON"),
             ),
         }
     }
@@ -236,7 +236,7 @@ impl DemoPrinter {
                 output::print_line(&serde_json::to_string(&step).expect("text and numbers are JSON"))
             }
             OutputFormat::Json => {
-                self.buffered_steps.push(step);
+                self.buffered_json_steps.push(step);
                 Ok(())
             }
         }
@@ -252,12 +252,12 @@ impl DemoPrinter {
 
     /// Prints a line above the live table.
     fn print_above_table(&mut self, line: &str) -> Result<(), CliError> {
-        output::print_bytes(format!("{}{line}\n{}", self.erase_table_sequence(), self.drawn_table).as_bytes())
+        output::print_bytes(format!("{}{line}\n{}", self.ansi_erase_table(), self.table_on_screen).as_bytes())
     }
 
     /// Returns the ANSI escape sequence that erases the live table from the screen.
-    fn erase_table_sequence(&self) -> String {
-        match self.drawn_table.lines().count() {
+    fn ansi_erase_table(&self) -> String {
+        match self.table_on_screen.lines().count() {
             0 => String::new(),
             line_count => format!("\u{1b}[{line_count}A\r\u{1b}[J"),
         }

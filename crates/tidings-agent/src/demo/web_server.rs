@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::Node;
-use tidings_api::address::ApiAddress;
+use tidings_api::listen_address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_daemon::agent::node_error_to_cli_error;
 use tidings_daemon::config::AgentConfig;
-use tidings_daemon::http::access::AccessControl;
+use tidings_daemon::http::access_control::AccessControl;
 use tidings_daemon::http::event_log::EventLog;
-use tidings_daemon::http::gossip_timing::GossipTiming;
-use tidings_daemon::http::state::{AppConfig, AppState};
+use tidings_daemon::http::propagation_settings::GossipTiming;
+use tidings_daemon::http::app_state::{AppConfig, AppState};
 use tidings_daemon::http::{self, BindError, ConnectionTracker, Listeners};
 use tidings_daemon::limits;
 use tidings_daemon::services::{ServiceCatalog, ServiceRegistry, StartupInstances};
@@ -35,10 +35,10 @@ pub(super) async fn serve(
     page_state: &Arc<DemoPageState>,
     gossip_interval: Duration,
 ) -> Result<DemoWebServer, CliError> {
-    let api_address = ApiAddress { address: Some((Ipv4Addr::LOCALHOST, 0).into()), unix_socket: None };
-    let config = AgentConfig { api: api_address, ..AgentConfig::default() };
+    let api_address = ApiAddress { tcp_address: Some((Ipv4Addr::LOCALHOST, 0).into()), unix_socket: None };
+    let config = AgentConfig { api_address: api_address, ..AgentConfig::default() };
     let (listeners, api_address) =
-        Listeners::bind(&config.api).await.map_err(|BindError { address, error }| {
+        Listeners::bind(&config.api_address).await.map_err(|BindError { address, error }| {
             CliError::new(
                 ExitKind::Failed,
                 format!("the page can't be served on {address}: {error}"),
@@ -51,16 +51,16 @@ pub(super) async fn serve(
     let url = format!("http://{api_address}/#/nodes");
     let app_config = AppConfig {
         api_address,
-        access: AccessControl::load(&config)?,
+        access_control: AccessControl::load(&config)?,
         allowed_hosts: Vec::new(),
         is_ui_enabled: true,
-        max_readers: limits::max_event_readers(),
-        ready_alone_after: None,
+        max_watchers: limits::max_watchers(),
+        ready_without_join_after: None,
         registry: registry.map_err(|error| node_error_to_cli_error(&error))?,
         catalog: ServiceCatalog::new(node.clone()),
         default_zone: None,
         gossip_timing: GossipTiming { gossip_interval, ..GossipTiming::from(&config) },
-        seeds_source: None,
+        seeds_setting_origin: None,
         gossip_address_settings: None,
     };
     let app_state = Arc::new(AppState::new(node.clone(), event_log, app_config));

@@ -6,18 +6,18 @@
 use std::time::Duration;
 
 use tidings::diagnostics::Diagnosis;
-use tidings_api::body::StatusBody;
+use tidings_api::json_bodies::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_cli::client::{AgentClient, ClientArgs};
-use tidings_cli::commands::status_problems;
+use tidings_cli::key_and_status_commands::status_problems;
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
 use tidings_daemon::config::AgentConfig;
 use tidings_daemon::dns::DnsSockets;
-use tidings_daemon::http::access::AccessControl;
+use tidings_daemon::http::access_control::AccessControl;
 use tidings_daemon::limits;
 use tokio::net::TcpListener;
 
-use crate::doctor::{DoctorFindings, key_file};
+use crate::doctor::{DoctorFindings, key_file_check};
 
 /// The results of checking the local machine.
 pub(super) struct HostCheckResults {
@@ -26,7 +26,7 @@ pub(super) struct HostCheckResults {
     /// The open file limit of the running agent, or of this process if the agent does not report one.
     open_file_limit: usize,
     /// The errors from loading the files that the API's access control needs.
-    file_problems: Vec<String>,
+    credential_file_errors: Vec<String>,
     /// One message for each of the API and DNS addresses that could not be bound. Ignored if the node is
     /// running, because its own agent then holds those ports.
     port_conflicts: Vec<String>,
@@ -36,7 +36,7 @@ pub(super) struct HostCheckResults {
 const AGENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of gossip rounds that a running agent must have completed before its lack of contact with other
 /// nodes is reported as a problem.
-const ROUNDS_BEFORE_REPORTING_NO_CONTACT: u64 = 5;
+const NO_CONTACT_GRACE_ROUNDS: u64 = 5;
 /// The lowest acceptable open file limit. Below it, event streams and other connections soon run out of file
 /// descriptors.
 const MIN_OPEN_FILE_LIMIT: usize = 1_024;
@@ -56,7 +56,7 @@ impl HostCheckResults {
         };
         let mut port_conflicts = Vec::new();
         if status.is_err() {
-            if let Some(address) = config.api.address
+            if let Some(address) = config.api_address.tcp_address
                 && let Err(error) = TcpListener::bind(address).await
             {
                 let hint = "stop the process that uses the port, or choose another one with `api`";
@@ -68,7 +68,7 @@ impl HostCheckResults {
         }
         let open_file_limit = parse_max_fds(&metrics).unwrap_or_else(limits::open_file_limit);
         let file_problems = AccessControl::load(config).err().map(format_error).into_iter().collect();
-        Self { agent_status: status, open_file_limit, file_problems, port_conflicts }
+        Self { agent_status: status, open_file_limit, credential_file_errors: file_problems, port_conflicts }
     }
 
     /// Returns the status of the local agent if that agent runs the node being diagnosed. Returns `None` if
@@ -94,7 +94,7 @@ impl HostCheckResults {
         findings: &mut DoctorFindings,
     ) {
         let is_running = self.is_node_running(diagnosis);
-        findings.problems.extend(self.file_problems.iter().cloned());
+        findings.problems.extend(self.credential_file_errors.iter().cloned());
         if !is_running {
             findings.problems.extend(self.port_conflicts.iter().cloned());
         }
@@ -113,7 +113,7 @@ impl HostCheckResults {
             }
             (Ok(status), None) => findings.problems.push(format!(
                 "the agent of another node, {}, has the API's place {}: choose another one with `api`",
-                status.name, config.api
+                status.name, config.api_address
             )),
             (Err(error), None) if is_running => {
                 findings.notes.push(format!("the agent did not return its status: {error}"));
@@ -128,7 +128,7 @@ impl HostCheckResults {
                 diagnosis.name
             ));
         }
-        findings.notes.extend(config.key_file.as_deref().and_then(key_file::unreplaceable_key_file_warning));
+        findings.notes.extend(config.encryption_key_file.as_deref().and_then(key_file_check::unreplaceable_key_file_warning));
         if self.open_file_limit < MIN_OPEN_FILE_LIMIT {
             findings.problems.push(format!(
                 "an agent may open {} files here, connections among them: allow it {MIN_OPEN_FILE_LIMIT} or more, by `ulimit -n` or LimitNOFILE",
@@ -136,7 +136,7 @@ impl HostCheckResults {
             ));
         }
         let receives_nothing = self.running_agent_status(diagnosis).is_some_and(|status| {
-            status.rounds >= ROUNDS_BEFORE_REPORTING_NO_CONTACT && status.live <= 1 + status.silent
+            status.rounds >= NO_CONTACT_GRACE_ROUNDS && status.live <= 1 + status.silent
         });
         if receives_nothing && has_remote_seed_answered(diagnosis) {
             findings.problems.push(format!(
@@ -181,12 +181,12 @@ fn format_error(error: CliError) -> String {
 
 /// Creates a client for the API of the local agent that `config` describes.
 fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<AgentClient, CliError> {
-    let address = config.api.socket_url().unwrap_or_else(|| config.api.to_string());
+    let address = config.api_address.unix_socket_url().unwrap_or_else(|| config.api_address.to_string());
     let api = address
         .parse()
         .map_err(|message: String| CliError::new(ExitKind::Usage, message, "correct `api`"))?;
     let output_args = OutputArgs { output: OutputFormat::Json };
     let api_token_file = config.api_token_file.clone();
-    let api_ca = config.api_cert.clone();
+    let api_ca = config.api_tls_cert_file.clone();
     AgentClient::new(&ClientArgs { api, api_token_file, api_ca, output_args }, timeout)
 }

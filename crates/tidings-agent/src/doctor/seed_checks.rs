@@ -11,21 +11,21 @@ use tidings::diagnostics::{
     AddressDiagnosis, ClockDifference, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis,
 };
 use tidings::net::address_argument;
-use tidings_api::body::StatusBody;
+use tidings_api::json_bodies::StatusBody;
 use tidings_daemon::config::AgentConfig;
 
 use crate::doctor::DoctorFindings;
 
 /// The smallest clock difference at which `tidings doctor` reports a seed's clock as ahead or behind. Below
 /// it, the clocks are reported as agreeing.
-const NOTABLE_CLOCK_SKEW: Duration = Duration::from_secs(5);
+const MIN_REPORTED_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
 /// Adds the problems and notes for every seed to `findings`. An address shared by several seeds is reported
 /// once.
 pub(super) fn add_seed_findings(config: &AgentConfig, diagnosis: &Diagnosis, findings: &mut DoctorFindings) {
     let mut reported_addresses = BTreeSet::new();
     for seed in &diagnosis.seeds {
-        if let Some(reason) = resolution_problem(seed) {
+        if let Some(reason) = dns_resolution_problem(seed) {
             findings.problems.push(reason);
             continue;
         }
@@ -34,14 +34,14 @@ pub(super) fn add_seed_findings(config: &AgentConfig, diagnosis: &Diagnosis, fin
                 continue;
             }
             let display_name = format_seed_address(seed, probe);
-            ProbedAddress { config, diagnosis, probe_result: probe, display_name }.add_findings(findings);
+            ProbedSeedAddress { config, diagnosis, probe_result: probe, display_name }.add_findings(findings);
         }
     }
 }
 
 /// Returns a note if the configured seeds include no node other than this one. `status` is the local agent's
 /// status, if the agent is running.
-pub(super) fn note_if_no_peers_found(
+pub(super) fn no_peers_note(
     diagnosis: &Diagnosis,
     status: Option<&StatusBody>,
     is_loopback_only: bool,
@@ -72,7 +72,7 @@ pub(super) fn note_if_no_peers_found(
 }
 
 /// Returns the problem with a seed that has no address to probe, or `None` if at least one address is usable.
-fn resolution_problem(seed: &SeedDiagnosis) -> Option<String> {
+fn dns_resolution_problem(seed: &SeedDiagnosis) -> Option<String> {
     let name = &seed.seed;
     if let Some(error) = &seed.error {
         return Some(format!(
@@ -95,14 +95,14 @@ fn format_seed_address(seed: &SeedDiagnosis, probe: &AddressDiagnosis) -> String
 }
 
 /// The probe result for one seed address, with the context needed to explain it.
-struct ProbedAddress<'a> {
+struct ProbedSeedAddress<'a> {
     config: &'a AgentConfig,
     diagnosis: &'a Diagnosis,
     probe_result: &'a AddressDiagnosis,
     display_name: String,
 }
 
-impl ProbedAddress<'_> {
+impl ProbedSeedAddress<'_> {
     fn add_findings(&self, findings: &mut DoctorFindings) {
         let Self { probe_result: probe, display_name, .. } = self;
         if probe.is_self {
@@ -147,7 +147,7 @@ impl ProbedAddress<'_> {
         if let Some(clock) = probe.clock.filter(|clock| clock.magnitude() < ClockDifference::MAX_TOLERATED) {
             let max_skew = clock.magnitude() + clock.error;
             let direction = if clock.ahead < 0 { "behind" } else { "ahead" };
-            text.push_str(&if max_skew < NOTABLE_CLOCK_SKEW {
+            text.push_str(&if max_skew < MIN_REPORTED_CLOCK_SKEW {
                 format!("; its clock and this one agree within {} ms", max_skew.as_millis())
             } else {
                 format!(
@@ -168,7 +168,7 @@ impl ProbedAddress<'_> {
         }
         let listen = self.diagnosis.listen;
         if listen.ip().is_loopback() && !probe.address.ip().is_loopback() {
-            return if config.listen.is_some() {
+            return if config.gossip_listen_address.is_some() {
                 format!(
                     "the node listens on {listen}, from where {display_name} is not reached: set `listen` to an address that the others reach"
                 )
@@ -190,7 +190,7 @@ impl ProbedAddress<'_> {
             StreamDiagnosis::Opened => format!(
                 "{display_name} takes connections, and does not answer as a node of the cluster {:?}: check that a node has that port, \
                  that its `cluster` and its key file are those of this node, and that UDP gets through",
-                config.cluster
+                config.cluster_name
             ),
             StreamDiagnosis::Refused => {
                 format!(
@@ -224,7 +224,7 @@ impl ProbedAddress<'_> {
     fn encryption_key_problem(&self) -> Option<String> {
         let display_name = &self.display_name;
         let key = self.probe_result.other_key.as_ref()?;
-        Some(match (&self.config.key_file, self.config.encryption) {
+        Some(match (&self.config.encryption_key_file, self.config.encryption) {
             (Some(_), Encryption::Off) => {
                 format!("{display_name} encrypts, and this node does not: set `encryption = \"on\"`")
             }
@@ -276,7 +276,7 @@ impl ProbedAddress<'_> {
                 && observed.ip() != advertised.ip()
         };
         let Some(observed) = self.probe_result.seen.filter(differs_from_advertised) else { return };
-        if self.config.advertise.is_some() {
+        if self.config.advertise_address.is_some() {
             findings.notes.push(format!(
                 "{display_name} sees this node at {}, and `advertise` says {advertised}: that is right if a router forwards {advertised} to this machine",
                 observed.ip()

@@ -108,8 +108,8 @@ pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
     }
     if args.update {
         let text = toml::to_string(&current_costs)
-            .map_err(|error| write_error(&baseline_path, &error.to_string()))?;
-        fs::write(&baseline_path, text).map_err(|error| write_error(&baseline_path, &error.to_string()))?;
+            .map_err(|error| file_write_error(&baseline_path, &error.to_string()))?;
+        fs::write(&baseline_path, text).map_err(|error| file_write_error(&baseline_path, &error.to_string()))?;
     }
     let baseline = read_baseline(&baseline_path)?;
     if let Some(missing_name) = baseline.keys().find(|name| !current_costs.contains_key(*name)) {
@@ -244,7 +244,7 @@ fn read_baseline(path: &Path) -> Result<Baseline, CliError> {
     })
 }
 
-fn write_error(path: &Path, error: &str) -> CliError {
+fn file_write_error(path: &Path, error: &str) -> CliError {
     let message = format!("{} can't be written: {error}", path.display());
     CliError::new(ExitKind::Failed, message, "run it in a folder where you may write")
 }

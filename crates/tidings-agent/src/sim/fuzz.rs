@@ -12,7 +12,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::text::format_count;
+use tidings_api::text_format::format_count;
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::swarm::{Campaign, FailingSeed, Report, Shard};
 

@@ -15,7 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Serialize, Serializer};
 use tidings::config::Mode;
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::text::{format_count, parse_loss_rate};
+use tidings_api::text_format::{format_count, parse_loss_rate};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::lab::{
     Experiment, Findings, Lab, Param, Progress, Row, SpreadSettings, render_html_report,
@@ -107,7 +107,7 @@ pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
         ExperimentSelection::One(experiment) => vec![experiment],
         ExperimentSelection::All => Experiment::ALL.to_vec(),
     };
-    let spread = spread_settings(args)?;
+    let spread = spread_experiment_settings(args)?;
     // The folder is created first, so that an error appears immediately rather than after a long measurement.
     let folder = report_dir(args);
     if let Some(folder) = folder {
@@ -128,12 +128,12 @@ pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     if let Some(file) = &args.docs {
         write_markdown_page(file, args, &findings)?;
     }
-    check_accepted_ranges(&findings)
+    fail_if_outside_range(&findings)
 }
 
 /// Builds the settings of the `spread` experiment from the flags. Fails if those flags are given for another
 /// experiment.
-fn spread_settings(args: &LabArgs) -> Result<SpreadSettings, CliError> {
+fn spread_experiment_settings(args: &LabArgs) -> Result<SpreadSettings, CliError> {
     let LabArgs { mode, nodes, fanout, loss, .. } = args;
     let has_no_spread_flags = mode.is_empty() && nodes.is_empty() && fanout.is_none() && loss.is_none();
     if args.name != ExperimentSelection::One(Experiment::Spread) && !has_no_spread_flags {
@@ -264,7 +264,7 @@ fn with_write_error_context(path: &Path, write: impl FnOnce() -> io::Result<()>)
     })
 }
 
-fn check_accepted_ranges(findings: &[Findings]) -> Result<(), CliError> {
+fn fail_if_outside_range(findings: &[Findings]) -> Result<(), CliError> {
     let row_count: usize = findings.iter().map(|findings| findings.rows.len()).sum();
     match findings.iter().map(Findings::failure_count).sum() {
         0 => Ok(()),

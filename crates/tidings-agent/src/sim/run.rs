@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::text::escape_for_terminal;
+use tidings_api::text_format::escape_for_terminal;
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioFile};
 use tidings_sim::swarm;

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cql::CqlConnection;
-use crate::observers::{ObservingAgent, WatchProcess, run_cassandra_status};
-use crate::ring::CassandraRing;
+use crate::cql_client::CqlConnection;
+use crate::observer_processes::{ObservingAgent, WatchProcess, run_cassandra_status};
+use crate::ring_harness::CassandraRing;
 
-mod cql;
-mod observers;
-mod ring;
+mod cql_client;
+mod observer_processes;
+mod ring_harness;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -27,12 +27,12 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 fn observers_do_not_appear_in_peer_tables_gossip_or_events() {
     let ring = CassandraRing::new();
     for node in 1..=3 {
-        ring.start(node);
+        ring.start_node(node);
     }
     let mut clients = [1, 2, 3].map(|node| ring.connect_cql(node));
     for client in &mut clients {
         let is_ready = |row: &&Value| row["rpc_ready"] == "true";
-        eventually("the ring settles", 3, || {
+        assert_eventually_eq("the ring settles", 3, || {
             client.select("rpc_ready", GOSSIP_INFO_TABLE).iter().filter(is_ready).count()
         });
     }
@@ -48,7 +48,7 @@ fn observers_do_not_appear_in_peer_tables_gossip_or_events() {
         for signal in ["TERM", "KILL"] {
             let watch = WatchProcess::start(listen_ip);
             let agent = ObservingAgent::start(listen_ip);
-            eventually("the agent finds the nodes", vec![1, 2, 3], || agent.nodes_in_dns());
+            assert_eventually_eq("the agent finds the nodes", vec![1, 2, 3], || agent.node_numbers_in_dns());
             wait_for_gossip_rounds(&mut clients[0]);
             for client in &mut clients {
                 let result = client.execute("ALTER KEYSPACE shop WITH durable_writes = true");
@@ -78,19 +78,19 @@ fn observers_do_not_appear_in_peer_tables_gossip_or_events() {
 
     // A real crash proves that events do arrive. Detecting it also takes long enough for any late event about
     // an observer to show up.
-    assert_eq!(clients[2].events(), [""; 0]);
-    ring.stop(&[3], "KILL");
+    assert_eq!(clients[2].received_events(), [""; 0]);
+    ring.stop_nodes(&[3], "KILL");
     for client in &mut clients[..2] {
-        eventually("the crash is reported", true, || client.events().contains(&"DOWN 127.0.0.3".to_owned()));
-        assert_eq!(client.events(), ["DOWN 127.0.0.3"]);
+        assert_eventually_eq("the crash is reported", true, || client.received_events().contains(&"DOWN 127.0.0.3".to_owned()));
+        assert_eq!(client.received_events(), ["DOWN 127.0.0.3"]);
     }
 }
 
 #[test]
 #[ignore = "starts a real Cassandra node"]
-fn status_command_leaves_a_one_node_ring_unchanged_and_explains_wrong_settings() {
+fn status_command_leaves_the_ring_unchanged_and_explains_misconfiguration() {
     let ring = CassandraRing::new();
-    ring.start(1);
+    ring.start_node(1);
     let mut client = ring.connect_cql(1);
     client.execute(CREATE_KEYSPACE).expect("the keyspace is created");
     client.execute("CREATE TABLE shop.orders (id int PRIMARY KEY)").expect("the table is created");
@@ -113,34 +113,34 @@ fn status_command_leaves_a_one_node_ring_unchanged_and_explains_wrong_settings()
 
 #[test]
 #[ignore = "starts real Cassandra nodes, which takes minutes and 1.5 GB of memory"]
-fn ring_changes_appear_in_status_command_watch_command_and_dns() {
+fn status_watch_and_dns_report_ring_changes() {
     let ring = CassandraRing::new();
     for node in 1..=3 {
-        ring.start(node);
+        ring.start_node(node);
     }
     let agent = ObservingAgent::start("127.0.0.9");
     let assert_ring = |states: &[&str], nodes_in_dns: &[u8]| {
         assert_agrees_with_nodetool(&ring, states);
-        eventually("DNS follows", nodes_in_dns.to_vec(), || agent.nodes_in_dns());
+        assert_eventually_eq("DNS follows", nodes_in_dns.to_vec(), || agent.node_numbers_in_dns());
     };
     assert_ring(&["UN 1", "UN 2", "UN 3"], &[1, 2, 3]);
     let watch = WatchProcess::start("127.0.0.9");
 
     // The observers cannot tell frozen nodes from a broken network.
-    ring.signal(&[1, 2, 3], "STOP");
+    ring.signal_nodes(&[1, 2, 3], "STOP");
     assert_eq!(watch.wait_for_events(&["disconnected"]), [""; 0]);
-    eventually("the instances become doubtful", 3, || agent.doubtful_instance_count());
-    assert_eq!(agent.nodes_in_dns(), [1, 2, 3]);
-    eventually("the agent warns", true, || agent.problems().concat().contains("no Cassandra node answers"));
-    ring.signal(&[1, 2, 3], "CONT");
+    assert_eventually_eq("the instances become doubtful", 3, || agent.doubtful_instance_count());
+    assert_eq!(agent.node_numbers_in_dns(), [1, 2, 3]);
+    assert_eventually_eq("the agent warns", true, || agent.status_problems().concat().contains("no Cassandra node answers"));
+    ring.signal_nodes(&[1, 2, 3], "CONT");
     assert_eq!(watch.wait_for_events(&["reconnected"]), [""; 0]);
-    eventually("the agent recovers", (0, Vec::new()), || (agent.doubtful_instance_count(), agent.problems()));
+    assert_eventually_eq("the agent recovers", (0, Vec::new()), || (agent.doubtful_instance_count(), agent.status_problems()));
 
-    ring.stop(&[3], "KILL");
+    ring.stop_nodes(&[3], "KILL");
     assert_eq!(watch.wait_for_events(&["down 3"]), [""; 0]);
     assert_ring(&["UN 1", "UN 2", "DN 3"], &[1, 2]);
 
-    ring.start_replacing(4, 3);
+    ring.start_replacement_node(4, 3);
     watch.wait_for_events(&["joined 4", "removed 3"]);
     assert_ring(&["UN 1", "UN 2", "UN 4"], &[1, 2, 4]);
     watch.wait_for_events(&["forgotten 3"]);
@@ -150,10 +150,10 @@ fn ring_changes_appear_in_status_command_watch_command_and_dns() {
     assert_ring(&["UN 1", "DN 2", "UN 4"], &[1, 4]);
 
     // The whole ring stops, and node 4 does not come back.
-    ring.stop(&[1, 2, 4], "KILL");
+    ring.stop_nodes(&[1, 2, 4], "KILL");
     watch.wait_for_events(&["disconnected"]);
-    ring.start(1);
-    ring.start(2);
+    ring.start_node(1);
+    ring.start_node(2);
     watch.wait_for_events(&["reconnected", "restarted 1", "restarted 2", "down 4"]);
     assert_ring(&["UN 1", "UN 2", "DN 4"], &[1, 2]);
     let report: Value = serde_json::from_slice(&run_cassandra_status(&["-o", "json"]).stdout).expect("JSON");
@@ -162,21 +162,21 @@ fn ring_changes_appear_in_status_command_watch_command_and_dns() {
         Value::from(["127.0.0.4 does not answer, and has been down since the other nodes started"])
     );
     assert_eq!(report["notes"], Value::from([""; 0]));
-    assert_eq!(agent.problems(), [""; 0]);
+    assert_eq!(agent.status_problems(), [""; 0]);
 
-    ring.start(4);
+    ring.start_node(4);
     assert_eq!(watch.wait_for_events(&["restarted 4"]), [""; 0]);
     assert_ring(&["UN 1", "UN 2", "UN 4"], &[1, 2, 4]);
     ring.nodetool(4, &["decommission", "--force"]);
     assert_eq!(watch.wait_for_events(&["leaving 4", "left 4"]), [""; 0]);
     assert_ring(&["UN 1", "UN 2"], &[1, 2]);
 
-    ring.stop(&[1], "TERM");
+    ring.stop_nodes(&[1], "TERM");
     assert_eq!(watch.wait_for_events(&["stopped 1"]), [""; 0]);
-    eventually("the agent warns", true, || {
-        agent.problems().concat().contains("every Cassandra seed is down")
+    assert_eventually_eq("the agent warns", true, || {
+        agent.status_problems().concat().contains("every Cassandra seed is down")
     });
-    assert_eq!((agent.nodes_in_dns(), agent.doubtful_instance_count()), (vec![2], 0));
+    assert_eq!((agent.node_numbers_in_dns(), agent.doubtful_instance_count()), (vec![2], 0));
 }
 
 const CREATE_KEYSPACE: &str =
@@ -201,14 +201,14 @@ fn wait_for_gossip_rounds(client: &mut CqlConnection) {
         own_row["heartbeat"].as_i64().expect("a number")
     };
     let target_heartbeat = read_heartbeat() + 5;
-    eventually("the node gossips", true, || read_heartbeat() >= target_heartbeat);
+    assert_eventually_eq("the node gossips", true, || read_heartbeat() >= target_heartbeat);
 }
 
 /// Waits until `nodetool status` shows `states`, such as `DN 3`, and then checks that `tidings cassandra status` agrees.
 #[track_caller]
 fn assert_agrees_with_nodetool(ring: &CassandraRing, states: &[&str]) {
     let mut expected = BTreeSet::new();
-    eventually("nodetool shows the change", states.iter().map(ToString::to_string).collect(), || {
+    assert_eventually_eq("nodetool shows the change", states.iter().map(ToString::to_string).collect(), || {
         expected = parse_status_rows(&ring.nodetool(1, &["status"]));
         expected.iter().map(|row| format!("{} {}", row.state, row.node)).collect::<BTreeSet<_>>()
     });
@@ -217,14 +217,14 @@ fn assert_agrees_with_nodetool(ring: &CassandraRing, states: &[&str]) {
 
 /// One row of a `nodetool status` table, reduced to the columns that come from gossip.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct StatusRow {
+struct NodetoolStatusRow {
     state: String,
     node: String,
     tokens: String,
     host_id: String,
 }
 
-fn parse_status_rows(table: &str) -> BTreeSet<StatusRow> {
+fn parse_status_rows(table: &str) -> BTreeSet<NodetoolStatusRow> {
     let parse_row = |line: &str| {
         // The load has one word or two.
         let [state, address, .., tokens, _owns, host_id, _rack] =
@@ -233,7 +233,7 @@ fn parse_status_rows(table: &str) -> BTreeSet<StatusRow> {
             return None;
         };
         let node = address.strip_prefix("127.0.0.").filter(|_| state.len() == 2)?;
-        Some(StatusRow {
+        Some(NodetoolStatusRow {
             state: state.into(),
             node: node.into(),
             tokens: tokens.into(),
@@ -245,7 +245,7 @@ fn parse_status_rows(table: &str) -> BTreeSet<StatusRow> {
 
 /// Polls `get_actual` until it returns `expected`. Panics with `description` after [`WAIT_TIMEOUT`].
 #[track_caller]
-fn eventually<T: PartialEq + Debug>(description: &str, expected: T, mut get_actual: impl FnMut() -> T) {
+fn assert_eventually_eq<T: PartialEq + Debug>(description: &str, expected: T, mut get_actual: impl FnMut() -> T) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let actual = get_actual();

@@ -11,7 +11,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::{
-    Agent, CommandOutput, HttpResponse, http_request, run, run_agent_expecting_startup_failure,
+    Agent, CommandOutput, HttpResponse, http_request, run_tidings, run_failing_agent,
     tidings_command, wait_for_log,
 };
 
@@ -28,7 +28,7 @@ impl TestDir {
     }
 
     /// Writes a file that only its owner may read, and returns its path.
-    fn write(&self, name: &str, text: &str) -> String {
+    fn write_private_file(&self, name: &str, text: &str) -> String {
         let path = self.path(name);
         fs::write(&path, text).expect("the file is written");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("the test owns the file");
@@ -53,12 +53,12 @@ fn request_with_token(agent: &Agent, request: &str, token: Option<&str>) -> Http
 fn writes_require_a_token() {
     let dir = TestDir::new();
     let token_file =
-        dir.write("tokens", &format!("\u{feff}# both count\r\n{NEW_TOKEN}\r\n\r\n  {OLD_TOKEN}\r\n"));
+        dir.write_private_file("tokens", &format!("\u{feff}# both count\r\n{NEW_TOKEN}\r\n\r\n  {OLD_TOKEN}\r\n"));
     let agent = Agent::start("api-1", &["--api-token-file", &token_file]);
     let put_key = |token| request_with_token(&agent, "PUT /v1/kv/@self/k", token);
 
     let response = put_key(None);
-    response.assert_problem(401, "no-token");
+    response.assert_problem_json(401, "no-token");
     assert!(
         response.headers.contains("www-authenticate: bearer realm=\"tidings\"\r\n"),
         "{}",
@@ -66,9 +66,9 @@ fn writes_require_a_token() {
     );
     assert!(response.body.contains("TIDINGS_API_TOKEN_FILE"), "{}", response.body);
     let response = put_key(Some(WRONG_TOKEN));
-    response.assert_problem(401, "wrong-token");
+    response.assert_problem_json(401, "wrong-token");
     assert!(response.headers.contains("error=\"invalid_token\""), "{}", response.headers);
-    request_with_token(&agent, "POST /v1/leave", None).assert_problem(401, "no-token");
+    request_with_token(&agent, "POST /v1/leave", None).assert_problem_json(401, "no-token");
     for token in [OLD_TOKEN, NEW_TOKEN] {
         assert_eq!(put_key(Some(token)).status, 200);
     }
@@ -76,9 +76,9 @@ fn writes_require_a_token() {
         assert_eq!(request_with_token(&agent, &format!("GET {path}"), None).status, 200, "{path}");
     }
 
-    agent.run(&["set", "a", "1"]).assert_failed(1, "this agent requires a token");
-    agent.run(&["set", "a", "1"]).assert_failed(1, "--api-token-file or TIDINGS_API_TOKEN_FILE");
-    agent.run_ok(&["set", "a", "1", "--api-token-file", &token_file]);
+    agent.run_cli(&["set", "a", "1"]).assert_failed(1, "this agent requires a token");
+    agent.run_cli(&["set", "a", "1"]).assert_failed(1, "--api-token-file or TIDINGS_API_TOKEN_FILE");
+    agent.run_cli_ok(&["set", "a", "1", "--api-token-file", &token_file]);
     let mut command_with_env = tidings_command();
     command_with_env.env("TIDINGS_API_TOKEN_FILE", &token_file).args([
         "set",
@@ -88,46 +88,46 @@ fn writes_require_a_token() {
         &agent.api_endpoint,
     ]);
     assert!(command_with_env.status().expect("the binary runs").success());
-    assert_eq!(agent.run_ok(&["get", "@self", "a"]), "2");
-    let wrong_token_file = dir.write("wrong", WRONG_TOKEN);
+    assert_eq!(agent.run_cli_ok(&["get", "@self", "a"]), "2");
+    let wrong_token_file = dir.write_private_file("wrong", WRONG_TOKEN);
     agent
-        .run(&["delete", "a", "--api-token-file", &wrong_token_file])
+        .run_cli(&["delete", "a", "--api-token-file", &wrong_token_file])
         .assert_failed(1, "the token is not valid for this agent");
 }
 
 #[test]
-fn token_can_be_required_for_all_routes_except_health_probes() {
+fn token_can_protect_all_routes_except_health_probes() {
     let dir = TestDir::new();
-    let token_file = dir.write("tokens", OLD_TOKEN);
+    let token_file = dir.write_private_file("tokens", OLD_TOKEN);
     let agent = Agent::start("api-1", &["--api-token-file", &token_file, "--api-token-for", "all"]);
     for path in ["/v1/status", "/v1/kv", "/v1/events", "/metrics", "/nowhere"] {
-        request_with_token(&agent, &format!("GET {path}"), None).assert_problem(401, "no-token");
+        request_with_token(&agent, &format!("GET {path}"), None).assert_problem_json(401, "no-token");
     }
     for path in ["/livez", "/readyz"] {
         assert_eq!(request_with_token(&agent, &format!("GET {path}"), None).status, 200, "{path}");
     }
     assert_eq!(request_with_token(&agent, "GET /v1/status", Some(OLD_TOKEN)).status, 200);
-    agent.run_ok(&["wait", "--ready"]);
-    agent.run(&["members"]).assert_failed(1, "this agent requires a token");
-    agent.run_ok(&["members", "--api-token-file", &token_file]);
+    agent.run_cli_ok(&["wait", "--ready"]);
+    agent.run_cli(&["members"]).assert_failed(1, "this agent requires a token");
+    agent.run_cli_ok(&["members", "--api-token-file", &token_file]);
 }
 
 #[test]
-fn sighup_reloads_tokens_without_printing_them() {
+fn sighup_reloads_tokens_and_logs_no_secrets() {
     let dir = TestDir::new();
-    let token_file = dir.write("tokens", OLD_TOKEN);
+    let token_file = dir.write_private_file("tokens", OLD_TOKEN);
     let log_path = dir.path("log");
     let log_path = Path::new(&log_path);
     let agent = Agent::start_with_log_file("api-1", &["--api-token-file", &token_file], log_path);
     let put_key = |token| request_with_token(&agent, "PUT /v1/kv/@self/k", Some(token)).status;
     assert_eq!((put_key(OLD_TOKEN), put_key(NEW_TOKEN)), (200, 401));
 
-    dir.write("tokens", &format!("{NEW_TOKEN}\n{OLD_TOKEN}"));
+    dir.write_private_file("tokens", &format!("{NEW_TOKEN}\n{OLD_TOKEN}"));
     agent.signal("HUP");
     wait_for_log(log_path, &["the configuration was read again: api_token_file changed"]);
     assert_eq!((put_key(OLD_TOKEN), put_key(NEW_TOKEN)), (200, 200));
 
-    dir.write("tokens", "# none");
+    dir.write_private_file("tokens", "# none");
     agent.signal("HUP");
     let rejection_message =
         "the configuration is not valid, and the agent keeps its former one: the token file";
@@ -145,22 +145,22 @@ fn sighup_reloads_tokens_without_printing_them() {
 fn invalid_token_file_prevents_startup() {
     let dir = TestDir::new();
     let try_start = |token_file: &str| {
-        run_agent_expecting_startup_failure(&["--name", "a", "--api-token-file", token_file])
+        run_failing_agent(&["--name", "a", "--api-token-file", token_file])
     };
     try_start(&dir.path("missing")).assert_failed(1, "missing can't be read: ");
-    try_start(&dir.write("empty", "\n")).assert_failed(1, "empty has no token");
-    try_start(&dir.write("short", "secret"))
+    try_start(&dir.write_private_file("empty", "\n")).assert_failed(1, "empty has no token");
+    try_start(&dir.write_private_file("short", "secret"))
         .assert_failed(1, "line 1: the token has 6 characters, and has to have 16 to 4096");
-    let output = try_start(&dir.write("short", "secret"));
+    let output = try_start(&dir.write_private_file("short", "secret"));
     assert!(!output.stderr.contains("secret"), "{}", output.stderr);
 }
 
 /// The command prints the warning and then fails to read the token file, so the test never contacts the
 /// remote host.
 #[test]
-fn warns_before_sending_a_token_to_a_remote_host_unencrypted() {
+fn cli_warns_before_sending_a_token_over_plain_http() {
     let missing_file = TestDir::new().path("missing");
-    let run_status_against = |api: &str| run(&["status", "--api", api, "--api-token-file", &missing_file]);
+    let run_status_against = |api: &str| run_tidings(&["status", "--api", api, "--api-token-file", &missing_file]);
     for api in ["192.0.2.1:1", "api.example:1"] {
         let output = run_status_against(api);
         output.assert_failed(1, "missing can't be read");
@@ -176,7 +176,7 @@ fn warns_before_sending_a_token_to_a_remote_host_unencrypted() {
 #[test]
 fn warns_if_the_token_file_is_world_readable() {
     let dir = TestDir::new();
-    let token_file = dir.write("tokens", OLD_TOKEN);
+    let token_file = dir.write_private_file("tokens", OLD_TOKEN);
     let log_path = dir.path("log");
     fs::set_permissions(&token_file, fs::Permissions::from_mode(0o644)).expect("the test owns the file");
     let _agent =
@@ -207,18 +207,18 @@ impl CertificateAuthority {
         params.not_after = date_time_ymd(expiry_year, 1, 1);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.0).expect("a certificate");
-        dir.write("cert.pem", &certificate.pem());
-        dir.write("key.pem", &key.serialize_pem());
+        dir.write_private_file("cert.pem", &certificate.pem());
+        dir.write_private_file("key.pem", &key.serialize_pem());
     }
 }
 
 #[test]
-fn https_works_only_for_clients_that_trust_the_ca() {
+fn https_clients_must_trust_the_ca() {
     let dir = TestDir::new();
     let authority = CertificateAuthority::new("ours");
     let other_authority = CertificateAuthority::new("other");
-    let ca = dir.write("ca.pem", &authority.0.pem());
-    let other_ca = dir.write("wrong.pem", &other_authority.0.pem());
+    let ca = dir.write_private_file("ca.pem", &authority.0.pem());
+    let other_ca = dir.write_private_file("wrong.pem", &other_authority.0.pem());
     authority.issue_certificate(&dir, &["localhost"], 4_000);
     let log_path = dir.path("log");
     let tls_flags = ["--api-cert", &dir.path("cert.pem"), "--api-key", &dir.path("key.pem")];
@@ -235,8 +235,8 @@ fn https_works_only_for_clients_that_trust_the_ca() {
     run_over_https("localhost", &other_ca, &["status"])
         .assert_failed(1, "is from an authority that is not trusted here");
     run_over_https("127.0.0.1", &ca, &["status"]).assert_failed(1, "is not for 127.0.0.1, but for ");
-    agent.run(&["status"]).assert_failed(1, "this agent serves HTTPS, and got a request in plain HTTP");
-    agent.run(&["status"]).assert_failed(1, "--api-ca");
+    agent.run_cli(&["status"]).assert_failed(1, "this agent serves HTTPS, and got a request in plain HTTP");
+    agent.run_cli(&["status"]).assert_failed(1, "--api-ca");
 
     other_authority.issue_certificate(&dir, &["127.0.0.1", "localhost"], 4_000);
     agent.signal("HUP");
@@ -246,7 +246,7 @@ fn https_works_only_for_clients_that_trust_the_ca() {
         .assert_failed(1, "is from an authority that is not trusted here");
 
     let plain_http_agent = Agent::start("api-2", &[]);
-    plain_http_agent.run(&["status", "--api-ca", &ca]).assert_failed(1, "does not serve HTTPS");
+    plain_http_agent.run_cli(&["status", "--api-ca", &ca]).assert_failed(1, "does not serve HTTPS");
 }
 
 #[test]
@@ -258,9 +258,9 @@ fn unusable_certificate_or_key_prevents_startup() {
     let cert = dir.path("cert.pem");
     let key = dir.path("key.pem");
     let try_start = |cert: &str, key: &str| {
-        run_agent_expecting_startup_failure(&["--name", "a", "--api-cert", cert, "--api-key", key])
+        run_failing_agent(&["--name", "a", "--api-cert", cert, "--api-key", key])
     };
-    try_start(&cert, &dir.write("other.pem", &other_key))
+    try_start(&cert, &dir.write_private_file("other.pem", &other_key))
         .assert_failed(1, "other.pem does not fit the certificate");
     try_start(&cert, &dir.path("missing")).assert_failed(1, "missing can't be read");
     try_start(&key, &key).assert_failed(1, "key.pem has no certificate in PEM");
@@ -268,10 +268,10 @@ fn unusable_certificate_or_key_prevents_startup() {
 }
 
 #[test]
-fn status_notes_an_expired_certificate_but_stays_healthy() {
+fn expired_certificate_is_a_status_note_not_a_problem() {
     let dir = TestDir::new();
     let authority = CertificateAuthority::new("ours");
-    let ca = dir.write("ca.pem", &authority.0.pem());
+    let ca = dir.write_private_file("ca.pem", &authority.0.pem());
     authority.issue_certificate(&dir, &["127.0.0.1"], 2020);
     let cert = dir.path("cert.pem");
     let key = dir.path("key.pem");
@@ -280,7 +280,7 @@ fn status_notes_an_expired_certificate_but_stays_healthy() {
         "api-1",
         &["--api-cert", &cert, "--api-key", &key, "--api", "127.0.0.1:0", "--api", &socket],
     );
-    let output = agent.run(&["status", "--api-ca", &ca]);
+    let output = agent.run_cli(&["status", "--api-ca", &ca]);
     output.assert_failed(1, "has expired at 2020-01-01T00:00:00Z");
     output.assert_failed(
         1,
@@ -308,15 +308,15 @@ fn status_notes_an_expired_certificate_but_stays_healthy() {
 fn unix_socket_is_owner_only_and_needs_no_token() {
     let dir = TestDir::new();
     let path = dir.path("api.sock");
-    let token_file = dir.write("tokens", OLD_TOKEN);
+    let token_file = dir.write_private_file("tokens", OLD_TOKEN);
     let endpoint = format!("unix:{path}");
     let flags = ["--api", &endpoint, "--api-token-file", &token_file, "--api-token-for", "all"];
     let mut agent = Agent::start("api-1", &flags);
     assert_eq!(agent.api_endpoint, endpoint);
     assert_eq!(fs::metadata(&path).expect("there is a file").permissions().mode() & 0o777, 0o600);
-    agent.run_ok(&["set", "k", "v"]);
-    assert_eq!(agent.run_ok(&["get", "@self", "k"]), "v");
-    assert_eq!(agent.run_json(&["status"])["api"], endpoint);
+    agent.run_cli_ok(&["set", "k", "v"]);
+    assert_eq!(agent.run_cli_ok(&["get", "@self", "k"]), "v");
+    assert_eq!(agent.run_cli_json(&["status"])["api"], endpoint);
 
     // `curl --unix-socket` sends an arbitrary `Host` header, so the agent must accept any.
     let mut stream = UnixStream::connect(&path).expect("the agent listens");
@@ -327,12 +327,12 @@ fn unix_socket_is_owner_only_and_needs_no_token() {
     stream.read_to_string(&mut response).expect("the agent answers");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 
-    run_agent_expecting_startup_failure(&["--name", "b", "--api", &endpoint])
+    run_failing_agent(&["--name", "b", "--api", &endpoint])
         .assert_failed(1, "another process serves it");
-    agent.run_ok(&["leave"]);
+    agent.run_cli_ok(&["leave"]);
     assert!(agent.wait_for_exit().success());
     assert!(!Path::new(&path).exists());
-    agent.run(&["status"]).assert_failed(3, &format!("no agent answers at {endpoint}"));
+    agent.run_cli(&["status"]).assert_failed(3, &format!("no agent answers at {endpoint}"));
 }
 
 #[test]
@@ -344,10 +344,10 @@ fn replaces_a_stale_unix_socket_but_not_a_regular_file() {
     killed_agent.wait_for_exit();
     assert!(Path::new(&dir.path("api.sock")).exists());
     let agent = Agent::start("api-2", &["--api", &endpoint]);
-    agent.run_ok(&["status"]);
+    agent.run_cli_ok(&["status"]);
 
-    let regular_file = dir.write("mine", "a file");
-    run_agent_expecting_startup_failure(&["--name", "b", "--api", &format!("unix:{regular_file}")])
+    let regular_file = dir.write_private_file("mine", "a file");
+    run_failing_agent(&["--name", "b", "--api", &format!("unix:{regular_file}")])
         .assert_failed(1, "another file has this path");
     assert_eq!(fs::read_to_string(&regular_file).expect("it is there"), "a file");
 }

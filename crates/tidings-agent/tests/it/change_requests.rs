@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 
 use serde_json::Value;
 
-use crate::events::EventStream;
+use crate::event_stream::EventStream;
 use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, tidings_command};
 
 /// Three agents in a line. The requester and the owner gossip only with the agent in the middle.
@@ -22,7 +22,7 @@ impl LineTopology {
         let requester = Agent::start("requester", &["--neighbour", &middle.gossip_address.to_string()]);
         let owner = start_owner(&middle, owner_args);
         for agent in [&requester, &middle, &owner] {
-            agent.wait_for_members(3);
+            agent.wait_for_live_members(3);
         }
         Self { requester, middle, owner }
     }
@@ -49,37 +49,37 @@ fn fetch_etag(agent: &Agent, path: &str) -> String {
 }
 
 #[test]
-fn request_reaches_the_owner_through_an_intermediate_node() {
+fn change_request_reaches_the_key_owner_through_an_intermediate_node() {
     let LineTopology { requester, middle, owner } = LineTopology::start(&[]);
-    let stdout = requester.run_ok(&["set", "config/color", "green", "--owner", "owner"]);
+    let stdout = requester.run_cli_ok(&["set", "config/color", "green", "--owner", "owner"]);
     assert!(stdout.starts_with("set config/color of owner: version "), "{stdout}");
-    assert_eq!(owner.run_ok(&["get", "@self", "config/color"]), "green");
-    assert_eq!(requester.run_ok(&["get", "owner", "config/color"]), "green", "it comes with the answer");
+    assert_eq!(owner.run_cli_ok(&["get", "@self", "config/color"]), "green");
+    assert_eq!(requester.run_cli_ok(&["get", "owner", "config/color"]), "green", "it comes with the answer");
     middle.wait_for_key("owner/config/color=green");
-    let write_result = requester.run_json(&["set", "mode", "fast", "--owner", "owner"]);
-    let entry = owner.run_json(&["get", "owner", "mode"]);
+    let write_result = requester.run_cli_json(&["set", "mode", "fast", "--owner", "owner"]);
+    let entry = owner.run_cli_json(&["get", "owner", "mode"]);
     for field in ["owner", "key", "version", "generation"] {
         assert_eq!(write_result[field], entry[field], "{field}");
     }
-    let stdout = requester.run_ok(&["delete", "mode", "--owner", "owner"]);
+    let stdout = requester.run_cli_ok(&["delete", "mode", "--owner", "owner"]);
     assert!(stdout.starts_with("deleted mode of owner: version "), "{stdout}");
-    owner.run(&["get", "@self", "mode"]).assert_failed(1, "has no key");
+    owner.run_cli(&["get", "@self", "mode"]).assert_failed(1, "has no key");
 }
 
 #[test]
-fn refused_request_gives_exit_code_1_or_status_403() {
+fn refused_change_request_gives_exit_1_or_http_403() {
     let LineTopology { requester, middle: _middle, owner } = LineTopology::start(&[]);
-    let output = requester.run(&["set", "secret", "x", "--owner", "owner"]);
+    let output = requester.run_cli(&["set", "secret", "x", "--owner", "owner"]);
     output.assert_failed(1, "owner does not allow other nodes to change \"secret\"");
-    requester.request("PUT", "/v1/kv/owner/secret", b"x").assert_problem(403, "refused");
-    requester.request("DELETE", "/v1/kv/owner/config/none", b"").assert_problem(404, "no-such-key");
-    requester.request("PUT", "/v1/kv/nobody/k", b"x").assert_problem(404, "no-such-node");
-    requester.request("PUT", "/v1/kv/no%20name/k", b"x").assert_problem(404, "no-such-node");
-    requester.request("PUT", "/v1/kv/owner/tidings/x", b"x").assert_problem(400, "bad-key");
-    requester.request("PUT", "/v1/kv/owner/config/a?wait=soon", b"x").assert_problem(400, "bad-request");
+    requester.request("PUT", "/v1/kv/owner/secret", b"x").assert_problem_json(403, "refused");
+    requester.request("DELETE", "/v1/kv/owner/config/none", b"").assert_problem_json(404, "no-such-key");
+    requester.request("PUT", "/v1/kv/nobody/k", b"x").assert_problem_json(404, "no-such-node");
+    requester.request("PUT", "/v1/kv/no%20name/k", b"x").assert_problem_json(404, "no-such-node");
+    requester.request("PUT", "/v1/kv/owner/tidings/x", b"x").assert_problem_json(400, "bad-key");
+    requester.request("PUT", "/v1/kv/owner/config/a?wait=soon", b"x").assert_problem_json(400, "bad-request");
     // The requester was started without `--allow-requests`, so it refuses all requests.
     owner
-        .run(&["set", "config/color", "red", "--owner", "requester"])
+        .run_cli(&["set", "config/color", "red", "--owner", "requester"])
         .assert_failed(1, "requester does not allow other nodes to change");
 }
 
@@ -95,7 +95,7 @@ fn conditional_write_with_a_stale_etag_reports_the_current_version() {
         let second_etag = fetch_etag(agent, path);
         for method in ["PUT", "DELETE"] {
             let response = request_if_match(agent, method, path, &first_etag);
-            response.assert_problem(412, "conflict");
+            response.assert_problem_json(412, "conflict");
             let detail = response.json()["detail"].as_str().expect("text").to_owned();
             let expected = format!("of {owner_name} is at {}, and not", second_etag.trim_matches('"'));
             assert!(detail.contains(&expected), "{detail}");
@@ -103,16 +103,16 @@ fn conditional_write_with_a_stale_etag_reports_the_current_version() {
         let stale_version = first_etag.trim_matches('"');
         let key = path.rsplit_once("/config/").map(|(_, key)| format!("config/{key}")).expect("a key");
         agent
-            .run(&["set", &key, "x", "--owner", owner_name, "--if-version", stale_version])
+            .run_cli(&["set", &key, "x", "--owner", owner_name, "--if-version", stale_version])
             .assert_failed(1, "not at the version");
-        agent.run_ok(&["delete", &key, "--owner", owner_name, "--if-version", second_etag.trim_matches('"')]);
-        request_if_match(agent, "PUT", path, &second_etag).assert_problem(412, "conflict");
-        request_if_match(agent, "PUT", path, "nonsense").assert_problem(412, "conflict");
+        agent.run_cli_ok(&["delete", &key, "--owner", owner_name, "--if-version", second_etag.trim_matches('"')]);
+        request_if_match(agent, "PUT", path, &second_etag).assert_problem_json(412, "conflict");
+        request_if_match(agent, "PUT", path, "nonsense").assert_problem_json(412, "conflict");
     }
 }
 
 #[test]
-fn etag_from_before_the_owners_restart_still_matches() {
+fn etag_stays_valid_after_the_key_owner_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--data-dir", dir.path().to_str().expect("UTF-8")];
     let path = "/v1/kv/@self/lease";
@@ -124,7 +124,7 @@ fn etag_from_before_the_owners_restart_still_matches() {
     let owner = Agent::start("owner", &flags);
     assert_ne!(fetch_etag(&owner, path), lease_etag, "it is another life");
     assert_eq!(request_if_match(&owner, "PUT", path, &lease_etag).status, 200);
-    request_if_match(&owner, "PUT", path, &lease_etag).assert_problem(412, "conflict");
+    request_if_match(&owner, "PUT", path, &lease_etag).assert_problem_json(412, "conflict");
 }
 
 /// `If-Match` and `If-None-Match` follow RFC 9110: `*` and lists are accepted, and a weak ETag never
@@ -133,11 +133,11 @@ fn etag_from_before_the_owners_restart_still_matches() {
 fn preconditions_support_wildcards_and_etag_lists() {
     let agent = Agent::start("api-1", &[]);
     let path = "/v1/kv/@self/k";
-    request_if_match(&agent, "PUT", path, "*").assert_problem(412, "conflict");
+    request_if_match(&agent, "PUT", path, "*").assert_problem_json(412, "conflict");
     agent.request("PUT", path, b"v");
     assert_eq!(request_if_match(&agent, "PUT", path, "*").status, 200);
     let current_etag = fetch_etag(&agent, path);
-    request_if_match(&agent, "PUT", path, &format!("W/{current_etag}")).assert_problem(412, "conflict");
+    request_if_match(&agent, "PUT", path, &format!("W/{current_etag}")).assert_problem_json(412, "conflict");
     assert_eq!(request_if_match(&agent, "PUT", path, &format!("\"other\", {current_etag}")).status, 200);
     let host = format!("Host: {}", agent.api_address);
     let if_none_match = format!("If-None-Match: {}", fetch_etag(&agent, path));
@@ -154,24 +154,24 @@ fn preconditions_support_wildcards_and_etag_lists() {
 }
 
 #[test]
-fn request_timeout_gives_exit_code_4_or_status_504() {
+fn change_request_timeout_gives_exit_4_or_http_504() {
     let LineTopology { requester, middle: _middle, owner } = LineTopology::start(&[]);
     owner.signal("STOP");
-    let output = requester.run(&["set", "config/color", "red", "--owner", "owner", "--wait", "300ms"]);
+    let output = requester.run_cli(&["set", "config/color", "red", "--owner", "owner", "--wait", "300ms"]);
     output.assert_failed(
         4,
         "no answer of owner came within 300 ms: the request is withdrawn, and may still be granted",
     );
-    requester.request("PUT", "/v1/kv/owner/config/color?wait=100ms", b"red").assert_problem(504, "no-answer");
+    requester.request("PUT", "/v1/kv/owner/config/color?wait=100ms", b"red").assert_problem_json(504, "no-answer");
     owner.signal("CONT");
-    requester.run_ok(&["set", "config/color", "green", "--owner", "owner"]);
+    requester.run_cli_ok(&["set", "config/color", "green", "--owner", "owner"]);
     requester.wait_for_key("owner/config/color=green");
 }
 
 /// The owner is paused when the request is made, and is then killed and restarted from its data directory. It
 /// must grant the request exactly once, and the requester must learn the resulting version.
 #[test]
-fn restarted_owner_grants_a_pending_request_exactly_once() {
+fn restarted_key_owner_applies_a_pending_change_request_once() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
     let LineTopology { requester, middle, owner } = LineTopology::start(&["--data-dir", path]);
@@ -189,25 +189,25 @@ fn restarted_owner_grants_a_pending_request_exactly_once() {
     drop(owner);
     let owner = start_owner(&middle, &["--data-dir", path]);
     let write_result = request.wait_for_grant();
-    let entry = owner.run_json(&["get", "@self", "config/color"]);
+    let entry = owner.run_cli_json(&["get", "@self", "config/color"]);
     assert_eq!(
         (&write_result["version"], &write_result["generation"]),
         (&entry["version"], &entry["generation"])
     );
-    owner.run_ok(&["set", "config/color", "black"]);
+    owner.run_cli_ok(&["set", "config/color", "black"]);
     let owner = restart_owner(owner, &middle, dir.path());
-    middle.wait_for_members(3);
+    middle.wait_for_live_members(3);
     requester.wait_for_key("owner/config/color=black");
-    assert_eq!(owner.run_ok(&["get", "@self", "config/color"]), "black");
-    owner.run_ok(&["set", "config/end", ""]);
-    assert_eq!(collect_color_changes(&mut events), ["green", "black"]);
+    assert_eq!(owner.run_cli_ok(&["get", "@self", "config/color"]), "black");
+    owner.run_cli_ok(&["set", "config/end", ""]);
+    assert_eq!(collect_color_key_values(&mut events), ["green", "black"]);
 }
 
 /// The key's owner is killed as soon as the requested change is visible, possibly before it has sent its
 /// response. The response is saved together with the change, so the restarted owner sends it without applying
 /// the request again.
 #[test]
-fn restarted_owner_responds_to_a_request_that_it_granted_before_crashing() {
+fn granted_change_request_is_answered_despite_a_key_owner_crash() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
     let LineTopology { requester, middle, mut owner } = LineTopology::start(&["--data-dir", path]);
@@ -215,10 +215,10 @@ fn restarted_owner_responds_to_a_request_that_it_granted_before_crashing() {
     for color in ["red", "green", "blue"] {
         let request = PendingChangeRequest::spawn(&requester, color);
         owner.wait_for_key(&format!("owner/config/color={color}"));
-        let version = owner.run_json(&["get", "@self", "config/color"])["version"].clone();
+        let version = owner.run_cli_json(&["get", "@self", "config/color"])["version"].clone();
         owner = restart_owner(owner, &middle, dir.path());
         assert_eq!(request.wait_for_grant()["version"], version, "{color}");
-        let entry = owner.run_json(&["get", "@self", "config/color"]);
+        let entry = owner.run_cli_json(&["get", "@self", "config/color"]);
         assert_eq!((&entry["version"], &entry["value"]), (&version, &color.into()));
         versions.push(version.as_u64().expect("a number"));
     }
@@ -232,7 +232,7 @@ fn restart_owner(owner: Agent, middle: &Agent, dir: &Path) -> Agent {
 
 /// Returns the successive values of the key `config/color` until the key `config/end` is set. A repeated
 /// value counts once, for example when a restarted owner announces it again.
-fn collect_color_changes(events: &mut EventStream) -> Vec<String> {
+fn collect_color_key_values(events: &mut EventStream) -> Vec<String> {
     let mut values: Vec<String> = Vec::new();
     loop {
         let event = events.next_event().expect("an event");

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, CommandOutput, run, run_agent_expecting_startup_failure, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_tidings, run_failing_agent, tidings_command};
 
 fn parse_json_lines(text: &str) -> Vec<Value> {
     text.lines()
@@ -30,9 +30,9 @@ fn each_command_supports_table_json_and_jsonl_output() {
     ] {
         let run_with_format = |format: &[&str]| {
             if command[0] == "delete" {
-                agent.run_ok(&["set", "b", "2"]);
+                agent.run_cli_ok(&["set", "b", "2"]);
             }
-            agent.run_ok(&[command, format].concat())
+            agent.run_cli_ok(&[command, format].concat())
         };
         let table = run_with_format(&[]);
         assert!(serde_json::from_str::<Value>(&table).is_err() || command[0] == "get", "{table}");
@@ -44,7 +44,7 @@ fn each_command_supports_table_json_and_jsonl_output() {
         assert!(json_lines.iter().all(Value::is_object), "{command:?}");
     }
     assert_eq!(
-        parse_json_lines(&agent.run_ok(&["leave", "-o", "jsonl"])),
+        parse_json_lines(&agent.run_cli_ok(&["leave", "-o", "jsonl"])),
         [json!({"name": "api-1", "state": "departed"})]
     );
 }
@@ -52,16 +52,16 @@ fn each_command_supports_table_json_and_jsonl_output() {
 #[test]
 fn lists_are_arrays_in_json_and_one_element_per_line_in_jsonl() {
     let agent = Agent::start("b", &[]);
-    let peers = ["c", "a"].map(|name| Agent::join(name, &agent, &[]));
+    let peers = ["c", "a"].map(|name| Agent::start_with_seed(name, &agent, &[]));
     for agent in peers.iter().chain([&agent]) {
-        agent.wait_for_members(3);
+        agent.wait_for_live_members(3);
     }
     let names = |list: &[Value]| list.iter().map(|item| item["name"].clone()).collect::<Vec<_>>();
     for command in ["members", "state"] {
-        let array = agent.run_json(&[command]);
+        let array = agent.run_cli_json(&[command]);
         assert_eq!(names(array.as_array().expect("an array")), ["a", "b", "c"], "{command}");
         assert_eq!(
-            names(&parse_json_lines(&agent.run_ok(&[command, "-o", "jsonl"]))),
+            names(&parse_json_lines(&agent.run_cli_ok(&[command, "-o", "jsonl"]))),
             ["a", "b", "c"],
             "{command}"
         );
@@ -96,9 +96,9 @@ fn agent_prints_only_the_ready_line_on_stdout() {
     );
     assert!(!address("gossip").ends_with(":0") && !address("api").ends_with(":0"), "{ready}");
 
-    let status = run(&["status", "-o", "json", "--api", &format!("http://{}", address("api"))]);
+    let status = run_tidings(&["status", "-o", "json", "--api", &format!("http://{}", address("api"))]);
     assert_eq!(parse_json_lines(&status.stdout)[0]["gossip"], ready["gossip"]);
-    assert_eq!(run(&["leave", "--api", &address("api")]).exit_code, Some(0));
+    assert_eq!(run_tidings(&["leave", "--api", &address("api")]).exit_code, Some(0));
     let output: CommandOutput = agent.wait_with_output().expect("it ends").into();
     let mut remaining_stdout = String::new();
     stdout.read_to_string(&mut remaining_stdout).expect("the agent has ended");
@@ -135,11 +135,11 @@ fn wait_exits_with_4_on_timeout() {
         (&["--key", "nobody/k=v"], "nobody/k does not exist"),
         (&["--members", "1", "--key", "api-1/k=v"], "api-1/k does not exist"),
     ] {
-        let output = agent.run(&[&["wait", "--timeout", "100ms"], conditions].concat());
+        let output = agent.run_cli(&[&["wait", "--timeout", "100ms"], conditions].concat());
         output.assert_failed(4, expected_message);
         assert_eq!(output.stdout, "");
     }
-    let output = agent.run(&["wait", "--members", "2", "--timeout", "100ms", "-o", "json"]);
+    let output = agent.run_cli(&["wait", "--members", "2", "--timeout", "100ms", "-o", "json"]);
     output.assert_failed(4, "1 live");
     assert_eq!(parse_json_lines(&output.stdout)[0]["met"], false);
 }
@@ -147,9 +147,9 @@ fn wait_exits_with_4_on_timeout() {
 #[test]
 fn wait_converged_returns_only_after_convergence() {
     let first_agent = Agent::start("first", &[]);
-    let second_agent = Agent::join("second", &first_agent, &[]);
+    let second_agent = Agent::start_with_seed("second", &first_agent, &[]);
     for agent in [&first_agent, &second_agent] {
-        let stdout = agent.run_ok(&["wait", "--members", "2", "--converged", "--timeout", "20s"]);
+        let stdout = agent.run_cli_ok(&["wait", "--members", "2", "--converged", "--timeout", "20s"]);
         assert!(stdout.starts_with("2 live · converged, after "), "{stdout}");
         assert_eq!(agent.get_json("/v1/status")["converged"], true);
     }
@@ -160,14 +160,14 @@ fn unusable_data_directory_exits_with_1() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
     let owning_agent = Agent::start("holder", &["--data-dir", path]);
-    let try_start = |name: &str| run_agent_expecting_startup_failure(&["--name", name, "--data-dir", path]);
+    let try_start = |name: &str| run_failing_agent(&["--name", name, "--data-dir", path]);
     try_start("holder").assert_failed(1, "another process uses the data directory");
-    owning_agent.run_ok(&["leave"]);
+    owning_agent.run_cli_ok(&["leave"]);
     drop(owning_agent);
     try_start("other").assert_failed(1, "belongs to the node holder");
     let file = dir.path().join("file");
     std::fs::write(&file, "").expect("the directory takes a file");
-    run_agent_expecting_startup_failure(&[
+    run_failing_agent(&[
         "--name",
         "a",
         "--data-dir",
@@ -195,7 +195,7 @@ fn invalid_arguments_exit_with_2() {
         (&["completions"], "<SHELL>"),
         (&["agent", "--name", "a", "--name", "b"], "--name"),
     ] {
-        let output = run(args);
+        let output = run_tidings(args);
         assert_eq!(output.exit_code, Some(2), "{args:?}: {}", output.stderr);
         assert!(output.stderr.contains(expected_message), "{args:?}: {}", output.stderr);
         assert_eq!(output.stdout, "", "{args:?}");

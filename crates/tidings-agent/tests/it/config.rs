@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, CommandOutput, run, run_agent_expecting_startup_failure, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_tidings, run_failing_agent, tidings_command};
 
 /// A temporary configuration file, which is deleted on drop.
 struct ConfigFile {
@@ -58,7 +58,7 @@ fn value_and_origin(output: &CommandOutput, key: &str) -> (Value, String) {
 }
 
 #[test]
-fn flags_override_environment_which_overrides_file_and_defaults() {
+fn precedence_is_flags_then_environment_then_file_then_defaults() {
     let file = ConfigFile::new("name = \"file\"\ninterval = \"2m\"\nseed = [\"a:1\", \"b:2\"]\nfanout = 3\n");
     let environment =
         [("TIDINGS_INTERVAL", "1500ms"), ("TIDINGS_SEED", "c:3, d:4"), ("TIDINGS_DATA_DIR", "")];
@@ -94,7 +94,7 @@ fn flags_override_environment_which_overrides_file_and_defaults() {
 }
 
 #[test]
-fn every_setting_can_come_from_a_flag_a_variable_or_the_file() {
+fn flags_environment_and_file_each_support_every_setting() {
     let settings = [
         ("name", "api-1"),
         ("listen", "127.0.0.1:1"),
@@ -151,7 +151,7 @@ fn every_setting_can_come_from_a_flag_a_variable_or_the_file() {
     // Seeds and neighbours exclude each other.
     for omitted_key in ["seed", "neighbour"] {
         let given_settings: Vec<_> = settings.into_iter().filter(|(key, _)| *key != omitted_key).collect();
-        for (layer, output) in show_config_from_flags_env_and_file(&given_settings) {
+        for (layer, output) in show_config_per_source(&given_settings) {
             assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""));
             let lines = output.stdout.lines().skip(1);
             let rows = lines.map(|line| line.split_whitespace().take(3).collect::<Vec<_>>());
@@ -167,7 +167,7 @@ fn every_setting_can_come_from_a_flag_a_variable_or_the_file() {
 
 /// Runs `config show` three times, passing `settings` as flags, as environment variables and in a file.
 /// Returns the name of each of these sources with the command's output.
-fn show_config_from_flags_env_and_file(settings: &[(&str, &str)]) -> [(&'static str, CommandOutput); 3] {
+fn show_config_per_source(settings: &[(&str, &str)]) -> [(&'static str, CommandOutput); 3] {
     let mut flags = vec![];
     let mut variables = vec![];
     let mut file_text = String::new();
@@ -196,7 +196,7 @@ fn show_config_from_flags_env_and_file(settings: &[(&str, &str)]) -> [(&'static 
 }
 
 #[test]
-fn the_table_shows_where_each_value_comes_from() {
+fn config_table_shows_the_origin_of_each_value() {
     let output = show_config(&["--name", "api-1"], &[("TIDINGS_SEED", "a:1,b:2")]);
     expect_test::expect![[r#"
         KEY                    VALUE               FROM
@@ -260,21 +260,21 @@ fn the_table_shows_where_each_value_comes_from() {
 }
 
 #[test]
-fn agent_applies_settings_from_its_config_file() {
+fn agent_applies_config_file_settings() {
     let file = ConfigFile::new("cluster = \"blue\"\nmax_keys = 2\nmax_bytes = \"512B\"\nfanout = 99\n");
     let script = "unset TIDINGS_CLUSTER; exec \"$0\" \"$@\"";
     let agent = Agent::start_via_shell(script, "api-1", &["--config", &file.path, "--fanout", "1"]);
     assert_eq!(agent.get_json("/v1/status")["cluster"], "blue");
-    agent.run(&["set", "k", &"v".repeat(600)]).assert_failed(1, "512");
-    agent.run_ok(&["set", "a", "1"]);
-    agent.run_ok(&["set", "b", "2"]);
-    agent.run(&["set", "c", "3"]).assert_failed(1, "2 keys");
+    agent.run_cli(&["set", "k", &"v".repeat(600)]).assert_failed(1, "512");
+    agent.run_cli_ok(&["set", "a", "1"]);
+    agent.run_cli_ok(&["set", "b", "2"]);
+    agent.run_cli(&["set", "c", "3"]).assert_failed(1, "2 keys");
 }
 
 /// Clients also use `TIDINGS_API` to find their agent. If the variable holds an address that this machine
 /// cannot listen on, the agent must still listen on the API address from its configuration file.
 #[test]
-fn remote_address_in_tidings_api_does_not_override_the_listen_address() {
+fn agent_ignores_a_remote_address_in_the_api_env_var() {
     let file = ConfigFile::new("api = \"127.0.0.1:4\"\n");
     let api_setting = |environment: &[(&str, &str)]| {
         value_and_origin(&file.show_config(&["--name", "a", "-o", "json"], environment), "api")
@@ -320,7 +320,7 @@ fn remote_address_in_tidings_api_does_not_override_the_listen_address() {
 }
 
 #[test]
-fn log_level_comes_from_a_flag_or_either_variable() {
+fn log_level_comes_from_a_flag_or_environment_variables() {
     let log_level = |args: &[&str], environment: &[(&str, &str)]| {
         value_and_origin(
             &show_config(&[&["--name", "a", "-o", "json"], args].concat(), environment),
@@ -348,7 +348,7 @@ fn rejects_an_unknown_key_and_suggests_the_closest_match() {
     for (key, suggestion) in [("intervall", "interval"), ("data-dir", "data_dir"), ("seeds", "seed")] {
         let file = ConfigFile::new(&format!("# mine\nname = \"a\"\n{key} = \"x\"\n"));
         for output in
-            [file.show_config(&[], &[]), run_agent_expecting_startup_failure(&["--config", &file.path])]
+            [file.show_config(&[], &[]), run_failing_agent(&["--config", &file.path])]
         {
             output.assert_failed(2, &format!("{}:3 has the unknown key {key:?}", file.path));
             output.assert_failed(
@@ -388,7 +388,7 @@ fn warns_about_an_unknown_environment_variable() {
 }
 
 #[test]
-fn invalid_value_error_names_its_origin_and_the_accepted_values() {
+fn invalid_setting_error_shows_origin_and_accepted_values() {
     let file = ConfigFile::new("name = \"a\"\n\nmax_bytes = 8_388_608\n");
     let expected_message = format!("max_bytes can't be 8_388_608 ({})", file.origin_for_line(3));
     file.show_config(&[], &[]).assert_failed(2, &expected_message);
@@ -421,7 +421,7 @@ fn invalid_value_error_names_its_origin_and_the_accepted_values() {
 }
 
 #[test]
-fn invalid_service_error_names_its_line_and_a_specific_fix() {
+fn invalid_service_error_shows_line_number_and_fix() {
     let valid_service = "name = \"a\"\n[[service]]\nname = \"web\"\naddress = \":8080\"\n";
     for (table, expected_message, expected_fix) in [
         (
@@ -482,7 +482,7 @@ fn rejects_a_missing_or_malformed_config_file() {
 /// If the hostname is not a valid node name, `config show` prints no name and exits with code 2.
 #[test]
 fn node_name_defaults_to_the_hostname() {
-    let output = run(&["config", "show"]);
+    let output = run_tidings(&["config", "show"]);
     let name_row = output.stdout.lines().find(|line| line.starts_with("name ")).expect("a row");
     assert!(
         name_row.ends_with("default") && name_row.contains(" - ") == (output.exit_code == Some(2)),
@@ -494,7 +494,7 @@ fn node_name_defaults_to_the_hostname() {
 /// Docker Compose, Windows and templates can add quotes, carriage returns, empty list items and brackets to a
 /// value.
 #[test]
-fn strips_quotes_and_other_platform_artefacts_from_variables() {
+fn strips_quotes_and_carriage_returns_from_environment_variables() {
     let environment = [
         ("TIDINGS_NAME", "\"a\""),
         ("TIDINGS_CLUSTER", "'prod'\r"),
@@ -517,7 +517,7 @@ fn strips_quotes_and_other_platform_artefacts_from_variables() {
 }
 
 #[test]
-fn rejects_an_unspecified_listen_address_without_advertise() {
+fn wildcard_listen_address_requires_an_advertise_address() {
     show_config(&["--name", "a", "--listen", "0.0.0.0:0"], &[])
         .assert_failed(2, "no other node can reach this one at 0.0.0.0:0");
     let advertise_flags = ["--name", "a", "--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0"];
@@ -538,7 +538,7 @@ fn rejects_incomplete_tls_and_token_settings() {
         (&["--api", "127.0.0.1:1", "--api", "127.0.0.1:2"], "api can't be", "give an address as"),
     ] {
         let args = [&["--name", "a"], args].concat();
-        for output in [show_config(&args, &[]), run_agent_expecting_startup_failure(&args)] {
+        for output in [show_config(&args, &[]), run_failing_agent(&args)] {
             output.assert_failed(2, expected_message);
             output.assert_failed(2, &format!("\nfix: {expected_fix}"));
         }
@@ -558,7 +558,7 @@ fn rejects_seeds_together_with_neighbours() {
         "fix: give neighbours alone if this node may gossip with nobody else, and seeds alone if it may\n";
     let conflicting_flags = ["--name", "a", "--seed", "a:1", "--neighbour", "b:2"];
     for output in
-        [show_config(&conflicting_flags, &[]), run_agent_expecting_startup_failure(&conflicting_flags)]
+        [show_config(&conflicting_flags, &[]), run_failing_agent(&conflicting_flags)]
     {
         output.assert_failed(2, "a node has seeds or neighbours, and not both");
         assert!(output.stderr.ends_with(expected_fix), "{}", output.stderr);

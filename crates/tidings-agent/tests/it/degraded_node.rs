@@ -10,14 +10,14 @@ use serde_json::Value;
 use crate::harness::{Agent, reserve_address, wait_for_log};
 
 /// Registers the service `web` with a TCP check, which passes until the returned listener is dropped.
-fn register_checked_service(agent: &Agent) -> TcpListener {
+fn register_tcp_checked_service(agent: &Agent) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("an address").port();
     let address = format!(":{port}");
     let check_url = format!("tcp://:{port}");
     let flags =
         ["--id", "1", "--address", &address, "--check", &check_url, "--every", "100ms", "--timeout", "5s"];
-    assert!(agent.run_ok(&[&["service", "register", "web"][..], &flags].concat()).contains("is passing"));
+    assert!(agent.run_cli_ok(&[&["service", "register", "web"][..], &flags].concat()).contains("is passing"));
     listener
 }
 
@@ -27,7 +27,7 @@ fn has_health(instances: &Value, health: &str) -> bool {
         .is_some_and(|instances| instances.iter().any(|instance| instance["health"] == health))
 }
 
-fn format_reasons(status: &Value) -> String {
+fn format_status_problems(status: &Value) -> String {
     status["reasons"].as_array().expect("reasons").iter().map(|reason| format!("{reason}\n")).collect()
 }
 
@@ -52,8 +52,8 @@ fn health_changes_spread_while_the_disk_fails_or_hangs() {
     for should_hang in [false, true] {
         let dir = tempfile::tempdir().expect("a directory");
         let agent = Agent::start("one", &["--data-dir", dir.path().to_str().expect("text")]);
-        let peer = Agent::join("other", &agent, &[]);
-        let web_listener = register_checked_service(&agent);
+        let peer = Agent::start_with_seed("other", &agent, &[]);
+        let web_listener = register_tcp_checked_service(&agent);
         peer.poll_json_until("/v1/services/web", |instances| has_health(instances, "passing"));
         break_disk(dir.path(), should_hang);
         drop(web_listener);
@@ -64,16 +64,16 @@ fn health_changes_spread_while_the_disk_fails_or_hangs() {
                 .body
                 .contains("tidings_service_failing{service=\"web\",id=\"1\"} 1")
         );
-        agent.run_ok(&["service", "maintenance", "web", "on"]);
+        agent.run_cli_ok(&["service", "maintenance", "web", "on"]);
         peer.poll_json_until("/v1/services/web", |instances| has_health(instances, "maintenance"));
-        agent.run_ok(&["service", "load", "web", "12"]);
-        agent.run_ok(&["set", "session", "a", "--ephemeral"]);
+        agent.run_cli_ok(&["service", "load", "web", "12"]);
+        agent.run_cli_ok(&["set", "session", "a", "--ephemeral"]);
         peer.wait_for_key("one/session=a");
-        agent.run_ok(&["service", "deregister", "web"]);
+        agent.run_cli_ok(&["service", "deregister", "web"]);
         peer.poll_json_until("/v1/services/web", |instances| instances == &Value::Array(Vec::new()));
         let expected_reason =
             if should_hang { "the disk has not answered" } else { "the state cannot be saved" };
-        agent.poll_json_until("/v1/status", |status| format_reasons(status).contains(expected_reason));
+        agent.poll_json_until("/v1/status", |status| format_status_problems(status).contains(expected_reason));
         agent.signal("TERM");
         peer.poll_json_until("/v1/members/one", |member| member["state"] == "departed");
     }
@@ -81,10 +81,10 @@ fn health_changes_spread_while_the_disk_fails_or_hangs() {
 
 /// The node's keys already fill its state size limit, the `max_bytes` setting.
 #[test]
-fn node_at_its_size_limit_still_reports_a_failing_service() {
+fn state_size_limit_does_not_hide_a_failing_service() {
     let agent = Agent::start("one", &["--max-bytes", "2KiB"]);
-    let peer = Agent::join("other", &agent, &[]);
-    let web_listener = register_checked_service(&agent);
+    let peer = Agent::start_with_seed("other", &agent, &[]);
+    let web_listener = register_tcp_checked_service(&agent);
     let write_statuses =
         (0..).map(|index| agent.request("PUT", &format!("/v1/kv/one/k{index}"), &[b'x'; 64]).status);
     assert_eq!(write_statuses.take(100).find(|status| *status != 200), Some(507));
@@ -97,13 +97,13 @@ fn node_at_its_size_limit_still_reports_a_failing_service() {
 #[test]
 fn status_reports_a_failing_service_as_a_problem() {
     let agent = Agent::start("a", &[]);
-    let web_listener = register_checked_service(&agent);
-    assert_eq!(agent.run(&["status", "--check"]).exit_code, Some(0));
+    let web_listener = register_tcp_checked_service(&agent);
+    assert_eq!(agent.run_cli(&["status", "--check"]).exit_code, Some(0));
     drop(web_listener);
     let status = agent.poll_json_until("/v1/status", |status| status["ok"] == false);
-    assert!(format_reasons(&status).contains("web 1 fails its check (it takes no connection"), "{status}");
-    assert_eq!(agent.run(&["status", "--check"]).exit_code, Some(1));
-    agent.run_ok(&["service", "maintenance", "web", "on"]);
+    assert!(format_status_problems(&status).contains("web 1 fails its check (it takes no connection"), "{status}");
+    assert_eq!(agent.run_cli(&["status", "--check"]).exit_code, Some(1));
+    agent.run_cli_ok(&["service", "maintenance", "web", "on"]);
     agent.poll_json_until("/v1/status", |status| status["ok"] == true);
 }
 
@@ -111,12 +111,12 @@ fn status_reports_a_failing_service_as_a_problem() {
 /// health must not change.
 #[cfg(target_os = "linux")]
 #[test]
-fn instance_keeps_its_health_while_the_agent_is_out_of_file_descriptors() {
+fn file_descriptor_exhaustion_leaves_service_health_unchanged() {
     let dir = tempfile::tempdir().expect("a directory");
     let log_path = dir.path().join("log");
     let agent = Agent::start_with_log_file("one", &[], &log_path);
-    let peer = Agent::join("other", &agent, &[]);
-    let web_listener = register_checked_service(&agent);
+    let peer = Agent::start_with_seed("other", &agent, &[]);
+    let web_listener = register_tcp_checked_service(&agent);
     peer.poll_json_until("/v1/services/web", |instances| has_health(instances, "passing"));
     // Waits for the check at registration and for the first periodic check.
     assert_eq!(web_listener.incoming().take(2).flatten().count(), 2);
@@ -136,7 +136,7 @@ fn instance_keeps_its_health_while_the_agent_is_out_of_file_descriptors() {
 /// address as lost just because it could not check its addresses for a while.
 #[cfg(target_os = "linux")]
 #[test]
-fn running_out_of_file_descriptors_is_not_mistaken_for_a_lost_address() {
+fn file_descriptor_exhaustion_is_not_reported_as_ip_address_loss() {
     use std::io::{BufReader, Write as _};
 
     // The agent knows no other node, so nothing is sent from or to this address.
@@ -147,7 +147,7 @@ fn running_out_of_file_descriptors_is_not_mistaken_for_a_lost_address() {
         let request = format!("GET /v1/members/one HTTP/1.1\r\nHost: {}\r\n\r\n", agent.api_address);
         connection.get_mut().write_all(request.as_bytes()).expect("the agent reads");
         let member: Value =
-            serde_json::from_slice(&crate::events::read_response_body(&mut connection)).expect("JSON");
+            serde_json::from_slice(&crate::event_stream::read_response_body(&mut connection)).expect("JSON");
         member["heartbeat"].as_u64().expect("a number")
     };
     // The agent checks its address at least once in ten rounds.
@@ -163,11 +163,11 @@ fn running_out_of_file_descriptors_is_not_mistaken_for_a_lost_address() {
     agent.set_open_file_limit(original_limit);
     wait_ten_rounds();
     let status = agent.get_json("/v1/status");
-    assert!(!format_reasons(&status).contains("no longer has the address"), "{status}");
+    assert!(!format_status_problems(&status).contains("no longer has the address"), "{status}");
 }
 
 #[test]
-fn logs_an_unresponsive_seed_and_its_recovery() {
+fn agent_logs_seed_outage_and_recovery() {
     let dir = tempfile::tempdir().expect("a directory");
     let log_path = dir.path().join("log");
     let seed = reserve_address().to_string();
@@ -180,16 +180,16 @@ fn logs_an_unresponsive_seed_and_its_recovery() {
 /// A node that is cut off for longer than `forget_after` has forgotten all its unreachable members. It must
 /// still report that its seeds do not respond.
 #[test]
-fn node_that_forgot_all_peers_still_reports_a_problem() {
+fn isolated_node_reports_a_problem_after_forgetting_all_peers() {
     let seed = Agent::start("one", &[]);
-    let peer = Agent::join("other", &seed, &["--forget-after", "6s"]);
-    peer.wait_for_members(2);
+    let peer = Agent::start_with_seed("other", &seed, &["--forget-after", "6s"]);
+    peer.wait_for_live_members(2);
     seed.signal("STOP");
     peer.poll_json_until("/v1/members?all=true", |members| {
         members.as_array().is_some_and(|members| members.iter().any(|member| member["state"] == "forgotten"))
     });
-    let status = peer.poll_json_until("/v1/status", |status| !format_reasons(status).contains("unreachable"));
-    let reasons = format_reasons(&status);
+    let status = peer.poll_json_until("/v1/status", |status| !format_status_problems(status).contains("unreachable"));
+    let reasons = format_status_problems(&status);
     assert!(
         reasons.contains("no other node answers, and none of the seeds: ")
             && reasons.contains("no longer answers"),
@@ -200,7 +200,7 @@ fn node_that_forgot_all_peers_still_reports_a_problem() {
 /// A seed's DNS name may resolve to this node before it resolves to the other nodes. With `ready_alone_after`
 /// set to `never`, the node does not start a new cluster on its own in that case.
 #[test]
-fn node_seeded_only_by_itself_becomes_ready_unless_configured_to_wait_for_peers() {
+fn self_seeded_node_becomes_ready_unless_peers_are_required() {
     let own_address = reserve_address().to_string();
     let readyz_status = |args: &[&str]| {
         let agent =

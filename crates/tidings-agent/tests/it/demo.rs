@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, run, tidings_command};
+use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, run_tidings, tidings_command};
 
 fn parse_steps(output: &CommandOutput) -> Vec<Value> {
     output.stdout.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
@@ -16,7 +16,7 @@ fn parse_steps(output: &CommandOutput) -> Vec<Value> {
 
 #[test]
 fn demo_ends_with_a_converged_cluster() {
-    let output = run(&["demo", "--nodes", "3"]);
+    let output = run_tidings(&["demo", "--nodes", "3"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     for expected_text in
         ["\n1. ", "\n4. ", "\n5. ", "converged: all 3 digests are ", "theory: ", "unreachable", " bytes, "]
@@ -28,7 +28,7 @@ fn demo_ends_with_a_converged_cluster() {
 
 #[test]
 fn demo_prints_every_step_as_json() {
-    let output = run(&["demo", "--nodes", "2", "--seed-number", "7", "-o", "jsonl"]);
+    let output = run_tidings(&["demo", "--nodes", "2", "--seed-number", "7", "-o", "jsonl"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     let steps = parse_steps(&output);
     let names: Vec<_> = steps.iter().map(|step| step["step"].as_str().expect("a name")).collect();
@@ -66,7 +66,7 @@ fn demo_prints_every_step_as_json() {
 #[test]
 fn demo_completes_with_25_percent_packet_loss() {
     let started_at = Instant::now();
-    let output = run(&["demo", "--loss", "0.25", "-o", "jsonl"]);
+    let output = run_tidings(&["demo", "--loss", "0.25", "-o", "jsonl"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     assert!(started_at.elapsed() < Duration::from_secs(40), "thirty seconds, and some for a busy machine");
     let steps = parse_steps(&output);
@@ -82,8 +82,8 @@ fn demo_completes_with_25_percent_packet_loss() {
 }
 
 #[test]
-fn demo_reports_packet_loss_within_80_columns() {
-    let output = run(&["demo", "--nodes", "2", "--loss", "0.1", "--seconds", "20"]);
+fn demo_output_with_packet_loss_fits_80_columns() {
+    let output = run_tidings(&["demo", "--nodes", "2", "--loss", "0.1", "--seconds", "20"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     assert!(output.stdout.contains("\n10% of all datagrams are lost at random."), "{}", output.stdout);
     assert!(output.stdout.contains(" lost) and "), "{}", output.stdout);
@@ -92,8 +92,8 @@ fn demo_reports_packet_loss_within_80_columns() {
 }
 
 #[test]
-fn demo_exits_with_1_when_it_times_out() {
-    let output = run(&["demo", "--loss", "0.9", "--seconds", "1", "-o", "json"]);
+fn demo_exits_with_1_on_timeout() {
+    let output = run_tidings(&["demo", "--loss", "0.9", "--seconds", "1", "-o", "json"]);
     output.assert_failed(1, ", within 1 s");
     output.assert_failed(1, "\nfix: run it again with fewer --nodes or more --seconds");
     let steps: Value = serde_json::from_str(&output.stdout).expect("what was told so far is JSON");
@@ -111,7 +111,7 @@ fn demo_exits_with_2_for_out_of_range_flags() {
         (["--loss", "NaN"], "give a share from 0 to 0.9"),
         (["--loss", "much"], "give a share from 0 to 0.9"),
     ] {
-        let output = run(&[&["demo"][..], &args].concat());
+        let output = run_tidings(&[&["demo"][..], &args].concat());
         output.assert_failed(2, expected_message);
         assert_eq!(output.stdout, "", "{args:?}");
     }
@@ -150,10 +150,10 @@ fn demo_api_accepts_actions_only_after_the_scripted_steps() {
         )
     };
     let kill_action = r#"{"act": "kill"}"#;
-    post_action(kill_action, "").assert_problem(409, "not-now");
+    post_action(kill_action, "").assert_problem_json(409, "not-now");
     wait_for_line("Now the cluster is yours");
 
-    post_action(kill_action, "Origin: http://elsewhere.example").assert_problem(403, "foreign-site");
+    post_action(kill_action, "Origin: http://elsewhere.example").assert_problem_json(403, "foreign-site");
     for (body, status, problem_type) in [
         ("kill", 400, "bad-request"),
         (r#"{"act": "burn"}"#, 400, "bad-request"),
@@ -162,7 +162,7 @@ fn demo_api_accepts_actions_only_after_the_scripted_steps() {
         (r#"{"act": "resume"}"#, 409, "not-now"),
         (r#"{"act": "lose", "share": 1.5}"#, 400, "bad-request"),
     ] {
-        post_action(body, "").assert_problem(status, problem_type);
+        post_action(body, "").assert_problem_json(status, problem_type);
     }
     let response = post_action(kill_action, "");
     assert_eq!(response.status, 200, "{}", response.body);
@@ -176,6 +176,6 @@ fn demo_api_accepts_actions_only_after_the_scripted_steps() {
 fn ordinary_agent_does_not_serve_the_demo_routes() {
     let agent = Agent::start("api-1", &[]);
     for (method, path) in [("GET", "/v1/demo"), ("POST", "/v1/demo"), ("GET", "/v1/demo/exchanges")] {
-        agent.request(method, path, br#"{"act": "kill"}"#).assert_problem(404, "no-such-route");
+        agent.request(method, path, br#"{"act": "kill"}"#).assert_problem_json(404, "no-such-route");
     }
 }

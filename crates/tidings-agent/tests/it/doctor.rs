@@ -5,9 +5,9 @@ use std::net::UdpSocket;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, CommandOutput, run, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_tidings, tidings_command};
 
-mod loopback;
+mod loopback_notice;
 
 /// Runs `tidings doctor`. Unless `args` overrides them, it checks a node `ann` that is not running, on free
 /// ports.
@@ -15,7 +15,7 @@ fn run_doctor(args: &[&str]) -> CommandOutput {
     let default_args = ["doctor", "--name", "ann", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"];
     let missing_flags =
         default_args[1..].chunks(2).filter(|flag| !args.contains(&flag[0])).flatten().copied();
-    run(&[&["doctor"], args, &missing_flags.collect::<Vec<_>>()].concat())
+    run_tidings(&[&["doctor"], args, &missing_flags.collect::<Vec<_>>()].concat())
 }
 
 fn parse_report(output: &CommandOutput) -> Value {
@@ -92,10 +92,10 @@ fn doctor_lists_each_problem_and_exits_with_1() {
 }
 
 #[test]
-fn doctor_recognises_a_running_agent_and_does_not_disturb_it() {
+fn doctor_leaves_a_running_agent_undisturbed() {
     let bob = Agent::start("bob", &[]);
-    let ann = Agent::join("ann", &bob, &[]);
-    ann.wait_for_members(2);
+    let ann = Agent::start_with_seed("ann", &bob, &[]);
+    ann.wait_for_live_members(2);
     let listen = ann.gossip_address.to_string();
     let api = ann.api_address.to_string();
     let seed = bob.gossip_address.to_string();

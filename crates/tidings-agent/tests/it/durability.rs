@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, CommandOutput, tidings_command};
 
-const AGENT_RUN_COUNT: u64 = 200;
+const KILL_RESTART_CYCLES: u64 = 200;
 /// The number of concurrent writers. With several, a kill is likely to interrupt some writes.
 const WRITER_COUNT: usize = 3;
 
@@ -116,7 +116,7 @@ fn read_recovered_state(agent: &Agent) -> (u64, Vec<KeyState>) {
 /// The agent must keep every acknowledged write, and must never reuse a generation, lower a key's version, or
 /// give one version to two writes.
 #[test]
-fn two_hundred_kills_lose_no_acknowledged_write_and_reuse_no_generation() {
+fn repeated_kills_preserve_acknowledged_writes_and_unique_generations() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
     let mut rng = LinearCongruentialRng(69);
@@ -125,7 +125,7 @@ fn two_hundred_kills_lose_no_acknowledged_write_and_reuse_no_generation() {
     let mut latest_generation = 0;
     let mut acknowledged_count = 0;
     let mut recovered_in_flight = 0;
-    for incarnation in 0..AGENT_RUN_COUNT {
+    for incarnation in 0..KILL_RESTART_CYCLES {
         if incarnation % 4 == 3 {
             kill_while_starting(dir.path(), rng.next_below(1_500));
         }
@@ -162,7 +162,7 @@ fn two_hundred_kills_lose_no_acknowledged_write_and_reuse_no_generation() {
     println!(
         "{acknowledged_count} writes acknowledged; {recovered_in_flight} more were found that were on their way"
     );
-    assert!(acknowledged_count > AGENT_RUN_COUNT && recovered_in_flight > 0);
+    assert!(acknowledged_count > KILL_RESTART_CYCLES && recovered_in_flight > 0);
 }
 
 /// Writes to the agent, and kills it after `ack_count` acknowledgements. Returns all writes that were
@@ -189,7 +189,7 @@ fn write_until_killed(agent: Agent, keys: &[KeyState], ack_count: u64) -> Vec<Ac
 /// With a file size limit of zero, the agent cannot save a new generation, so it must report an error instead
 /// of starting.
 #[test]
-fn agent_that_cannot_save_its_generation_does_not_start() {
+fn startup_fails_if_the_generation_cannot_be_saved() {
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().to_str().expect("a path in UTF-8");
     let script = "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\"";
@@ -201,34 +201,34 @@ fn agent_that_cannot_save_its_generation_does_not_start() {
     output.assert_failed(1, "\nfix: make room on the disk of the data directory, and start again\n");
     assert_eq!(output.stdout, "", "it was never ready");
     let agent = Agent::start("node", &["--data-dir", path]);
-    agent.run_ok(&["set", "there is", "room"]);
+    agent.run_cli_ok(&["set", "there is", "room"]);
 }
 
 /// While the running agent cannot save its state, writes fail and its status reports a disk problem. Once the
 /// disk works again, writes succeed and the problem disappears.
 #[test]
-fn agent_reports_a_failing_disk_and_recovers_with_it() {
+fn agent_reports_disk_failure_until_the_disk_recovers() {
     let dir = TempDir::new().expect("a directory");
     let agent = Agent::start("node", &["--data-dir", dir.path().to_str().expect("a path in UTF-8")]);
-    agent.run_ok(&["set", "color", "green"]);
+    agent.run_cli_ok(&["set", "color", "green"]);
     let files = ["state-0", "state-1", "journal"]
         .map(|file| (dir.path().join(file), dir.path().join(format!("{file}.kept"))));
     for (file, backup) in &files {
         // Writing to a directory fails, which simulates a full disk.
         fs::rename(file, backup).and_then(|()| fs::create_dir(file)).expect("the test owns the directory");
     }
-    agent.run(&["set", "color", "red"]).assert_failed(1, "the write could not be saved: ");
-    agent.request("PUT", "/v1/kv/@self/color", b"red").assert_problem(507, "no-room");
-    let table = agent.run_ok(&["status"]);
+    agent.run_cli(&["set", "color", "red"]).assert_failed(1, "the write could not be saved: ");
+    agent.request("PUT", "/v1/kv/@self/color", b"red").assert_problem_json(507, "no-room");
+    let table = agent.run_cli_ok(&["status"]);
     assert!(
         table.contains("  ! the state cannot be saved (") && table.contains("\ndisk        failing\n"),
         "{table}"
     );
-    assert_eq!(agent.run_ok(&["get", "@self", "color"]), "green");
+    assert_eq!(agent.run_cli_ok(&["get", "@self", "color"]), "green");
     for (file, backup) in &files {
         fs::remove_dir(file).and_then(|()| fs::rename(backup, file)).expect("the test owns the directory");
     }
     agent.poll_json_until("/v1/status", |status| status["disk"] == "well");
-    agent.run_ok(&["set", "color", "blue"]);
-    assert!(agent.run_ok(&["status"]).contains("\ndisk        well\n"));
+    agent.run_cli_ok(&["set", "color", "blue"]);
+    assert!(agent.run_cli_ok(&["status"]).contains("\ndisk        well\n"));
 }

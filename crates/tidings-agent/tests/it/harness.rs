@@ -88,7 +88,7 @@ fn read_signal_mask(pid: &str, field: &str) -> u64 {
 }
 
 /// Runs a `tidings` command and waits for it to exit.
-pub(crate) fn run(args: &[&str]) -> CommandOutput {
+pub(crate) fn run_tidings(args: &[&str]) -> CommandOutput {
     tidings_command().args(args).output().expect("the binary runs").into()
 }
 
@@ -104,8 +104,8 @@ fn with_default_flags<'a>(args: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Runs an agent that is expected to exit during startup, and returns its output.
-pub(crate) fn run_agent_expecting_startup_failure(args: &[&str]) -> CommandOutput {
-    run(&[&["agent"][..], &with_default_flags(args)].concat())
+pub(crate) fn run_failing_agent(args: &[&str]) -> CommandOutput {
+    run_tidings(&[&["agent"][..], &with_default_flags(args)].concat())
 }
 
 impl Agent {
@@ -123,7 +123,7 @@ impl Agent {
     }
 
     /// Starts an agent that serves HTTP at `api` and gossips at the default interval.
-    pub(crate) fn start_with_api(name: &str, api: &str) -> Self {
+    pub(crate) fn start_with_api_address(name: &str, api: &str) -> Self {
         let mut command = tidings_command();
         command.args(["agent", "--name", name, "--listen", "127.0.0.1:0", "--api", api]);
         Self::spawn(name, command)
@@ -188,13 +188,13 @@ impl Agent {
     }
 
     /// Starts an agent with `seed` as its seed node.
-    pub(crate) fn join(name: &str, seed: &Self, args: &[&str]) -> Self {
+    pub(crate) fn start_with_seed(name: &str, seed: &Self, args: &[&str]) -> Self {
         let seed = seed.gossip_address.to_string();
         Self::start(name, &[&["--seed", &seed], args].concat())
     }
 
     /// Runs a `tidings` command against this agent's API.
-    pub(crate) fn run(&self, args: &[&str]) -> CommandOutput {
+    pub(crate) fn run_cli(&self, args: &[&str]) -> CommandOutput {
         tidings_command()
             .args(args)
             .args(["--api", &self.api_endpoint])
@@ -204,33 +204,33 @@ impl Agent {
     }
 
     /// Runs a command against this agent, asserts that it succeeds, and returns its stdout.
-    pub(crate) fn run_ok(&self, args: &[&str]) -> String {
-        let output = self.run(args);
+    pub(crate) fn run_cli_ok(&self, args: &[&str]) -> String {
+        let output = self.run_cli(args);
         assert_eq!(output.exit_code, Some(0), "{args:?} of {}: {}", self.name, output.stderr);
         output.stdout
     }
 
     /// Runs a command against this agent with `-o json`, asserts that it succeeds, and parses its stdout.
-    pub(crate) fn run_json(&self, args: &[&str]) -> Value {
-        let stdout = self.run_ok(&[args, &["-o", "json"]].concat());
+    pub(crate) fn run_cli_json(&self, args: &[&str]) -> Value {
+        let stdout = self.run_cli_ok(&[args, &["-o", "json"]].concat());
         serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{args:?}: {error}: {stdout}"))
     }
 
     /// Returns the entry for the node `name` in this agent's member list.
     pub(crate) fn member(&self, name: &str) -> Value {
-        let members = self.run_json(&["members"]);
+        let members = self.run_cli_json(&["members"]);
         let mut members = members.as_array().expect("an array").iter();
         members.find(|member| member["name"] == name).unwrap_or_else(|| panic!("no member {name}")).clone()
     }
 
     /// Waits until this agent has a key, given as `OWNER/KEY` or `OWNER/KEY=VALUE`.
     pub(crate) fn wait_for_key(&self, key: &str) {
-        self.run_ok(&["wait", "--key", key]);
+        self.run_cli_ok(&["wait", "--key", key]);
     }
 
     /// Waits until this agent counts exactly `count` live members.
-    pub(crate) fn wait_for_members(&self, count: usize) {
-        self.run_ok(&["wait", "--members", &count.to_string()]);
+    pub(crate) fn wait_for_live_members(&self, count: usize) {
+        self.run_cli_ok(&["wait", "--members", &count.to_string()]);
     }
 
     /// Sends the agent a signal, given by its name, for example `HUP`.
@@ -372,7 +372,7 @@ impl HttpResponse {
 
     /// Asserts that this is an `application/problem+json` response with the given status and problem type.
     #[track_caller]
-    pub(crate) fn assert_problem(&self, status: u16, kind: &str) {
+    pub(crate) fn assert_problem_json(&self, status: u16, kind: &str) {
         assert_eq!(self.status, status, "{}", self.body);
         assert!(self.headers.contains("content-type: application/problem+json\r\n"), "{}", self.headers);
         let body = self.json();

@@ -7,10 +7,10 @@ use std::time::Duration;
 use domain::base::iana::{ExtendedErrorCode, Rcode, Rtype};
 use serde_json::{Value, json};
 
-use crate::dns::query_with_edns;
+use crate::dns_protocol::query_with_edns;
 use crate::harness::Agent;
-use crate::machines::Machines;
-use crate::services::{DnsResponse, dns_lookup};
+use crate::simulated_machines::SimulatedMachines;
+use crate::service_discovery::{DnsResponse, dns_lookup};
 
 /// Calls `lookup` often enough to see every possible result, and returns all addresses that it returned.
 fn sample_addresses(lookup: impl FnMut() -> Vec<String>) -> BTreeSet<String> {
@@ -22,17 +22,17 @@ fn single_address_lookups_prefer_the_local_zone() {
     let zone_args = |zone| ["--zone", zone, "--dns", "127.0.0.1:0"];
     let first_agent = Agent::start("one", &zone_args("a"));
     let peers = [
-        Agent::join("two", &first_agent, &zone_args("b")),
-        Agent::join("three", &first_agent, &zone_args("c")),
+        Agent::start_with_seed("two", &first_agent, &zone_args("b")),
+        Agent::start_with_seed("three", &first_agent, &zone_args("c")),
     ];
     for (agent, address) in
         [&first_agent, &peers[0], &peers[1]].iter().zip(["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"])
     {
-        agent.wait_for_members(3);
-        agent.run_ok(&["service", "register", "web", "--address", address]);
+        agent.wait_for_live_members(3);
+        agent.run_cli_ok(&["service", "register", "web", "--address", address]);
     }
     for (agent, nearby_ip) in [(&first_agent, "10.0.0.1"), (&peers[0], "10.0.0.2")] {
-        agent.run_ok(&["wait", "--service", "web=3"]);
+        agent.run_cli_ok(&["wait", "--service", "web=3"]);
         let dns_server = agent.dns_address.expect("the agent serves DNS");
         assert_eq!(
             sample_addresses(|| dns_lookup(dns_server, "web.service.tidings", Rtype::A).records),
@@ -53,19 +53,19 @@ fn single_address_lookups_prefer_the_local_zone() {
         assert_eq!(agent.get_json("/v1/services/web?live=true").as_array().map(Vec::len), Some(3));
         assert_eq!(agent.get_json("/v1/services/web?zone=c")[0]["node"], "three");
     }
-    assert_eq!(first_agent.run_ok(&["pick", "web", "--zone", "b"]), "10.0.0.2:80\n");
+    assert_eq!(first_agent.run_cli_ok(&["pick", "web", "--zone", "b"]), "10.0.0.2:80\n");
     first_agent
-        .run(&["pick", "web", "--zone", "d"])
+        .run_cli(&["pick", "web", "--zone", "d"])
         .assert_failed(1, "in the zone \"d\" is live\nfix: its instances are in a, b, c\n");
 }
 
 #[test]
-fn returns_a_doubtful_instance_if_none_is_live() {
+fn lookup_falls_back_to_instances_with_unconfirmed_health() {
     let first_agent = Agent::start("one", &["--dns", "127.0.0.1:0"]);
     let dns_server = first_agent.dns_address.expect("the agent serves DNS");
-    let peer = Agent::join("other", &first_agent, &[]);
-    peer.run_ok(&["service", "register", "web", "--address", "10.0.0.2:80"]);
-    first_agent.run_ok(&["wait", "--service", "web"]);
+    let peer = Agent::start_with_seed("other", &first_agent, &[]);
+    peer.run_cli_ok(&["service", "register", "web", "--address", "10.0.0.2:80"]);
+    first_agent.run_cli_ok(&["wait", "--service", "web"]);
     drop(peer);
     first_agent.poll_json_until("/v1/services/web", |instances| instances[0]["live"] == false);
 
@@ -74,7 +74,7 @@ fn returns_a_doubtful_instance_if_none_is_live() {
         (&instances[0]["live"], &instances[0]["doubtful"], instances.get(1)),
         (&json!(false), &json!(true), None)
     );
-    let picked = first_agent.run(&["pick", "web"]);
+    let picked = first_agent.run_cli(&["pick", "web"]);
     assert_eq!((picked.exit_code, picked.stdout.as_str()), (Some(0), "10.0.0.2:80\n"));
     assert!(
         picked.stderr.starts_with("warning: no instance of web is live, and 80 of other may not answer: ")
@@ -88,32 +88,32 @@ fn returns_a_doubtful_instance_if_none_is_live() {
     let targets = first_agent.get_json("/v1/sd/prometheus?service=web");
     assert_eq!(targets[0]["labels"]["__meta_tidings_live"], "false");
     first_agent
-        .run(&["wait", "--service", "web", "--timeout", "0s"])
+        .run_cli(&["wait", "--service", "web", "--timeout", "0s"])
         .assert_failed(4, "0 live instances of web");
 
     // A live instance takes precedence over the doubtful one.
-    first_agent.run_ok(&["service", "register", "web", "--address", "10.0.0.1:80"]);
+    first_agent.run_cli_ok(&["service", "register", "web", "--address", "10.0.0.1:80"]);
     assert_eq!(
         dns_lookup(dns_server, "web.service.tidings", Rtype::SRV).records,
         ["1 1 80 0a000001.addr.tidings"]
     );
-    first_agent.run_ok(&["service", "maintenance", "web", "on"]);
-    assert_eq!(first_agent.run_ok(&["pick", "web"]), "10.0.0.2:80\n");
-    first_agent.run_ok(&["remove", "other"]);
+    first_agent.run_cli_ok(&["service", "maintenance", "web", "on"]);
+    assert_eq!(first_agent.run_cli_ok(&["pick", "web"]), "10.0.0.2:80\n");
+    first_agent.run_cli_ok(&["remove", "other"]);
     assert_eq!(dns_lookup(dns_server, "web.service.tidings", Rtype::SRV), DnsResponse::empty(Rcode::NOERROR));
-    first_agent.request("GET", "/v1/services/web/pick", b"").assert_problem(503, "none-live");
+    first_agent.request("GET", "/v1/services/web/pick", b"").assert_problem_json(503, "none-live");
 }
 
 #[test]
-fn srv_records_that_mix_live_and_doubtful_instances_are_marked_as_stale() {
+fn srv_response_with_unconfirmed_instances_is_marked_stale() {
     let first_agent = Agent::start("one", &["--dns", "127.0.0.1:0"]);
-    first_agent.run_ok(&["service", "register", "web", "--address", "10.0.0.1:80"]);
+    first_agent.run_cli_ok(&["service", "register", "web", "--address", "10.0.0.1:80"]);
     let peers = [2, 3, 4].map(|number| {
-        let peer = Agent::join(&format!("other-{number}"), &first_agent, &[]);
-        peer.run_ok(&["service", "register", "web", "--address", &format!("10.0.0.{number}:80")]);
+        let peer = Agent::start_with_seed(&format!("other-{number}"), &first_agent, &[]);
+        peer.run_cli_ok(&["service", "register", "web", "--address", &format!("10.0.0.{number}:80")]);
         peer
     });
-    first_agent.run_ok(&["wait", "--service", "web=4"]);
+    first_agent.run_cli_ok(&["wait", "--service", "web=4"]);
     // An agent that loses all its peers at once assumes that it is cut off, and keeps their instances in lists.
     for peer in &peers {
         peer.signal("STOP");
@@ -138,7 +138,7 @@ fn srv_records_that_mix_live_and_doubtful_instances_are_marked_as_stale() {
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn service_requests_succeed_while_gossip_is_blocked() {
-    let mut machines = Machines::new("routing", Duration::from_secs(180));
+    let mut machines = SimulatedMachines::new("routing", Duration::from_secs(180));
     let mut run_ok = |machine: &str, command: &str| {
         let output = machines.run(machine, command, None);
         assert_eq!(output.exit_code, "0", "{machine}: {command}\n{}{}", output.stdout, output.stderr);

@@ -22,17 +22,17 @@ fn random_and_corrupted_datagrams_are_counted_and_change_nothing() {
     let isolated = Agent::start("lonely", &["--seed", &fake_seed]);
     // The high `--patience` keeps these two from declaring each other unreachable on a busy machine.
     let target = Agent::start("target", &["--patience", "100"]);
-    let peer = Agent::join("friend", &target, &["--patience", "100"]);
-    isolated.run_ok(&["set", "k", "v"]);
-    target.run_ok(&["set", "k", "v"]);
+    let peer = Agent::start_with_seed("friend", &target, &["--patience", "100"]);
+    isolated.run_cli_ok(&["set", "k", "v"]);
+    target.run_cli_ok(&["set", "k", "v"]);
     peer.wait_for_key("target/k=v");
-    target.wait_for_members(2);
-    peer.wait_for_members(2);
+    target.wait_for_live_members(2);
+    peer.wait_for_live_members(2);
     let valid_datagrams: Vec<_> = (0..4).map(|_| capture_datagram(&socket, &isolated)).collect();
 
     let mut rng = Xorshift(7);
     for agent in [&isolated, &target] {
-        let state_before = stable_state(agent);
+        let state_before = state_without_volatile_fields(agent);
         send_datagrams(&socket, agent, || (0..rng.next_below(1_500)).map(|_| rng.next_byte()).collect());
         send_datagrams(&socket, agent, || {
             let mut bytes = valid_datagrams[rng.next_below(valid_datagrams.len())].clone();
@@ -40,12 +40,12 @@ fn random_and_corrupted_datagrams_are_counted_and_change_nothing() {
             bytes[bit / 8] ^= 1 << (bit % 8);
             bytes
         });
-        agent.poll_json_until("/v1/status", |_| stable_state(agent) == state_before);
+        agent.poll_json_until("/v1/status", |_| state_without_volatile_fields(agent) == state_before);
     }
     let status = isolated.get_json("/v1/status");
-    assert_eq!(dropped_count(&status), received_count(&status), "{status}");
+    assert_eq!(dropped_datagram_count(&status), received_datagram_count(&status), "{status}");
     assert_eq!(status["dropped"].as_object().map(|reasons| reasons.contains_key("checksum")), Some(true));
-    target.run_ok(&["set", "k", "goes on"]);
+    target.run_cli_ok(&["set", "k", "goes on"]);
     peer.wait_for_key("target/k=goes on");
 }
 
@@ -66,25 +66,25 @@ fn send_datagrams(socket: &UdpSocket, agent: &Agent, mut next_datagram: impl FnM
         for _ in 0..BATCH_SIZE {
             socket.send_to(&next_datagram(), agent.gossip_address).expect("the datagram is sent");
         }
-        let received_before = received_count(&status);
-        let dropped_before = dropped_count(&status);
+        let received_before = received_datagram_count(&status);
+        let dropped_before = dropped_datagram_count(&status);
         status = agent.poll_json_until("/v1/status", |status| {
-            received_count(status) > received_before && dropped_count(status) > dropped_before
+            received_datagram_count(status) > received_before && dropped_datagram_count(status) > dropped_before
         });
     }
 }
 
-fn received_count(status: &Value) -> u64 {
+fn received_datagram_count(status: &Value) -> u64 {
     status["received"]["datagrams"].as_u64().expect("a number")
 }
 
-fn dropped_count(status: &Value) -> u64 {
+fn dropped_datagram_count(status: &Value) -> u64 {
     let reasons = status["dropped"].as_object().expect("an object");
     reasons.values().map(|count| count.as_u64().expect("a number")).sum()
 }
 
 /// Returns the agent's state digest and its member list, without the fields that change over time.
-fn stable_state(agent: &Agent) -> (Value, Vec<Value>) {
+fn state_without_volatile_fields(agent: &Agent) -> (Value, Vec<Value>) {
     let members = agent.get_json("/v1/members");
     let stable_fields = |member: &Value| {
         let fields = ["name", "address", "generation", "state", "keys", "max_version", "self"];

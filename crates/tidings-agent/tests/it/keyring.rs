@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, run, run_agent_expecting_startup_failure, wait_for_log};
+use crate::harness::{Agent, run_tidings, run_failing_agent, wait_for_log};
 
 /// Writes a key file that only its owner may read, and returns its path. Each agent needs its own file.
 fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
@@ -18,7 +18,7 @@ fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
 }
 
 fn generate_key() -> String {
-    let output = run(&["keyring", "generate"]);
+    let output = run_tidings(&["keyring", "generate"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     output.stdout.trim().to_owned()
 }
@@ -35,7 +35,7 @@ impl Drop for SetOnDrop<'_> {
 /// Returns the fingerprints of the encryption keys of `node`, as known to `agent`. The first one belongs to
 /// the key that `node` encrypts with.
 fn key_fingerprints(agent: &Agent, node: &str) -> Vec<String> {
-    let keyrings = agent.run_json(&["keyring", "list"]);
+    let keyrings = agent.run_cli_json(&["keyring", "list"]);
     let keyrings = keyrings.as_array().expect("an array");
     let keyring = keyrings.iter().find(|keyring| keyring["node"] == node).expect("the node is there");
     let keys = keyring["keys"].as_array().expect("an array").iter();
@@ -68,12 +68,12 @@ fn key_rotation_under_load_loses_no_writes_and_no_members() {
     for number in 1..10 {
         let name = format!("api-{number}");
         let key_file = write_key_file(&dir, &name, &[&old_key]);
-        agents.push(Agent::join(&name, &agents[0], &[&slow_gossip_flags[..], &[&key_file]].concat()));
+        agents.push(Agent::start_with_seed(&name, &agents[0], &[&slow_gossip_flags[..], &[&key_file]].concat()));
     }
     for agent in &agents {
-        agent.wait_for_members(10);
+        agent.wait_for_live_members(10);
     }
-    assert_eq!(agents[3].run_json(&["status"])["encrypted"], true);
+    assert_eq!(agents[3].run_cli_json(&["status"])["encrypted"], true);
     let new_key_file = write_key_file(&dir, "new", &[&new_key]);
 
     let should_stop = AtomicBool::new(false);
@@ -93,15 +93,15 @@ fn key_rotation_under_load_loses_no_writes_and_no_members() {
         });
         let old_fingerprints = key_fingerprints(&agents[0], "api-7");
         assert_eq!(old_fingerprints.len(), 1);
-        agents[2].run_ok(&["keyring", "install", &new_key_file]);
+        agents[2].run_cli_ok(&["keyring", "install", &new_key_file]);
         wait_for_all_keyrings(&agents[4], |keys| keys.len() == 2);
         agents[4]
-            .run(&["keyring", "remove", &old_fingerprints[0]])
+            .run_cli(&["keyring", "remove", &old_fingerprints[0]])
             .assert_failed(1, "this would lock out api-0, api-1");
         wait_for_all_keyrings(&agents[6], |keys| keys.len() == 2);
-        agents[6].run_ok(&["keyring", "use", &new_key_file]);
+        agents[6].run_cli_ok(&["keyring", "use", &new_key_file]);
         wait_for_all_keyrings(&agents[8], |keys| keys[0] != old_fingerprints[0].as_str());
-        agents[8].run_ok(&["keyring", "remove", &old_fingerprints[0]]);
+        agents[8].run_cli_ok(&["keyring", "remove", &old_fingerprints[0]]);
         drop(stop_writer);
         writer.join().expect("it wrote")
     });
@@ -109,7 +109,7 @@ fn key_rotation_under_load_loses_no_writes_and_no_members() {
         for owner in &agents {
             agent.wait_for_key(&format!("{}/count={write_count}", owner.name));
         }
-        let status = agent.run_json(&["status"]);
+        let status = agent.run_cli_json(&["status"]);
         assert_eq!((&status["live"], &status["ok"]), (&Value::from(10), &Value::from(true)), "{status}");
         let metrics = agent.request("GET", "/metrics", b"").body;
         for cause in ["silence", "unanswered attempts"] {
@@ -139,46 +139,46 @@ fn encryption_can_be_enabled_in_a_running_cluster() {
     let path = config_path.to_str().expect("a path");
     let accepting_agent = Agent::start_with_log_file("both", &["--config", path, "--seed", &seed], &log_path);
     for agent in [&plaintext_agent, &accepting_agent] {
-        agent.wait_for_members(2);
+        agent.wait_for_live_members(2);
     }
-    let status = accepting_agent.run_json(&["status"]);
+    let status = accepting_agent.run_cli_json(&["status"]);
     assert_eq!(
         (&status["encrypted"], &status["unencrypted"][0]),
         (&Value::from(false), &Value::from("plain"))
     );
-    assert!(accepting_agent.run_ok(&["status"]).contains("without encryption: plain"));
+    assert!(accepting_agent.run_cli_ok(&["status"]).contains("without encryption: plain"));
 
     write_config("on");
     accepting_agent.signal("HUP");
     wait_for_log(&log_path, &["this would lock out plain"]);
-    assert_eq!(accepting_agent.run_json(&["status"])["encrypted"], false);
-    plaintext_agent.run_ok(&["leave"]);
-    accepting_agent.run_ok(&["wait", "--members", "1"]);
+    assert_eq!(accepting_agent.run_cli_json(&["status"])["encrypted"], false);
+    plaintext_agent.run_cli_ok(&["leave"]);
+    accepting_agent.run_cli_ok(&["wait", "--members", "1"]);
     accepting_agent.signal("HUP");
     wait_for_log(&log_path, &["encryption changed"]);
-    assert_eq!(accepting_agent.run_json(&["status"])["encrypted"], true);
+    assert_eq!(accepting_agent.run_cli_json(&["status"])["encrypted"], true);
 }
 
 #[test]
 fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
     let dir = TempDir::new().expect("a directory");
     let invalid_key_file = write_key_file(&dir, "wrong", &["not a key at all"]);
-    let output = run_agent_expecting_startup_failure(&["--key-file", &invalid_key_file]);
+    let output = run_failing_agent(&["--key-file", &invalid_key_file]);
     output.assert_failed(1, "line 1 has no key: it is not base64");
-    run_agent_expecting_startup_failure(&["--key-file", "/no/such/file"])
+    run_failing_agent(&["--key-file", "/no/such/file"])
         .assert_failed(1, "cannot use the key file /no/such/file");
 
     let plaintext_agent = Agent::start("plain", &[]);
     let key_file = write_key_file(&dir, "key", &[&generate_key()]);
-    plaintext_agent.run(&["keyring", "install", &key_file]).assert_failed(1, "this node has no keys");
-    plaintext_agent.run(&["keyring", "install", &invalid_key_file]).assert_failed(1, "this node has no keys");
-    plaintext_agent.run(&["keyring", "use", "no-such-file"]).assert_failed(2, "no-such-file can't be used");
+    plaintext_agent.run_cli(&["keyring", "install", &key_file]).assert_failed(1, "this node has no keys");
+    plaintext_agent.run_cli(&["keyring", "install", &invalid_key_file]).assert_failed(1, "this node has no keys");
+    plaintext_agent.run_cli(&["keyring", "use", "no-such-file"]).assert_failed(2, "no-such-file can't be used");
 
     // Other machines could use this API without a token, so it refuses to change keys.
     let exposed_agent = Agent::start("open", &["--api", "0.0.0.0:0", "--key-file", &key_file]);
     let api = format!("127.0.0.1:{}", exposed_agent.api_address.port());
-    run(&["keyring", "install", &key_file, "--api", &api]).assert_failed(1, "so it changes no keys");
-    let list_output = run(&["keyring", "list", "--api", &api]);
+    run_tidings(&["keyring", "install", &key_file, "--api", &api]).assert_failed(1, "so it changes no keys");
+    let list_output = run_tidings(&["keyring", "list", "--api", &api]);
     assert_eq!(list_output.exit_code, Some(0), "{}", list_output.stderr);
     assert!(!list_output.stdout.contains(fs::read_to_string(&key_file).expect("a key").trim()));
 }
@@ -186,55 +186,55 @@ fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
 /// A node that cannot write its key file is reported, but still uses the new encryption key. Once the file is
 /// writable again, the node saves the next keyring change.
 #[test]
-fn reports_a_node_that_cannot_save_its_keys() {
+fn keyring_command_reports_an_unwritable_key_file() {
     let dir = TempDir::new().expect("a directory");
     let old_key = generate_key();
     let new_key = generate_key();
     let first_agent = Agent::start("first", &["--key-file", &write_key_file(&dir, "first", &[&old_key])]);
     let key_file = write_key_file(&dir, "stuck", &[&old_key]);
-    let stuck_agent = Agent::join("stuck", &first_agent, &["--key-file", &key_file]);
-    first_agent.wait_for_members(2);
+    let stuck_agent = Agent::start_with_seed("stuck", &first_agent, &["--key-file", &key_file]);
+    first_agent.wait_for_live_members(2);
     // A directory blocks the path of the temporary key file. Unlike file permissions, this also works as
     // root.
     let obstacle = dir.path().join("stuck.new");
     fs::create_dir(&obstacle).expect("the directory is created");
     let new_key_file = write_key_file(&dir, "new", &[&new_key]);
-    let output = first_agent.run(&["keyring", "install", &new_key_file]);
+    let output = first_agent.run_cli(&["keyring", "install", &new_key_file]);
     output.assert_failed(1, "the keys are changed, and these nodes can't save them: stuck\n");
-    assert!(first_agent.run_ok(&["keyring", "list"]).ends_with("\nnot saved: stuck\n"));
-    assert!(stuck_agent.run_ok(&["status"]).contains("the key file can't be written"));
+    assert!(first_agent.run_cli_ok(&["keyring", "list"]).ends_with("\nnot saved: stuck\n"));
+    assert!(stuck_agent.run_cli_ok(&["status"]).contains("the key file can't be written"));
     assert_eq!(key_fingerprints(&first_agent, "stuck").len(), 2);
     assert!(!fs::read_to_string(&key_file).expect("a key file").contains(&new_key));
 
     fs::remove_dir(&obstacle).expect("it is empty");
-    first_agent.run_ok(&["keyring", "install", &new_key_file]);
-    first_agent.run_ok(&["keyring", "use", &new_key_file]);
+    first_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
+    first_agent.run_cli_ok(&["keyring", "use", &new_key_file]);
     assert!(fs::read_to_string(&key_file).expect("a key file").contains(&new_key));
-    assert!(!stuck_agent.run_ok(&["status"]).contains("the key file"));
+    assert!(!stuck_agent.run_cli_ok(&["status"]).contains("the key file"));
 }
 
 /// The encryption keys are rotated while a node is down. When the node returns, its status names the key that
 /// it lacks. So does the status of a node that has no keys at all.
 #[test]
-fn node_that_missed_a_rotation_reports_the_key_it_lacks() {
+fn node_reports_the_missing_key_after_a_missed_rotation() {
     let dir = TempDir::new().expect("a directory");
     let old_key = generate_key();
     let remaining_agent = Agent::start("stays", &["--key-file", &write_key_file(&dir, "stays", &[&old_key])]);
     let key_file = write_key_file(&dir, "away", &[&old_key]);
-    let absent_agent = Agent::join("away", &remaining_agent, &["--key-file", &key_file]);
-    remaining_agent.wait_for_members(2);
+    let absent_agent = Agent::start_with_seed("away", &remaining_agent, &["--key-file", &key_file]);
+    remaining_agent.wait_for_live_members(2);
     drop(absent_agent);
-    remaining_agent.wait_for_members(1);
+    remaining_agent.wait_for_live_members(1);
     let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
     let old_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
-    remaining_agent.run_ok(&["keyring", "install", &new_key_file]);
-    remaining_agent.run(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out away");
-    remaining_agent.run_ok(&["keyring", "use", &new_key_file, "--force"]);
-    remaining_agent.run_ok(&["keyring", "remove", &old_fingerprint, "--force"]);
+    remaining_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
+    remaining_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out away");
+    remaining_agent.run_cli_ok(&["keyring", "use", &new_key_file, "--force"]);
+    remaining_agent.run_cli_ok(&["keyring", "remove", &old_fingerprint, "--force"]);
     let active_fingerprint = key_fingerprints(&remaining_agent, "stays").remove(0);
 
-    let returned_agent = Agent::join("away", &remaining_agent, &["--key-file", &key_file]);
-    let plaintext_agent = Agent::join("plain", &remaining_agent, &[]);
+    let returned_agent = Agent::start_with_seed("away", &remaining_agent, &["--key-file", &key_file]);
+    let plaintext_agent = Agent::start_with_seed("plain", &remaining_agent, &[]);
     for (agent, expected_warning) in [
         (
             &returned_agent,
@@ -253,7 +253,7 @@ fn node_that_missed_a_rotation_reports_the_key_it_lacks() {
             status["warnings"].as_array().is_some_and(|warnings| warnings.iter().any(is_expected))
         });
     }
-    assert_eq!(remaining_agent.run_json(&["status"])["live"], 1);
+    assert_eq!(remaining_agent.run_cli_json(&["status"])["live"], 1);
 }
 
 /// An agent leaves the cluster whenever its machine reboots, so a departed node is likely to return.
@@ -263,22 +263,22 @@ fn key_rotation_does_not_lock_out_a_departed_node() {
     let old_key = generate_key();
     let first_agent = Agent::start("api-1", &["--key-file", &write_key_file(&dir, "api-1", &[&old_key])]);
     let second_key_file = write_key_file(&dir, "api-2", &[&old_key]);
-    let mut second_agent = Agent::join("api-2", &first_agent, &["--key-file", &second_key_file]);
-    first_agent.wait_for_members(2);
+    let mut second_agent = Agent::start_with_seed("api-2", &first_agent, &["--key-file", &second_key_file]);
+    first_agent.wait_for_live_members(2);
     second_agent.signal("TERM");
     second_agent.wait_for_exit();
     first_agent.poll_json_until("/v1/status", |status| status["live"] == 1);
 
     let new_key_file = write_key_file(&dir, "new", &[&generate_key()]);
-    first_agent.run_ok(&["keyring", "install", &new_key_file]);
-    first_agent.run(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out api-2");
+    first_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
+    first_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, "this would lock out api-2");
     let new_fingerprint = key_fingerprints(&first_agent, "api-1").pop().expect("the new key");
     first_agent
         .request("PUT", &format!("/v1/keyring/{new_fingerprint}"), b"")
-        .assert_problem(409, "locked-out");
+        .assert_problem_json(409, "locked-out");
 
-    let second_agent = Agent::join("api-2", &first_agent, &["--key-file", &second_key_file]);
+    let second_agent = Agent::start_with_seed("api-2", &first_agent, &["--key-file", &second_key_file]);
     wait_for_all_keyrings(&first_agent, |keys| keys.len() == 2);
-    first_agent.run_ok(&["keyring", "use", &new_key_file]);
+    first_agent.run_cli_ok(&["keyring", "use", &new_key_file]);
     assert_eq!(key_fingerprints(&second_agent, "api-2")[0], new_fingerprint);
 }

@@ -11,11 +11,11 @@ fn largest_value_and_thousands_of_keys_reach_a_new_node() {
         let path = format!("/v1/kv/@self/many/{number}");
         assert_eq!(owner.request("PUT", &path, number.to_string().as_bytes()).status, 200);
     }
-    let new_agent = Agent::join("newcomer", &owner, &[]);
+    let new_agent = Agent::start_with_seed("newcomer", &owner, &[]);
     new_agent.poll_json_until("/v1/members", |members| members[1]["keys"] == 3_001);
     assert_eq!(new_agent.get_json("/v1/kv/rich/largest")["value"], largest_value);
     assert_eq!(new_agent.get_json("/v1/kv/rich/many/2999")["value"], "2999");
-    new_agent.wait_for_members(2);
+    new_agent.wait_for_live_members(2);
     let digest = owner.poll_json_until("/v1/status", |status| status["live"] == 2)["digest"].clone();
     let status = new_agent.poll_json_until("/v1/status", |status| status["digest"] == digest);
     let stream_count = status["sent"]["streams"].as_u64().max(status["received"]["streams"].as_u64());

@@ -10,13 +10,13 @@ fn logs_each_membership_change() {
     let dir = TempDir::new().expect("a directory");
     let log_path = dir.path().join("log");
     let agent = Agent::start_with_log_file("api-1", &[], &log_path);
-    let departed = Agent::join("api-2", &agent, &[]);
-    let crashed = Agent::join("api-3", &agent, &[]);
-    agent.wait_for_members(3);
-    departed.run_ok(&["leave"]);
+    let departed = Agent::start_with_seed("api-2", &agent, &[]);
+    let crashed = Agent::start_with_seed("api-3", &agent, &[]);
+    agent.wait_for_live_members(3);
+    departed.run_cli_ok(&["leave"]);
     drop(crashed);
-    agent.wait_for_members(1);
-    let _restarted = Agent::join("api-3", &agent, &[]);
+    agent.wait_for_live_members(1);
+    let _restarted = Agent::start_with_seed("api-3", &agent, &[]);
     let expected_lines = [
         "a node is live node=api-2",
         "a node has left node=api-2",
@@ -33,7 +33,7 @@ fn json_log_format_writes_one_object_per_line() {
     let log_path = dir.path().join("log");
     let script = format!("TIDINGS_LOG=info exec \"$0\" \"$@\" 2>{}", log_path.display());
     let agent = Agent::start_via_shell(&script, "api-1", &["--log-format", "json"]);
-    let _peer = Agent::join("api-2", &agent, &[]);
+    let _peer = Agent::start_with_seed("api-2", &agent, &[]);
     let log = wait_for_log(&log_path, &["a node is live"]);
     let records = log.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     let live_nodes =

@@ -24,9 +24,9 @@ fn referenced_metrics(text: &str) -> BTreeSet<&str> {
 #[test]
 fn serves_metrics_in_prometheus_and_openmetrics_formats() {
     let agent = Agent::start("api-1", &[]);
-    let peer = Agent::join("api-2", &agent, &[]);
-    agent.wait_for_members(2);
-    peer.run_ok(&["set", "a", "1"]);
+    let peer = Agent::start_with_seed("api-2", &agent, &[]);
+    agent.wait_for_live_members(2);
+    peer.run_cli_ok(&["set", "a", "1"]);
     agent.wait_for_key("api-2/a=1");
     let text_response = agent.request("GET", "/metrics", b"");
     assert!(
@@ -73,7 +73,7 @@ fn serves_metrics_in_prometheus_and_openmetrics_formats() {
 #[test]
 fn dashboard_and_alerts_use_only_exported_metrics() {
     let agent = Agent::start("api-1", &[]);
-    agent.run_ok(&["service", "register", "web", "--address", ":8080"]);
+    agent.run_cli_ok(&["service", "register", "web", "--address", ":8080"]);
     let metrics = agent.request("GET", "/metrics", b"").body;
     for text in [DASHBOARD, ALERTS] {
         let referenced = referenced_metrics(text);

@@ -1,7 +1,7 @@
 //! Tests that `/openapi.json` describes what the agent really does: its routes, parameters, responses and
 //! errors.
 
-mod document;
+mod schema_validator;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,9 +10,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::events::EventStream;
-use crate::harness::{Agent, HttpResponse, http_request, run};
-use crate::openapi::document::OpenApiDocument;
+use crate::event_stream::EventStream;
+use crate::harness::{Agent, HttpResponse, http_request, run_tidings};
+use crate::openapi::schema_validator::OpenApiDocument;
 
 /// An HTTP client that validates each request and response against the OpenAPI document.
 struct ValidatingClient {
@@ -66,7 +66,7 @@ impl ValidatingClient {
             let body = response.json();
             let examples = media_type["examples"].as_object().expect("the problems").values();
             let is_documented =
-                examples.map(|example| &self.document.resolve(example)["value"]).any(|example| {
+                examples.map(|example| &self.document.resolve_ref(example)["value"]).any(|example| {
                     ["type", "title", "status"].into_iter().all(|field| example[field] == body[field])
                 });
             assert!(is_documented, "{request}: {body} is not described");
@@ -116,7 +116,7 @@ fn start_encrypted_agent(name: &str, dir: &TempDir, key: &str, seed: Option<&Age
     fs::set_permissions(&key_file, fs::Permissions::from_mode(0o600)).expect("the test owns the file");
     let args = ["--key-file", key_file.to_str().expect("a path in UTF-8")];
     match seed {
-        Some(seed) => Agent::join(name, seed, &args),
+        Some(seed) => Agent::start_with_seed(name, seed, &args),
         None => Agent::start(name, &args),
     }
 }
@@ -124,11 +124,11 @@ fn start_encrypted_agent(name: &str, dir: &TempDir, key: &str, seed: Option<&Age
 #[test]
 fn responses_of_every_route_match_the_openapi_document() {
     let dir = TempDir::new().expect("a directory");
-    let keys = [(); 2].map(|()| run(&["keyring", "generate"]).stdout);
+    let keys = [(); 2].map(|()| run_tidings(&["keyring", "generate"]).stdout);
     let mut ann = start_encrypted_agent("ann", &dir, &keys[0], None);
     let bob = start_encrypted_agent("bob", &dir, &keys[0], Some(&ann));
-    ann.wait_for_members(2);
-    bob.wait_for_members(2);
+    ann.wait_for_live_members(2);
+    bob.wait_for_live_members(2);
     let mut client = ValidatingClient::new(&ann);
     exercise_key_routes(&mut client, &ann);
     exercise_topic_routes(&mut client, &ann);
@@ -322,7 +322,7 @@ fn token_requirements_match_the_openapi_document() {
 /// Parses the routes in the first cell of a table row of the manual. A cell can list several methods and
 /// paths, and `…` repeats the previous path's prefix. For example, "`GET`, `PUT /a/b`, `…/c`" means both
 /// methods on `/a/b` and on `/a/c`.
-fn parse_routes(row: &str) -> Vec<String> {
+fn parse_documented_routes(row: &str) -> Vec<String> {
     let cell = row.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
     let mut methods = Vec::new();
     let mut path = String::new();
@@ -350,7 +350,7 @@ fn parse_routes(row: &str) -> Vec<String> {
 }
 
 #[test]
-fn openapi_document_lists_the_same_routes_as_the_router_and_the_manual() {
+fn openapi_router_and_manual_list_the_same_routes() {
     let agent = Agent::start("ann", &[]);
     let document = OpenApiDocument(agent.get_json("/openapi.json"));
     let documented_routes: BTreeSet<_> =
@@ -363,14 +363,14 @@ fn openapi_document_lists_the_same_routes_as_the_router_and_the_manual() {
     };
     let routes_section = section("Routes");
     let errors_section = section("Errors");
-    assert_eq!(routes_section.lines().flat_map(parse_routes).collect::<BTreeSet<_>>(), documented_routes);
+    assert_eq!(routes_section.lines().flat_map(parse_documented_routes).collect::<BTreeSet<_>>(), documented_routes);
     let cells = errors_section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").nth(1));
     let problem_names: BTreeSet<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     let problems = document.0["components"]["examples"].as_object().expect("an object").keys();
     assert_eq!(problem_names, problems.map(String::as_str).collect());
     for path in document.0["paths"].as_object().expect("an object").keys() {
         let response = agent.request("PATCH", &path.replace(['{', '}'], ""), b"");
-        response.assert_problem(405, "no-such-method");
+        response.assert_problem_json(405, "no-such-method");
         let allowed =
             response.headers.split("allow: ").nth(1).and_then(|rest| rest.lines().next()).expect("a list");
         let allowed: BTreeSet<_> = allowed.split(',').filter(|method| *method != "head").collect();
@@ -420,7 +420,7 @@ fn openapi_document_is_well_formed() {
 fn assert_references_resolve(document: &OpenApiDocument, value: &Value) {
     match value {
         Value::Object(fields) => {
-            document.resolve(value);
+            document.resolve_ref(value);
             assert!(
                 fields.get("$ref").is_none() || fields.len() == 1,
                 "what stands beside a reference is lost: {value}"

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use crate::harness::{Agent, HttpResponse};
 
-pub(crate) mod before_join;
+pub(crate) mod lookups_before_join;
 mod container;
 mod greedy_clients;
-mod log;
+mod nonblocking_logging;
 
 /// The longest time that an agent may take to exit after SIGTERM, whatever state its environment is in.
 const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(8);
@@ -21,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a script for [`Agent::start_via_shell`] that runs the shell commands in `setup` and then starts
 /// the agent.
-pub(crate) fn launch_script(setup: &str) -> String {
+pub(crate) fn agent_launch_script(setup: &str) -> String {
     format!("{setup}; exec \"$0\" \"$@\"")
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn metric_value(agent: &Agent, name: &str) -> f64 {
 }
 
 /// Sends SIGTERM, and asserts that the agent exits successfully within [`MAX_SHUTDOWN_TIME`].
-pub(crate) fn terminate(mut agent: Agent) {
+pub(crate) fn assert_exits_on_sigterm(mut agent: Agent) {
     let started_at = Instant::now();
     agent.signal("TERM");
     assert!(agent.wait_for_exit().success());

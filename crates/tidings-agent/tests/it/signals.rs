@@ -26,16 +26,16 @@ fn sighup_reloads_the_configuration() {
     write_config("interval = \"100ms\"");
     let seed = Agent::start("seed", &[]);
     let agent = start_from_config("api-1", &config_path, &log_path);
-    agent.run_ok(&["set", "kept", "yes"]);
+    agent.run_cli_ok(&["set", "kept", "yes"]);
 
     write_config(&format!(
         "interval = \"1s\"\nseed = [\"{}\"]\nlog_level = \"debug\"\n[requests]\nallow = [\"*\"]",
         seed.gossip_address
     ));
     agent.signal("HUP");
-    seed.wait_for_members(2);
-    seed.run_ok(&["set", "color", "green", "--owner", "api-1"]);
-    assert_eq!(seed.run_ok(&["get", "api-1", "kept"]), "yes", "the node went on");
+    seed.wait_for_live_members(2);
+    seed.run_cli_ok(&["set", "color", "green", "--owner", "api-1"]);
+    assert_eq!(seed.run_cli_ok(&["get", "api-1", "kept"]), "yes", "the node went on");
     let reload_message = "the configuration was read again: seed, log_level, allow_requests changed";
     wait_for_log(
         &log_path,
@@ -48,7 +48,7 @@ fn sighup_reloads_the_configuration() {
         &log_path,
         &["the configuration is not valid, and the agent keeps its former one: interval can't be 5"],
     );
-    assert_eq!(agent.run_ok(&["get", "@self", "kept"]), "yes");
+    assert_eq!(agent.run_cli_ok(&["get", "@self", "kept"]), "yes");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn sigusr1_sigusr2_and_sigpipe_do_not_stop_the_agent() {
     let agent = Agent::start("api-1", &[]);
     for signal in ["USR1", "USR2", "PIPE"] {
         agent.signal(signal);
-        agent.run_ok(&["status"]);
+        agent.run_cli_ok(&["status"]);
     }
 }
 
@@ -121,7 +121,7 @@ fn sighup_during_a_reload_is_not_lost() {
     fs::remove_file(&token_file).expect("it is there");
     fs::write(&token_file, "the-second-token-of-this-test").expect("the file is written");
     agent.signal("HUP");
-    agent.run_ok(&["status"]);
+    agent.run_cli_ok(&["status"]);
     drop(fifo_writer);
     wait_for_log(&log_path, &["the configuration was read again: api_token_file changed"]);
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::harness::{CommandOutput, run, tidings_command};
+use crate::harness::{CommandOutput, run_tidings, tidings_command};
 
 /// Returns the path of the repository's `scenarios` directory.
 fn scenarios_dir() -> String {
@@ -21,7 +21,7 @@ fn parse_json(output: &CommandOutput) -> Value {
 /// hashes of builds with and without optimisation.
 #[test]
 fn fuzz_trace_hash_does_not_depend_on_the_thread_count() {
-    let output = run(&["sim", "fuzz", "--seeds", "0..20", "-o", "json"]);
+    let output = run_tidings(&["sim", "fuzz", "--seeds", "0..20", "-o", "json"]);
     let report = parse_json(&output);
     assert_eq!((output.exit_code, output.stderr.as_str()), (Some(0), ""));
     assert_eq!(report["seeds"], 20);
@@ -30,13 +30,13 @@ fn fuzz_trace_hash_does_not_depend_on_the_thread_count() {
     assert!(coverage.len() >= 20 && coverage.values().all(Value::is_u64), "{coverage:?}");
     assert!(report["simulated_hours"].as_f64().is_some_and(|hours| hours > 0.1));
     assert!(report["core_seconds"].as_f64().is_some_and(|seconds| seconds > 0.0));
-    let threaded_output = run(&["sim", "fuzz", "--seeds", "0..20", "--threads", "3", "-o", "json"]);
+    let threaded_output = run_tidings(&["sim", "fuzz", "--seeds", "0..20", "--threads", "3", "-o", "json"]);
     assert_eq!(parse_json(&threaded_output)["trace_hash"], report["trace_hash"]);
 }
 
 #[test]
-fn fuzz_prints_a_coverage_table_for_its_shard() {
-    let output = run(&["sim", "fuzz", "--seeds", "0..8", "--shard", "2/2"]);
+fn sharded_fuzz_run_prints_a_coverage_table() {
+    let output = run_tidings(&["sim", "fuzz", "--seeds", "0..8", "--shard", "2/2"]);
     assert_eq!(output.exit_code, Some(0), "{}{}", output.stdout, output.stderr);
     assert!(
         output.stdout.contains("TIMES  WHAT HAPPENED") && output.stdout.contains("crashes"),
@@ -55,22 +55,22 @@ fn invalid_seed_ranges_and_shards_exit_with_2() {
         (["--shard", "0/4"], "give which part of how many, like 3/16"),
         (["--shard", "5/4"], "give which part of how many"),
     ] {
-        let output = run(&[&["sim", "fuzz"], &args[..]].concat());
+        let output = run_tidings(&[&["sim", "fuzz"], &args[..]].concat());
         assert_eq!(output.exit_code, Some(2), "{}", output.stderr);
         assert!(output.stderr.contains(reason), "{}", output.stderr);
     }
 }
 
 #[test]
-fn scenario_run_is_determined_by_its_seed() {
+fn same_rng_seed_reproduces_a_scenario_run() {
     let file = format!("{}/crash.toml", scenarios_dir());
-    let report = parse_json(&run(&["sim", "run", &file, "-o", "json"]));
-    assert_eq!(report, parse_json(&run(&["sim", "run", &file, "-o", "json"])));
-    let other_seed_report = parse_json(&run(&["sim", "run", &file, "--seed", "2", "-o", "json"]));
+    let report = parse_json(&run_tidings(&["sim", "run", &file, "-o", "json"]));
+    assert_eq!(report, parse_json(&run_tidings(&["sim", "run", &file, "-o", "json"])));
+    let other_seed_report = parse_json(&run_tidings(&["sim", "run", &file, "--seed", "2", "-o", "json"]));
     assert_ne!(report["trace_hash"], other_seed_report["trace_hash"]);
     assert_eq!((&report["broken"], &report["nodes"]), (&Value::Null, &16.into()));
     assert!(report["messages"].as_u64().is_some_and(|messages| messages > 1_000), "{report}");
-    let text_report = run(&["sim", "run", &file]).stdout;
+    let text_report = run_tidings(&["sim", "run", &file]).stdout;
     assert!(
         text_report.contains("crashes, seed 1\n") && text_report.contains("all promises kept, trace "),
         "{text_report}"
@@ -80,25 +80,25 @@ fn scenario_run_is_determined_by_its_seed() {
 #[test]
 fn replay_prints_the_trace_filtered_by_time_and_node() {
     let file = format!("{}/crash.toml", scenarios_dir());
-    let replay = run(&["sim", "replay", &file, "--from", "19s", "--to", "25s", "--node", "9"]).stdout;
+    let replay = run_tidings(&["sim", "replay", &file, "--from", "19s", "--to", "25s", "--node", "9"]).stdout;
     assert!(replay.contains("    20000000    9 crash\n"), "{replay}");
     assert!(!replay.contains("   8 crash") && replay.ends_with("all promises kept\n"), "{replay}");
     assert!(
-        run(&["sim", "replay", "5", "--to", "1ms"]).stdout.contains("\n[[step]]\n"),
+        run_tidings(&["sim", "replay", "5", "--to", "1ms"]).stdout.contains("\n[[step]]\n"),
         "a seed shows its scenario"
     );
-    let seed_replay = parse_json(&run(&["sim", "replay", "5", "-o", "json"]));
+    let seed_replay = parse_json(&run_tidings(&["sim", "replay", "5", "-o", "json"]));
     assert!(seed_replay["lines"].as_array().is_some_and(|lines| lines.len() > 100));
     let trace_hash = |command: &str, seed: &str| {
-        parse_json(&run(&["sim", command, &file, "--seed", seed, "-o", "json"]))["trace_hash"].clone()
+        parse_json(&run_tidings(&["sim", command, &file, "--seed", seed, "-o", "json"]))["trace_hash"].clone()
     };
     assert_eq!(trace_hash("replay", "2"), trace_hash("run", "2"));
     assert_ne!(trace_hash("replay", "2"), trace_hash("replay", "3"));
-    run(&["sim", "replay", "5", "--seed", "2"]).assert_failed(2, "leave out --seed");
+    run_tidings(&["sim", "replay", "5", "--seed", "2"]).assert_failed(2, "leave out --seed");
 }
 
 #[test]
-fn violation_is_reported_with_the_command_that_replays_it() {
+fn invariant_violation_report_includes_a_replay_command() {
     let dir = tempfile::tempdir().expect("a folder");
     // With more nodes than `max-nodes`, not all nodes can know each other.
     let text = "name = \"too many\"\nnodes = 6\nchaos = \"5s\"\nmax-nodes = 4\n";
@@ -116,13 +116,13 @@ fn violation_is_reported_with_the_command_that_replays_it() {
 }
 
 #[test]
-fn reports_a_step_that_had_no_effect() {
+fn sim_run_warns_about_skipped_scenario_steps() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("idle.toml");
     let step = |time: &str, action: &str| format!("[[step]]\nat = \"{time}\"\ndo = \"{action}\"\nnode = 1\n");
     let steps = [step("1s", "crash"), step("2s", "crash")].concat();
     fs::write(&file, format!("name = \"idle\"\nnodes = 3\nchaos = \"5s\"\n{steps}")).expect("it is written");
-    let output = run(&["sim", "run", &file.to_string_lossy()]);
+    let output = run_tidings(&["sim", "run", &file.to_string_lossy()]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
     assert!(output.stderr.starts_with("note: the step of 2s, crashes, did nothing"), "{}", output.stderr);
     assert_eq!(output.stderr.lines().count(), 1, "{}", output.stderr);
@@ -134,14 +134,14 @@ fn invalid_scenario_exits_with_2_and_names_the_line() {
     let file = dir.path().join("x.toml");
     fs::write(&file, "name = \"x\"\nnodes = 3\nchaos = \"10s\"\n[[step]]\nat = \"1s\"\ndo = \"crush\"\n")
         .expect("it is written");
-    let output = run(&["sim", "run", &file.to_string_lossy()]);
+    let output = run_tidings(&["sim", "run", &file.to_string_lossy()]);
     assert_eq!(output.exit_code, Some(2));
     assert!(
         output.stderr.contains("unknown variant `crush`") && output.stderr.contains("line 4"),
         "{}",
         output.stderr
     );
-    assert_eq!(run(&["sim", "replay", "nowhere.toml"]).exit_code, Some(2));
+    assert_eq!(run_tidings(&["sim", "replay", "nowhere.toml"]).exit_code, Some(2));
 }
 
 #[test]

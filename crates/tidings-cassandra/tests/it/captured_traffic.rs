@@ -18,7 +18,7 @@ pub(crate) fn captures_of_kinds(kinds: &[&str]) -> Vec<(&'static str, Vec<u8>)> 
         .collect()
 }
 
-fn capture_bytes(name: &str) -> Vec<u8> {
+fn captured_bytes(name: &str) -> Vec<u8> {
     let kinds = ["initiate", "accept", "crc", "lz4", "message", "probe"];
     captures_of_kinds(&kinds)
         .into_iter()
@@ -35,7 +35,7 @@ pub(crate) fn decode_messages(framing: Framing, bytes: &[u8]) -> Result<Vec<Mess
 }
 
 pub(crate) fn captured_message(name: &str) -> Message {
-    decode_messages(Framing::Crc, &capture_bytes(name)).expect("it can be read").remove(0)
+    decode_messages(Framing::Crc, &captured_bytes(name)).expect("it can be read").remove(0)
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn captured_frames_and_messages_round_trip() {
 }
 
 #[test]
-fn valid_captured_handshakes_round_trip_and_corrupt_ones_are_rejected() {
+fn valid_handshakes_round_trip_and_corrupt_handshakes_are_rejected() {
     for (name, bytes) in captures_of_kinds(&["initiate"]) {
         let expected_error = match name {
             "hs_badcrc" => Some(DecodeError::Checksum),
@@ -80,14 +80,14 @@ fn valid_captured_handshakes_round_trip_and_corrupt_ones_are_rejected() {
 
 #[test]
 fn decodes_messages_in_lz4_frames() {
-    let decode_lz4 = |name| decode_messages(Framing::Lz4, &capture_bytes(name)).expect(name);
+    let decode_lz4 = |name| decode_messages(Framing::Lz4, &captured_bytes(name)).expect(name);
     let [ack] = &decode_lz4("node_lz4_compressed_ack")[..] else { panic!("one message") };
-    assert_eq!(ack.encode(12), capture_bytes("node_lz4_decompressed_ack"));
+    assert_eq!(ack.encode(12), captured_bytes("node_lz4_decompressed_ack"));
     assert_eq!(decode_lz4("node_lz4_stored_echo_req")[0].body, Body::EchoRequest);
 }
 
 #[test]
-fn a_bad_checksum_is_an_error_but_a_malformed_body_is_not() {
+fn decoder_rejects_bad_checksums_but_tolerates_malformed_bodies() {
     for (name, bytes) in captures_of_kinds(&["probe"]) {
         let decoded = decode_messages(Framing::Crc, &bytes);
         match name {

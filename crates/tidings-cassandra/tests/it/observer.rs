@@ -60,7 +60,7 @@ fn observer_with_a_host_id_does_not_join_the_cluster() {
 }
 
 #[test]
-fn polling_a_thousand_nodes_is_cheap() {
+fn polling_a_thousand_nodes_uses_little_bandwidth() {
     let mut ring = SimulatedRing::new(1_000, 256);
     assert_eq!(ring.run_for_secs(2).len(), 1_000);
     ring.sent_syns.clear();
@@ -101,7 +101,7 @@ fn reports_a_crash_once_after_the_silence_timeout() {
 }
 
 #[test]
-fn nodes_that_the_observer_cannot_reach_stay_up_through_gossip() {
+fn gossiped_heartbeats_keep_unreachable_nodes_marked_up() {
     let mut ring = SimulatedRing::with_connected_observer(100);
     ring.unreachable_nodes = (1..=50).map(node_address).collect();
     for _ in 0..120 {
@@ -120,7 +120,7 @@ fn emits_an_event_for_each_status_change() {
     assert_eq!(ring.run_for_secs(3), [(node_address(2), status_change(Status::Leaving, Status::Left))]);
     ring.start_node(3, 3, "NORMAL,1");
     assert_eq!(ring.run_for_secs(3), [(node_address(3), Change::Restarted)]);
-    ring.shut_down(3);
+    ring.shut_down_node(3);
     assert_eq!(ring.run_for_secs(30), [(node_address(3), status_change(Status::Normal, Status::Shutdown))]);
     ring.start_node(3, 3, "NORMAL,1");
     assert_eq!(ring.run_for_secs(3), [(node_address(3), Change::Restarted)]);
@@ -129,7 +129,7 @@ fn emits_an_event_for_each_status_change() {
 #[test]
 fn removing_a_stopped_node_is_reported() {
     let mut ring = SimulatedRing::with_connected_observer(3);
-    ring.shut_down(3);
+    ring.shut_down_node(3);
     ring.run_for_secs(3);
     // `nodetool removenode` writes the status in a new generation.
     ring.start_node(3, 3, "removed,99999999-0000-4000-8000-000000000003,1795680000000");
@@ -140,7 +140,7 @@ fn removing_a_stopped_node_is_reported() {
 #[test]
 fn a_restarting_node_stays_in_the_ring() {
     let mut ring = SimulatedRing::with_connected_observer(3);
-    ring.start_without_status(3);
+    ring.start_node_without_status(3);
     assert_eq!(ring.run_for_secs(3), [(node_address(3), Change::Restarted)]);
     assert!(ring.member(3).is_in_ring());
 }
@@ -174,7 +174,7 @@ fn reports_added_replaced_and_forgotten_nodes_within_thirty_seconds() {
 }
 
 #[test]
-fn keeps_a_member_that_only_one_node_has_forgotten() {
+fn observer_keeps_a_member_forgotten_by_only_one_node() {
     let mut ring = SimulatedRing::with_connected_observer(3);
     ring.kill_node(3);
     ring.per_node_state_overrides.insert((node_address(1), node_address(3)), None);
@@ -206,7 +206,7 @@ fn reports_replica_lag_for_a_node_with_outdated_state() {
 }
 
 #[test]
-fn a_node_that_stayed_down_after_a_cluster_restart_is_still_a_ring_member() {
+fn down_node_remains_a_ring_member_after_a_cluster_restart() {
     let mut ring = SimulatedRing::new(3, 4);
     ring.replace_with_placeholder(3);
     ring.run_for_secs(5);
@@ -229,7 +229,7 @@ fn captured_placeholder_states_count_as_ring_members() {
 }
 
 #[test]
-fn an_observer_that_is_cut_off_declares_nobody_down() {
+fn disconnected_observer_marks_no_node_down() {
     let mut ring = SimulatedRing::with_connected_observer(3);
     ring.unreachable_nodes = (1..=3).map(node_address).collect();
     assert_eq!(ring.run_for_secs(DISCONNECT_AFTER.as_secs() + 1), []);
@@ -249,7 +249,7 @@ fn an_observer_that_is_cut_off_declares_nobody_down() {
 }
 
 #[test]
-fn a_paused_observer_declares_nobody_down() {
+fn paused_observer_marks_no_node_down() {
     let mut ring = SimulatedRing::with_connected_observer(3);
     ring.now += Duration::from_secs(600);
     assert_eq!(ring.run_for_secs(30), []);
@@ -279,7 +279,7 @@ fn the_observer_reconnects_after_the_whole_ring_was_stopped() {
 }
 
 #[test]
-fn the_observer_follows_a_ring_that_returns_at_other_addresses() {
+fn observer_rediscovers_the_ring_at_new_addresses() {
     let mut ring = SimulatedRing::with_connected_observer(2);
     ring.running_nodes.clear();
     ring.gossip_states.clear();

@@ -99,7 +99,7 @@ impl SimulatedRing {
     }
 
     /// Starts a new generation of a node, before the node has gossiped a status or tokens.
-    pub(crate) fn start_without_status(&mut self, node_number: u16) {
+    pub(crate) fn start_node_without_status(&mut self, node_number: u16) {
         let generation = START_UNIX_SECS + i32::try_from(self.now.as_secs()).expect("a short test");
         self.gossip_states
             .insert(node_address(node_number), State { generation, heartbeat: 1, values: Vec::new() });
@@ -109,7 +109,7 @@ impl SimulatedRing {
     /// Starts a new generation of a node with the given status, and with the tokens of the node numbered
     /// `token_owner`.
     pub(crate) fn start_node(&mut self, node_number: u16, token_owner: u16, status: &str) {
-        self.start_without_status(node_number);
+        self.start_node_without_status(node_number);
         let tokens = self.encode_tokens(token_owner);
         self.set_application_state(node_number, value::TOKENS, &tokens);
         self.set_status(node_number, status);
@@ -138,7 +138,7 @@ impl SimulatedRing {
 
     /// Shuts a node down gracefully. As in Cassandra's messaging version 12, the peers assign the version
     /// number of the node's shutdown status themselves.
-    pub(crate) fn shut_down(&mut self, node_number: u16) {
+    pub(crate) fn shut_down_node(&mut self, node_number: u16) {
         self.kill_node(node_number);
         let state = self.state_mut(node_number);
         state.heartbeat = i32::MAX;

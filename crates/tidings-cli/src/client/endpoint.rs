@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use tidings_api::address::{is_loopback, parse_unix_socket_url, socket_url};
-use tidings_api::input::trim_and_unquote;
+use tidings_api::listen_address::{is_loopback, parse_unix_socket_url, format_unix_socket_url};
+use tidings_api::user_input::trim_and_unquote;
 use ureq::http::Uri;
 use ureq::http::uri::Authority;
 
@@ -16,7 +16,7 @@ use ureq::http::uri::Authority;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApiEndpoint {
     /// A TCP endpoint. `scheme` is `None` if the user did not specify one.
-    Network { scheme: Option<&'static str>, authority: Authority },
+    Tcp { scheme: Option<&'static str>, authority: Authority },
     /// The path of a Unix socket.
     UnixSocket(PathBuf),
 }
@@ -35,8 +35,8 @@ impl ApiEndpoint {
     pub(super) fn with_default_scheme(self, has_custom_ca: bool) -> Self {
         let default_scheme = if has_custom_ca { HTTPS } else { HTTP };
         match self {
-            Self::Network { scheme, authority } => {
-                Self::Network { scheme: Some(scheme.unwrap_or(default_scheme)), authority }
+            Self::Tcp { scheme, authority } => {
+                Self::Tcp { scheme: Some(scheme.unwrap_or(default_scheme)), authority }
             }
             Self::UnixSocket(path) => Self::UnixSocket(path),
         }
@@ -45,25 +45,25 @@ impl ApiEndpoint {
     /// If this endpoint has the default gossip port, returns the same host with the default API port.
     /// Otherwise returns `None`.
     pub(super) fn swap_gossip_port_for_api_port(&self) -> Option<Self> {
-        let Self::Network { authority, .. } = self else { return None };
+        let Self::Tcp { authority, .. } = self else { return None };
         let host = authority.as_str().strip_suffix(&format!(":{DEFAULT_GOSSIP_PORT}"))?;
         format!("{host}:{DEFAULT_API_PORT}").parse().ok()
     }
 
     /// Returns whether the host is a name that needs a DNS lookup, rather than an IP address.
     pub(super) fn has_hostname(&self) -> bool {
-        let Self::Network { authority, .. } = self else { return false };
+        let Self::Tcp { authority, .. } = self else { return false };
         authority.host().trim_matches(['[', ']']).parse::<IpAddr>().is_err()
     }
 
     /// Returns whether requests to this endpoint use HTTPS.
     pub(super) fn is_https(&self) -> bool {
-        matches!(self, Self::Network { scheme: Some(HTTPS), .. })
+        matches!(self, Self::Tcp { scheme: Some(HTTPS), .. })
     }
 
     /// Returns whether requests to this endpoint travel to another machine unencrypted.
     pub(super) fn is_remote_plaintext(&self) -> bool {
-        let Self::Network { authority, .. } = self else { return false };
+        let Self::Tcp { authority, .. } = self else { return false };
         let host = authority.host();
         let unbracketed_host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         // An agent may listen on 0.0.0.0, and connecting to that address reaches this machine.
@@ -107,7 +107,7 @@ impl FromStr for ApiEndpoint {
         let uri: Uri = url.parse().map_err(|error| format!("{INVALID_ENDPOINT_MESSAGE}: {error}"))?;
         match uri.authority() {
             Some(authority) if matches!(uri.path(), "" | "/") && uri.query().is_none() => {
-                Ok(Self::Network { scheme, authority: authority.clone() })
+                Ok(Self::Tcp { scheme, authority: authority.clone() })
             }
             _ => Err("an agent has no path: end the URL after the port".to_owned()),
         }
@@ -134,8 +134,8 @@ const INVALID_ENDPOINT_MESSAGE: &str = "neither HOST:PORT, nor an http:// or htt
 impl fmt::Display for ApiEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Network { scheme, authority } => write!(f, "{}://{authority}", scheme.unwrap_or(HTTP)),
-            Self::UnixSocket(path) => f.write_str(&socket_url(path)),
+            Self::Tcp { scheme, authority } => write!(f, "{}://{authority}", scheme.unwrap_or(HTTP)),
+            Self::UnixSocket(path) => f.write_str(&format_unix_socket_url(path)),
         }
     }
 }
@@ -144,24 +144,24 @@ impl fmt::Display for ApiEndpoint {
 mod tests {
     use super::*;
 
-    fn normalise(text: &str) -> Result<String, String> {
+    fn parse_and_format(text: &str) -> Result<String, String> {
         text.parse::<ApiEndpoint>().map(|endpoint| endpoint.to_string())
     }
 
     #[test]
     fn parses_addresses_urls_and_unix_sockets() {
-        assert_eq!(normalise("127.0.0.1:8435").as_deref(), Ok("http://127.0.0.1:8435"));
-        assert_eq!(normalise("[::1]:8435").as_deref(), Ok("http://[::1]:8435"));
-        assert_eq!(normalise("10.0.0.7").as_deref(), Ok("http://10.0.0.7:8435"));
-        assert_eq!(normalise("[::1]").as_deref(), Ok("http://[::1]:8435"));
-        assert_eq!(normalise("node-1.example").as_deref(), Ok("http://node-1.example:8435"));
-        assert_eq!(normalise("http://localhost:8435/").as_deref(), Ok("http://localhost:8435"));
-        assert_eq!(normalise("https://node-1.example").as_deref(), Ok("https://node-1.example"));
-        assert_eq!(normalise("unix:/run/t.sock").as_deref(), Ok("unix:/run/t.sock"));
-        assert_eq!(normalise("unix:/run/t.sock, 127.0.0.1:8435").as_deref(), Ok("unix:/run/t.sock"));
+        assert_eq!(parse_and_format("127.0.0.1:8435").as_deref(), Ok("http://127.0.0.1:8435"));
+        assert_eq!(parse_and_format("[::1]:8435").as_deref(), Ok("http://[::1]:8435"));
+        assert_eq!(parse_and_format("10.0.0.7").as_deref(), Ok("http://10.0.0.7:8435"));
+        assert_eq!(parse_and_format("[::1]").as_deref(), Ok("http://[::1]:8435"));
+        assert_eq!(parse_and_format("node-1.example").as_deref(), Ok("http://node-1.example:8435"));
+        assert_eq!(parse_and_format("http://localhost:8435/").as_deref(), Ok("http://localhost:8435"));
+        assert_eq!(parse_and_format("https://node-1.example").as_deref(), Ok("https://node-1.example"));
+        assert_eq!(parse_and_format("unix:/run/t.sock").as_deref(), Ok("unix:/run/t.sock"));
+        assert_eq!(parse_and_format("unix:/run/t.sock, 127.0.0.1:8435").as_deref(), Ok("unix:/run/t.sock"));
         for text in ["\"127.0.0.1:8435\"", " 127.0.0.1:8435\r\n", "' http://127.0.0.1:8435 '"] {
             assert_eq!(
-                normalise(text).as_deref(),
+                parse_and_format(text).as_deref(),
                 Ok("http://127.0.0.1:8435"),
                 "{text:?}: as an agent reads it"
             );
@@ -170,13 +170,13 @@ mod tests {
 
     #[test]
     fn rejects_invalid_endpoints_with_a_suggested_fix() {
-        assert_eq!(normalise("ftp://a:1").unwrap_err(), "ftp:// is not supported: use http:// or https://");
+        assert_eq!(parse_and_format("ftp://a:1").unwrap_err(), "ftp:// is not supported: use http:// or https://");
         assert_eq!(
-            normalise("http://a:1/v1").unwrap_err(),
+            parse_and_format("http://a:1/v1").unwrap_err(),
             "an agent has no path: end the URL after the port"
         );
         for text in ["", ",", "8435", "a b", "a:b", "http://", "http:// :1", "unix:"] {
-            assert!(normalise(text).is_err(), "{text:?}");
+            assert!(parse_and_format(text).is_err(), "{text:?}");
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! For example, `db` stands for `db.eu.example.org` if no other node's name starts with `db.`.
 
-use tidings_api::body::MemberBody;
-use tidings_api::text::is_short_hostname_of;
+use tidings_api::json_bodies::MemberBody;
+use tidings_api::text_format::is_short_hostname_of;
 
 use crate::client::{AgentClient, RequestError};
 
@@ -19,13 +19,13 @@ impl AgentClient {
         send_request: impl Fn(&str) -> Result<T, RequestError>,
     ) -> Result<(String, T), RequestError> {
         let not_found = match send_request(node_name) {
-            Err(RequestError::Refused(problem)) if problem.kind.ends_with(":no-such-node") => problem,
+            Err(RequestError::ErrorResponse(problem)) if problem.kind.ends_with(":no-such-node") => problem,
             result => return Ok((node_name.to_owned(), result?)),
         };
         let members: Vec<MemberBody> = serde_json::from_str(&self.get("/v1/members")?).unwrap_or_default();
         match expand_short_name(node_name, members.iter().map(|member| member.name.as_str())) {
             Some(name) => Ok((name.to_owned(), send_request(name)?)),
-            None => Err(RequestError::Refused(not_found)),
+            None => Err(RequestError::ErrorResponse(not_found)),
         }
     }
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expands_a_short_name_only_if_it_is_unambiguous() {
+    fn expands_only_unambiguous_short_hostnames() {
         let names = ["api-1.eu.example.org", "api-1.us.example.org", "api-2.eu.example.org", "api-20"];
         assert_eq!(expand_short_name("api-2", names), Some("api-2.eu.example.org"));
         assert_eq!(expand_short_name("api-1.eu", names), Some("api-1.eu.example.org"));

@@ -7,7 +7,7 @@ use super::Gossiper;
 use crate::state::outbox;
 use crate::wire::message::{Body, CheckResponse, Padding};
 use crate::wire::padding_to;
-use crate::wire::transport::{Envelope, RejectedMessageError};
+use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {
     /// Responds to a connectivity check (CHECK) at its source address, with a datagram no longer than the
@@ -15,13 +15,13 @@ impl Gossiper {
     /// if its clock is years ahead.
     pub(super) fn receive_connectivity_check(
         &mut self,
-        received: &Envelope,
+        received: &DatagramMetadata,
     ) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, from, len, exchange_id, .. } = received;
+        let &DatagramMetadata { now, source_address: from, datagram_len: len, exchange_id, .. } = received;
         if !self.owner.is_generation_durable {
             return Err(RejectedMessageError::Absent);
         }
-        if !self.address_validator.try_spend_budget(from, 4, now.moment) {
+        if !self.address_validator.try_charge_rate_limit(from, 4, now.moment) {
             return Err(RejectedMessageError::Flood);
         }
         let response_with_padding = |padding| Body::Seen(CheckResponse { clock: now.wall, from, padding });

@@ -6,44 +6,44 @@
 use std::net::SocketAddr;
 
 use super::socket_backlog::SocketBacklog;
-use super::{Gossiper, Identity, RoundBudget, Schedule};
+use super::{Gossiper, Identity, RoundBudget, RoundSchedule};
 use crate::programs::ProgramStates;
-use crate::programs::description::DescriptionChanges;
+use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
-use crate::programs::request::RequestsState;
+use crate::programs::write_request::RequestsState;
 use crate::programs::topic::state::TopicsState;
-use crate::protocol::failure::detector::DetectorState;
+use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::displaced_addresses::DisplacedAddresses;
-use crate::protocol::peers::joining::JoinProgress;
-use crate::protocol::peers::name_check::NameCheck;
+use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
+use crate::protocol::peers::join_progress::JoinProgress;
+use crate::protocol::peers::name_conflict::NameConflictDetector;
 use crate::protocol::peers::path_mtu::PathMtus;
 use crate::protocol::peers::pending_exchanges::PendingExchanges;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::peers::selection::RoundTargets;
+use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::rumor::Rumors;
-use crate::protocol::transfer::rejections::RejectedOwners;
-use crate::protocol::transfer::staleness::StaleOwners;
-use crate::protocol::transfer::streams::Streams;
+use crate::protocol::transfer::rejected_owners::RejectedOwners;
+use crate::protocol::transfer::stale_owners::StaleOwners;
+use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
-use crate::state::cluster::endpoint::{EndpointState, NodeRecord};
+use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
 use crate::state::event::Event;
 use crate::state::outbox::Outbox;
-use crate::state::owner::Owner;
+use crate::state::owner::LocalOwner;
 use crate::state::owner::flow_control::FlowControl;
-use crate::state::owner::tombstones::TombstoneCollector;
-use crate::state::phi::HeartbeatHistory;
+use crate::state::owner::tombstone_gc::TombstoneCollector;
+use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::Replica;
 use crate::types::config::{Config, ConfigError};
-use crate::types::name::NodeId;
-use crate::types::request_policy::RequestPolicy;
+use crate::types::node_name::NodeId;
+use crate::types::change_request_policy::RequestPolicy;
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Heartbeat, Version};
 use crate::wire::message::Message;
-use crate::wire::transport::{Envelope, MessageSource, RejectedMessageError, Transmit};
+use crate::wire::transport::{DatagramMetadata, MessageSource, RejectedMessageError, Transmit};
 
 /// # Driving the state machine
 ///
@@ -62,7 +62,7 @@ impl Gossiper {
     pub fn new(config: Config, identity: Identity, rng_seed: u64, now: Time) -> Result<Self, ConfigError> {
         config.check()?;
         let saved = identity.saved.unwrap_or_default();
-        let generation = Owner::initial_generation(&saved, now.wall);
+        let generation = LocalOwner::initial_generation(&saved, now.wall);
         let heartbeat_history = HeartbeatHistory::new(now.moment, config.interval);
         // No other node holds any state of this incarnation yet, so tombstones would have nothing to delete.
         let saved_entries = saved.restored_entries(now).filter(|(_, entry)| entry.value.is_some()).collect();
@@ -81,13 +81,13 @@ impl Gossiper {
         let mut rng = Rng::new(rng_seed);
         Ok(Self {
             cluster: Cluster::new(id, own_endpoint, replica_limits, config.max_nodes),
-            owner: Owner::new(config.durable, &saved),
+            owner: LocalOwner::new(config.durable, &saved),
             tombstone_collector: TombstoneCollector::default(),
             detector: DetectorState::new(now.moment, &config),
             pending_exchanges: PendingExchanges::default(),
             rtt_estimator: RttEstimator::default(),
             path_mtus: PathMtus::default(),
-            contacts: AddressBook::default(),
+            address_book: AddressBook::default(),
             rumors: Rumors::new(&config),
             programs: ProgramStates {
                 requests,
@@ -101,9 +101,9 @@ impl Gossiper {
             join_progress: JoinProgress::default(),
             rejected_owners: RejectedOwners::default(),
             stale_owners: StaleOwners::default(),
-            displaced_addresses: DisplacedAddresses::default(),
-            name_check: NameCheck::new(config.interval, &mut rng, now.moment),
-            schedule: Schedule::new(now, &config, &mut rng),
+            displaced_addresses: OverriddenAddresses::default(),
+            name_check: NameConflictDetector::new(config.interval, &mut rng, now.moment),
+            schedule: RoundSchedule::new(now, &config, &mut rng),
             round_budget: RoundBudget { extra_datagrams: 0, ..RoundBudget::FULL },
             leave_state: None,
             socket_backlog: SocketBacklog::default(),
@@ -125,7 +125,7 @@ impl Gossiper {
     pub fn handle_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
         self.begin_call(now);
         let seeds = self.routes().dedup_without_self(seeds);
-        if self.contacts.set_seeds(seeds, now.moment) {
+        if self.address_book.set_seeds(seeds, now.moment) {
             self.start_round_if_alone(now);
         }
         self.end_call(now);
@@ -148,7 +148,7 @@ impl Gossiper {
         let result = match source {
             MessageSource::Datagram { from, len } => {
                 let Message { sender, exchange: exchange_id, body } = message;
-                let result = self.receive_datagram(&Envelope { now, from, len, sender, exchange_id }, body);
+                let result = self.receive_datagram(&DatagramMetadata { now, source_address: from, datagram_len: len, sender, exchange_id }, body);
                 self.name_checker().query_name_before_refuting(now, from);
                 result
             }
@@ -175,9 +175,9 @@ impl Gossiper {
             self.transfer_handler().expire_streams(now);
             self.program_kernel(now).expire_requests();
             self.fail_overdue_exchanges(now);
-            self.detection(now).evaluate_due_nodes();
+            self.detection_handler(now).evaluate_due_nodes();
             if now.moment >= self.schedule.next_exchange_at {
-                self.begin_fanout_slot(now);
+                self.start_scheduled_exchange(now);
             }
             // This comes after the round, because a new round refills the retry budget.
             self.reprobe_suspects(now);
@@ -235,7 +235,7 @@ impl Gossiper {
     pub fn handle_neighbours(&mut self, now: Time, neighbours: Vec<SocketAddr>) {
         self.begin_call(now);
         let neighbours = self.routes().dedup_without_self(neighbours);
-        if self.contacts.set_neighbours(&neighbours, now.moment) {
+        if self.address_book.set_neighbours(&neighbours, now.moment) {
             self.start_round_if_alone(now);
         }
         self.end_call(now);

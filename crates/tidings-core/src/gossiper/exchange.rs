@@ -12,26 +12,26 @@ use std::net::SocketAddr;
 use super::merge::MergeSummary;
 use super::{Gossiper, RoundBudget};
 use crate::programs::query::ArrivalPath;
-use crate::protocol::digest::{self, AckLimits, SynResponse};
+use crate::protocol::digest::{self, AckSizeLimits, SynResponse};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
-use crate::protocol::transfer::streams::FetchScope;
-use crate::state::phi::MIN_PROBE_SPACING;
+use crate::protocol::transfer::tcp_streams::FetchScope;
+use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::types::config::Mode;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
-use crate::types::plausibility;
-use crate::types::summary::Summary;
+use crate::types::node_name::NodeId;
+use crate::types::counter_plausibility;
+use crate::types::digest_summary::Summary;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, Body, DeltaBatch, GenerationRefusal, Push, Sender, Syn};
 use crate::wire::size;
-use crate::wire::transport::{Envelope, RejectedMessageError};
+use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {
     /// Handles a message that arrived as a datagram, or returns the reason for dropping it.
     pub(super) fn receive_datagram(
         &mut self,
-        received: &Envelope,
+        received: &DatagramMetadata,
         body: Body,
     ) -> Result<(), RejectedMessageError> {
         // Name checks and diagnostic checks are handled even before this node has started.
@@ -52,26 +52,26 @@ impl Gossiper {
             if let Body::Refusal(refusal) = body {
                 return self.receive_refusal(received, refusal);
             }
-            return Err(self.on_message_with_own_name(received, &body));
+            return Err(self.reject_own_name_message(received, &body));
         }
         self.receive_from_peer(received, body)
     }
 
-    fn receive_from_peer(&mut self, received: &Envelope, body: Body) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, from, sender, .. } = received;
+    fn receive_from_peer(&mut self, received: &DatagramMetadata, body: Body) -> Result<(), RejectedMessageError> {
+        let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         let answered_exchange =
             self.pending_exchanges.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
         self.socket_backlog.check_datagram(now.moment, answered_exchange, &self.config)?;
         let cost = rate_limit_cost(&body);
-        if cost > 0 && !self.address_validator.try_spend_budget(from, cost, now.moment) {
+        if cost > 0 && !self.address_validator.try_charge_rate_limit(from, cost, now.moment) {
             return Err(RejectedMessageError::Flood);
         }
-        if !plausibility::is_plausible(now.wall, sender.head, sender.max) {
+        if !counter_plausibility::are_counters_plausible(now.wall, sender.head, sender.max) {
             self.refuse_implausible_generation(received, &body);
             return Err(RejectedMessageError::Unbelievable);
         }
         self.address_tracker().record_source_address(sender, from);
-        self.detection(now).on_any_message();
+        self.detection_handler(now).on_any_message();
         match body {
             Body::Syn(syn) => self.receive_syn(received, &syn),
             Body::Ack(mut ack) => self.receive_ack(received, &mut ack)?,
@@ -96,10 +96,10 @@ impl Gossiper {
 
     /// Refuses a SYN whose generation is implausibly high, by sending a refusal that contains this node's
     /// wall clock time. Returns whether `body` was refused.
-    fn refuse_implausible_generation(&mut self, received: &Envelope, body: &Body) -> bool {
-        let &Envelope { now, from, sender, exchange_id, .. } = received;
+    fn refuse_implausible_generation(&mut self, received: &DatagramMetadata, body: &Body) -> bool {
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         let should_refuse = matches!(body, Body::Syn(_))
-            && sender.head.generation > plausibility::max_plausible_generation(now.wall);
+            && sender.head.generation > counter_plausibility::max_plausible_generation(now.wall);
         if should_refuse {
             let other_addresses = self.partner_chooser().sample_live_addresses(3);
             self.send_datagram(
@@ -114,41 +114,41 @@ impl Gossiper {
     /// Handles a message whose sender has this node's name, and returns the reason for rejecting it. Either
     /// this node sent the message to a seed address that leads back to itself, or another process uses the
     /// name.
-    fn on_message_with_own_name(&mut self, received: &Envelope, body: &Body) -> RejectedMessageError {
-        let &Envelope { now, from, .. } = received;
+    fn reject_own_name_message(&mut self, received: &DatagramMetadata, body: &Body) -> RejectedMessageError {
+        let &DatagramMetadata { now, source_address: from, .. } = received;
         let Some(exchange) = self.pending_exchanges.remove(received.exchange_id) else {
-            if !self.address_validator.try_spend_budget(from, 4, now.moment) {
+            if !self.address_validator.try_charge_rate_limit(from, 4, now.moment) {
                 return RejectedMessageError::Flood;
             }
             // Send a refusal or a name query, but not both: together they might exceed the allowance of an
             // unvalidated address.
             if !self.refuse_implausible_generation(received, body) {
-                self.name_checker().query_name_at(now, from);
+                self.name_checker().query_name_holder(now, from);
             }
             return RejectedMessageError::OwnName;
         };
-        self.contacts.block_address(exchange.peer_address, now.moment + 30 * self.config.interval);
+        self.address_book.block_self_address(exchange.peer_address, now.moment + 30 * self.config.interval);
         // The address now belongs to this node, so the node that was expected there did not respond.
         self.record_failed_probe(now, &exchange);
         RejectedMessageError::Echo
     }
 
     /// Returns the maximum size of the response to `received`, in bytes.
-    pub(super) fn max_reply_bytes(&self, received: &Envelope) -> usize {
-        self.address_validator.max_response_bytes(received.from, received.len, received.now.moment)
+    pub(super) fn max_reply_bytes(&self, received: &DatagramMetadata) -> usize {
+        self.address_validator.max_response_bytes(received.source_address, received.datagram_len, received.now.moment)
     }
 
-    fn receive_syn(&mut self, received: &Envelope, syn: &Syn) {
-        let &Envelope { now, from, sender, exchange_id, .. } = received;
+    fn receive_syn(&mut self, received: &DatagramMetadata, syn: &Syn) {
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         if let Some(cookie) = syn.cookie {
             self.address_validator.validate_with_cookie(from, cookie, now.moment);
         }
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, &syn.heads);
         self.merge_failure_evidence(now, sender.id, &syn.evidence);
-        self.check_digest_for_self(now, &syn.lines);
+        self.check_own_digest_entry(now, &syn.lines);
         let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.lines);
-        self.staleness_tracker().compare_with_peer(now, sender.id, window_entries.chain(&syn.lines));
+        self.staleness_tracker().record_newer_peer_versions(now, sender.id, window_entries.chain(&syn.lines));
         self.on_reported_rejections(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
@@ -185,9 +185,9 @@ impl Gossiper {
         let max_preceding_datagrams = if is_validated { self.round_budget.extra_datagrams } else { 0 };
         let (outdated, max_ack_bytes) =
             self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
-        let limits = AckLimits { max_ack_bytes, datagram_size, max_preceding_datagrams };
+        let limits = AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack: max_preceding_datagrams };
         let SynResponse {
-            preceding_batches,
+            batches_before_ack: preceding_batches,
             mut ack,
             is_local_node_behind: is_responder_behind,
             is_truncated,
@@ -253,14 +253,14 @@ impl Gossiper {
         self.send_syn(now, from, expected_peer, None, max_bytes);
     }
 
-    fn receive_push(&mut self, received: &Envelope, push: &Push) {
-        let &Envelope { now, from, sender, .. } = received;
+    fn receive_push(&mut self, received: &DatagramMetadata, push: &Push) {
+        let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, &push.heads);
         self.merge_failure_evidence(now, sender.id, &push.evidence);
-        self.check_digest_for_self(now, &push.lines);
-        self.anticipate_unknown_nodes(now, &push.deltas, &[], !self.has_caught_up);
-        let MergeSummary { has_gap, .. } =
+        self.check_own_digest_entry(now, &push.lines);
+        self.raise_expected_cluster_size(now, &push.deltas, &[], !self.has_caught_up);
+        let MergeSummary { has_version_gap: has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &push.deltas);
         let is_validated = self.address_validator.is_validated(from, now.moment);
         let sender_entry = sender_digest_entry(sender);
@@ -289,7 +289,7 @@ impl Gossiper {
                 && !(is_validated && is_large(digest_entry))
         };
         let missing_entries: Vec<DigestEntry> = listed_entries.filter(is_missing).copied().collect();
-        self.staleness_tracker().compare_with_peer(now, sender.id, &missing_entries);
+        self.staleness_tracker().record_newer_peer_versions(now, sender.id, &missing_entries);
         self.compare_summaries(sender.id, push.summary);
         if has_gap || !missing_entries.is_empty() {
             for digest_entry in &missing_entries {
@@ -309,8 +309,8 @@ impl Gossiper {
         }
     }
 
-    fn receive_ack(&mut self, received: &Envelope, ack: &mut Ack) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, sender, .. } = received;
+    fn receive_ack(&mut self, received: &DatagramMetadata, ack: &mut Ack) -> Result<(), RejectedMessageError> {
+        let &DatagramMetadata { now, sender, .. } = received;
         let pending_exchange = self.pending_exchanges.remove(received.exchange_id);
         assert!(
             !planted!(PanicsOnUnsolicitedAck) || pending_exchange.is_some(),
@@ -321,7 +321,7 @@ impl Gossiper {
         // Knowing the exchange id proves that the peer received the SYN at that address, even if it responds
         // from another one.
         self.address_validator.mark_validated(exchange.peer_address, now.moment);
-        self.contacts.record_neighbour_id(exchange.peer_address, sender.id);
+        self.address_book.record_neighbour_id(exchange.peer_address, sender.id);
         self.owner.on_generation_accepted(exchange.own_generation);
         self.on_exchange_answered(now, sender.id, &exchange);
         self.on_direct_contact(now, sender);
@@ -330,8 +330,8 @@ impl Gossiper {
             self.merge_short_heartbeats(now, short_heartbeats);
         }
         self.merge_failure_evidence(now, sender.id, &ack.evidence);
-        self.check_digest_for_self(now, &ack.lines);
-        self.staleness_tracker().compare_with_peer(now, sender.id, ack.lines.iter().chain(&ack.large));
+        self.check_own_digest_entry(now, &ack.lines);
+        self.staleness_tracker().record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
         self.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.has_caught_up |= !self.needs_deep_digest;
@@ -347,8 +347,8 @@ impl Gossiper {
             let digest_entries = [ack.lines.as_slice(), &unlisted_entries, &delta_entries].concat();
             self.send_ack2(received, &digest_entries);
         }
-        self.anticipate_unknown_nodes(now, &ack.deltas, &ack.lines, ack.has_much);
-        let MergeSummary { has_gap, .. } = self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
+        self.raise_expected_cluster_size(now, &ack.deltas, &ack.lines, ack.has_much);
+        let MergeSummary { has_version_gap: has_gap, .. } = self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
         self.staleness_tracker().on_reported_missing_versions(now, &ack.outdated);
         for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
             self.schedule_pull_if_behind(digest_entry);
@@ -386,12 +386,12 @@ impl Gossiper {
         Ok(())
     }
 
-    fn receive_ack2(&mut self, received: &Envelope, batch: &DeltaBatch) {
-        let &Envelope { now, from, sender, exchange_id, .. } = received;
+    fn receive_ack2(&mut self, received: &DatagramMetadata, batch: &DeltaBatch) {
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         self.on_direct_contact(now, sender);
         let owner = batch.deltas.first().map(|delta| delta.owner);
         let is_offered = owner.is_some_and(|id| self.rumors.is_awaited_with_token(id, exchange_id));
-        self.anticipate_unknown_nodes(now, &batch.deltas, &[], !self.has_caught_up);
+        self.raise_expected_cluster_size(now, &batch.deltas, &[], !self.has_caught_up);
         let arrival_path = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
         for digest_entry in &batch.large {
@@ -400,11 +400,11 @@ impl Gossiper {
         if self.address_validator.is_validated(from, now.moment) {
             let has_much = batch.has_much
                 && self.routes().is_live_at(sender.id, from)
-                && self.address_validator.try_spend_budget(from, 4, now.moment);
+                && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
             self.transfer_handler().start_fetch(now, from, sender.id, &batch.large, has_much);
         } else if self.round_budget.repair_pulls > 0
             && batch.large.iter().any(|digest_entry| self.transfer_handler().should_fetch(now, digest_entry))
-            && self.address_validator.try_spend_budget(from, 4, now.moment)
+            && self.address_validator.try_charge_rate_limit(from, 4, now.moment)
         {
             // The response to this repair will validate the sender's address. The repair is charged to that
             // address like a request from it.
@@ -438,7 +438,7 @@ impl Gossiper {
             self.needs_deep_digest = false;
             return Vec::new();
         }
-        let last_listed_owner = exchange.last_listed_owner.filter(|_| self.config.mode == Mode::PushPull);
+        let last_listed_owner = exchange.last_owner_in_syn.filter(|_| self.config.mode == Mode::PushPull);
         let unlisted_entries =
             digest::infer_unlisted_differences(&self.cluster, sender, ack, last_listed_owner);
         self.needs_deep_digest = unlisted_entries.is_none();
@@ -446,8 +446,8 @@ impl Gossiper {
     }
 
     /// Sends the responder the deltas that it lacks, given its `digest_entries`.
-    fn send_ack2(&mut self, received: &Envelope, digest_entries: &[DigestEntry]) {
-        let &Envelope { now, from: to, sender: Sender { id: peer_id, .. }, exchange_id, .. } = received;
+    fn send_ack2(&mut self, received: &DatagramMetadata, digest_entries: &[DigestEntry]) {
+        let &DatagramMetadata { now, source_address: to, sender: Sender { id: peer_id, .. }, exchange_id, .. } = received;
         if digest_entries.is_empty() {
             self.flow_control.record_delivery(peer_id, false);
             return;
@@ -478,16 +478,16 @@ impl Gossiper {
 
     fn receive_refusal(
         &mut self,
-        received: &Envelope,
+        received: &DatagramMetadata,
         refusal: GenerationRefusal,
     ) -> Result<(), RejectedMessageError> {
         let now = received.now;
         let exchange =
             self.pending_exchanges.remove(received.exchange_id).ok_or(RejectedMessageError::Unsolicited)?;
-        self.contacts.remember_addresses(self.routes().dedup_without_self(refusal.others));
+        self.address_book.remember_addresses(self.routes().dedup_without_self(refusal.others));
         // Two peers must refuse the generation, unless only one can be asked.
         let required_refusals = self
-            .contacts
+            .address_book
             .neighbour_count()
             .unwrap_or_else(|| self.routes().count_known_addresses(exchange.peer_address))
             .min(2);

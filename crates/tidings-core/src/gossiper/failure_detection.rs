@@ -7,29 +7,29 @@
 
 use super::Gossiper;
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::rules::{DetectionRules, HELPER_COUNT};
+use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::rumor::RumorClass;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::types::version::HeartbeatState;
 use crate::wire::message::{Evidence, Rumor};
-use crate::wire::transport::Envelope;
+use crate::wire::transport::DatagramMetadata;
 
 impl Gossiper {
     /// Returns a read-only view of the failure detector at `now`.
     pub(super) fn detection_rules(&self, now: Moment) -> DetectionRules<'_> {
-        let Self { config, cluster, contacts, detector, .. } = self;
+        let Self { config, cluster, address_book: contacts, detector, .. } = self;
         DetectionRules { now, config, cluster, contacts, detector }
     }
 
     /// Returns the handler that updates the failure detector during a call.
-    pub(super) fn detection(&mut self, now: Time) -> FailureDetection<'_> {
+    pub(super) fn detection_handler(&mut self, now: Time) -> FailureDetection<'_> {
         FailureDetection {
             now,
             config: &self.config,
-            contacts: &self.contacts,
+            contacts: &self.address_book,
             smoothed_rtt: self.rtt_estimator.smoothed_rtt(),
             rng: &mut self.rng,
             cluster: &mut self.cluster,
@@ -47,13 +47,13 @@ impl Gossiper {
             return;
         }
         let pause = now.moment.since(self.schedule.next_exchange_at);
-        if planted!(IgnoresLocalPause) || pause <= self.config.min_delay_counted_as_pause() {
+        if planted!(IgnoresLocalPause) || pause <= self.config.pause_detection_threshold() {
             return;
         }
         self.schedule.next_exchange_at = self.schedule.next_exchange_at.max(now.moment);
         self.leave_handler().extend_leave_deadline(pause);
         self.socket_backlog.on_resume(now.moment, now.moment.since(last_call_at), &self.config);
-        self.detection(now).on_resume_after_pause(pause);
+        self.detection_handler(now).on_resume_after_pause(pause);
     }
 
     /// Handles a heartbeat that node `id` produced at `authored_at`. Returns whether it is a newer heartbeat
@@ -65,7 +65,7 @@ impl Gossiper {
         heartbeat_state: HeartbeatState,
         authored_at: Moment,
     ) -> bool {
-        let is_newer = self.detection(now).on_heartbeat(id, heartbeat_state, authored_at);
+        let is_newer = self.detection_handler(now).on_heartbeat(id, heartbeat_state, authored_at);
         if is_newer.is_none() && self.cluster.on_forgotten_node_heartbeat(id, heartbeat_state, authored_at) {
             self.streams.on_owner_updated(id);
         }
@@ -74,7 +74,7 @@ impl Gossiper {
 
     /// Marks node `id` as departed, after it announced that it is leaving.
     pub(super) fn on_leave(&mut self, now: Time, id: NodeId) {
-        self.detection(now).on_leave(id);
+        self.detection_handler(now).on_leave(id);
     }
 
     /// Records that node `id` responded to `exchange`, and updates its address, round-trip time and
@@ -82,9 +82,9 @@ impl Gossiper {
     pub(super) fn on_exchange_answered(&mut self, now: Time, id: NodeId, exchange: &PendingExchange) {
         if !self.cluster.live_members().is_empty() {
             // The addresses remembered from an earlier incarnation are no longer needed.
-            self.contacts.clear_remembered_addresses();
+            self.address_book.clear_remembered_addresses();
         }
-        self.contacts.record_seed_answer(exchange.peer_address, now.moment);
+        self.address_book.record_seed_answer(exchange.peer_address, now.moment);
         if exchange.expected_peer != Some(id) {
             // Another node is at that address now.
             self.record_failed_probe(now, exchange);
@@ -92,7 +92,7 @@ impl Gossiper {
         self.on_lagging_owner_answer(now, id);
         self.address_tracker().on_address_answered(id, exchange.peer_address);
         self.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
-        self.detection(now).on_probe_answered(id, exchange);
+        self.detection_handler(now).on_probe_answered(id, exchange);
     }
 
     /// Counts each timed-out exchange as a failed probe of the node that should have responded.
@@ -108,14 +108,14 @@ impl Gossiper {
     pub(super) fn record_failed_probe(&mut self, now: Time, exchange: &PendingExchange) {
         if let Some(id) = exchange.expected_peer {
             self.address_tracker().on_address_failed(id, exchange.peer_address);
-            self.detection(now).record_failed_probe(id, exchange.sent_at);
+            self.detection_handler(now).record_failed_probe(id, exchange.sent_at);
         }
     }
 
     /// Sends an extra probe, outside the regular rounds, to each suspected node whose retry is due.
     pub(super) fn reprobe_suspects(&mut self, now: Time) {
         for id in self.detector.suspected().clone() {
-            if self.detection(now).try_start_due_retry(id) {
+            if self.detection_handler(now).try_start_due_retry(id) {
                 self.send_probe(now, id, self.config.datagram);
             }
         }
@@ -123,7 +123,7 @@ impl Gossiper {
 
     /// Probes nodes without recent contact, when several other nodes are failing to respond.
     pub(super) fn probe_quiet_nodes(&mut self, now: Time) {
-        for id in self.detection(now).select_quiet_nodes_to_probe() {
+        for id in self.detection_handler(now).select_quiet_nodes_to_probe() {
             self.send_probe(now, id, self.config.datagram);
         }
     }
@@ -131,9 +131,9 @@ impl Gossiper {
     /// Drops expired reports of failed probes, and expired refutations of such reports. Probes each suspected
     /// node that peers have stopped reporting on.
     pub(super) fn expire_failure_evidence(&mut self, now: Time) {
-        self.detection(now).expire_refutations();
+        self.detection_handler(now).expire_refutations();
         for id in self.detector.suspected().clone() {
-            if self.detection(now).expire_evidence(id) {
+            if self.detection_handler(now).expire_evidence(id) {
                 self.send_probe(now, id, self.config.datagram);
             }
         }
@@ -144,8 +144,8 @@ impl Gossiper {
     ///
     /// The request could be spoofed, so the probe may use only half of the bytes that a response to the
     /// request may use.
-    pub(super) fn receive_indirect_probe_request(&mut self, received: &Envelope, evidence: Evidence) {
-        let &Envelope { now, sender, .. } = received;
+    pub(super) fn receive_indirect_probe_request(&mut self, received: &DatagramMetadata, evidence: Evidence) {
+        let &DatagramMetadata { now, sender, .. } = received;
         let reply_allowance = self.max_reply_bytes(received);
         let suspect_id = evidence.head.id;
         let first_failure_age = evidence.since;
@@ -155,27 +155,27 @@ impl Gossiper {
             return;
         }
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
-        if self.detection(now).try_report_without_probing(sender.id, &evidence) {
+        if self.detection_handler(now).try_answer_without_probing(sender.id, &evidence) {
             return;
         }
         self.merge_failure_evidence(now, sender.id, &[evidence]);
-        if self.detection(now).accept_indirect_probe(sender.id, suspect_id, first_failure_age) {
+        if self.detection_handler(now).accept_indirect_probe(sender.id, suspect_id, first_failure_age) {
             self.send_probe(now, suspect_id, self.config.datagram.min(reply_allowance / 2));
         }
     }
 
     /// Handles the result of an indirect probe (SWIM's ping-req). The sender is either a helper that probed
     /// the suspect, or the node that asked for the probe and now reports that another helper got a response.
-    pub(super) fn receive_probe_report(&mut self, received: &Envelope, evidence: Evidence) {
-        let &Envelope { now, sender, .. } = received;
+    pub(super) fn receive_probe_report(&mut self, received: &DatagramMetadata, evidence: Evidence) {
+        let &DatagramMetadata { now, sender, .. } = received;
         let suspect_id = evidence.head.id;
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
-        if !self.detection(now).accept_probe_report_from(sender.id, suspect_id) {
+        if !self.detection_handler(now).record_probe_reporter(sender.id, suspect_id) {
             return;
         }
         if evidence.accusers.is_empty() {
-            self.detection(now).on_alive_report(suspect_id, now.moment - evidence.since);
+            self.detection_handler(now).on_alive_report(suspect_id, now.moment - evidence.since);
         } else {
             self.merge_failure_evidence(now, sender.id, &[evidence]);
         }
@@ -184,7 +184,7 @@ impl Gossiper {
     /// Merges the reports of failed probes, and the refutations of such reports, that node `from` sent. Drops
     /// all of them unless `from` is live.
     pub(super) fn merge_failure_evidence(&mut self, now: Time, from: NodeId, evidence: &[Evidence]) {
-        if evidence.is_empty() || self.socket_backlog.is_pending(now.moment, &self.config) {
+        if evidence.is_empty() || self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config) {
             return;
         }
         if self.cluster.member_state(from) != Some(MemberState::Live) {
@@ -198,25 +198,25 @@ impl Gossiper {
             evidence.iter().partition(|evidence| !evidence.accusers.is_empty());
         for Evidence { head: heartbeat_entry, since: contact_age, .. } in refutations {
             self.merge_heartbeats(now, std::slice::from_ref(heartbeat_entry));
-            self.detection(now).on_alive_report(heartbeat_entry.id, now.moment - *contact_age);
+            self.detection_handler(now).on_alive_report(heartbeat_entry.id, now.moment - *contact_age);
         }
         for report in reports {
             // A heartbeat that comes with evidence against its node must not bring that node back.
             if self.cluster.member_state(report.head.id) != Some(MemberState::Unreachable) {
                 self.merge_heartbeats(now, std::slice::from_ref(&report.head));
             }
-            self.detection(now).merge_evidence(report);
+            self.detection_handler(now).merge_evidence(report);
         }
     }
 
     /// Sends new reports of failed probes as a rumor, so that they reach all nodes. Does nothing unless a
     /// broadcast is due.
     pub(super) fn broadcast_failure_evidence(&mut self, now: Time) {
-        let evidence = self.detection(now).poll_evidence_broadcast();
+        let evidence = self.detection_handler(now).poll_evidence_broadcast();
         if evidence.is_empty() {
             return;
         }
-        let is_small_cluster = self.cluster.live_members().len() <= HELPER_COUNT;
+        let is_small_cluster = self.cluster.live_members().len() <= INDIRECT_PROBE_HELPERS;
         let targets = if is_small_cluster {
             self.routes().gossip_partners().into_owned()
         } else {
@@ -224,7 +224,7 @@ impl Gossiper {
         };
         for id in targets {
             let rumor = Rumor { evidence: evidence.clone(), ..Rumor::default() };
-            self.rumor_handler().send_rumor(now, id, RumorClass::State, rumor);
+            self.rumor_handler().send_rumor(now, id, RumorClass::MembershipAndKeys, rumor);
         }
     }
 }

@@ -7,15 +7,15 @@
 use super::Gossiper;
 use super::exchange::sender_digest_entry;
 use crate::protocol::peers::address_book::AddressBook;
-use crate::protocol::peers::joining::{JoinProgress, SEEDS_PER_ROUND};
+use crate::protocol::peers::join_progress::{JoinProgress, SEEDS_PER_ROUND};
 use crate::protocol::peers::pending_exchanges::PendingExchange;
-use crate::protocol::transfer::rejections::RejectedOwners;
-use crate::protocol::transfer::streams::Streams;
+use crate::protocol::transfer::rejected_owners::RejectedOwners;
+use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
-use crate::types::plausibility;
+use crate::types::node_name::NodeId;
+use crate::types::counter_plausibility;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
@@ -25,7 +25,7 @@ impl Gossiper {
         JoinTracker {
             config: &self.config,
             cluster: &self.cluster,
-            contacts: &self.contacts,
+            address_book: &self.address_book,
             rejected_owners: &self.rejected_owners,
             streams: &self.streams,
             needs_deep_digest: self.needs_deep_digest,
@@ -37,7 +37,7 @@ impl Gossiper {
     /// take too long to find the few joined nodes among many new ones.
     pub(super) fn search_for_joined_node(&mut self, now: Time) {
         let Some(round) = self.join_progress.begin_round(now.moment, &self.config) else { return };
-        let seeds = [self.contacts.usable_seeds(), self.contacts.remembered_addresses()].concat();
+        let seeds = [self.address_book.usable_seeds(), self.address_book.remembered_addresses()].concat();
         // Each new node starts at a different seed, so that together they cover a long list quickly.
         let offset =
             usize::try_from(self.cluster.local_id().0 >> 48).unwrap_or_default() + round * SEEDS_PER_ROUND;
@@ -55,7 +55,7 @@ impl Gossiper {
 pub(super) struct JoinTracker<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a AddressBook,
+    address_book: &'a AddressBook,
     rejected_owners: &'a RejectedOwners,
     streams: &'a Streams,
     needs_deep_digest: bool,
@@ -67,7 +67,7 @@ impl JoinTracker<'_> {
     /// new cluster (a founder) counts as joined from its first ACK.
     pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
         let has_no_contacts =
-            || self.contacts.usable_seeds().is_empty() && self.contacts.remembered_addresses().is_empty();
+            || self.address_book.usable_seeds().is_empty() && self.address_book.remembered_addresses().is_empty();
         if !self.join_progress.has_joined()
             && !self.join_progress.is_fetching_initial_state()
             && self.join_progress.starts_new_cluster.unwrap_or_else(has_no_contacts)
@@ -91,7 +91,7 @@ impl JoinTracker<'_> {
         }
         let source = (sender.id, sender.head.generation);
         if let Some(join_status) = ack.newcomer {
-            let seed_count = self.contacts.usable_seeds().len() + self.contacts.remembered_addresses().len();
+            let seed_count = self.address_book.usable_seeds().len() + self.address_book.remembered_addresses().len();
             if !self.join_progress.on_unjoined_peer_answer(
                 source,
                 join_status,
@@ -120,7 +120,7 @@ impl JoinTracker<'_> {
             let is_needed = |digest_entry: &DigestEntry| {
                 digest_entry.id != self.cluster.local_id()
                     && digest_entry.certificate_heartbeat().is_none()
-                    && plausibility::is_plausible_digest_entry(now.wall, digest_entry)
+                    && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
             };
             self.join_progress.add_sync_target(listed_entries.filter(is_needed).collect());
         }

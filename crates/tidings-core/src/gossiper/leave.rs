@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
-use super::addresses::RouteTable;
+use super::peer_routing::RouteTable;
 use crate::gossiper::leave_state::LeaveState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
@@ -16,11 +16,11 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster::recent_changes::{self, RecentChange};
 use crate::state::event::EventKind;
 use crate::state::owner::StateChange;
-use crate::state::phi::MIN_PROBE_SPACING;
+use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::entry::{Entry, Key, Value};
-use crate::types::name::NodeId;
+use crate::types::key_value::{Entry, Key, Value};
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
@@ -43,12 +43,12 @@ impl Gossiper {
         LeaveHandler {
             config: &self.config,
             cluster: &self.cluster,
-            contacts: &self.contacts,
+            address_book: &self.address_book,
             routes: RouteTable {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.contacts,
+                address_book: &self.address_book,
                 displaced_addresses: &self.displaced_addresses,
                 path_mtus: &self.path_mtus,
             },
@@ -69,7 +69,7 @@ impl Gossiper {
             is_confirmed: !self.has_started(),
             most_current_peer: None,
         });
-        self.commit_leave_if_ready(now);
+        self.mark_departed_if_saved(now);
     }
 
     /// Returns whether the departure is still unannounced because a slow or failing disk has not saved the
@@ -85,7 +85,7 @@ impl Gossiper {
         let is_due = self.leave_state.as_ref().is_some_and(|leave| now.moment >= leave.deadline);
         if is_due && self.is_leave_blocked_on_disk() {
             self.owner.persistence.discard_pending_changes();
-            self.commit_leave_if_ready(now);
+            self.mark_departed_if_saved(now);
         }
     }
 
@@ -96,7 +96,7 @@ impl Gossiper {
 
     /// Writes the reserved key that marks this node as departed, once no other write waits for the disk. That
     /// key must be the last write of the incarnation.
-    pub(super) fn commit_leave_if_ready(&mut self, now: Time) {
+    pub(super) fn mark_departed_if_saved(&mut self, now: Time) {
         if !self.is_active()
             || self.leave_state.is_none()
             || self.owner.persistence.has_pending_changes()
@@ -145,7 +145,7 @@ impl Gossiper {
 pub(super) struct LeaveHandler<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a AddressBook,
+    address_book: &'a AddressBook,
     routes: RouteTable<'a>,
     leave_state: &'a mut Option<LeaveState>,
     rng: &'a mut Rng,
@@ -168,7 +168,7 @@ impl LeaveHandler<'_> {
         let is_alone = candidates.is_empty();
         if is_alone {
             candidates =
-                self.contacts.gossip_partners_in_state(self.cluster, MemberState::Unreachable).into_owned();
+                self.address_book.gossip_partners_in_state(self.cluster, MemberState::Unreachable).into_owned();
         }
         self.rng.shuffle(&mut candidates);
         let most_current_peer = self.leave_state.as_ref().and_then(|leave| leave.most_current_peer);
@@ -185,7 +185,7 @@ impl LeaveHandler<'_> {
             let departed_addresses: Vec<_> =
                 departed_ids.filter_map(|&id| Some(self.cluster.endpoint(id)?.address())).collect();
             let mut extra_addresses =
-                [self.contacts.usable_seeds(), self.contacts.remembered_addresses()].concat();
+                [self.address_book.usable_seeds(), self.address_book.remembered_addresses()].concat();
             extra_addresses.retain(|address| {
                 !departed_addresses.contains(address)
                     && targets.iter().all(|(target_address, _)| target_address != address)
@@ -216,7 +216,7 @@ impl LeaveHandler<'_> {
             digest_entry.id == self.cluster.local_id()
                 || self.cluster.member_state(digest_entry.id) == Some(MemberState::Departed)
         };
-        let lacks_no_departure = exchange.includes_departures
+        let lacks_no_departure = exchange.lists_all_recent_departures
             && size::has_all_digest_entries(ack, self.config.datagram)
             && ack.cookie.is_none()
             && !ack.lines.iter().any(is_departed_owner);

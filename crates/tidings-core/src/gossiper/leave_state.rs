@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 

@@ -10,8 +10,8 @@ use crate::state::cluster::MergeResult;
 use crate::state::event::EventKind;
 use crate::types::delta::{Delta, Introduction};
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
-use crate::types::name::NodeId;
-use crate::types::plausibility;
+use crate::types::node_name::NodeId;
+use crate::types::counter_plausibility;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
@@ -24,9 +24,9 @@ pub(super) struct MergeSummary {
     /// Whether any delta contained something new.
     pub has_updates: bool,
     /// Whether a delta builds on versions that this node lacks.
-    pub has_gap: bool,
+    pub has_version_gap: bool,
     /// Whether a delta was rejected because of this node's limits.
-    pub is_rejected: bool,
+    pub has_rejected_delta: bool,
 }
 
 impl Gossiper {
@@ -34,12 +34,12 @@ impl Gossiper {
     /// running.
     pub(super) fn on_direct_contact(&mut self, now: Time, sender: Sender) {
         self.detector.recent_contacts.set_current_sender(sender.id);
-        if self.socket_backlog.is_pending(now.moment, &self.config) {
+        if self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config) {
             return;
         }
         let is_newer_heartbeat = self.on_heartbeat(now, sender.id, sender.head, now.moment);
         if !is_newer_heartbeat {
-            self.detection(now).on_direct_contact(sender.id, sender.head);
+            self.detection_handler(now).on_direct_contact(sender.id, sender.head);
         }
     }
 
@@ -50,11 +50,11 @@ impl Gossiper {
                 generation: heartbeat_entry.generation,
                 heartbeat: heartbeat_entry.heartbeat,
             };
-            if !plausibility::is_plausible(now.wall, heartbeat_state, Version(0)) {
+            if !counter_plausibility::are_counters_plausible(now.wall, heartbeat_state, Version(0)) {
                 self.count_drop("unbelievable");
             } else if heartbeat_entry.id == self.cluster.local_id() {
-                self.on_own_heartbeat_claim(now, heartbeat_state);
-            } else if !self.socket_backlog.is_pending(now.moment, &self.config) {
+                self.on_own_heartbeat_reported(now, heartbeat_state);
+            } else if !self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config) {
                 self.on_heartbeat(now, heartbeat_entry.id, heartbeat_state, now.moment - heartbeat_entry.age);
             }
         }
@@ -75,15 +75,15 @@ impl Gossiper {
 
     /// Checks whether a peer's digest lists a death certificate for this node, or writes that this
     /// incarnation never made. This node refutes both.
-    pub(super) fn check_digest_for_self(&mut self, now: Time, digest_entries: &[DigestEntry]) {
+    pub(super) fn check_own_digest_entry(&mut self, now: Time, digest_entries: &[DigestEntry]) {
         let local_id = self.cluster.local_id();
         for digest_entry in digest_entries.iter().filter(|digest_entry| digest_entry.id == local_id) {
-            if !plausibility::is_plausible_digest_entry(now.wall, digest_entry) {
+            if !counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry) {
                 self.count_drop("unbelievable");
             } else if let Some(certificate_heartbeat) = digest_entry.certificate_heartbeat() {
                 self.refute_removal(now, certificate_heartbeat);
             } else {
-                self.on_own_state_claim(digest_entry.generation, digest_entry.max);
+                self.on_own_version_reported(digest_entry.generation, digest_entry.max);
             }
         }
     }
@@ -91,12 +91,12 @@ impl Gossiper {
     /// Handles the generation and heartbeat that a peer reports for this node. If the heartbeat is higher
     /// than this node's own, this node continues above it. If the generation is higher, it is recorded so
     /// that a new incarnation can refute it.
-    fn on_own_heartbeat_claim(&mut self, now: Time, claim: HeartbeatState) {
+    fn on_own_heartbeat_reported(&mut self, now: Time, claim: HeartbeatState) {
         let own_heartbeat = self.cluster.own_endpoint().heartbeat_state();
         if claim.generation > own_heartbeat.generation {
             self.owner.record_conflicting_generation(claim.generation);
         } else if claim.generation == own_heartbeat.generation && claim.heartbeat > own_heartbeat.heartbeat {
-            let max_heartbeat = plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
+            let max_heartbeat = counter_plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
             self.cluster.own_endpoint_mut().heartbeat = Heartbeat(claim.heartbeat.0 + 1).min(max_heartbeat);
         }
     }
@@ -122,7 +122,7 @@ impl Gossiper {
             } else {
                 (heartbeat_state, delta.max)
             };
-            if !plausibility::is_plausible(now.wall, heartbeat_state, max_version) {
+            if !counter_plausibility::are_counters_plausible(now.wall, heartbeat_state, max_version) {
                 self.count_drop("unbelievable");
             } else if let Some(certificate_heartbeat) =
                 certificate_heartbeat.filter(|_| delta.owner == self.cluster.local_id())
@@ -137,11 +137,11 @@ impl Gossiper {
                     self.cluster
                         .update_own_replica(|own_replica| drop(own_replica.apply(delta, now.moment, limits)));
                 }
-                self.on_own_state_claim(delta.generation, delta.through);
+                self.on_own_version_reported(delta.generation, delta.through);
             } else {
                 self.apply_remote_delta(now, from, delta, &mut summary);
-                self.programs.queries.count_traced_copies(delta, arrival_path);
-                self.staleness_tracker().compare_with_peer(
+                self.programs.queries.count_traced_write_copies(delta, arrival_path);
+                self.staleness_tracker().record_newer_peer_versions(
                     now,
                     from,
                     [&DigestEntry { max: delta.max, ..digest_entry }],
@@ -154,7 +154,7 @@ impl Gossiper {
     /// Tells the failure detector how many unknown nodes a message mentions, so that the detector expects a
     /// larger cluster. `expects_many_more` means that further nodes are still to come, so the cluster's size
     /// is not known yet.
-    pub(super) fn anticipate_unknown_nodes(
+    pub(super) fn raise_expected_cluster_size(
         &mut self,
         now: Time,
         deltas: &[Delta],
@@ -165,7 +165,7 @@ impl Gossiper {
         let unknown_in_deltas = deltas.iter().map(|delta| delta.owner).filter(is_unknown).count();
         let unknown_in_digest =
             digest_entries.iter().map(|digest_entry| digest_entry.id).filter(is_unknown).count();
-        self.detection(now).expect_unknown_nodes(
+        self.detection_handler(now).expect_unknown_nodes(
             unknown_in_deltas + unknown_in_digest,
             expects_many_more && unknown_in_deltas > 0,
         );
@@ -174,7 +174,7 @@ impl Gossiper {
     /// Handles a peer's report that it holds this node's state up to `max_version` of `generation`. If this
     /// incarnation never wrote that much, the peer's copy is from another incarnation. This node must then
     /// start a new incarnation with a higher generation.
-    fn on_own_state_claim(&mut self, generation: Generation, max_version: Version) {
+    fn on_own_version_reported(&mut self, generation: Generation, max_version: Version) {
         let own_replica = self.cluster.own_endpoint().replica();
         if (generation, max_version) > (own_replica.generation(), own_replica.max_version()) {
             self.owner.record_conflicting_generation(generation);
@@ -183,7 +183,7 @@ impl Gossiper {
 
     /// Returns whether `delta` would add an unknown node whose last heartbeat is so old that the cluster has
     /// forgotten the node. A peer that was paused for days can still gossip about such a node.
-    fn is_expired_introduction(&self, delta: &Delta) -> bool {
+    fn introduces_expired_node(&self, delta: &Delta) -> bool {
         let is_expired =
             |introduction: &Introduction| introduction.age >= self.config.effective_forget_after();
         delta.introduction.as_ref().is_some_and(is_expired)
@@ -195,7 +195,7 @@ impl Gossiper {
         let id = delta.owner;
         let previous_digest_entry = self.cluster.digest_entry(id);
         let expected_interval = self.detection_rules(now.moment).expected_heartbeat_interval();
-        let result = if self.is_expired_introduction(delta) {
+        let result = if self.introduces_expired_node(delta) {
             MergeResult::Rejected("forgotten")
         } else {
             self.cluster.apply_delta(
@@ -215,18 +215,18 @@ impl Gossiper {
             MergeResult::Unchanged => return,
             MergeResult::Rejected(reason) => {
                 self.rumors.stop_awaiting(id);
-                summary.is_rejected |= self.rejection_tracker().on_refused_delta(now, delta, reason);
+                summary.has_rejected_delta |= self.rejection_tracker().on_refused_delta(now, delta, reason);
                 self.count_drop(reason);
                 return;
             }
             MergeResult::VersionGap => {
-                summary.has_gap = true;
+                summary.has_version_gap = true;
                 self.schedule_pull(id);
                 return;
             }
             MergeResult::NewNode(changes) => {
                 self.emit_event(now, id, EventKind::Joined);
-                self.detection(now).evaluate_new_node(id, is_unreachable);
+                self.detection_handler(now).decide_initial_member_state(id, is_unreachable);
                 self.address_tracker().update_routability(id);
                 self.notify_programs_of_incarnation(id, delta.max);
                 changes
@@ -236,7 +236,7 @@ impl Gossiper {
                     self.emit_event(now, id, EventKind::Restarted);
                 }
                 self.address_tracker().reset_addresses_on_restart(id);
-                self.detection(now).evaluate_restarted_node(id, is_unreachable);
+                self.detection_handler(now).evaluate_restarted_node(id, is_unreachable);
                 self.notify_programs_of_incarnation(id, delta.max);
                 changes
             }
@@ -244,7 +244,7 @@ impl Gossiper {
                 self.programs.topics.on_replica_updated(&self.cluster, id);
                 changes
             }
-            MergeResult::ShouldForget(certificate) => {
+            MergeResult::DeathCertificateReceived(certificate) => {
                 self.forget_node(now, id, certificate);
                 return;
             }

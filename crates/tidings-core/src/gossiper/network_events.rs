@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use super::Gossiper;
 use crate::types::config::AddressFamily;
-use crate::types::name::NodeName;
+use crate::types::node_name::NodeName;
 use crate::types::time::Time;
 use crate::wire::transport::{StreamEnd, StreamId};
 
@@ -104,7 +104,7 @@ impl Gossiper {
     /// different node.
     #[must_use]
     pub fn poll_self_seed(&mut self) -> Option<SocketAddr> {
-        self.contacts.pop_unreported_seed_pointing_to_self()
+        self.address_book.pop_unreported_seed_pointing_to_self()
     }
 
     /// Reports that the driver now sends to `seed` from a different source port. Call it after
@@ -112,7 +112,7 @@ impl Gossiper {
     /// another node, so the seed is tried again.
     pub fn handle_seed_source_port_changed(&mut self, now: Time, seed: SocketAddr) {
         self.begin_call(now);
-        self.contacts.unblock_address(seed, now.moment);
+        self.address_book.unblock_self_address(seed, now.moment);
         self.start_round_if_alone(now);
         self.end_call(now);
     }

@@ -17,8 +17,8 @@ use crate::types::config::Config;
 use crate::types::death_certificate::DeathCertificate;
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::{NodeId, NodeName};
-use crate::types::plausibility;
+use crate::types::node_name::{NodeId, NodeName};
+use crate::types::counter_plausibility;
 use crate::types::snapshot::{ForgottenNode, MemberState};
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Heartbeat, HeartbeatState};
@@ -119,7 +119,7 @@ impl Gossiper {
         let previous_digest_entry = self.cluster.digest_entry(id);
         let kind = EventKind::Forgotten { remembered_for: certificate.until.since(now.moment) };
         let event = outbox::build_event(&self.cluster, now.wall, id, kind);
-        let unfinished_topics = TopicsState::unfinished_topics(&self.cluster, id);
+        let unfinished_topics = TopicsState::possibly_incomplete_topics(&self.cluster, id);
         if !self.cluster.forget_node(id, certificate, now.moment) {
             self.count_drop("full");
             return;
@@ -128,7 +128,7 @@ impl Gossiper {
         self.detector.forget_node(id);
         self.programs.forget_node(id, unfinished_topics);
         self.rtt_estimator.forget_node(id);
-        self.contacts.forget_node(id);
+        self.address_book.forget_node(id);
         self.path_mtus.forget_node(id);
         let local_id = self.cluster.local_id();
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, local_id);
@@ -196,7 +196,7 @@ impl Gossiper {
         if self.leave_state.is_some() || certificate_heartbeat < own_heartbeat {
             return;
         }
-        let max_heartbeat = plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
+        let max_heartbeat = counter_plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
         if certificate_heartbeat.generation > own_heartbeat.generation
             || certificate_heartbeat.heartbeat >= max_heartbeat
         {
@@ -244,7 +244,7 @@ impl RetentionRules<'_> {
     pub(super) fn time_until_forgotten(&self, id: NodeId, now: Moment) -> Option<Duration> {
         let endpoint = self.cluster.endpoint(id)?;
         let is_absent = matches!(
-            endpoint.list_position.member_state(),
+            endpoint.member_list_position.member_state(),
             Some(MemberState::Unreachable | MemberState::Departed)
         );
         is_absent.then(|| {

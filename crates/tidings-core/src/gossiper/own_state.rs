@@ -8,15 +8,15 @@ use super::Gossiper;
 use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::{Cluster, recent_changes};
 use crate::state::event::EventKind;
-use crate::state::owner::tombstones::TombstoneCollector;
-use crate::state::owner::{OwnStateUsage, Owner, StateChange, WriteBatch, WriteLimitHeadroom};
+use crate::state::owner::tombstone_gc::TombstoneCollector;
+use crate::state::owner::{OwnStateUsage, LocalOwner, StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
-use crate::types::entry::{Key, WriteError};
-use crate::types::name::NodeId;
+use crate::types::key_value::{Key, WriteError};
+use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{ABSENT_REVISION, Generation, Heartbeat, Revision, Version};
-use crate::types::{plausibility, state_size};
+use crate::types::{counter_plausibility, state_size};
 
 impl Gossiper {
     /// Returns a read-only view of this node's own state.
@@ -49,7 +49,7 @@ impl Gossiper {
 
     /// Stages a write that becomes visible without waiting for the disk and is saved afterwards. Flow control
     /// counts the write but never refuses it.
-    pub(super) fn write_announcement(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
+    pub(super) fn write_before_saving(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
         if self.leave_state.is_some() {
             return Err(WriteError::Leaving);
         }
@@ -76,7 +76,7 @@ impl Gossiper {
     ) -> Result<(), WriteError> {
         let own_state = self.own_state();
         let Err(error) = own_state.check_write_limits(now, write, headroom, false) else { return Ok(()) };
-        let would_collection_help = own_state.should_collect_early(now, &error)
+        let would_collection_help = own_state.should_collect_tombstones_early(now, &error)
             && self.leave_state.is_none()
             && own_state.check_write_limits(now, write, headroom, true).is_ok();
         if !would_collection_help {
@@ -162,7 +162,7 @@ impl Gossiper {
     }
     /// Drops expired death certificates, and the expired values of all owners. Expiry depends only on this
     /// node's monotonic clock.
-    pub(super) fn drop_expired(&mut self, now: Time) {
+    pub(super) fn expire_values_and_certificates(&mut self, now: Time) {
         self.cluster.expire_death_certificates(now.moment);
         if self.own_state().next_expiry() > now.moment {
             return;
@@ -199,7 +199,7 @@ impl Gossiper {
         let is_due = is_due && !self.owner.persistence.has_pending_tombstone_collection();
         if is_due
             && self.leave_state.is_none()
-            && next_version <= plausibility::max_plausible_version(now.wall)
+            && next_version <= counter_plausibility::max_plausible_version(now.wall)
         {
             self.collect_tombstones(now);
         }
@@ -221,7 +221,7 @@ impl Gossiper {
 pub(super) struct OwnState<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    owner: &'a Owner,
+    owner: &'a LocalOwner,
     tombstone_collector: &'a TombstoneCollector,
     topics: &'a TopicsState,
 }
@@ -289,7 +289,7 @@ impl<'a> OwnState<'a> {
 
     /// Returns whether `error` says that this node's state is at its size limit, and tombstones may be
     /// collected early to free space.
-    pub(super) fn should_collect_early(&self, now: Time, error: &WriteError) -> bool {
+    pub(super) fn should_collect_tombstones_early(&self, now: Time, error: &WriteError) -> bool {
         let is_full = matches!(error, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
         is_full && self.tombstone_collector.can_collect_early(now.moment, 10 * self.config.interval)
     }

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::{Gossiper, Schedule, program_dispatch};
-use crate::state::owner::persist::SlowDiskOutcome;
+use super::{Gossiper, RoundSchedule, program_dispatch};
+use crate::state::owner::persist_queue::SlowDiskOutcome;
 use crate::state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest};
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
@@ -41,7 +41,7 @@ impl Gossiper {
     /// Call this instead of [`poll_persist`](Self::poll_persist), and report the result in the same way.
     #[must_use]
     pub fn poll_save(&mut self, max_change_bytes: usize) -> Option<SaveRequest> {
-        let Schedule { now: moment, wall, .. } = self.schedule;
+        let RoundSchedule { now: moment, wall, .. } = self.schedule;
         self.owner.poll_save(&self.cluster, Time { moment, wall }, max_change_bytes)
     }
 
@@ -56,7 +56,7 @@ impl Gossiper {
         if let Some(generation) = generation {
             self.begin_incarnation(now, generation);
         }
-        self.commit_leave_if_ready(now);
+        self.mark_departed_if_saved(now);
         self.end_call(now);
     }
 
@@ -68,7 +68,7 @@ impl Gossiper {
     /// from each old version to its new version.
     pub fn handle_persist_late(&mut self, now: Time, mark: PersistMark) -> BTreeMap<Version, Version> {
         self.begin_call(now);
-        let SlowDiskOutcome { released_changes, renumbered_versions } =
+        let SlowDiskOutcome { released_volatile_writes: released_changes, renumbered_versions } =
             self.owner.persistence.on_save_overdue(
                 self.cluster.own_endpoint().replica(),
                 mark,
@@ -93,7 +93,7 @@ impl Gossiper {
         }
         self.track_tombstones(now);
         self.notify_programs_of_lost_writes(now);
-        self.commit_leave_if_ready(now);
+        self.mark_departed_if_saved(now);
         self.end_call(now);
     }
 
@@ -102,7 +102,7 @@ impl Gossiper {
     /// no disk.
     #[must_use]
     pub fn pending_persist_mark(&self) -> Option<PersistMark> {
-        self.owner.persistence.mark_of_outstanding_save()
+        self.owner.persistence.outstanding_save_id()
     }
 
     /// Returns the addresses of up to `max_count` other nodes: live nodes first, then unreachable ones. A
@@ -123,6 +123,6 @@ impl Gossiper {
     /// unreachable nodes until the first live node is known.
     pub fn handle_remembered_peers(&mut self, addresses: Vec<SocketAddr>) {
         let peer_addresses = self.routes().dedup_without_self(addresses);
-        self.contacts.remember_addresses(peer_addresses);
+        self.address_book.remember_addresses(peer_addresses);
     }
 }

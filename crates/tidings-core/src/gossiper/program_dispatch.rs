@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use super::Gossiper;
 use crate::programs::query::QueryEntry;
-use crate::programs::request::{self, RequestsState};
+use crate::programs::write_request::{self, RequestsState};
 use crate::programs::topic::Topic;
 use crate::state::event::EventKind;
 use crate::state::owner::{StateChange, WriteBatch};
 use crate::state::replica::KeyChange;
-use crate::types::entry::Key;
-use crate::types::name::NodeId;
+use crate::types::key_value::Key;
+use crate::types::node_name::NodeId;
 use crate::types::time::Time;
 use crate::types::version::{Generation, Version};
 use crate::wire::message::Body;
-use crate::wire::transport::{Envelope, RejectedMessageError};
+use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 /// A parsed reserved key, which identifies the program (a feature built on gossip, such as topics) that uses
 /// the key.
@@ -40,8 +40,8 @@ impl<'a> ProgramKey<'a> {
     /// later release.
     fn parse(key: &'a Key) -> Option<Self> {
         match key.as_str() {
-            Key::DESCRIPTION_KEY => Some(Self::Description),
-            key_text if key_text.starts_with(Key::TOPIC_PREFIX) => Topic::from_key(key).map(Self::Topic),
+            Key::NODE_DESCRIPTION_KEY => Some(Self::Description),
+            key_text if key_text.starts_with(Key::TOPIC_SEQUENCE_PREFIX) => Topic::from_key(key).map(Self::Topic),
             key_text if key_text.starts_with(Key::QUERY_PREFIX) => {
                 QueryEntry::parse_slot(key).map(Self::Query)
             }
@@ -63,7 +63,7 @@ pub(super) fn remap_outcome_versions(
             entry.value = entry
                 .value
                 .take()
-                .map(|value| request::remap_acknowledged_versions(value, generation, renumbered_versions));
+                .map(|value| write_request::remap_acknowledged_versions(value, generation, renumbered_versions));
         }
     }
 }
@@ -106,14 +106,14 @@ impl Gossiper {
     /// Passes a query reply or receipt to the query program, and rejects any other message as unsolicited.
     pub(super) fn dispatch_program_message(
         &mut self,
-        received: &Envelope,
+        received: &DatagramMetadata,
         body: Body,
     ) -> Result<(), RejectedMessageError> {
         if let Body::Reply(part) = &body {
             return self.program_kernel(received.now).receive_reply(received, part);
         }
         if let Body::Receipt(receipt) = body {
-            return self.program_kernel(received.now).receive_receipt(received, receipt);
+            return self.program_kernel(received.now).receive_reply_ack(received, receipt);
         }
         Err(RejectedMessageError::Unsolicited)
     }

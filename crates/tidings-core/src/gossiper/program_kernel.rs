@@ -16,14 +16,14 @@ use crate::state::cluster::Cluster;
 use crate::state::owner::{StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
-use crate::types::entry::{Key, WriteError};
-use crate::types::name::NodeId;
+use crate::types::key_value::{Key, WriteError};
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Revision, Version};
 use crate::wire::message::Body;
 use crate::wire::size;
-use crate::wire::transport::Envelope;
+use crate::wire::transport::DatagramMetadata;
 
 /// A handle through which a program (a feature built on gossip, such as topics or queries) writes keys and
 /// sends messages during one `Gossiper` call. `P` is the program's state.
@@ -57,7 +57,7 @@ pub(crate) struct PeerRoute {
     /// The maximum size of a message body, in bytes.
     pub max_body_bytes: usize,
     /// Whether the peer has proved that it receives datagrams at this address.
-    pub is_validated: bool,
+    pub is_address_validated: bool,
 }
 
 impl Gossiper {
@@ -175,7 +175,7 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         Some(PeerRoute {
             address,
             max_body_bytes,
-            is_validated: self.gossiper.address_validator.is_validated(address, self.now.moment),
+            is_address_validated: self.gossiper.address_validator.is_validated(address, self.now.moment),
         })
     }
 
@@ -194,7 +194,7 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         if bodies.is_empty() {
             return;
         }
-        if !route.is_validated && !self.gossiper.address_validator.try_spend_budget(route.address, 4, now) {
+        if !route.is_address_validated && !self.gossiper.address_validator.try_charge_rate_limit(route.address, 4, now) {
             return;
         }
         let token = self.gossiper.address_validator.rumor_token(route.address, now);
@@ -204,22 +204,22 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
     }
 
     /// Sends `body` to the source address of `received`, with the same exchange id.
-    pub(crate) fn send_response(&mut self, received: &Envelope, body: Body) {
-        self.gossiper.send_datagram(received.from, received.exchange_id, body);
+    pub(crate) fn send_response(&mut self, received: &DatagramMetadata, body: Body) {
+        self.gossiper.send_datagram(received.source_address, received.exchange_id, body);
     }
 
     /// Tells the failure detector that the sender of `received` is running. Call it only for a message that
     /// the program expected.
-    pub(crate) fn on_direct_contact(&mut self, received: &Envelope) {
+    pub(crate) fn on_direct_contact(&mut self, received: &DatagramMetadata) {
         self.gossiper.on_direct_contact(self.now, received.sender);
     }
 
     /// Marks the sender's address as validated if `received` echoes the token of a message [sent](Self::send)
     /// to that address. The token is checked against both the sender's known address and the datagram's
     /// source address, because the two may differ.
-    pub(crate) fn validate_sender_address(&mut self, received: &Envelope) {
+    pub(crate) fn validate_sender_address(&mut self, received: &DatagramMetadata) {
         let known_address = self.gossiper.routes().address_to_try(received.sender.id);
-        for address in known_address.into_iter().chain([received.from]) {
+        for address in known_address.into_iter().chain([received.source_address]) {
             self.gossiper.address_validator.validate_with_rumor_token(
                 address,
                 received.exchange_id,

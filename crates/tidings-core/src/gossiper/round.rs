@@ -9,22 +9,22 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::addresses::RouteTable;
+use super::peer_routing::RouteTable;
 use super::exchange::sender_digest_entry;
 use super::{Gossiper, NewNodeCounts, RoundBudget};
 use crate::protocol::digest::{self, DigestScope, LivenessPiggyback, SynOptions};
-use crate::protocol::failure::detector::DetectorState;
-use crate::protocol::failure::rules::DetectionRules;
+use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::pending_exchanges::PendingExchange;
-use crate::protocol::peers::selection::{self, PeerCounts, RoundTargets};
+use crate::protocol::peers::partner_selection::{self, PeerCounts, RoundTargets};
 use crate::state::cluster::Cluster;
-use crate::state::cluster::endpoint::EndpointState;
-use crate::state::cluster::sketch::Sketch;
+use crate::state::cluster::endpoint_state::EndpointState;
+use crate::state::cluster::digest_sketch::Sketch;
 use crate::types::config::{Config, Mode};
 use crate::types::digest_entry::HeartbeatEntry;
-use crate::types::name::NodeId;
-use crate::types::plausibility;
+use crate::types::node_name::NodeId;
+use crate::types::counter_plausibility;
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
@@ -40,12 +40,12 @@ impl Gossiper {
         PartnerChooser {
             config: &self.config,
             cluster: &self.cluster,
-            contacts: &self.contacts,
+            address_book: &self.address_book,
             routes: RouteTable {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.contacts,
+                address_book: &self.address_book,
                 displaced_addresses: &self.displaced_addresses,
                 path_mtus: &self.path_mtus,
             },
@@ -53,7 +53,7 @@ impl Gossiper {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.contacts,
+                contacts: &self.address_book,
                 detector: &self.detector,
             },
             round_targets: &mut self.round_targets,
@@ -66,7 +66,7 @@ impl Gossiper {
         HeartbeatRelay {
             config: &self.config,
             cluster: &self.cluster,
-            contacts: &self.contacts,
+            address_book: &self.address_book,
             detector: &self.detector,
             heartbeat_cursor: &mut self.heartbeat_cursor,
             short_heartbeat_cursor: &mut self.short_heartbeat_cursor,
@@ -76,8 +76,8 @@ impl Gossiper {
 
     /// Starts the next scheduled exchange. Each interval has `fanout` evenly spaced slots, and the first slot
     /// begins a new round.
-    pub(super) fn begin_fanout_slot(&mut self, now: Time) {
-        let slot_duration = self.fanout_slot_duration();
+    pub(super) fn start_scheduled_exchange(&mut self, now: Time) {
+        let slot_duration = self.delay_between_exchanges();
         let lateness = now.moment.since(self.schedule.next_exchange_at);
         self.schedule.next_exchange_at = match self.schedule.first_round_delay.take() {
             Some(first_round_delay) => now.moment + first_round_delay,
@@ -93,16 +93,16 @@ impl Gossiper {
         } else if slot < self.routes().gossip_partners().len() {
             let random_partner = self
                 .rng
-                .pick(&self.contacts.gossip_partners_in_state(&self.cluster, MemberState::Live))
+                .pick(&self.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live))
                 .copied();
             if let Some(id) = random_partner {
-                let partner = self.partner_chooser().avoid_suspected(id);
+                let partner = self.partner_chooser().replace_if_suspected(id);
                 self.gossip_with(now, partner);
             }
         }
     }
 
-    fn fanout_slot_duration(&self) -> Duration {
+    fn delay_between_exchanges(&self) -> Duration {
         self.config.interval
             / u32::try_from(self.config.fanout).expect("the validated fanout fits into a u32")
     }
@@ -111,7 +111,7 @@ impl Gossiper {
     /// with an unreachable node and a seed.
     fn begin_round(&mut self, now: Time) {
         self.bump_heartbeat(now);
-        self.contacts.expire_blocks(now.moment);
+        self.address_book.expire_blocks(now.moment);
         self.cluster.begin_round();
         self.programs.topics.begin_round(self.cluster.round());
         self.forget_expired_nodes(now);
@@ -125,9 +125,9 @@ impl Gossiper {
         self.collect_tombstones_if_due(now);
         self.pending_exchanges.expire(now.moment, self.config.exchange_lifetime());
         self.program_kernel(now).answer_deferred_requests();
-        self.detection(now).mark_all_unreachable_if_isolated();
+        self.detection_handler(now).mark_all_unreachable_if_isolated();
         self.probe_quiet_nodes(now);
-        self.detection(now).probe_unreachable_after_recovery();
+        self.detection_handler(now).probe_unreachable_after_recovery();
         let (partner_ids, addresses) = self.partner_chooser().choose_partners();
         for id in partner_ids.into_iter().flatten() {
             self.gossip_with(now, id);
@@ -143,7 +143,7 @@ impl Gossiper {
 
     fn bump_heartbeat(&mut self, now: Time) {
         let max_heartbeat =
-            plausibility::max_plausible_heartbeat(now.wall, self.cluster.own_endpoint().generation());
+            counter_plausibility::max_plausible_heartbeat(now.wall, self.cluster.own_endpoint().generation());
         let own_endpoint = self.cluster.own_endpoint_mut();
         if planted!(BumpsHeartbeatTwice) {
             own_endpoint.heartbeat = Heartbeat(own_endpoint.heartbeat.0 + 1);
@@ -249,7 +249,7 @@ impl Gossiper {
         let mut piggyback =
             if is_idle { self.evidence_piggyback(now) } else { self.liveness_piggyback(now, None) };
         piggyback.write_quota = self.flow_control.own_quota();
-        let digest_scope = self.choose_digest_depth(is_live);
+        let digest_scope = self.choose_digest_scope(is_live);
         // A leaving node needs a full exchange, to learn whether the peer lacks its departure.
         let is_pull = self.config.mode != Mode::PushPull && self.leave_state.is_none();
         let (rejected_entries, remaining_bytes) = self.missing_updates().rejections_to_report(max_bytes);
@@ -277,8 +277,8 @@ impl Gossiper {
             own_generation,
             own_max_version,
             summary,
-            last_listed_owner,
-            includes_departures,
+            last_owner_in_syn: last_listed_owner,
+            lists_all_recent_departures: includes_departures,
         };
         let exchange_id = self.pending_exchanges.insert(&mut self.rng, exchange);
         self.send_datagram(to, exchange_id, Body::Syn(syn));
@@ -291,7 +291,7 @@ impl Gossiper {
     /// invertible Bloom lookup table) follows. That suffices in the common case of few differences. Next
     /// comes a sketch that fills a datagram. Larger differences are covered window by window, with sketches
     /// in between.
-    fn choose_digest_depth(&mut self, is_live: bool) -> DigestScope {
+    fn choose_digest_scope(&mut self, is_live: bool) -> DigestScope {
         if !is_live {
             return DigestScope::Window(self.digest_window_start);
         }
@@ -343,7 +343,7 @@ impl Gossiper {
     fn evidence_piggyback(&mut self, now: Time) -> LivenessPiggyback {
         LivenessPiggyback {
             heartbeats: Vec::new(),
-            evidence: self.detection(now).evidence_to_piggyback(),
+            evidence: self.detection_handler(now).evidence_to_piggyback(),
             short_heartbeats: None,
             write_quota: None,
         }
@@ -375,7 +375,7 @@ const SMALL_SKETCH_CELLS: usize = 40;
 pub(super) struct HeartbeatRelay<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a AddressBook,
+    address_book: &'a AddressBook,
     detector: &'a DetectorState,
     heartbeat_cursor: &'a mut usize,
     short_heartbeat_cursor: &'a mut usize,
@@ -388,7 +388,7 @@ impl HeartbeatRelay<'_> {
     fn can_use_short_heartbeats(&self) -> bool {
         let is_unquestioned = self.cluster.members_in(MemberState::Unreachable).is_empty()
             && self.detector.suspected().is_empty();
-        is_unquestioned && !self.contacts.has_neighbours()
+        is_unquestioned && !self.address_book.has_neighbours()
     }
 
     /// Returns the next batch of short (compactly encoded) heartbeats, rotating through all nodes in order of
@@ -486,7 +486,7 @@ impl HeartbeatRelay<'_> {
 pub(super) struct PartnerChooser<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a AddressBook,
+    address_book: &'a AddressBook,
     routes: RouteTable<'a>,
     detection_rules: DetectionRules<'a>,
     round_targets: &'a mut RoundTargets,
@@ -498,7 +498,7 @@ impl PartnerChooser<'_> {
     /// unreachable node. The second holds a peer address remembered from an earlier incarnation, and a seed
     /// address. Any of the four may be absent.
     fn choose_partners(&mut self) -> ([Option<NodeId>; 2], [Option<SocketAddr>; 2]) {
-        let contacts = &self.contacts;
+        let contacts = &self.address_book;
         let live_ids = contacts.gossip_partners_in_state(self.cluster, MemberState::Live);
         let unreachable_ids = contacts.gossip_partners_in_state(self.cluster, MemberState::Unreachable);
         // Addresses remembered from an earlier incarnation are used only until a live node is known.
@@ -519,7 +519,7 @@ impl PartnerChooser<'_> {
             let endpoint = live_ids.get(index).and_then(|&id| self.cluster.endpoint(id));
             endpoint.is_some_and(|endpoint| seeds.contains(&endpoint.address()))
         };
-        let partners = selection::choose_partners(self.rng, peer_counts, is_seed);
+        let partners = partner_selection::choose_partners(self.rng, peer_counts, is_seed);
         let drawn_live = partners.live.and_then(|index| live_ids.get(index));
         let remembered_address =
             partners.unreachable.and_then(|index| remembered.get(index.checked_sub(unreachable_ids.len())?));
@@ -528,14 +528,14 @@ impl PartnerChooser<'_> {
         let last_heartbeat_at = |id| self.cluster.endpoint(id).map(|endpoint| endpoint.heartbeat_authored_at);
         let unreachable_partner =
             partners.unreachable.filter(|index| *index < unreachable_ids.len()).map(|index| {
-                selection::choose_unreachable_favouring_recent(
+                partner_selection::choose_unreachable_favouring_recent(
                     self.rng,
                     &unreachable_ids,
                     index,
                     last_heartbeat_at,
                 )
             });
-        let live_partner = drawn_live.copied().map(|id| self.avoid_suspected(id));
+        let live_partner = drawn_live.copied().map(|id| self.replace_if_suspected(id));
         self.round_targets.rounds += 1;
         self.round_targets.live += u64::from(partners.live.is_some());
         self.round_targets.unreachable += u64::from(partners.unreachable.is_some());
@@ -548,7 +548,7 @@ impl PartnerChooser<'_> {
     ///
     /// Suspected nodes are probed outside the regular rounds. If they took up rounds as well, the survivors
     /// of a mass crash would hardly ever gossip with each other.
-    fn avoid_suspected(&mut self, drawn: NodeId) -> NodeId {
+    fn replace_if_suspected(&mut self, drawn: NodeId) -> NodeId {
         let rules = self.detection_rules;
         if rules.is_unsuspected(drawn) {
             return drawn;

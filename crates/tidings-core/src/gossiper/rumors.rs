@@ -8,30 +8,30 @@
 
 use std::time::Duration;
 
-use super::addresses::RouteTable;
+use super::peer_routing::RouteTable;
 use super::{Gossiper, NewNodeCounts};
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
-use crate::protocol::failure::detector::DetectorState;
-use crate::protocol::failure::rules::DetectionRules;
+use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::rumor::{MAX_RELAY_DELAY, MIN_RELAY_DELAY, OfferingPeer, RumorClass, Rumors, ring};
+use crate::protocol::rumor::{MAX_RELAY_DELAY, MIN_RELAY_DELAY, OfferingPeer, RumorClass, Rumors, ring_overlay};
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::types::config::Config;
-use crate::types::config::rumors::{RumorSpread, RumorStopRule};
+use crate::types::config::rumor_spread::{RumorSpread, RumorStopRule};
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
-use crate::types::plausibility;
+use crate::types::node_name::NodeId;
+use crate::types::counter_plausibility;
 use crate::types::rng::Rng;
 use crate::types::time::Time;
 use crate::types::version::Version;
 use crate::wire::message::{Body, DeltaBatch, Rumor};
 use crate::wire::size;
-use crate::wire::transport::Envelope;
+use crate::wire::transport::DatagramMetadata;
 
 /// The minimum time to wait for the response to a pull before asking another node.
 const MIN_PULL_TIMEOUT: Duration = Duration::from_millis(10);
@@ -50,7 +50,7 @@ const JOIN_RUMOR_RATE_LIMITS: (u32, u32) = (16, 8);
 const JOIN_RUMOR_RECIPIENT_BUDGET: u32 = 4096;
 /// The maximum number of gossip intervals for which an owner's rumor stays queued while there is no budget to
 /// send it.
-const MAX_HOT_INTERVALS: u32 = 4;
+const MAX_QUEUED_RUMOR_INTERVALS: u32 = 4;
 
 impl Gossiper {
     /// Returns the handler that queues, sends and pulls rumors.
@@ -58,14 +58,14 @@ impl Gossiper {
         RumorHandler {
             config: &self.config,
             cluster: &self.cluster,
-            contacts: &self.contacts,
+            address_book: &self.address_book,
             detector: &self.detector,
             rtt_estimator: &self.rtt_estimator,
             routes: RouteTable {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.contacts,
+                address_book: &self.address_book,
                 displaced_addresses: &self.displaced_addresses,
                 path_mtus: &self.path_mtus,
             },
@@ -73,7 +73,7 @@ impl Gossiper {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.contacts,
+                contacts: &self.address_book,
                 detector: &self.detector,
             },
             has_caught_up: self.has_caught_up,
@@ -87,24 +87,24 @@ impl Gossiper {
 
     /// Handles a rumor: applies its deltas, pulls the updates that it only advertises and that this node
     /// lacks, and sends feedback if the sender asked for it.
-    pub(super) fn receive_rumor(&mut self, received: &Envelope, rumor: &Rumor) {
-        let &Envelope { now, from, sender, exchange_id: offer_token, .. } = received;
+    pub(super) fn receive_rumor(&mut self, received: &DatagramMetadata, rumor: &Rumor) {
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id: offer_token, .. } = received;
         self.on_direct_contact(now, sender);
         self.merge_failure_evidence(now, sender.id, &rumor.evidence);
-        self.check_digest_for_self(now, &rumor.lines);
+        self.check_own_digest_entry(now, &rumor.lines);
         let digest_entry_of =
             |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.through };
         let delivered: Vec<DigestEntry> = rumor.deltas.iter().map(digest_entry_of).collect();
         let is_known = |digest_entry: &&DigestEntry| self.cluster.compare_digest_entry(digest_entry).is_ge();
         let mut already_known: Vec<DigestEntry> = delivered.iter().filter(is_known).copied().collect();
-        self.anticipate_unknown_nodes(now, &rumor.deltas, &[], !self.has_caught_up);
+        self.raise_expected_cluster_size(now, &rumor.deltas, &[], !self.has_caught_up);
         self.apply_deltas(now, sender.id, ArrivalPath::Rumor, &rumor.deltas);
         let sender_entry = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
         let offered: Vec<DigestEntry> =
             rumor.lines.iter().chain(&delivered).chain([&sender_entry]).copied().collect();
         // Feedback consists only of the digest entries of updates that the peer already had.
         let is_feedback = rumor.deltas.is_empty() && !rumor.wants_feedback;
-        self.rumor_handler().record_peer_knowledge(
+        self.rumor_handler().record_peer_versions(
             sender.id,
             &offered,
             if is_feedback { &rumor.lines } else { &[] },
@@ -112,7 +112,7 @@ impl Gossiper {
         let is_known_address =
             self.cluster.endpoint(sender.id).is_some_and(|endpoint| endpoint.address() == from);
         let is_validated = is_known_address || self.address_validator.is_validated(from, now.moment);
-        let class = if rumor.is_of_topics { RumorClass::Topics } else { RumorClass::State };
+        let class = if rumor.is_of_topics { RumorClass::Topics } else { RumorClass::MembershipAndKeys };
         self.rumor_handler().pull_offered_updates(
             now,
             class,
@@ -136,11 +136,11 @@ impl Gossiper {
 
     /// Responds to a peer's pull with the deltas that are newer than the peer's `digest_entries`. The pull
     /// echoes a token from the rumor that this node sent, which validates the peer's address.
-    pub(super) fn receive_rumor_pull(&mut self, received: &Envelope, digest_entries: &[DigestEntry]) {
-        let &Envelope { now, from, sender, exchange_id: offer_token, .. } = received;
+    pub(super) fn receive_rumor_pull(&mut self, received: &DatagramMetadata, digest_entries: &[DigestEntry]) {
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id: offer_token, .. } = received;
         self.address_validator.validate_with_rumor_token(from, offer_token, now.moment);
         self.on_direct_contact(now, sender);
-        self.check_digest_for_self(now, digest_entries);
+        self.check_own_digest_entry(now, digest_entries);
         let reply_allowance = self.max_reply_bytes(received);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
         let max_bytes = payload_capacity(datagram_size.min(reply_allowance));
@@ -153,7 +153,7 @@ impl Gossiper {
         let mut entries = batch.deltas.iter().flat_map(|delta| &delta.entries).peekable();
         let is_topic_traffic =
             entries.peek().is_some() && entries.all(|(key, _)| key.is_topic_or_query_key());
-        let class = if is_topic_traffic { RumorClass::Topics } else { RumorClass::State };
+        let class = if is_topic_traffic { RumorClass::Topics } else { RumorClass::MembershipAndKeys };
         let budget = self.rumors.queue_mut(class).request_budget();
         if !budget.try_spend(now.moment, size::MESSAGE_OVERHEAD + delta_bytes) {
             self.count_drop("rumor_budget");
@@ -199,7 +199,7 @@ fn payload_capacity(message_len: usize) -> usize {
 pub(super) struct RumorHandler<'a> {
     config: &'a Config,
     cluster: &'a Cluster,
-    contacts: &'a AddressBook,
+    address_book: &'a AddressBook,
     detector: &'a DetectorState,
     rtt_estimator: &'a RttEstimator,
     routes: RouteTable<'a>,
@@ -278,7 +278,7 @@ impl RumorHandler<'_> {
         if is_topic_traffic && !planted!(TopicsShareRumorBudget) {
             RumorClass::Topics
         } else {
-            RumorClass::State
+            RumorClass::MembershipAndKeys
         }
     }
 
@@ -296,7 +296,7 @@ impl RumorHandler<'_> {
     /// not arrived.
     pub(super) fn spread_rumors(&mut self, now: Time) {
         self.retry_pulls(now);
-        self.spread_rumors_of_class(now, RumorClass::State);
+        self.spread_rumors_of_class(now, RumorClass::MembershipAndKeys);
         self.spread_rumors_of_class(now, RumorClass::Topics);
     }
 
@@ -305,7 +305,7 @@ impl RumorHandler<'_> {
         if self.rumors.queue_mut(class).next_send_at() > now.moment {
             return;
         }
-        self.rumors.expire(now.moment - MAX_HOT_INTERVALS * self.config.interval);
+        self.rumors.expire(now.moment - MAX_QUEUED_RUMOR_INTERVALS * self.config.interval);
         let next_send_at = now.moment + self.config.hold.max(MIN_RELAY_DELAY);
         let interval = self.config.interval;
         let queue = self.rumors.queue_mut(class);
@@ -337,7 +337,7 @@ impl RumorHandler<'_> {
     /// Returns a digest entry for each owner with a queued rumor (a hot owner), oldest rumor first. Each
     /// entry shows the owner's version before the updates to spread. Returns at most as many entries as fit
     /// into a datagram.
-    fn hot_digest_entries(&mut self, class: RumorClass) -> Vec<DigestEntry> {
+    fn queued_rumor_digest(&mut self, class: RumorClass) -> Vec<DigestEntry> {
         let mut hot_owners: Vec<_> = self
             .rumors
             .queue_mut(class)
@@ -358,7 +358,7 @@ impl RumorHandler<'_> {
     }
 
     fn offer_to_ring_targets(&mut self, now: Time, class: RumorClass, eager_count: usize) {
-        let digest_entries = self.hot_digest_entries(class);
+        let digest_entries = self.queued_rumor_digest(class);
         for (index, target) in self.rumor_targets().into_iter().rev().enumerate() {
             let is_new_to_target = |digest_entry: &&DigestEntry| {
                 let is_informed = self
@@ -397,7 +397,7 @@ impl RumorHandler<'_> {
     /// Returns the nodes to which this node sends rumors. These are its targets on the ring of node ids,
     /// nearest first, or its configured neighbours in random order.
     pub(super) fn rumor_targets(&mut self) -> Vec<NodeId> {
-        if self.contacts.has_neighbours() {
+        if self.address_book.has_neighbours() {
             let mut neighbours = self.routes.gossip_partners().into_owned();
             self.rng.shuffle(&mut neighbours);
             neighbours.truncate(usize::BITS as usize / 2);
@@ -406,7 +406,7 @@ impl RumorHandler<'_> {
         // A suspected node would probably not pass the rumor on. If it is running, the probes bring it up to
         // date.
         let rules = self.detection_rules;
-        ring::linked_nodes(self.cluster.endpoints().ids(), self.cluster.local_id(), |id| {
+        ring_overlay::linked_nodes(self.cluster.endpoints().ids(), self.cluster.local_id(), |id| {
             rules.is_unsuspected(id)
         })
     }
@@ -449,7 +449,7 @@ impl RumorHandler<'_> {
         wants_feedback: bool,
         stop_rule: RumorStopRule,
     ) {
-        let digest_entries = self.hot_digest_entries(class);
+        let digest_entries = self.queued_rumor_digest(class);
         let live_ids = self.routes.gossip_partners().into_owned();
         let max_sends = 4 * (usize::BITS - live_ids.len().leading_zeros()) + stop_rule.threshold();
         for _ in 0..partner_count.min(live_ids.len()) {
@@ -494,7 +494,7 @@ impl RumorHandler<'_> {
     /// Records that `peer_id` holds `digest_entries`, so that the peer is not sent rumors that it already
     /// has. `already_known` lists the updates that the peer had before this node sent them. These redundant
     /// sends count towards the rule that stops a rumor.
-    fn record_peer_knowledge(
+    fn record_peer_versions(
         &mut self,
         peer_id: NodeId,
         digest_entries: &[DigestEntry],
@@ -536,7 +536,7 @@ impl RumorHandler<'_> {
         for digest_entry in offered {
             let is_lacking = digest_entry.id != self.cluster.local_id()
                 && self.cluster.compare_digest_entry(digest_entry).is_lt()
-                && plausibility::is_plausible_digest_entry(now.wall, digest_entry);
+                && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry);
             if is_lacking && self.rumors.record_offer(class, digest_entry, offerer, retry_at) {
                 missing_owners.push(digest_entry.id);
             }

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use super::Gossiper;
-use crate::protocol::peers::selection::RoundTargets;
-use crate::state::cluster::warm_start::{Interner, PreloadedMembers};
-use crate::state::phi::HeartbeatHistory;
+use crate::protocol::peers::partner_selection::RoundTargets;
+use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
+use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::Replica;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::types::version::HeartbeatState;

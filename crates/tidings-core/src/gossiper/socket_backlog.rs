@@ -36,7 +36,7 @@ impl SocketBacklog {
 
     /// Returns whether incoming datagrams may have waited in the socket during a pause of this process. If
     /// so, their heartbeats and failure reports are ignored.
-    pub(super) fn is_pending(&self, now: Moment, config: &Config) -> bool {
+    pub(super) fn may_hold_stale_datagrams(&self, now: Moment, config: &Config) -> bool {
         self.recent_pause(now, config).is_some()
     }
 
@@ -67,6 +67,6 @@ impl SocketBacklog {
     /// queued up during it. This timeout is needed because the ACK that would prove the socket drained may
     /// never arrive.
     fn recent_pause(&self, now: Moment, config: &Config) -> Option<ProcessPause> {
-        self.0.filter(|pause| now.since(pause.resumed_at) < config.min_delay_counted_as_pause())
+        self.0.filter(|pause| now.since(pause.resumed_at) < config.pause_detection_threshold())
     }
 }

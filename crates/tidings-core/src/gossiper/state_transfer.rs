@@ -9,39 +9,39 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Gossiper;
-use super::addresses::RouteTable;
+use super::peer_routing::RouteTable;
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
-use crate::protocol::peers::joining::JoinProgress;
+use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::transfer::backlog::{AppendOutcome, DeltaBacklog};
-use crate::protocol::transfer::pieces::{PieceRequest, ReassemblyOutcome};
-use crate::protocol::transfer::rejections::{RejectedOwners, RejectionCause};
-use crate::protocol::transfer::streams::{FetchScope, OutboundStream, Streams};
+use crate::protocol::transfer::delta_backlog::{AppendOutcome, DeltaBacklog};
+use crate::protocol::transfer::delta_pieces::{PieceRequest, ReassemblyOutcome};
+use crate::protocol::transfer::rejected_owners::{RejectedOwners, RejectionCause};
+use crate::protocol::transfer::tcp_streams::{FetchScope, OutboundStream, Streams};
 use crate::state::cluster::Cluster;
-use crate::state::cluster::endpoint::EndpointState;
+use crate::state::cluster::endpoint_state::EndpointState;
 use crate::state::event::EventKind;
 use crate::state::outbox::{self, Outbox};
 use crate::state::owner::flow_control::FlowControl;
 use crate::types::config::Config;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
-use crate::types::plausibility;
+use crate::types::node_name::NodeId;
+use crate::types::counter_plausibility;
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
 use crate::types::version::{Heartbeat, HeartbeatState};
 use crate::wire::message::{Body, DeltaBatch, DigestWindow, Fetch, FetchPieces, Message, Piece, Sender};
 use crate::wire::size;
-use crate::wire::transport::{Envelope, RejectedMessageError, StreamEnd, StreamId, Transmit};
+use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamEnd, StreamId, Transmit};
 
 /// The maximum bytes of deltas in one stream frame, unless a single version is larger.
 const MAX_FRAME_BYTES: usize = 64 << 10;
 /// The minimum age reported for the heartbeat in a delta that is sent in datagram-sized pieces. It keeps a
 /// slow transfer from making a crashed node look alive. The age is capped at half the time after which nodes
 /// are forgotten.
-const MIN_PIECED_HEARTBEAT_AGE: Duration = Duration::from_secs(3_600);
+const PIECEWISE_MIN_HEARTBEAT_AGE: Duration = Duration::from_secs(3_600);
 /// The maximum size of a FETCH request on a stream, in bytes.
 const MAX_FETCH_REQUEST_BYTES: usize = 256 << 10;
 /// A node fetches a peer's whole state if it lacks the updates of at least this many owners. Gossip resolves
@@ -60,7 +60,7 @@ impl Gossiper {
                 now: self.schedule.now,
                 config: &self.config,
                 cluster: &self.cluster,
-                contacts: &self.contacts,
+                address_book: &self.address_book,
                 displaced_addresses: &self.displaced_addresses,
                 path_mtus: &self.path_mtus,
             },
@@ -86,7 +86,7 @@ impl Gossiper {
             Some(RejectedMessageError::Absent)
         } else if sender.id == self.cluster.local_id() {
             Some(RejectedMessageError::OwnName)
-        } else if !plausibility::is_plausible(now.wall, sender.head, sender.max) {
+        } else if !counter_plausibility::are_counters_plausible(now.wall, sender.head, sender.max) {
             Some(RejectedMessageError::Unbelievable)
         } else {
             None
@@ -121,7 +121,7 @@ impl Gossiper {
             self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.on_message(now.moment));
         // After a long delay, an old heartbeat may be due to that delay, and not to a cluster that is larger
         // than known so far.
-        self.anticipate_unknown_nodes(now, &batch.deltas, &[], delay.is_none());
+        self.raise_expected_cluster_size(now, &batch.deltas, &[], delay.is_none());
         let previous_entries: Vec<DigestEntry> =
             batch.deltas.iter().map(|delta| self.cluster.digest_entry(delta.owner)).collect();
         let mut is_owner_too_large = false;
@@ -171,7 +171,7 @@ impl Gossiper {
     /// Returns `false` if the owner's state exceeds this node's limits whatever follows.
     fn apply_fetched_delta(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
         let limits = StateSize { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
-        let backlog = self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.backlog.take());
+        let backlog = self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.over_limit_deltas.take());
         let backlog = backlog.filter(|backlog| backlog.is_continued_by(delta));
         let backlog = match backlog.map(|backlog| backlog.append(delta, limits)) {
             Some(AppendOutcome::TooLarge) => return false,
@@ -182,11 +182,11 @@ impl Gossiper {
             }
             None => {
                 let summary = self.apply_deltas(now, from, ArrivalPath::Stream, std::slice::from_ref(delta));
-                (summary.is_rejected && delta.through < delta.max).then(|| DeltaBacklog::new(delta.clone()))
+                (summary.has_rejected_delta && delta.through < delta.max).then(|| DeltaBacklog::new(delta.clone()))
             }
         };
         if let Some(outbound) = self.streams.outbound.get_mut(&stream) {
-            outbound.backlog = backlog;
+            outbound.over_limit_deltas = backlog;
         }
         true
     }
@@ -195,10 +195,10 @@ impl Gossiper {
     /// validated address gets it.
     pub(super) fn receive_fetch_pieces(
         &mut self,
-        received: &Envelope,
+        received: &DatagramMetadata,
         fetch: FetchPieces,
     ) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, from, sender, exchange_id, .. } = received;
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         if !self.address_validator.is_validated(from, now.moment) {
             return Err(RejectedMessageError::Unproved);
         }
@@ -216,7 +216,7 @@ impl Gossiper {
                 // they are in transit.
                 introduction.age = introduction
                     .age
-                    .max(MIN_PIECED_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2));
+                    .max(PIECEWISE_MIN_HEARTBEAT_AGE.min(self.config.effective_forget_after() / 2));
             }
             Some(delta)
         };
@@ -230,10 +230,10 @@ impl Gossiper {
 
     pub(super) fn receive_piece(
         &mut self,
-        received: &Envelope,
+        received: &DatagramMetadata,
         piece: &Piece,
     ) -> Result<(), RejectedMessageError> {
-        let &Envelope { now, from, sender, exchange_id, .. } = received;
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         let timeout = self.transfer_handler().piece_timeout();
         match self.streams.reassembler.on_piece(from, exchange_id, piece, now.moment, timeout) {
             ReassemblyOutcome::Unsolicited => return Err(RejectedMessageError::Unsolicited),
@@ -241,7 +241,7 @@ impl Gossiper {
             ReassemblyOutcome::RequestMore(request) => self.transfer_handler().request_pieces(request),
             ReassemblyOutcome::Complete(delta) => {
                 self.on_direct_contact(now, sender);
-                if self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]).is_rejected {
+                if self.apply_deltas(now, sender.id, ArrivalPath::Stream, &[*delta]).has_rejected_delta {
                     self.streams.back_off_fetch((piece.line.id, FetchScope::SingleOwner), now.moment);
                 }
             }
@@ -301,7 +301,7 @@ impl TransferHandler<'_> {
         let mut digest_entries = Vec::new();
         for offered in large_owners {
             if self.should_fetch(now, offered) {
-                self.rejected_owners.on_fetch(offered, now.moment);
+                self.rejected_owners.on_fetch_started(offered, now.moment);
                 digest_entries.push(self.cluster.digest_entry(offered.id));
             }
         }
@@ -346,7 +346,7 @@ impl TransferHandler<'_> {
     pub(super) fn should_fetch(&self, now: Time, digest_entry: &DigestEntry) -> bool {
         let heartbeat_state = HeartbeatState { generation: digest_entry.generation, heartbeat: Heartbeat(0) };
         digest_entry.id != self.cluster.local_id()
-            && plausibility::is_plausible(now.wall, heartbeat_state, digest_entry.max)
+            && counter_plausibility::are_counters_plausible(now.wall, heartbeat_state, digest_entry.max)
             && self.cluster.compare_digest_entry(digest_entry).is_lt()
             && !self.streams.is_fetching(digest_entry.id)
             && (!self.streams.is_fetch_backed_off((digest_entry.id, FetchScope::SingleOwner), now.moment)
@@ -458,7 +458,7 @@ impl TransferHandler<'_> {
     /// requested owners are fetched in pieces.
     pub(super) fn on_stream_failed(&mut self, now: Time, outbound: OutboundStream, end: StreamEnd) {
         let OutboundStream { peer_address, peer_id, requested_owners, .. } = outbound;
-        self.outbox.count_drop("stream_failed");
+        self.outbox.count_dropped_message("stream_failed");
         if self.streams.record_failure(peer_address, end, now.moment) {
             self.outbox.emit_event(
                 self.cluster,
@@ -495,7 +495,7 @@ impl TransferHandler<'_> {
             self.cluster,
             request.peer_address,
             request.exchange_id,
-            Body::FetchPieces(request.fetch),
+            Body::FetchPieces(request.message_body),
         );
     }
 }

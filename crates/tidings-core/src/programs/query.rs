@@ -5,7 +5,7 @@
 //! expires when the requester stops waiting. Each node's reply is a byte stream that is sent in
 //! datagram-sized parts and retransmitted until the requester acknowledges it.
 
-mod api;
+mod gossiper_methods;
 mod cluster_views;
 mod incoming_replies;
 mod outgoing_replies;
@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use crate::programs::topic::Topic;
 use crate::types::delta::Delta;
-use crate::types::entry::{Key, Value};
-use crate::types::name::{NodeId, NodeName, sha256_prefix_u64};
+use crate::types::key_value::{Key, Value};
+use crate::types::node_name::{NodeId, NodeName, sha256_prefix_u64};
 use crate::types::time::Moment;
 use crate::wire::message::QueryId;
 use crate::wire::{Reader, WireError, Writer, read_digest_entries, write_digest_entries};
@@ -60,8 +60,8 @@ impl QueriesState {
 
     /// Counts `delta` as one received copy of each traced write that it contains. A traced write is one whose
     /// arrival every node reports to the writer.
-    pub(crate) fn count_traced_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
-        self.received.count_traced_copies(delta, arrival_path);
+    pub(crate) fn count_traced_write_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
+        self.received.count_traced_write_copies(delta, arrival_path);
     }
 }
 
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn query_entry_round_trips_and_malformed_payloads_are_not_understood() {
+    fn query_entry_round_trips_and_flags_malformed_payloads() {
         let topic = Topic::new("news").unwrap();
         let value = Value::from("who is there?");
         let payload = QueryPayload::Topic(topic, value);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_only_valid_slot_keys_and_derives_ids_from_the_requester() {
+    fn query_keys_are_validated_and_ids_depend_on_requester() {
         assert!(
             (0..MAX_OWN_QUERIES)
                 .all(|slot| QueryEntry::parse_slot(&QueryEntry::slot_key(slot)) == Some(slot))

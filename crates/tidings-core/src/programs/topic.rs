@@ -5,7 +5,7 @@
 //! reader can tell what it missed. A node records a clean shutdown when it leaves, so that its next
 //! incarnation continues these ranges.
 
-mod api;
+mod gossiper_methods;
 mod cursor;
 mod publisher;
 mod reader;
@@ -16,8 +16,8 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::state::replica::Replica;
-use crate::types::entry::{Entry, Key, KeyError, Value, WriteError};
-use crate::types::name::NodeName;
+use crate::types::key_value::{Entry, Key, KeyError, Value, WriteError};
+use crate::types::node_name::NodeName;
 use crate::types::time::{Moment, WallClock, saturating_millis};
 use crate::types::version::Generation;
 use crate::wire::{Reader, WireError, Writer};
@@ -44,7 +44,7 @@ pub enum TopicError {
     Control(char),
 }
 
-crate::types::name::impl_str_traits!(Topic);
+crate::types::node_name::impl_str_traits!(Topic);
 
 impl Topic {
     /// The maximum length of a topic name, in bytes.
@@ -60,7 +60,7 @@ impl Topic {
             return Err(TopicError::TooLong(name.len()));
         }
         match Key::new(name) {
-            Ok(_) => Ok(Self(Key::new_reserved(&format!("{}{name}", Key::TOPIC_PREFIX)))),
+            Ok(_) => Ok(Self(Key::new_reserved(&format!("{}{name}", Key::TOPIC_SEQUENCE_PREFIX)))),
             Err(KeyError::Empty) => Err(TopicError::Empty),
             Err(KeyError::TooLong(len)) => Err(TopicError::TooLong(len)),
             Err(KeyError::Control(character)) => Err(TopicError::Control(character)),
@@ -69,7 +69,7 @@ impl Topic {
 
     /// Returns the topic whose sequence range is stored under `key`, or `None` for any other key.
     pub(crate) fn from_key(key: &Key) -> Option<Self> {
-        let name = key.as_str().strip_prefix(Key::TOPIC_PREFIX)?;
+        let name = key.as_str().strip_prefix(Key::TOPIC_SEQUENCE_PREFIX)?;
         (!name.is_empty()).then(|| Self(key.clone()))
     }
 
@@ -81,7 +81,7 @@ impl Topic {
     /// Returns the topic's name.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        self.0.as_str().strip_prefix(Key::TOPIC_PREFIX).unwrap_or_default()
+        self.0.as_str().strip_prefix(Key::TOPIC_SEQUENCE_PREFIX).unwrap_or_default()
     }
 }
 
@@ -139,7 +139,7 @@ impl PublisherSummary {
             (topic.clone(), Self { topic, node: node.clone(), seq, at: None, kept: 0 })
         };
         let mut summaries: BTreeMap<_, _> = replica
-            .entries_with_prefix(Key::TOPIC_PREFIX)
+            .entries_with_prefix(Key::TOPIC_SEQUENCE_PREFIX)
             .filter_map(topic_and_last_seq)
             .map(empty_summary)
             .collect();
@@ -284,7 +284,7 @@ impl CleanShutdowns {
     pub(crate) const MAX_GENERATIONS: usize = 8;
 
     pub(crate) fn key() -> Key {
-        Key::new_reserved(Key::TOPIC_PREFIX)
+        Key::new_reserved(Key::TOPIC_SEQUENCE_PREFIX)
     }
 
     pub(crate) fn encode(&self) -> Value {
@@ -305,14 +305,14 @@ impl CleanShutdowns {
 
     /// Returns the generation at which the unbroken series of clean restarts up to the current `generation`
     /// began.
-    pub(crate) fn earliest_generation(&self, generation: Generation) -> Generation {
+    pub(crate) fn clean_streak_start(&self, generation: Generation) -> Generation {
         self.0.last().copied().unwrap_or(generation)
     }
 
     /// Reads the clean shutdowns from a publisher's `replica`. The list is empty if the previous incarnation
     /// crashed.
     pub(crate) fn from_replica(replica: &Replica) -> Self {
-        let encoded = replica.entry(Key::TOPIC_PREFIX).and_then(|entry| entry.value.as_ref());
+        let encoded = replica.entry(Key::TOPIC_SEQUENCE_PREFIX).and_then(|entry| entry.value.as_ref());
         encoded.and_then(|value| Self::decode(value).ok()).unwrap_or_default()
     }
 }

@@ -7,26 +7,26 @@
 
 mod compare;
 mod fingerprints;
-mod pack;
-pub(crate) mod unreachable_sums;
+mod delta_packer;
+pub(crate) mod unreachable_xor_sums;
 
 use crate::state::cluster::Cluster;
 use crate::state::cluster::recent_changes::RecentChange;
-use crate::state::cluster::sketch::Sketch;
+use crate::state::cluster::digest_sketch::Sketch;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
-use crate::types::summary::Summary;
+use crate::types::digest_summary::Summary;
 use crate::types::time::Moment;
 use crate::wire::message::{
     Ack, Cookie, DeltaBatch, DigestWindow, Evidence, Push, ShortHeartbeats, Syn, WriteQuota,
 };
 use crate::wire::size;
-use compare::{DigestComparison, PeerDigest, compare_syn, unlisted_recent_changes};
+use compare::{DigestComparison, PeerDigest, compare_syn, guess_unlisted_peer_entries};
 pub(crate) use compare::{find_outdated_peer_entries, infer_unlisted_differences};
 pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints};
-use pack::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_entries_that_fit};
+use delta_packer::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_entries_that_fit};
 
 /// The failure detection and flow control data that is piggybacked on gossip messages, in addition to digests
 /// and deltas.
@@ -72,7 +72,7 @@ pub(crate) fn build_syn(
     let cookie_len = if cookie.is_some() { size::COOKIE_SECTION_LEN } else { 0 };
     let mut remaining_bytes =
         datagram_size.saturating_sub(size::MESSAGE_OVERHEAD + size::LIST_OVERHEAD + cookie_len);
-    let unreachable_sums = unreachable_sums::xor_sums(cluster.members_in(MemberState::Unreachable));
+    let unreachable_sums = unreachable_xor_sums::xor_sums(cluster.members_in(MemberState::Unreachable));
     remaining_bytes = remaining_bytes.saturating_sub(size::unreachable_sums_len(&unreachable_sums));
     let LivenessPiggyback { heartbeats, evidence, write_quota, .. } =
         trim_piggyback(piggyback, &mut remaining_bytes);
@@ -163,24 +163,24 @@ pub(crate) fn build_push(
     datagram_size: usize,
 ) -> Push {
     let mut remaining_bytes =
-        max_bytes.saturating_sub(size::MESSAGE_OVERHEAD + 4 * size::LIST_OVERHEAD + size::WINDOW_OVERHEAD);
+        max_bytes.saturating_sub(size::MESSAGE_OVERHEAD + 4 * size::LIST_OVERHEAD + size::DIGEST_WINDOW_OVERHEAD);
     let LivenessPiggyback { heartbeats, evidence, .. } = trim_piggyback(piggyback, &mut remaining_bytes);
     let max_window_len = if superseded_receiver.is_some() {
         0
     } else {
-        size::WINDOW_OVERHEAD + PUSH_WINDOW_ENTRIES * size::MAX_DIGEST_ENTRY_LEN
+        size::DIGEST_WINDOW_OVERHEAD + PUSH_WINDOW_ENTRIES * size::MAX_DIGEST_ENTRY_LEN
     };
     let window_len = remaining_bytes.min(max_window_len);
     let window = build_window(cluster, window_start, window_len);
     remaining_bytes -= window_len;
     let peer_lacks = match superseded_receiver {
         Some(receiver_entry) => vec![receiver_entry],
-        None => unlisted_recent_changes(cluster, &PeerDigest::new()),
+        None => guess_unlisted_peer_entries(cluster, &PeerDigest::new()),
     };
     let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, remaining_bytes, datagram_size);
     let PackedDeltas { deltas, used_bytes } =
         packer.pack_message(remaining_bytes, OwnerSpaceLimit::HalfOfRemaining);
-    let remainder = packer.remainder(&deltas);
+    let remainder = packer.unsent_remainder(&deltas);
     remaining_bytes -= used_bytes;
     let mut digest_entries = Vec::new();
     let mut oversized_owners = Vec::new();
@@ -200,7 +200,7 @@ pub(crate) fn build_push(
 /// Builds a digest window that starts at `first_id` and has as many consecutive entries as fit in
 /// `max_bytes`. Returns `None` if the header or the first entry does not fit.
 pub(crate) fn build_window(cluster: &Cluster, first_id: NodeId, max_bytes: usize) -> Option<DigestWindow> {
-    let mut remaining_bytes = max_bytes.checked_sub(size::WINDOW_OVERHEAD)?;
+    let mut remaining_bytes = max_bytes.checked_sub(size::DIGEST_WINDOW_OVERHEAD)?;
     let mut digest_entries = Vec::new();
     for digest_entry in cluster.digest_entries_from(first_id) {
         match remaining_bytes.checked_sub(size::digest_entry_len(&digest_entry)) {
@@ -221,21 +221,21 @@ pub(crate) fn build_window(cluster: &Cluster, first_id: NodeId, max_bytes: usize
 
 /// The size limits for the response to a SYN.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct AckLimits {
+pub(crate) struct AckSizeLimits {
     /// The maximum size of the ACK in bytes, which is smaller than a datagram if the initiator's address is
     /// not validated.
     pub max_ack_bytes: usize,
     /// The maximum size of a datagram to the initiator, in bytes.
     pub datagram_size: usize,
     /// The maximum number of additional datagrams with deltas that may be sent before the ACK.
-    pub max_preceding_datagrams: usize,
+    pub max_datagrams_before_ack: usize,
 }
 
 /// The messages that respond to a SYN, and what comparing the two digests revealed.
 pub(crate) struct SynResponse {
     /// Batches of deltas to send as ACK2s before the ACK. They go first so that the ACK correctly describes
     /// what is still missing when it arrives.
-    pub preceding_batches: Vec<DeltaBatch>,
+    pub batches_before_ack: Vec<DeltaBatch>,
     pub ack: Ack,
     /// Whether the SYN shows that this node lacks updates that the initiator has.
     pub is_local_node_behind: bool,
@@ -256,9 +256,9 @@ pub(crate) fn build_ack(
     mut piggyback: LivenessPiggyback,
     rng: &mut Rng,
     now: Moment,
-    limits: AckLimits,
+    limits: AckSizeLimits,
 ) -> SynResponse {
-    let AckLimits { max_ack_bytes, datagram_size, max_preceding_datagrams } = limits;
+    let AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack: max_preceding_datagrams } = limits;
     let max_ack_bytes =
         if planted!(OverfillsDatagrams) { max_ack_bytes.saturating_add(400) } else { max_ack_bytes };
     let summary = cluster.summary();
@@ -298,7 +298,7 @@ pub(crate) fn build_ack(
     let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, capacity - reserved_bytes, datagram_size);
     let max_batches = if is_peer_lack_certain { max_preceding_datagrams } else { 0 };
     let preceding_batches =
-        pack_preceding_batches(&mut packer, max_batches, capacity - reserved_bytes, datagram_size);
+        pack_batches_before_ack(&mut packer, max_batches, capacity - reserved_bytes, datagram_size);
     let mut packed = packer.pack_message(capacity - reserved_bytes, OwnerSpaceLimit::HalfOfRemaining);
     if packed.deltas.is_empty() {
         // Retry without the reservation. Otherwise a delta that fills a whole datagram would have to wait for
@@ -306,7 +306,7 @@ pub(crate) fn build_ack(
         packed = packer.pack_message(capacity, OwnerSpaceLimit::HalfOfRemaining);
     }
     let PackedDeltas { deltas, used_bytes } = packed;
-    let remainder = packer.remainder(&deltas);
+    let remainder = packer.unsent_remainder(&deltas);
     let mut remaining_bytes = capacity - used_bytes;
     let mut digest_entries = Vec::new();
     let mut oversized_owners = Vec::new();
@@ -338,7 +338,7 @@ pub(crate) fn build_ack(
         ..empty_ack(summary)
     };
     SynResponse {
-        preceding_batches,
+        batches_before_ack: preceding_batches,
         ack,
         is_local_node_behind: is_responder_behind,
         is_truncated,
@@ -365,7 +365,7 @@ fn build_ack_for_equal_summaries(
         ..empty_ack(summary)
     };
     SynResponse {
-        preceding_batches: Vec::new(),
+        batches_before_ack: Vec::new(),
         ack,
         is_local_node_behind: false,
         is_truncated: false,
@@ -393,7 +393,7 @@ fn empty_ack(summary: Summary) -> Ack {
 
 /// Packs deltas into up to `max_datagrams` ACK2s, until the remaining deltas fit in the `ack_capacity` bytes
 /// of the ACK itself.
-fn pack_preceding_batches(
+fn pack_batches_before_ack(
     packer: &mut DeltaPacker<'_>,
     max_datagrams: usize,
     ack_capacity: usize,
@@ -448,7 +448,7 @@ pub(crate) fn build_ack2s(
         last_batch_spare_bytes = capacity - used_bytes;
         batches.push(DeltaBatch { deltas, ..DeltaBatch::default() });
     }
-    let remainder = packer.remainder(&[]);
+    let remainder = packer.unsent_remainder(&[]);
     let oversized_owners = &remainder.oversized_owners;
     if batches.is_empty() && !oversized_owners.is_empty() {
         batches.push(DeltaBatch::default());
@@ -486,7 +486,7 @@ pub(crate) fn build_delta_batch(
     let mut oversized_owners = Vec::new();
     let mut remaining_bytes = max_bytes - used_bytes;
     append_entries_that_fit(
-        &packer.remainder(&deltas).oversized_owners,
+        &packer.unsent_remainder(&deltas).oversized_owners,
         &mut oversized_owners,
         &mut remaining_bytes,
     );
@@ -524,13 +524,13 @@ fn truncate_to_fit<T>(items: &mut Vec<T>, item_len: impl Fn(&T) -> usize, remain
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::cluster::endpoint::{EndpointState, NodeRecord};
-    use crate::state::cluster::endpoints::tests::take_access_count;
-    use crate::state::cluster::warm_start::PreloadedMembers;
-    use crate::state::phi::HeartbeatHistory;
+    use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
+    use crate::state::cluster::endpoint_map::tests::take_access_count;
+    use crate::state::cluster::simulation_support::PreloadedMembers;
+    use crate::state::phi_accrual::HeartbeatHistory;
     use crate::state::replica::Replica;
-    use crate::types::entry::{Entry, Key, Value};
-    use crate::types::name::NodeName;
+    use crate::types::key_value::{Entry, Key, Value};
+    use crate::types::node_name::NodeName;
     use crate::types::state_size::StateSize;
     use crate::types::version::{Generation, Heartbeat, Version};
 
@@ -572,7 +572,7 @@ mod tests {
     /// Checks that the number of nodes visited in an exchange depends on how many differ, not on how many are
     /// known. This keeps load bounded in large clusters (rule D9, overload).
     #[test]
-    fn exchange_cost_depends_on_differences_and_not_on_cluster_size() {
+    fn exchange_cost_scales_with_differences_not_cluster_size() {
         for node_count in [1_000, 10_000, 100_000] {
             let newer_cluster = cluster_with_nodes("ann", node_count, 10);
             let older_cluster = cluster_with_nodes("ann", node_count, 0);
@@ -586,7 +586,7 @@ mod tests {
                 let rng = &mut Rng::new(9);
                 let responder = if difference_count == 0 { &older_cluster } else { &newer_cluster };
                 let limits =
-                    AckLimits { max_ack_bytes: 1_200, datagram_size: 1_200, max_preceding_datagrams: 0 };
+                    AckSizeLimits { max_ack_bytes: 1_200, datagram_size: 1_200, max_datagrams_before_ack: 0 };
                 let response = build_ack(
                     responder,
                     &sender_entry,

@@ -1,15 +1,15 @@
 //! What a node tracks in order to contact its peers: their addresses and whether those are validated,
 //! round-trip times, path MTUs, pending exchanges, and the choice of gossip partners.
 //!
-//! This module also covers two steps of startup: checking that the node's name is free (`name_check`), and
+//! This module also covers two steps of startup: checking that the node's name is free (`name_conflict`), and
 //! `joining` the cluster.
 
 pub(crate) mod address_book;
 pub(crate) mod address_validation;
-pub(crate) mod displaced_addresses;
-pub(crate) mod joining;
-pub(crate) mod name_check;
+pub(crate) mod overridden_addresses;
+pub(crate) mod join_progress;
+pub(crate) mod name_conflict;
 pub(crate) mod path_mtu;
 pub(crate) mod pending_exchanges;
 pub(crate) mod rtt;
-pub(crate) mod selection;
+pub(crate) mod partner_selection;

@@ -2,11 +2,11 @@
 //!
 //! An owner (the node that wrote an update) is *hot* while this node still has to spread that update. Unlike
 //! in Demers et al., a rumor by default does not carry the update. It only *offers* it, by sending a digest
-//! entry along the [`ring`], and receivers request what they lack. This module tracks the updates to spread,
+//! entry along the [`ring_overlay`], and receivers request what they lack. This module tracks the updates to spread,
 //! the updates that were requested, and the send budgets. Rumors only add speed: if one is lost or dropped,
 //! anti-entropy delivers the update.
 
-pub(crate) mod ring;
+pub(crate) mod ring_overlay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::types::config::Config;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 
@@ -42,7 +42,7 @@ type RequestsByOfferingPeer = BTreeMap<(OfferingPeer, RumorClass), Vec<NodeId>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RumorClass {
     /// Changes of membership and of ordinary keys.
-    State,
+    MembershipAndKeys,
     /// Only topic publications.
     Topics,
 }
@@ -50,14 +50,14 @@ pub(crate) enum RumorClass {
 /// One node's rumor state: the updates that it has to spread, and the updates that peers have announced to it
 /// but that have not arrived yet.
 ///
-/// Invariants: `request_schedule` contains exactly the owners in `awaited_updates`, each at its
+/// Invariants: `update_request_schedule` contains exactly the owners in `awaited_updates`, each at its
 /// `next_request_at`. No owner has a rumor in both queues.
 #[derive(Debug)]
 pub(crate) struct Rumors {
     state_queue: RumorQueue,
     topic_queue: RumorQueue,
     awaited_updates: BTreeMap<NodeId, AwaitedUpdate>,
-    request_schedule: BTreeSet<(Moment, NodeId)>,
+    update_request_schedule: BTreeSet<(Moment, NodeId)>,
 }
 
 /// The rumors still to be spread, the send schedule and the rate limits for one [`RumorClass`].
@@ -187,7 +187,7 @@ impl Rumors {
             state_queue: RumorQueue::new(config.rumor_datagrams, config.rumor_bytes),
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
             awaited_updates: BTreeMap::new(),
-            request_schedule: BTreeSet::new(),
+            update_request_schedule: BTreeSet::new(),
         }
     }
 
@@ -201,7 +201,7 @@ impl Rumors {
     /// Returns the queue for rumors of the given class.
     pub(crate) fn queue_mut(&mut self, class: RumorClass) -> &mut RumorQueue {
         match class {
-            RumorClass::State => &mut self.state_queue,
+            RumorClass::MembershipAndKeys => &mut self.state_queue,
             RumorClass::Topics => &mut self.topic_queue,
         }
     }
@@ -221,8 +221,8 @@ impl Rumors {
         // An owner's updates are sent in version order, so its publications move to the state queue while it
         // has other updates.
         let class =
-            if self.state_queue.hot_rumors.contains_key(&owner_id) { RumorClass::State } else { class };
-        if class == RumorClass::State
+            if self.state_queue.hot_rumors.contains_key(&owner_id) { RumorClass::MembershipAndKeys } else { class };
+        if class == RumorClass::MembershipAndKeys
             && let Some(topic_rumor) = self.topic_queue.hot_rumors.remove(&owner_id)
         {
             base_version = base_version.min(topic_rumor.base_version);
@@ -300,7 +300,7 @@ impl Rumors {
         retry_at: Moment,
     ) -> bool {
         if let Some(awaited) = self.awaited_updates.get_mut(&offered_entry.id) {
-            if class == RumorClass::State {
+            if class == RumorClass::MembershipAndKeys {
                 awaited.class = class;
             }
             if awaited.newest_offered_entry.known_revision() < offered_entry.known_revision() {
@@ -327,7 +327,7 @@ impl Rumors {
                 next_request_at: retry_at,
             },
         );
-        self.request_schedule.insert((retry_at, offered_entry.id));
+        self.update_request_schedule.insert((retry_at, offered_entry.id));
         true
     }
 
@@ -350,8 +350,8 @@ impl Rumors {
         if awaited.newest_offered_entry.known_revision() <= local_entry.known_revision() {
             self.stop_awaiting(local_entry.id);
         } else {
-            self.request_schedule.remove(&(awaited.next_request_at, local_entry.id));
-            self.request_schedule.insert((request_at, local_entry.id));
+            self.update_request_schedule.remove(&(awaited.next_request_at, local_entry.id));
+            self.update_request_schedule.insert((request_at, local_entry.id));
             awaited.next_request_at = request_at;
         }
     }
@@ -368,8 +368,8 @@ impl Rumors {
         max_requests: u32,
     ) -> RequestsByOfferingPeer {
         let mut due_owners = Vec::new();
-        while self.request_schedule.first().is_some_and(|(request_at, _)| *request_at <= now) {
-            due_owners.extend(self.request_schedule.pop_first().map(|(_, owner_id)| owner_id));
+        while self.update_request_schedule.first().is_some_and(|(request_at, _)| *request_at <= now) {
+            due_owners.extend(self.update_request_schedule.pop_first().map(|(_, owner_id)| owner_id));
         }
         due_owners.sort_unstable();
         let mut requests = RequestsByOfferingPeer::new();
@@ -383,7 +383,7 @@ impl Rumors {
             awaited.offering_peers.rotate_left(1);
             requests.entry((awaited.offering_peers[0], awaited.class)).or_default().push(owner_id);
             awaited.next_request_at = now + retry_delay + retry_delay * awaited.request_count / 4;
-            self.request_schedule.insert((awaited.next_request_at, owner_id));
+            self.update_request_schedule.insert((awaited.next_request_at, owner_id));
             awaited.request_count += 1;
         }
         requests
@@ -392,7 +392,7 @@ impl Rumors {
     /// Returns the time of the next scheduled rumor or request, or `Moment::NEVER` if there is none.
     pub(crate) fn next_deadline(&self) -> Moment {
         let next_send_at = self.state_queue.next_send_at().min(self.topic_queue.next_send_at());
-        self.request_schedule.first().map_or(next_send_at, |(request_at, _)| next_send_at.min(*request_at))
+        self.update_request_schedule.first().map_or(next_send_at, |(request_at, _)| next_send_at.min(*request_at))
     }
 
     /// Returns the number of queued rumors, and the number of nodes whose announced updates this node is
@@ -404,7 +404,7 @@ impl Rumors {
     /// Stops waiting for an owner's update, for example because it arrives another way or was rejected.
     pub(crate) fn stop_awaiting(&mut self, owner_id: NodeId) {
         if let Some(awaited) = self.awaited_updates.remove(&owner_id) {
-            self.request_schedule.remove(&(awaited.next_request_at, owner_id));
+            self.update_request_schedule.remove(&(awaited.next_request_at, owner_id));
         }
     }
 }
@@ -472,7 +472,7 @@ mod tests {
         Rumors::new(&Config { rumor_datagrams: 100, rumor_bytes: 50_000, ..Config::new("test") })
     }
 
-    fn offerer(port: u16) -> OfferingPeer {
+    fn offering_peer(port: u16) -> OfferingPeer {
         OfferingPeer { address: ([10, 0, 0, 1], port).into(), offer_token: port.into(), is_validated: true }
     }
 
@@ -485,16 +485,16 @@ mod tests {
     }
 
     #[test]
-    fn requests_rotate_among_offerers_until_the_retry_limit() {
+    fn update_requests_rotate_among_offering_peers_until_retry_limit() {
         let mut rumors = new_rumors();
-        assert!(rumors.record_offer(RumorClass::State, &digest_entry(2), offerer(1), at_millis(15)));
-        assert!(!rumors.record_offer(RumorClass::State, &digest_entry(2), offerer(2), at_millis(16)));
+        assert!(rumors.record_offer(RumorClass::MembershipAndKeys, &digest_entry(2), offering_peer(1), at_millis(15)));
+        assert!(!rumors.record_offer(RumorClass::MembershipAndKeys, &digest_entry(2), offering_peer(2), at_millis(16)));
         assert!(rumors.poll_due_requests(at_millis(14), RETRY_DELAY, 3).is_empty());
         for (now, expected_port) in [(15, 2), (34, 1)] {
             let requests = rumors.poll_due_requests(at_millis(now), RETRY_DELAY, 3);
             assert_eq!(
                 requests,
-                BTreeMap::from([((offerer(expected_port), RumorClass::State), vec![NodeId(1)])])
+                BTreeMap::from([((offering_peer(expected_port), RumorClass::MembershipAndKeys), vec![NodeId(1)])])
             );
         }
         assert!(rumors.poll_due_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
@@ -503,9 +503,9 @@ mod tests {
     }
 
     #[test]
-    fn keeps_requesting_until_the_offered_version_has_arrived() {
+    fn update_requests_repeat_until_the_offered_version_arrives() {
         let mut rumors = new_rumors();
-        rumors.record_offer(RumorClass::State, &digest_entry(5), offerer(1), at_millis(15));
+        rumors.record_offer(RumorClass::MembershipAndKeys, &digest_entry(5), offering_peer(1), at_millis(15));
         rumors.on_update_applied(&digest_entry(4), at_millis(7));
         assert_eq!(rumors.next_deadline(), at_millis(7));
         rumors.on_update_applied(&digest_entry(5), at_millis(8));
@@ -536,11 +536,11 @@ mod tests {
     fn bounds_the_number_of_tracked_owners_and_informed_peers() {
         let mut rumors = new_rumors();
         for id in 0..10_000 {
-            rumors.queue_rumor(RumorClass::State, NodeId(id), Version(0), None, at_millis(0), at_millis(0));
+            rumors.queue_rumor(RumorClass::MembershipAndKeys, NodeId(id), Version(0), None, at_millis(0), at_millis(0));
             rumors.record_offer(
-                RumorClass::State,
+                RumorClass::MembershipAndKeys,
                 &DigestEntry { id: NodeId(id), ..digest_entry(1) },
-                offerer(1),
+                offering_peer(1),
                 at_millis(1),
             );
             rumors.record_informed_peer(NodeId(1), NodeId(id));

@@ -5,38 +5,38 @@
 //! invertible Bloom lookup table of the digest), the member lists, the recent changes and the expiry
 //! schedule.
 
-mod deltas;
-pub(crate) mod endpoint;
-pub(crate) mod endpoints;
-mod expiry;
+mod outgoing_deltas;
+pub(crate) mod endpoint_state;
+pub(crate) mod endpoint_map;
+mod value_expiry;
 pub(crate) mod member_lists;
 pub(crate) mod recent_changes;
-mod removal;
-pub(crate) mod sketch;
+mod node_removal;
+pub(crate) mod digest_sketch;
 #[cfg(test)]
 mod tests;
-pub(crate) mod warm_start;
+pub(crate) mod simulation_support;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::state::cluster::endpoint::{EndpointState, NodeRecord};
-use crate::state::cluster::endpoints::Endpoints;
+use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
+use crate::state::cluster::endpoint_map::EndpointMap;
 use crate::state::cluster::member_lists::MemberLists;
 use crate::state::cluster::recent_changes::RecentChanges;
-use crate::state::cluster::sketch::Sketch;
-use crate::state::cluster::warm_start::{Interner, PreloadedMembers};
-use crate::state::phi::HeartbeatHistory;
+use crate::state::cluster::digest_sketch::Sketch;
+use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
+use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::{ApplyOutcome, DeltaRelation, KeyChange, Replica};
 use crate::types::death_certificate::{DeathCertificate, DeathCertificates};
 use crate::types::delta::{Delta, DeltaSpan, Introduction};
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
-use crate::types::summary::Summary;
+use crate::types::digest_summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{HeartbeatState, Version};
 
@@ -53,7 +53,7 @@ use crate::types::version::{HeartbeatState, Version};
 #[derive(Debug)]
 pub(crate) struct Cluster {
     local_id: NodeId,
-    endpoints: Endpoints,
+    endpoints: EndpointMap,
     member_lists: MemberLists,
     interner: Option<Interner>,
     summary: Summary,
@@ -61,7 +61,7 @@ pub(crate) struct Cluster {
     death_certificates: DeathCertificates,
     recent_changes: RecentChanges,
     in_sync_peers: Vec<NodeId>,
-    expiries: BTreeSet<(Moment, NodeId)>,
+    value_expiry_schedule: BTreeSet<(Moment, NodeId)>,
     round: u64,
     max_state_per_node: StateSize,
     max_nodes: usize,
@@ -93,7 +93,7 @@ pub(crate) enum MergeResult {
     Updated(Vec<KeyChange>),
     /// The delta carried a death certificate for a known node. Nothing has changed yet: the caller has to
     /// forget the node.
-    ShouldForget(DeathCertificate),
+    DeathCertificateReceived(DeathCertificate),
 }
 
 impl Cluster {
@@ -105,7 +105,7 @@ impl Cluster {
         max_nodes: usize,
     ) -> Self {
         let summary = own_endpoint.digest_entry_hash(local_id);
-        let endpoints = Endpoints::new(local_id, own_endpoint);
+        let endpoints = EndpointMap::new(local_id, own_endpoint);
         let mut cluster = Self {
             local_id,
             endpoints,
@@ -116,7 +116,7 @@ impl Cluster {
             death_certificates: DeathCertificates::default(),
             recent_changes: RecentChanges::default(),
             in_sync_peers: Vec::new(),
-            expiries: BTreeSet::new(),
+            value_expiry_schedule: BTreeSet::new(),
             round: 0,
             max_state_per_node: owner_limits,
             max_nodes,
@@ -166,7 +166,7 @@ impl Cluster {
     }
 
     /// Returns the states of all known nodes, including the local node.
-    pub(crate) fn endpoints(&self) -> &Endpoints {
+    pub(crate) fn endpoints(&self) -> &EndpointMap {
         &self.endpoints
     }
 
@@ -190,7 +190,7 @@ impl Cluster {
     /// Returns whether the node `id` is live, unreachable or departed. Returns `None` if the node is unknown
     /// or has no member state yet.
     pub(crate) fn member_state(&self, id: NodeId) -> Option<MemberState> {
-        self.endpoints.get(id)?.list_position.member_state()
+        self.endpoints.get(id)?.member_list_position.member_state()
     }
 
     /// Returns the ids of the nodes in `member_state`. The local node is never included.
@@ -350,7 +350,7 @@ impl Cluster {
             endpoints,
             member_lists: liveness,
             summary,
-            expiries,
+            value_expiry_schedule: expiries,
             death_certificates: certificates,
             ..
         } = self;
@@ -377,7 +377,7 @@ impl Cluster {
                     heartbeat,
                     heartbeat_authored_at: now,
                     heartbeat_history: heartbeat_history.clone(),
-                    list_position,
+                    member_list_position: list_position,
                 },
             )
         });
@@ -440,7 +440,7 @@ impl Cluster {
         let fit = match endpoint.replica().classify_delta(delta) {
             DeltaRelation::Stale => return MergeResult::Unchanged,
             DeltaRelation::VersionGap => return MergeResult::VersionGap,
-            fit @ (DeltaRelation::Replaces | DeltaRelation::Extends) => fit,
+            fit @ (DeltaRelation::ReplacesReplica | DeltaRelation::ExtendsReplica) => fit,
         };
         self.content_hash.take();
         let old_entry = endpoint.digest_entry(id);
@@ -449,7 +449,7 @@ impl Cluster {
         let record = Arc::make_mut(&mut endpoint.record);
         // The delta is known to fit the replica, so only the size limits can still reject it.
         let ApplyOutcome::Taken(changes) =
-            record.replica.apply_classified(delta, fit, now, self.max_state_per_node)
+            record.replica.apply_classified_delta(delta, fit, now, self.max_state_per_node)
         else {
             return MergeResult::Rejected("too_large");
         };

@@ -6,8 +6,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::types::entry::{Key, Value};
-use crate::types::name::NodeName;
+use crate::types::key_value::{Key, Value};
+use crate::types::node_name::NodeName;
 use crate::types::time::WallClock;
 use crate::types::version::{Generation, Version};
 use crate::wire::transport::StreamEnd;

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use crate::state::cluster::Cluster;
 use crate::state::event::{Event, EventKind};
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, WallClock};
 use crate::wire::message::{Body, Message, Sender};
 use crate::wire::transport::Transmit;
@@ -22,7 +22,7 @@ pub(crate) struct Outbox {
     /// The events to deliver to the application, in order.
     pub events: VecDeque<Event>,
     /// The number of rejected messages, or parts of messages, for each reason.
-    pub drop_counts: BTreeMap<&'static str, u64>,
+    pub dropped_messages_by_reason: BTreeMap<&'static str, u64>,
     /// The reports to send to other nodes that a third node is alive.
     pub alive_reports: Vec<AliveReport>,
     /// The nodes to probe at the end of the current call.
@@ -76,8 +76,8 @@ impl Outbox {
     }
 
     /// Increments the number of messages, or parts of messages, that were dropped for `reason`.
-    pub(crate) fn count_drop(&mut self, reason: &'static str) {
-        *self.drop_counts.entry(reason).or_default() += 1;
+    pub(crate) fn count_dropped_message(&mut self, reason: &'static str) {
+        *self.dropped_messages_by_reason.entry(reason).or_default() += 1;
     }
 }
 

@@ -1,14 +1,14 @@
 //! The local node as the owner of its keys: write validation, persistence and generations.
 //!
-//! In Scuttlebutt, only an owner changes its own state. [`Owner`] checks each write against the limits,
+//! In Scuttlebutt, only an owner changes its own state. [`LocalOwner`] checks each write against the limits,
 //! queues it for the disk, and picks a new generation when peers know a later one or refuse the current one.
 //! The keys themselves are in the [`Cluster`], like those of every other node.
 
-mod changes;
+mod incremental_save;
 pub(crate) mod flow_control;
-mod generations;
-pub(crate) mod persist;
-pub(crate) mod tombstones;
+mod past_generations;
+pub(crate) mod persist_queue;
+pub(crate) mod tombstone_gc;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,16 +17,16 @@ use std::time::Duration;
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
 use crate::types::config::Config;
-use crate::types::entry::{Entry, Key, Value, WriteError};
-use crate::types::plausibility;
+use crate::types::key_value::{Entry, Key, Value, WriteError};
+use crate::types::counter_plausibility;
 use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::{Moment, Time, WallClock};
 use crate::types::version::{Generation, Revision, Version};
-use generations::PastGenerations;
-use persist::PersistQueue;
+use past_generations::PastGenerations;
+use persist_queue::PersistQueue;
 
-pub use changes::{SavePayload, SaveRequest, SavedChanges};
-pub(crate) use persist::StateChange;
+pub use incremental_save::{SavePayload, SaveRequest, SavedChanges};
+pub(crate) use persist_queue::StateChange;
 
 /// The state that a node saves to disk, and restores in its next incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -103,7 +103,7 @@ impl WriteLimitHeadroom {
 /// The local node's bookkeeping for its own state: pending saves and the status of its generation. The keys
 /// themselves are stored in the [`Cluster`].
 #[derive(Debug)]
-pub(crate) struct Owner {
+pub(crate) struct LocalOwner {
     /// The changes that are waiting to be saved to disk.
     pub persistence: PersistQueue,
     /// Whether the current generation may be sent to peers, because it has been saved or the node has no
@@ -113,7 +113,7 @@ pub(crate) struct Owner {
     pub accepted_generation: Generation,
     /// The earlier incarnations whose state the current one inherited.
     past_generations: PastGenerations,
-    refutation: GenerationRefutation,
+    generation_refutation: GenerationRefutation,
     /// The peers that have refused the current generation, each with the wall-clock time that it reported.
     clocks_of_refusing_peers: BTreeMap<SocketAddr, WallClock>,
     /// The total number of refusals of the current generation, including repeats from one peer.
@@ -147,7 +147,7 @@ pub(crate) struct OwnStateUsage<'a> {
     pub topic_usage: StateSize,
 }
 
-impl Owner {
+impl LocalOwner {
     /// Returns the generation for an incarnation that starts at `wall_clock`: that time in milliseconds, or
     /// one more than the saved generation if that is higher.
     pub(crate) fn initial_generation(saved: &SavedState, wall_clock: WallClock) -> Generation {
@@ -164,7 +164,7 @@ impl Owner {
             is_generation_durable: !is_durable,
             accepted_generation: saved.accepted,
             past_generations: PastGenerations::from_saved(saved),
-            refutation: GenerationRefutation::default(),
+            generation_refutation: GenerationRefutation::default(),
             clocks_of_refusing_peers: BTreeMap::new(),
             generation_refusal_count: 0,
         }
@@ -188,7 +188,7 @@ impl Owner {
             Version(self.persistence.next_version(replica).0.saturating_add(u64::from(collects_tombstones)));
         let replica = self.persistence.staged_state(replica);
         validate_entries(config, replica, write)?;
-        if version > plausibility::max_plausible_version(wall_clock) {
+        if version > counter_plausibility::max_plausible_version(wall_clock) {
             return Err(WriteError::TooManyWrites);
         }
         let new_values = write.iter().map(|(key, entry)| (key, entry.value.as_ref()));
@@ -202,7 +202,7 @@ impl Owner {
         // application has used up its limit. Other nodes accept replicas of up to twice the limit.
         let is_protocol_write = write.iter().all(|(key, _)| key.is_reserved());
         let (query_keys, query_bytes) =
-            query_keys_and_bytes(replica, write, is_protocol_write, collects_tombstones);
+            query_usage_after_write(replica, write, is_protocol_write, collects_tombstones);
         let effective_limit = |limit: usize, query_usage: usize| {
             if is_protocol_write {
                 return limit + limit / 2;
@@ -211,9 +211,9 @@ impl Owner {
             limit + headroom.extra_capacity(limit) + query_usage.min(max_query_usage)
         };
         // The node's description does not count against the application's limits.
-        let description = replica.entry(Key::DESCRIPTION_KEY).and_then(|entry| entry.value.as_ref());
+        let description = replica.entry(Key::NODE_DESCRIPTION_KEY).and_then(|entry| entry.value.as_ref());
         let description_bytes =
-            description.map_or(0, |value| Key::DESCRIPTION_KEY.len() + value.as_bytes().len());
+            description.map_or(0, |value| Key::NODE_DESCRIPTION_KEY.len() + value.as_bytes().len());
         let max_keys = effective_limit(config.max_keys, query_keys)
             + usize::from(description.is_some())
             + topic_usage.keys;
@@ -239,7 +239,7 @@ impl Owner {
         let mut request =
             self.persistence.poll_save(cluster, self.accepted_generation, now, max_change_bytes)?;
         if let SavePayload::Whole(saved) = &mut request.what {
-            self.past_generations.store_in(cluster.own_endpoint().generation(), saved);
+            self.past_generations.write_to_saved_state(cluster.own_endpoint().generation(), saved);
         }
         Some(request)
     }
@@ -258,7 +258,7 @@ impl Owner {
     /// Switches to the incarnation `generation`. `final_revision` identifies the newest visible write of the
     /// previous incarnation.
     pub(crate) fn begin_incarnation(&mut self, generation: Generation, final_revision: Revision) {
-        self.clear_refusals();
+        self.clear_generation_refusals();
         self.past_generations.record_final_revision(final_revision);
         self.persistence.begin_incarnation(generation);
     }
@@ -273,7 +273,7 @@ impl Owner {
     /// This node refutes that by switching to a higher generation, at most once in ten seconds and with
     /// exponential backoff while such reports continue.
     pub(crate) fn record_conflicting_generation(&mut self, generation: Generation) {
-        self.refutation.conflicting_generation = self.refutation.conflicting_generation.max(Some(generation));
+        self.generation_refutation.conflicting_generation = self.generation_refutation.conflicting_generation.max(Some(generation));
     }
 
     /// Returns whether this node should switch to a higher generation now: peers know a conflicting
@@ -284,7 +284,7 @@ impl Owner {
         now: Moment,
     ) -> bool {
         self.has_conflicting_generation(own_generation)
-            && self.refutation.next_allowed_at.is_none_or(|allowed_at| now >= allowed_at)
+            && self.generation_refutation.next_allowed_at.is_none_or(|allowed_at| now >= allowed_at)
     }
 
     /// Returns a new generation above that of the conflicting incarnation that peers have reported, and
@@ -295,7 +295,7 @@ impl Owner {
         now: Time,
     ) -> Option<Generation> {
         let GenerationRefutation { conflicting_generation: claimed_generation, next_allowed_at, backoff } =
-            &mut self.refutation;
+            &mut self.generation_refutation;
         if next_allowed_at.is_some_and(|allowed_at| now.moment < allowed_at) {
             return None;
         }
@@ -317,7 +317,7 @@ impl Owner {
     /// Returns whether peers know another incarnation of this node whose generation is at least
     /// `own_generation`.
     pub(crate) fn has_conflicting_generation(&self, own_generation: Generation) -> bool {
-        self.refutation.conflicting_generation.is_some_and(|claim| claim >= own_generation)
+        self.generation_refutation.conflicting_generation.is_some_and(|claim| claim >= own_generation)
     }
 
     /// Records that a peer has accepted the current generation, which any normal response proves.
@@ -326,10 +326,10 @@ impl Owner {
             self.accepted_generation = own_generation;
             self.persistence.mark_dirty();
         }
-        self.clear_refusals();
+        self.clear_generation_refusals();
     }
 
-    fn clear_refusals(&mut self) {
+    fn clear_generation_refusals(&mut self) {
         self.clocks_of_refusing_peers.clear();
         self.generation_refusal_count = 0;
     }
@@ -361,7 +361,7 @@ impl Owner {
         }
         let reference_clock =
             self.clocks_of_refusing_peers.values().copied().max().unwrap_or(now.wall).min(now.wall);
-        self.clear_refusals();
+        self.clear_generation_refusals();
         let fallback_generation =
             Generation(reference_clock.0.max(self.accepted_generation.0.saturating_add(1)));
         (fallback_generation < own_generation).then_some(fallback_generation)
@@ -376,7 +376,7 @@ impl Owner {
 /// Returns the number of keys and bytes that cluster-wide queries, which are stored under reserved keys,
 /// would occupy after `write`. These keys are temporary, so they do not count against the application's
 /// limits.
-fn query_keys_and_bytes(
+fn query_usage_after_write(
     replica: &Replica,
     write: &WriteBatch,
     is_protocol_write: bool,
@@ -431,16 +431,16 @@ mod tests {
     /// or when one peer refuses it eight times. It does not fall back if some peer has accepted the
     /// generation (rule G3 in PROTOCOL.md).
     #[test]
-    fn falls_back_after_refusals_from_two_peers_or_eight_from_one() {
+    fn generation_is_lowered_after_two_refusing_peers_or_eight_refusals() {
         let own_generation = Generation(900);
         let now = Time { moment: Moment::default(), wall: WallClock(1_000) };
         let peer_address = |host| SocketAddr::from(([10, 0, 0, host], 1));
-        let refuse = |owner: &mut Owner, host, count| {
+        let refuse = |owner: &mut LocalOwner, host, count| {
             (0..count).find_map(|_| {
                 owner.on_generation_refused(peer_address(host), WallClock(500), 2, own_generation, now)
             })
         };
-        let new_owner = || Owner::new(false, &SavedState::default());
+        let new_owner = || LocalOwner::new(false, &SavedState::default());
         let mut refused_by_two = new_owner();
         assert_eq!(
             (refuse(&mut refused_by_two, 1, 1), refuse(&mut refused_by_two, 2, 1)),

@@ -6,13 +6,13 @@
 //! replica has exactly that write. [`Replica::build_delta`] and [`Replica::apply`] preserve this even if
 //! deltas are lost, reordered or duplicated (PROTOCOL.md, "Deltas").
 
-mod entries;
+mod entry_store;
 mod expiry;
 
-use crate::state::replica::entries::EntryStore;
+use crate::state::replica::entry_store::EntryStore;
 use crate::types::delta::{Delta, DeltaSpan, Introduction};
-use crate::types::entry::{Entry, Key, Value};
-use crate::types::name::NodeId;
+use crate::types::key_value::{Entry, Key, Value};
+use crate::types::node_name::NodeId;
 use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};
@@ -58,9 +58,9 @@ pub(crate) enum DeltaRelation {
     /// The delta builds on versions that the replica lacks.
     VersionGap,
     /// The delta replaces the replica's whole contents.
-    Replaces,
+    ReplacesReplica,
     /// The delta continues from the replica's `max_version`.
-    Extends,
+    ExtendsReplica,
 }
 
 impl Replica {
@@ -337,11 +337,11 @@ impl Replica {
     /// Applies a `delta` of this replica's owner that was received at `now`. The replica is unchanged unless
     /// the result is [`ApplyOutcome::Taken`].
     pub fn apply(&mut self, delta: &Delta, now: Moment, limits: StateSize) -> ApplyOutcome {
-        self.apply_classified(delta, self.classify_delta(delta), now, limits)
+        self.apply_classified_delta(delta, self.classify_delta(delta), now, limits)
     }
 
     /// Applies `delta` like [`apply`](Self::apply), given the `fit` that `classify_delta` returned for it.
-    pub(crate) fn apply_classified(
+    pub(crate) fn apply_classified_delta(
         &mut self,
         delta: &Delta,
         fit: DeltaRelation,
@@ -351,8 +351,8 @@ impl Replica {
         match fit {
             DeltaRelation::Stale => ApplyOutcome::Ignored,
             DeltaRelation::VersionGap => ApplyOutcome::Gap,
-            DeltaRelation::Replaces => self.replace_from_delta(delta, now, limits),
-            DeltaRelation::Extends => self.extend_from_delta(delta, now, limits),
+            DeltaRelation::ReplacesReplica => self.replace_from_delta(delta, now, limits),
+            DeltaRelation::ExtendsReplica => self.extend_from_delta(delta, now, limits),
         }
     }
 
@@ -368,21 +368,21 @@ impl Replica {
             DeltaSpan::Reset
                 if is_new_incarnation || self.max_version < delta.gc || planted!(AppliesStaleReset) =>
             {
-                DeltaRelation::Replaces
+                DeltaRelation::ReplacesReplica
             }
             // The reset was built for a peer that was further behind, so only its versions above
             // `max_version` are needed. Replacing the replica could drop keys that it has and that were
             // overwritten since.
-            DeltaSpan::Reset => DeltaRelation::Extends,
+            DeltaSpan::Reset => DeltaRelation::ExtendsReplica,
             // A delta of a later incarnation is usable only if it starts from version zero.
             DeltaSpan::After(Version(0))
                 if is_new_incarnation && (delta.gc == Version(0) || planted!(MixesGenerations)) =>
             {
-                DeltaRelation::Replaces
+                DeltaRelation::ReplacesReplica
             }
             DeltaSpan::After(_) if is_new_incarnation => {
                 if planted!(MixesGenerations) {
-                    DeltaRelation::Replaces
+                    DeltaRelation::ReplacesReplica
                 } else {
                     DeltaRelation::VersionGap
                 }
@@ -391,9 +391,9 @@ impl Replica {
                 if base_version <= self.max_version
                     && (self.max_version >= delta.gc || planted!(SkipsResetBelowGcVersion)) =>
             {
-                DeltaRelation::Extends
+                DeltaRelation::ExtendsReplica
             }
-            DeltaSpan::After(_) if planted!(AppliesDeltaAcrossGap) => DeltaRelation::Extends,
+            DeltaSpan::After(_) if planted!(AppliesDeltaAcrossGap) => DeltaRelation::ExtendsReplica,
             DeltaSpan::After(_) => DeltaRelation::VersionGap,
         }
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 
 /// The failed probes of one node since the last contact with that node, and the state of probing it further.
@@ -46,10 +46,10 @@ pub(crate) struct Suspicion {
     pub confirmation_probe_at: Option<Moment>,
     /// Whether enough probes have failed to mark the node as unreachable, but that is delayed because the
     /// node recently came back from being unreachable.
-    pub is_verdict_deferred: bool,
+    pub is_verdict_flap_damped: bool,
     /// Whether probes have kept failing for three intervals longer than the `patience` setting, and the node
     /// has still not been marked as unreachable.
-    pub is_long_undecided: bool,
+    pub is_verdict_overdue: bool,
     /// How much of this suspicion has been broadcast to all nodes.
     pub broadcast_stage: BroadcastStage,
 }
@@ -92,8 +92,8 @@ impl Suspicion {
             indirect_probe_requesters: BTreeSet::new(),
             ring_helpers: OnceLock::new(),
             confirmation_probe_at: None,
-            is_verdict_deferred: false,
-            is_long_undecided: false,
+            is_verdict_flap_damped: false,
+            is_verdict_overdue: false,
             broadcast_stage: BroadcastStage::NotBroadcast,
         }
     }
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_the_highest_report_of_each_node_up_to_the_cap() {
+    fn phi_counts_each_reporters_highest_failure_count_up_to_cap() {
         let mut suspicion = Suspicion::new(Moment::default(), Duration::ZERO);
         suspicion.own_failed_probes = 1;
         for (reporter, failed_probes) in [(1, 2), (2, 1), (1, 1), (2, 9)] {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_reporters_and_reserves_half_the_slots_for_helpers() {
+    fn reporter_limit_reserves_half_the_slots_for_probe_helpers() {
         let mut suspicion = Suspicion::new(Moment::default(), Duration::ZERO);
         let mut add_reporters = |first_id: u64, is_helper| {
             for reporter in first_id..first_id + 1_000 {

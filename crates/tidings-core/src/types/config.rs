@@ -2,7 +2,7 @@
 //!
 //! [`Config::new`] returns the defaults, and [`Config::check`] validates a modified configuration.
 
-pub(crate) mod rumors;
+pub(crate) mod rumor_spread;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,9 +10,9 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::types::config::rumors::RumorSpread;
-use crate::types::entry::Value;
-use crate::types::request_policy::RequestPolicy;
+use crate::types::config::rumor_spread::RumorSpread;
+use crate::types::key_value::Value;
+use crate::types::change_request_policy::RequestPolicy;
 use crate::types::state_size::StateSize;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -307,7 +307,7 @@ impl Config {
     }
 
     /// Returns how overdue a gossip round must be for the node to conclude that its process was paused.
-    pub(crate) fn min_delay_counted_as_pause(&self) -> Duration {
+    pub(crate) fn pause_detection_threshold(&self) -> Duration {
         (self.interval / 2).max(Duration::from_millis(100))
     }
 

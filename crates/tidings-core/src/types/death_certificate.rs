@@ -11,7 +11,7 @@ use std::ops::{Bound, RangeInclusive};
 use std::time::Duration;
 
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::{NodeId, NodeName};
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
@@ -289,7 +289,7 @@ mod tests {
     /// certificate. The heartbeat must also be more recent than the certificate, or come from a later
     /// incarnation.
     #[test]
-    fn only_a_higher_and_more_recent_heartbeat_refutes_a_death_certificate() {
+    fn refuting_a_certificate_requires_a_higher_and_later_heartbeat() {
         let death_certificate = certificate(heartbeat_state(5, 100), 50, 90);
         for (heartbeat, authored_at, is_covered) in [
             (heartbeat_state(5, 100), 60, true),
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_is_gossiped_for_half_its_lifetime_and_kept_until_it_expires() {
+    fn certificate_gossip_stops_at_half_lifetime_before_expiry() {
         let mut certificates = DeathCertificates::default();
         let id = NodeId(7);
         certificates.insert(id, certificate(heartbeat_state(5, 100), 0, 40), false, at_second(0));
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn sending_a_certificate_preserves_its_age_and_remaining_lifetime() {
+    fn sent_certificate_keeps_age_and_remaining_lifetime() {
         let sent = certificate(heartbeat_state(5, 100), 30, 90).to_relative_time(at_second(40));
         assert_eq!(sent.to_local_time(at_second(1_000)), certificate(heartbeat_state(5, 100), 990, 1_050));
     }

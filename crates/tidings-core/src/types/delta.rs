@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::types::death_certificate::DeathCertificate;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::entry::{Entry, Key};
-use crate::types::name::{NodeId, NodeName};
+use crate::types::key_value::{Entry, Key};
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::version::{Generation, Heartbeat, Version};
 
 /// A batch of updates to one owner's keys, as sent from node to node.

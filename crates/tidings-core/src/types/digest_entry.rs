@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::version::{Generation, Heartbeat, Version};
 
 /// One entry of a digest: the generation and highest version that a node has of one owner's state.

@@ -7,8 +7,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::types::entry::{Entry, Key, Lifetime, Value};
-use crate::types::name::NodeName;
+use crate::types::key_value::{Entry, Key, Lifetime, Value};
+use crate::types::node_name::NodeName;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Heartbeat, Version};
 

@@ -2,7 +2,7 @@
 //!
 //! The same type holds both measured sizes and the limits that they are checked against.
 
-use crate::types::entry::{Entry, Key, Value};
+use crate::types::key_value::{Entry, Key, Value};
 
 /// The size of one node's key-value state, or a limit on that size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_before_the_clock_origin_keep_their_age() {
+    fn elapsed_time_is_correct_before_the_clock_origin() {
         let now = Moment::from_micros(5);
         let hour_ago = now - Duration::from_secs(3600);
         assert_eq!(now.since(hour_ago), Duration::from_secs(3600));

@@ -16,26 +16,26 @@
 //!
 //! On a stream, each message has a four-byte length prefix: see [`FrameDecoder`].
 
-mod bytes;
-mod fields;
-mod frames;
+mod reader_writer;
+mod field_codecs;
+mod stream_framing;
 pub(crate) mod message;
 mod padding;
 pub(crate) mod size;
 pub(crate) mod transport;
 mod unreachable_flags;
 
-pub use bytes::{Reader, Writer};
-pub(crate) use fields::{
+pub use reader_writer::{Reader, Writer};
+pub(crate) use field_codecs::{
     decode_delta, encode_delta, peek_delta_owner, read_digest_entries, write_digest_entries,
 };
-pub use fields::{read_addresses, read_entry, write_addresses, write_entry};
-pub use frames::{FrameDecoder, frame};
+pub use field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
+pub use stream_framing::{FrameDecoder, frame};
 pub use padding::padding_to;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::types::summary::Summary;
+use crate::types::digest_summary::Summary;
 use crate::types::time::WallClock;
 use crate::wire::message::{
     Ack, Body, CheckResponse, Cookie, DeltaBatch, Fetch, GenerationRefusal, Message, NameHolder, ProcessId,
@@ -295,7 +295,7 @@ fn message_kind(message: &Message) -> u8 {
 
 /// Writes all sections of `message`. Every branch must write its sections in ascending tag order.
 fn write_sections(out: &mut Writer, message: &Message) {
-    out.write_section(TAG_SENDER, |out| fields::write_sender(out, &message.sender));
+    out.write_section(TAG_SENDER, |out| field_codecs::write_sender(out, &message.sender));
     out.write_section(TAG_EXCHANGE_ID, |out| out.write_u32(message.exchange));
     match &message.body {
         Body::Syn(syn) => write_syn(out, syn),
@@ -312,7 +312,7 @@ fn write_sections(out: &mut Writer, message: &Message) {
         }
         Body::Help(evidence) | Body::Report(evidence) => {
             out.write_section(TAG_FAILURE_EVIDENCE, |out| {
-                fields::write_evidence_list(out, std::slice::from_ref(evidence));
+                field_codecs::write_evidence_list(out, std::slice::from_ref(evidence));
             });
         }
         Body::Fetch(fetch) => {
@@ -321,20 +321,20 @@ fn write_sections(out: &mut Writer, message: &Message) {
                 out,
                 TAG_DIGEST_WINDOW,
                 fetch.window.as_slice(),
-                fields::write_optional_digest_window,
+                field_codecs::write_optional_digest_window,
             );
         }
         Body::FetchPieces(request) => {
-            out.write_section(TAG_PIECES, |out| fields::write_piece_request(out, request));
+            out.write_section(TAG_PIECES, |out| field_codecs::write_piece_request(out, request));
         }
-        Body::Piece(piece) => out.write_section(TAG_PIECES, |out| fields::write_piece(out, piece)),
+        Body::Piece(piece) => out.write_section(TAG_PIECES, |out| field_codecs::write_piece(out, piece)),
         Body::Who(process_id) => out.write_section(TAG_NAME_HOLDER, |out| out.write_u64(process_id.0)),
         Body::Namesake(holder) => write_name_holder_sections(out, holder),
         Body::Reply(reply_part) => {
-            out.write_section(TAG_QUERY_REPLY, |out| fields::write_reply_part(out, reply_part));
+            out.write_section(TAG_QUERY_REPLY, |out| field_codecs::write_reply_part(out, reply_part));
         }
         Body::Receipt(receipt) => {
-            out.write_section(TAG_QUERY_REPLY, |out| fields::write_reply_receipt(out, *receipt));
+            out.write_section(TAG_QUERY_REPLY, |out| field_codecs::write_reply_receipt(out, *receipt));
         }
         Body::Check(padding) => padding::write_padding(out, *padding),
         Body::Seen(response) => write_connectivity_response(out, response),
@@ -343,47 +343,47 @@ fn write_sections(out: &mut Writer, message: &Message) {
 
 fn write_syn(out: &mut Writer, syn: &Syn) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(syn.summary.0));
-    write_section_if_nonempty(out, TAG_HEARTBEATS, &syn.heads, fields::write_heartbeats);
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &syn.heads, field_codecs::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &syn.lines, write_digest_entries);
     write_section_if_nonempty(
         out,
         TAG_DIGEST_WINDOW,
         syn.window.as_slice(),
-        fields::write_optional_digest_window,
+        field_codecs::write_optional_digest_window,
     );
-    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &syn.evidence, fields::write_evidence_list);
-    write_section_if_nonempty(out, TAG_COOKIE, syn.cookie.as_slice(), fields::write_optional_cookie);
-    write_section_if_nonempty(out, TAG_SKETCH, &syn.sketch, fields::write_sketch_cells);
-    write_section_if_nonempty(out, TAG_WRITE_QUOTA, syn.share.as_slice(), fields::write_optional_quota);
-    write_section_if_nonempty(out, TAG_FINGERPRINTS, syn.marks.as_slice(), fields::write_digest_fingerprints);
-    write_section_if_nonempty(out, TAG_UNREACHABLE_SUMS, &syn.unreachable, fields::write_unreachable_sums);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &syn.evidence, field_codecs::write_evidence_list);
+    write_section_if_nonempty(out, TAG_COOKIE, syn.cookie.as_slice(), field_codecs::write_optional_cookie);
+    write_section_if_nonempty(out, TAG_SKETCH, &syn.sketch, field_codecs::write_sketch_cells);
+    write_section_if_nonempty(out, TAG_WRITE_QUOTA, syn.share.as_slice(), field_codecs::write_optional_quota);
+    write_section_if_nonempty(out, TAG_FINGERPRINTS, syn.marks.as_slice(), field_codecs::write_digest_fingerprints);
+    write_section_if_nonempty(out, TAG_UNREACHABLE_SUMS, &syn.unreachable, field_codecs::write_unreachable_sums);
     write_section_if_nonempty(out, TAG_REJECTED_OWNERS, &syn.rejected, write_digest_entries);
 }
 
 fn write_ack(out: &mut Writer, ack: &Ack) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(ack.summary.0));
-    write_section_if_nonempty(out, TAG_HEARTBEATS, &ack.heads, fields::write_heartbeats);
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &ack.heads, field_codecs::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &ack.lines, write_digest_entries);
-    write_section_if_nonempty(out, TAG_DELTAS, &ack.deltas, fields::write_deltas);
-    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &ack.evidence, fields::write_evidence_list);
+    write_section_if_nonempty(out, TAG_DELTAS, &ack.deltas, field_codecs::write_deltas);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &ack.evidence, field_codecs::write_evidence_list);
     write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &ack.large, write_digest_entries);
     write_flag_section(out, TAG_STREAM_ADVISED, ack.has_much);
-    write_section_if_nonempty(out, TAG_COOKIE, ack.cookie.as_slice(), fields::write_optional_cookie);
+    write_section_if_nonempty(out, TAG_COOKIE, ack.cookie.as_slice(), field_codecs::write_optional_cookie);
     write_section_if_nonempty(
         out,
         TAG_SHORT_HEARTBEATS,
         ack.beats.as_slice(),
-        fields::write_short_heartbeats,
+        field_codecs::write_short_heartbeats,
     );
-    write_section_if_nonempty(out, TAG_WRITE_QUOTA, ack.share.as_slice(), fields::write_optional_quota);
-    write_section_if_nonempty(out, TAG_FINGERPRINTS, &ack.missing, fields::write_fingerprint_list);
-    write_section_if_nonempty(out, TAG_JOIN_STATUS, ack.newcomer.as_slice(), fields::write_join_status);
+    write_section_if_nonempty(out, TAG_WRITE_QUOTA, ack.share.as_slice(), field_codecs::write_optional_quota);
+    write_section_if_nonempty(out, TAG_FINGERPRINTS, &ack.missing, field_codecs::write_fingerprint_list);
+    write_section_if_nonempty(out, TAG_JOIN_STATUS, ack.newcomer.as_slice(), field_codecs::write_join_status);
     unreachable_flags::write_unreachable_flags(out, &ack.deltas);
     write_section_if_nonempty(out, TAG_OUTDATED_OWNERS, &ack.outdated, write_digest_entries);
 }
 
 fn write_ack2(out: &mut Writer, batch: &DeltaBatch) {
-    write_section_if_nonempty(out, TAG_DELTAS, &batch.deltas, fields::write_deltas);
+    write_section_if_nonempty(out, TAG_DELTAS, &batch.deltas, field_codecs::write_deltas);
     write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &batch.large, write_digest_entries);
     write_flag_section(out, TAG_STREAM_ADVISED, batch.has_much);
     unreachable_flags::write_unreachable_flags(out, &batch.deltas);
@@ -391,37 +391,37 @@ fn write_ack2(out: &mut Writer, batch: &DeltaBatch) {
 
 fn write_push(out: &mut Writer, push: &Push) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(push.summary.0));
-    write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heads, fields::write_heartbeats);
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heads, field_codecs::write_heartbeats);
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &push.lines, write_digest_entries);
     write_section_if_nonempty(
         out,
         TAG_DIGEST_WINDOW,
         push.window.as_slice(),
-        fields::write_optional_digest_window,
+        field_codecs::write_optional_digest_window,
     );
-    write_section_if_nonempty(out, TAG_DELTAS, &push.deltas, fields::write_deltas);
-    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &push.evidence, fields::write_evidence_list);
+    write_section_if_nonempty(out, TAG_DELTAS, &push.deltas, field_codecs::write_deltas);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &push.evidence, field_codecs::write_evidence_list);
     write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &push.large, write_digest_entries);
     unreachable_flags::write_unreachable_flags(out, &push.deltas);
 }
 
 fn write_rumor(out: &mut Writer, rumor: &Rumor) {
     write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &rumor.lines, write_digest_entries);
-    write_section_if_nonempty(out, TAG_DELTAS, &rumor.deltas, fields::write_deltas);
-    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &rumor.evidence, fields::write_evidence_list);
+    write_section_if_nonempty(out, TAG_DELTAS, &rumor.deltas, field_codecs::write_deltas);
+    write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &rumor.evidence, field_codecs::write_evidence_list);
     write_flag_section(out, TAG_WANTS_FEEDBACK, rumor.wants_feedback);
     write_flag_section(out, TAG_TOPICS_ONLY, rumor.is_of_topics);
     unreachable_flags::write_unreachable_flags(out, &rumor.deltas);
 }
 
 fn write_name_holder_sections(out: &mut Writer, holder: &NameHolder) {
-    out.write_section(TAG_NAME_HOLDER, |out| fields::write_name_holder(out, holder));
+    out.write_section(TAG_NAME_HOLDER, |out| field_codecs::write_name_holder(out, holder));
     let is_gone = matches!(holder, NameHolder::Replacement(_) | NameHolder::Gone(_));
     write_flag_section(out, TAG_NAME_HOLDER_GONE, is_gone);
 }
 
 fn read_name_holder_sections(sections: &mut SectionReader<'_>) -> Result<NameHolder, WireError> {
-    let holder = sections.read_required(TAG_NAME_HOLDER, fields::read_name_holder)?;
+    let holder = sections.read_required(TAG_NAME_HOLDER, field_codecs::read_name_holder)?;
     let is_gone = sections.read_optional(TAG_NAME_HOLDER_GONE, |_| Ok(()))?.is_some();
     Ok(match (holder, is_gone) {
         (NameHolder::Nobody, true) => NameHolder::Gone(None),
@@ -433,14 +433,14 @@ fn read_name_holder_sections(sections: &mut SectionReader<'_>) -> Result<NameHol
 
 fn write_connectivity_response(out: &mut Writer, response: &CheckResponse) {
     out.write_section(TAG_WALL_CLOCK, |out| out.write_varint(response.clock.0));
-    out.write_section(TAG_OBSERVED_ADDRESS, |out| fields::write_address(out, response.from));
+    out.write_section(TAG_OBSERVED_ADDRESS, |out| field_codecs::write_address(out, response.from));
     padding::write_padding(out, response.padding);
 }
 
 fn read_connectivity_response(sections: &mut SectionReader<'_>) -> Result<CheckResponse, WireError> {
     Ok(CheckResponse {
         clock: WallClock(sections.read_required(TAG_WALL_CLOCK, Reader::read_varint)?),
-        from: sections.read_required(TAG_OBSERVED_ADDRESS, fields::read_address)?,
+        from: sections.read_required(TAG_OBSERVED_ADDRESS, field_codecs::read_address)?,
         padding: sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default(),
     })
 }
@@ -475,44 +475,44 @@ fn read_verified_message(
 }
 
 fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, WireError> {
-    let sender = sections.read_required(TAG_SENDER, fields::read_sender)?;
+    let sender = sections.read_required(TAG_SENDER, field_codecs::read_sender)?;
     let exchange = sections.read_required(TAG_EXCHANGE_ID, Reader::read_u32)?;
     let mut body = match kind {
         KIND_SYN | KIND_PULL => Body::Syn(read_syn(&mut sections, kind == KIND_PULL)?),
         KIND_ACK => Body::Ack(Ack {
             summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
-            heads: sections.read_optional_list(TAG_HEARTBEATS, fields::read_heartbeats)?,
+            heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            deltas: sections.read_optional_list(TAG_DELTAS, fields::read_deltas)?,
-            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
+            deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
+            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
             large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
             has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
             cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
-            beats: sections.read_optional(TAG_SHORT_HEARTBEATS, fields::read_short_heartbeats)?,
-            share: sections.read_optional(TAG_WRITE_QUOTA, fields::read_quota)?,
-            missing: sections.read_optional_list(TAG_FINGERPRINTS, fields::read_fingerprint_list)?,
-            newcomer: sections.read_optional(TAG_JOIN_STATUS, fields::read_join_status)?,
+            beats: sections.read_optional(TAG_SHORT_HEARTBEATS, field_codecs::read_short_heartbeats)?,
+            share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
+            missing: sections.read_optional_list(TAG_FINGERPRINTS, field_codecs::read_fingerprint_list)?,
+            newcomer: sections.read_optional(TAG_JOIN_STATUS, field_codecs::read_join_status)?,
             // This section follows the verdicts, and is read below.
             outdated: Vec::new(),
         }),
         KIND_ACK2 => Body::Ack2(DeltaBatch {
-            deltas: sections.read_optional_list(TAG_DELTAS, fields::read_deltas)?,
+            deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
             large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
             has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
         }),
         KIND_PUSH => Body::Push(Push {
             summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
-            heads: sections.read_optional_list(TAG_HEARTBEATS, fields::read_heartbeats)?,
+            heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            window: sections.read_optional(TAG_DIGEST_WINDOW, fields::read_digest_window)?,
-            deltas: sections.read_optional_list(TAG_DELTAS, fields::read_deltas)?,
-            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
+            window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
+            deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
+            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
             large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
         }),
         KIND_RUMOR => Body::Rumor(Rumor {
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            deltas: sections.read_optional_list(TAG_DELTAS, fields::read_deltas)?,
-            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
+            deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
+            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
             wants_feedback: sections.read_optional(TAG_WANTS_FEEDBACK, |_| Ok(()))?.is_some(),
             is_of_topics: sections.read_optional(TAG_TOPICS_ONLY, |_| Ok(()))?.is_some(),
         }),
@@ -524,24 +524,24 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
             others: sections.read_optional_list(TAG_PEER_ADDRESSES, read_addresses)?,
         }),
         KIND_INDIRECT_PROBE => {
-            Body::Help(sections.read_required(TAG_FAILURE_EVIDENCE, fields::read_single_evidence)?)
+            Body::Help(sections.read_required(TAG_FAILURE_EVIDENCE, field_codecs::read_single_evidence)?)
         }
         KIND_PROBE_REPORT => {
-            Body::Report(sections.read_required(TAG_FAILURE_EVIDENCE, fields::read_single_evidence)?)
+            Body::Report(sections.read_required(TAG_FAILURE_EVIDENCE, field_codecs::read_single_evidence)?)
         }
         KIND_FETCH => Body::Fetch(Fetch {
             lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            window: sections.read_optional(TAG_DIGEST_WINDOW, fields::read_digest_window)?,
+            window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
         }),
         KIND_FETCH_PIECES => {
-            Body::FetchPieces(sections.read_required(TAG_PIECES, fields::read_piece_request)?)
+            Body::FetchPieces(sections.read_required(TAG_PIECES, field_codecs::read_piece_request)?)
         }
-        KIND_PIECE => Body::Piece(sections.read_required(TAG_PIECES, fields::read_piece)?),
+        KIND_PIECE => Body::Piece(sections.read_required(TAG_PIECES, field_codecs::read_piece)?),
         KIND_NAME_QUERY => Body::Who(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?)),
         KIND_NAME_QUERY_RESPONSE => Body::Namesake(read_name_holder_sections(&mut sections)?),
-        KIND_QUERY_REPLY => Body::Reply(sections.read_required(TAG_QUERY_REPLY, fields::read_reply_part)?),
+        KIND_QUERY_REPLY => Body::Reply(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_part)?),
         KIND_REPLY_RECEIPT => {
-            Body::Receipt(sections.read_required(TAG_QUERY_REPLY, fields::read_reply_receipt)?)
+            Body::Receipt(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_receipt)?)
         }
         KIND_CONNECTIVITY_CHECK => {
             Body::Check(sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default())
@@ -561,15 +561,15 @@ fn read_syn(sections: &mut SectionReader<'_>, is_pull: bool) -> Result<Syn, Wire
     Ok(Syn {
         is_pull,
         summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
-        heads: sections.read_optional_list(TAG_HEARTBEATS, fields::read_heartbeats)?,
+        heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
         lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-        window: sections.read_optional(TAG_DIGEST_WINDOW, fields::read_digest_window)?,
-        evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, fields::read_evidence_list)?,
+        window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
+        evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
         cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
-        sketch: sections.read_optional_list(TAG_SKETCH, fields::read_sketch_cells)?,
-        share: sections.read_optional(TAG_WRITE_QUOTA, fields::read_quota)?,
-        marks: sections.read_optional(TAG_FINGERPRINTS, fields::read_digest_fingerprints)?,
-        unreachable: sections.read_optional_list(TAG_UNREACHABLE_SUMS, fields::read_unreachable_sums)?,
+        sketch: sections.read_optional_list(TAG_SKETCH, field_codecs::read_sketch_cells)?,
+        share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
+        marks: sections.read_optional(TAG_FINGERPRINTS, field_codecs::read_digest_fingerprints)?,
+        unreachable: sections.read_optional_list(TAG_UNREACHABLE_SUMS, field_codecs::read_unreachable_sums)?,
         rejected: sections.read_optional_list(TAG_REJECTED_OWNERS, read_digest_entries)?,
     })
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use crate::types::config::Config;
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
-use crate::types::entry::{Entry, Key};
+use crate::types::key_value::{Entry, Key};
 use crate::types::time::{Moment, saturating_millis};
 use crate::types::version::Version;
 use crate::wire::message::{Ack, DigestFingerprints, Evidence, ShortHeartbeats, WriteQuota};
@@ -30,7 +30,7 @@ pub(crate) const MAX_COUNT_LEN: usize = 4;
 pub(crate) const MAX_DIGEST_ENTRY_LEN: usize = 8 + 2 * MAX_VARINT_LEN;
 /// The maximum size of a digest window section without its entries, in bytes: the section header, two ids and
 /// the count.
-pub(crate) const WINDOW_OVERHEAD: usize = SECTION_OVERHEAD + 16 + MAX_COUNT_LEN;
+pub(crate) const DIGEST_WINDOW_OVERHEAD: usize = SECTION_OVERHEAD + 16 + MAX_COUNT_LEN;
 /// The maximum size of a list section without its items, in bytes: the section header and the count.
 pub(crate) const LIST_OVERHEAD: usize = SECTION_OVERHEAD + MAX_COUNT_LEN;
 /// The maximum size of the cookie section in bytes, including the section header.

@@ -138,12 +138,12 @@ impl RejectedMessageError {
 
 /// The metadata of a message that arrived in a datagram: everything that a handler needs besides the body.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Envelope {
+pub(crate) struct DatagramMetadata {
     pub now: Time,
     /// The source address of the datagram, to which the response is sent.
-    pub from: SocketAddr,
+    pub source_address: SocketAddr,
     /// The length of the datagram in bytes, which limits the size of the response to an unvalidated address.
-    pub len: usize,
+    pub datagram_len: usize,
     pub sender: Sender,
     /// The id of the exchange that the message belongs to.
     pub exchange_id: u32,

@@ -5,13 +5,13 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::wire::{BARE_SAVED_BYTES, encode_bare, padding_to};
+use tidings_core::wire_format::{BARE_SAVED_BYTES, encode_bare, padding_to};
 use tidings_core::{
     Body, Config, Generation, Gossiper, Heartbeat, HeartbeatState, Message, MessageCodec, MessageSource,
     NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
 };
 
-use crate::requests::{start_ann, start_node, time_at_second};
+use crate::write_request_limits::{start_requester_ann, start_node, time_at_second};
 
 fn client_address() -> SocketAddr {
     "192.0.2.7:40000".parse().unwrap()
@@ -19,7 +19,7 @@ fn client_address() -> SocketAddr {
 
 /// Builds a connectivity check that is padded to `len` bytes. The sender's generation is implausibly high,
 /// which must not keep a node from responding.
-fn check_message(len: usize) -> Message {
+fn padded_check_message(len: usize) -> Message {
     let heartbeat_state = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(0) };
     let sender = Sender { id: NodeId(7), head: heartbeat_state, max: Version(0) };
     let mut message = Message { sender, exchange: 9, body: Body::Check(Padding(0)) };
@@ -30,7 +30,7 @@ fn check_message(len: usize) -> Message {
 /// Sends `node` a connectivity check of `len` bytes. Returns the response, or the reason why the node
 /// rejected the check.
 fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, RejectedMessageError> {
-    let message = check_message(len);
+    let message = padded_check_message(len);
     let len = MessageCodec::new("test").encode(&message).len();
     node.handle_message(now, MessageSource::Datagram { from: client_address(), len }, message)?;
     let Some(Transmit::Datagram { to, message }) = node.poll_transmit() else { panic!("no answer") };
@@ -40,7 +40,7 @@ fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, Rej
 
 #[test]
 fn response_reports_the_observed_address_and_the_wall_clock() {
-    let mut node = start_ann();
+    let mut node = start_requester_ann();
     let response = send_check(&mut node, time_at_second(5), 200).unwrap();
     let Body::Seen(report) = response.body else { panic!("{response:?}") };
     assert_eq!(
@@ -53,13 +53,13 @@ fn response_reports_the_observed_address_and_the_wall_clock() {
 /// A check that is shorter than the shortest response is rejected.
 #[test]
 fn response_matches_the_request_length_up_to_the_datagram_limit() {
-    let mut node = start_ann();
+    let mut node = start_requester_ann();
     let codec = MessageCodec::new("test");
     let mut response_count = 0;
     for (second, len) in (1..).zip((50..=300).chain([1_199, 1_200, 1_201, 20_000, 65_507])) {
         match send_check(&mut node, time_at_second(second), len) {
             Ok(response) => {
-                let request_len = codec.encode(&check_message(len)).len();
+                let request_len = codec.encode(&padded_check_message(len)).len();
                 let response_len = codec.encode(&response).len();
                 let max_len = request_len.min(1_200);
                 assert!(
@@ -76,7 +76,7 @@ fn response_matches_the_request_length_up_to_the_datagram_limit() {
 
 #[test]
 fn padding_reaches_the_target_length_or_one_byte_less() {
-    let unpadded = Message { body: Body::Check(Padding(0)), ..check_message(100) };
+    let unpadded = Message { body: Body::Check(Padding(0)), ..padded_check_message(100) };
     let min_len = encode_bare(&unpadded).len() + BARE_SAVED_BYTES;
     assert_eq!(padding_to(min_len - 1, &unpadded), None);
     assert_eq!(padding_to(min_len, &unpadded), Some(Padding(0)));
@@ -90,8 +90,8 @@ fn padding_reaches_the_target_length_or_one_byte_less() {
 /// A node learns nothing about the sender from a check, and checks count against the same rate limit as other
 /// incoming requests.
 #[test]
-fn checks_change_no_state_and_are_rate_limited() {
-    let mut node = start_ann();
+fn connectivity_checks_are_stateless_and_rate_limited() {
+    let mut node = start_requester_ann();
     let state_before = (node.state_hash(), node.members(time_at_second(1).moment).len());
     let response_count = (0..100).filter(|_| send_check(&mut node, time_at_second(1), 1_200).is_ok()).count();
     assert_eq!(response_count, 64);
@@ -103,7 +103,7 @@ fn checks_change_no_state_and_are_rate_limited() {
 /// A response contains the node's generation, and no other node may learn a generation that is not yet on
 /// disk.
 #[test]
-fn node_does_not_respond_before_its_generation_is_saved() {
+fn node_responds_only_after_saving_the_generation() {
     let mut node =
         start_node("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, time_at_second(0));
     assert_eq!(send_check(&mut node, time_at_second(1), 200), Err(RejectedMessageError::Absent));
@@ -117,7 +117,7 @@ fn node_does_not_respond_before_its_generation_is_saved() {
 /// nothing back.
 #[test]
 fn node_rejects_a_check_response_as_unsolicited() {
-    let mut node = start_ann();
+    let mut node = start_requester_ann();
     let mut bob = start_node("bob", Vec::new(), Config::new("test"), time_at_second(0));
     let response = send_check(&mut bob, time_at_second(1), 200).unwrap();
     let result = node.handle_message(

@@ -21,9 +21,9 @@ fn durable_node() -> Gossiper {
 }
 
 /// A linear congruential generator, which gives the same numbers in every run.
-struct Lcg(u64);
+struct DeterministicRng(u64);
 
-impl Lcg {
+impl DeterministicRng {
     fn next_below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
@@ -31,7 +31,7 @@ impl Lcg {
 }
 
 /// Sets or deletes a key, or does nothing, depending on the random number `operation`.
-fn apply_operation(node: &mut Gossiper, now: Time, operation: u64, key_number: u64) {
+fn apply_random_write(node: &mut Gossiper, now: Time, operation: u64, key_number: u64) {
     let pair = [(Key::new(&format!("key-{key_number}")).unwrap(), Value::from("value"))];
     // A rejected write changes nothing, so errors are ignored.
     let _ = match operation {
@@ -58,7 +58,7 @@ fn incremental_saves_add_up_to_the_full_state() {
     let mut incremental_saves = 0;
     let mut total_saves = 0;
     for seed in 0..40 {
-        let mut rng = Lcg(seed);
+        let mut rng = DeterministicRng(seed);
         // Both nodes make the same writes. One saves only its changes, and the other its full state.
         let mut incremental_node = durable_node();
         let mut full_node = durable_node();
@@ -70,7 +70,7 @@ fn incremental_saves_add_up_to_the_full_state() {
             let key_number = rng.next_below(20);
             for node in [&mut incremental_node, &mut full_node] {
                 node.handle_timeout(now);
-                apply_operation(node, now, operation, key_number);
+                apply_random_write(node, now, operation, key_number);
             }
             if let Some(PendingSave { mark, saved, will_fail, .. }) =
                 pending_save.take_if(|pending_save| pending_save.completes_at_step <= step)

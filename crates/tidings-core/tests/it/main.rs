@@ -4,17 +4,17 @@
 //! delta rules and of the wire format are property tests.
 
 mod connectivity_checks;
-mod deltas;
+mod delta_properties;
 mod embedder;
-mod exchange_cost;
-mod expiry;
-mod golden;
+mod exchange_byte_cost;
+mod value_expiry;
+mod golden_messages;
 mod incremental_saves;
 mod queries;
-mod replay;
-mod request_outcomes;
-mod requests;
+mod replayed_messages;
+mod write_request_outcomes;
+mod write_request_limits;
 mod topics;
 mod volatile_writes;
-mod wire;
+mod wire_format;
 mod write_tracing;

@@ -65,7 +65,7 @@ pub(crate) struct TestNetwork {
     /// The number of reply and receipt datagrams sent so far.
     reply_datagram_count: u64,
     /// The number of copies of the key `traced` that each node has received.
-    pub(crate) traced_copies: BTreeMap<SocketAddr, u32>,
+    pub(crate) traced_write_copies: BTreeMap<SocketAddr, u32>,
 }
 
 impl TestNetwork {
@@ -87,7 +87,7 @@ impl TestNetwork {
             in_flight,
             next_datagram_id: 0,
             reply_datagram_count: 0,
-            traced_copies: BTreeMap::new(),
+            traced_write_copies: BTreeMap::new(),
         };
         network.run_for_millis(5_000);
         network
@@ -122,9 +122,9 @@ impl TestNetwork {
         let message = MessageCodec::new("test").decode(bytes).unwrap();
         let Some(index) = self.nodes.iter().position(|node| node.address() == to) else { return };
         let source = MessageSource::Datagram { from, len: bytes.len() };
-        let copies = count_traced_copies(&message);
+        let copies = count_traced_write_copies(&message);
         if self.nodes[index].handle_message(time_at_millis(self.now_millis), source, message).is_ok() {
-            *self.traced_copies.entry(to).or_default() += copies;
+            *self.traced_write_copies.entry(to).or_default() += copies;
         }
         self.answer_queries_and_send(index);
     }
@@ -191,7 +191,7 @@ impl TestNetwork {
 }
 
 /// Returns the number of entries for the key `traced` in the deltas of `message`.
-fn count_traced_copies(message: &Message) -> u32 {
+fn count_traced_write_copies(message: &Message) -> u32 {
     let deltas = if let Body::Ack(ack) = &message.body {
         &ack.deltas
     } else if let Body::Ack2(batch) = &message.body {
@@ -305,7 +305,7 @@ fn answers_arrive_exactly_once_despite_loss_duplication_and_delay() {
 }
 
 #[test]
-fn query_ends_at_its_deadline_without_the_silent_node() {
+fn query_times_out_when_a_node_never_replies() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid"], 1);
     let cid_subscribers = network.subscribers.remove(&node_name("cid")).unwrap();
     let id = network.start_query(1_000);
@@ -322,7 +322,7 @@ fn query_ends_at_its_deadline_without_the_silent_node() {
 }
 
 #[test]
-fn query_includes_a_new_node_and_does_not_wait_for_a_crashed_one() {
+fn query_includes_new_nodes_and_skips_crashed_nodes() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid"], 1);
     let crashed_node = network.nodes.pop().unwrap();
     let subscribers = network.subscribers.remove(crashed_node.name()).unwrap();
@@ -337,7 +337,7 @@ fn query_includes_a_new_node_and_does_not_wait_for_a_crashed_one() {
 }
 
 #[test]
-fn node_runs_at_most_sixteen_queries_and_cancelling_frees_a_slot() {
+fn node_runs_at_most_sixteen_concurrent_queries() {
     let mut network = TestNetwork::new(&["ann", "bob"], 1);
     network.subscribers.clear();
     let ids: Vec<_> = (0..16).map(|_| network.start_query(2_000)).collect();
@@ -555,7 +555,7 @@ fn deliver_reply_part(
 }
 
 #[test]
-fn requester_drops_answers_over_sixteen_mebibytes_but_still_hears_other_nodes() {
+fn oversized_answers_are_dropped_without_blocking_other_nodes() {
     let (mut ann, id) = start_requester(&["bob", "cid"]);
     assert_eq!(deliver_reply_part(&mut ann, "bob", id, 0, &[0xff, 0x7f]), Some(2));
     let encode_index = |nth: u8| if nth < 128 { vec![nth] } else { vec![nth, 1] };
@@ -577,7 +577,7 @@ fn requester_drops_answers_over_sixteen_mebibytes_but_still_hears_other_nodes() 
 }
 
 #[test]
-fn malformed_reply_bytes_end_the_replies_of_that_node() {
+fn malformed_bytes_end_the_senders_reply_stream() {
     let two_subscribers = |node| QueryReply::Subscribers { node: node_name(node), count: 2 };
     let answer =
         |nth, value: &str| QueryReply::Answer { node: node_name("bob"), nth, value: Value::from(value) };
@@ -612,7 +612,7 @@ fn malformed_reply_bytes_end_the_replies_of_that_node() {
 /// The node cid has missed a write, and the node dan has crashed. Every node must report dan as unreachable,
 /// and cid must report that it lacks the write.
 #[test]
-fn view_query_reports_each_nodes_missing_updates_and_non_live_members() {
+fn cluster_view_query_reports_missing_updates_and_down_members() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid", "dan"], 3);
     let dan = network.nodes.pop().unwrap();
     network.run_for_millis(20_000);

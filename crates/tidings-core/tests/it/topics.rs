@@ -103,7 +103,7 @@ fn reader_receives_each_message_once_and_in_order() {
 }
 
 #[test]
-fn reader_can_resume_from_its_position_on_another_node() {
+fn topic_reader_can_resume_on_another_node() {
     let mut nodes = joined_pair();
     let mut reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
     publish(&mut nodes[0], 5_000, &["a", "b"]);
@@ -156,7 +156,7 @@ fn resumed_reader_gets_a_gap_if_messages_may_have_expired() {
 }
 
 #[test]
-fn retained_messages_are_never_overwritten_and_missed_ones_are_counted() {
+fn topic_keeps_retained_messages_and_counts_missed_messages() {
     let mut nodes = joined_pair();
     let mut reader = nodes[1].topic_reader(time_at_millis(5_000), topic(), Duration::ZERO);
     let seven_messages = ["a", "b", "c", "d", "e", "f", "g"];
@@ -226,7 +226,7 @@ fn publisher_crash_causes_a_gap_but_a_clean_restart_does_not() {
 }
 
 #[test]
-fn each_publisher_crash_between_two_reads_causes_its_own_gap() {
+fn reader_gets_one_gap_per_publisher_crash() {
     let durable_config = || Config { durable: true, ..config() };
     let mut ann = start_node("ann", None, durable_config(), time_at_millis(0));
     complete_save(&mut ann, 0);
@@ -252,7 +252,7 @@ fn each_publisher_crash_between_two_reads_causes_its_own_gap() {
 }
 
 #[test]
-fn topics_share_message_keys_that_do_not_count_against_the_key_limit() {
+fn shared_topic_keys_are_exempt_from_the_key_limit() {
     let mut ann = start_node("ann", None, Config { max_keys: 20, ..config() }, time_at_millis(0));
     for number in 0..100 {
         let topic = Topic::new(&format!("t{number}")).unwrap();

@@ -11,7 +11,7 @@ use tidings_core::{
     Value, Version, WallClock, WriteError,
 };
 
-use crate::requests::{MINUTE, key, replicate, start_ann, start_node};
+use crate::write_request_limits::{MINUTE, key, replicate, start_requester_ann, start_node};
 
 /// Returns the time `millis` milliseconds after the start.
 fn time_at_millis(millis: u64) -> Time {
@@ -119,7 +119,7 @@ fn volatile_writes_become_visible_while_saves_fail() {
 /// An ephemeral value is never saved. The durable value that it replaces must be removed from the disk first,
 /// or a restart would bring the old value back.
 #[test]
-fn volatile_write_that_replaces_a_durable_value_waits_for_the_disk() {
+fn volatile_overwrite_of_a_durable_value_waits_for_disk() {
     let mut node = durable_node(Config::new("test"));
     node.set(time_at_millis(0), key_value("color", "green")).unwrap();
     complete_saves(&mut node, time_at_millis(0));
@@ -139,13 +139,13 @@ fn volatile_write_that_replaces_a_durable_value_waits_for_the_disk() {
 /// A slow save makes the owner give a requested write a new version. The requester must receive the new
 /// version, not the original one.
 #[test]
-fn request_outcome_reports_the_final_version_of_a_renumbered_write() {
+fn request_outcome_reports_the_final_version_after_slow_save() {
     let policy = RequestPolicy::Keys(vec!["*".to_owned()]);
     let config = Config { durable: true, requests: policy, ..Config::new("test") };
     let mut bob = start_node("bob", Vec::new(), config, time_at_millis(0));
     complete_saves(&mut bob, time_at_millis(0));
     bob.handle_timeout(time_at_millis(0));
-    let mut ann = start_ann();
+    let mut ann = start_requester_ann();
     replicate(&bob, &mut ann, time_at_millis(0));
     let request = Request::new(key("color"), Some("green".into()));
     let id = ann.request(time_at_millis(0), bob.name(), request, MINUTE).unwrap();
@@ -195,7 +195,7 @@ fn volatile_writes_have_reserved_capacity() {
 /// The disk does not respond within the time allowed for the last writes. The node then announces its
 /// departure without those writes.
 #[test]
-fn node_leaves_even_if_its_disk_hangs() {
+fn node_leaves_despite_a_hung_disk() {
     let mut node = durable_node(Config::new("test"));
     node.set(time_at_millis(0), key_value("color", "green")).unwrap();
     let PersistRequest { mark, .. } = node.poll_persist().unwrap();

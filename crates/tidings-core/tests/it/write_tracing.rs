@@ -76,7 +76,7 @@ fn trace_reports_when_each_node_received_the_write() {
                 "seed {seed}: at {actual_millis} ms, and not {arrival:?}"
             );
             let received_copies =
-                network.traced_copies.get(&node_address(&network, &node)).copied().unwrap_or(0);
+                network.traced_write_copies.get(&node_address(&network, &node)).copied().unwrap_or(0);
             assert_eq!(arrival.copies, received_copies, "seed {seed}: {arrival:?}");
             assert_eq!(arrival.way == ArrivalPath::Own, node.as_str() == "ann");
             // One copy has a flags byte, the version, and the key and the value with their length prefixes.
@@ -91,7 +91,7 @@ fn node_address(network: &TestNetwork, name: &NodeName) -> std::net::SocketAddr 
 
 /// A node counts duplicate copies of the write for one second before it replies.
 #[test]
-fn trace_completes_after_one_second_and_leaves_no_query_state() {
+fn write_trace_ends_and_cleans_up_after_one_second() {
     let mut network = TestNetwork::new(&["ann", "bob", "cid"], 1);
     let id = start_traced_write(&mut network, "hello", 9_000);
     network.run_for_millis(900);

@@ -13,13 +13,13 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::http::state::AppState;
+use crate::http::app_state::AppState;
 
 /// The extra startup time that each notification requests, in microseconds. Without it, systemd would kill an
 /// agent that is waiting for its network, a DNS name or other nodes.
-const STARTUP_EXTENSION_MICROS: u32 = 60_000_000;
+const STARTUP_TIMEOUT_EXTENSION_MICROS: u32 = 60_000_000;
 /// How often a starting agent requests more startup time.
-const STARTUP_EXTENSION_INTERVAL: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT_EXTENSION_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Spawns the task that notifies systemd.
 ///
@@ -59,8 +59,8 @@ async fn run_notifier(state_receiver: oneshot::Receiver<Arc<AppState>>) {
 
 async fn extend_startup_timeout() -> Infallible {
     loop {
-        send_notification(NotifyState::ExtendTimeoutUsec(STARTUP_EXTENSION_MICROS)).await;
-        sleep(STARTUP_EXTENSION_INTERVAL).await;
+        send_notification(NotifyState::ExtendTimeoutUsec(STARTUP_TIMEOUT_EXTENSION_MICROS)).await;
+        sleep(STARTUP_TIMEOUT_EXTENSION_INTERVAL).await;
     }
 }
 

@@ -95,7 +95,7 @@ mod tests {
     use tidings_cassandra::DISCONNECT_AFTER;
 
     use super::*;
-    use crate::cassandra::mock;
+    use crate::cassandra::mock_node;
 
     fn gauge_values(observer: &Observer, now: Duration, name: &str) -> Vec<f64> {
         let gauge =
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn a_disconnected_observer_reports_nodes_as_neither_up_nor_down() {
         let mut observer =
-            mock::observer_with_states(vec![(([10, 0, 0, 1], 7000).into(), mock::normal_state("a"))]);
+            mock_node::observer_with_states(vec![(([10, 0, 0, 1], 7000).into(), mock_node::running_node_state("a"))]);
         assert_eq!(gauge_values(&observer, Duration::ZERO, "tidings_cassandra_connected"), [1.0]);
         assert_eq!(gauge_values(&observer, Duration::ZERO, "tidings_cassandra_up"), [1.0]);
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use tidings_api::time::unix_time_ms;
+use tidings_api::timestamps::unix_time_ms;
 use tidings_cassandra::{
     Accept, DecodeError, FrameDecoder, Initiate, MAX_MESSAGING_VERSION, Message, encode_frame,
 };
@@ -39,9 +39,9 @@ pub(super) enum ConnectError {
     /// The TCP connection failed or timed out.
     Io(io::Error),
     /// The node closed the connection without answering the handshake.
-    Closed,
+    ClosedDuringHandshake,
     /// The node's answer to the handshake was not valid.
-    Handshake(DecodeError),
+    InvalidHandshake(DecodeError),
 }
 
 /// An event that the connection tasks report to the observer's driver.
@@ -184,7 +184,7 @@ impl Connector {
             return Ok((stream, accept.version));
         }
         // The node records the version after it has answered. Once it closes the connection, it has done so.
-        close_and_wait(stream).await;
+        close_gracefully(stream).await;
         let (stream, accept) = self.handshake(to, actual_version).await?;
         Ok((stream, accept.version))
     }
@@ -204,14 +204,14 @@ impl Connector {
         let initiate = Initiate { highest: highest_version, ..Initiate::new(self.reply_address) };
         stream.write_all(&initiate.encode()).await.map_err(ConnectError::Io)?;
         let mut accept_bytes = [0; Accept::LEN];
-        stream.read_exact(&mut accept_bytes).await.map_err(|_| ConnectError::Closed)?;
-        let accept = Accept::decode(&accept_bytes).map_err(ConnectError::Handshake)?;
+        stream.read_exact(&mut accept_bytes).await.map_err(|_| ConnectError::ClosedDuringHandshake)?;
+        let accept = Accept::decode(&accept_bytes).map_err(ConnectError::InvalidHandshake)?;
         Ok((stream, accept))
     }
 }
 
 /// Closes a connection, and waits until the other side has closed it too.
-async fn close_and_wait(mut stream: TcpStream) {
+async fn close_gracefully(mut stream: TcpStream) {
     if stream.shutdown().await.is_ok() {
         let _ = stream.read(&mut [0; 1]).await;
     }
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_handshake_announces_the_version_of_the_node() {
+    async fn handshake_announces_the_messaging_version_of_the_peer() {
         let mut transport = Transport::bind((LOOPBACK, 0).into(), LOOPBACK, None).expect("a free port");
         for (node_version, expected) in [
             (MIN_MESSAGING_VERSION, &[MAX_MESSAGING_VERSION, MIN_MESSAGING_VERSION][..]),

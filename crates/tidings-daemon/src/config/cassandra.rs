@@ -8,7 +8,7 @@ pub(crate) mod seeds;
 use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
-use tidings_api::input::trim_and_unquote;
+use tidings_api::user_input::trim_and_unquote;
 
 use crate::config::cassandra::seeds::CassandraSeed;
 

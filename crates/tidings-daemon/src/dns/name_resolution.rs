@@ -60,7 +60,7 @@ impl DnsServer {
             [name @ .., "node"] => {
                 self.resolve_node(&name.join(".")).await.unwrap_or(DnsLookupResult::NotReady)
             }
-            [name, "addr"] => match parse_address_label(name) {
+            [name, "addr"] => match parse_hex_ip_label(name) {
                 Some(ip) => DnsLookupResult::Records(vec![DnsRecord::Address(ip)]),
                 None => DnsLookupResult::NoSuchName,
             },
@@ -175,20 +175,20 @@ impl DnsRecord {
     /// Returns the target name of an SRV record and the target's address, or `None` for other records.
     pub(super) fn srv_target(&self) -> Option<(Name<Vec<u8>>, IpAddr)> {
         let Self::Srv { ip, .. } = self else { return None };
-        let name = Name::vec_from_str(&format!("{}.addr.{DOMAIN}.", encode_address_label(*ip)));
+        let name = Name::vec_from_str(&format!("{}.addr.{DOMAIN}.", encode_hex_ip_label(*ip)));
         Some((name.ok()?, *ip))
     }
 }
 
 /// Encodes an IP address as a DNS label of hexadecimal digits, for example `0a000007` for 10.0.0.7.
-fn encode_address_label(ip: IpAddr) -> String {
+fn encode_hex_ip_label(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),
         IpAddr::V6(ip) => format!("{:032x}", ip.to_bits()),
     }
 }
 
-fn parse_address_label(label: &str) -> Option<IpAddr> {
+fn parse_hex_ip_label(label: &str) -> Option<IpAddr> {
     match label.len() {
         8 => Some(IpAddr::V4(u32::from_str_radix(label, 16).ok()?.into())),
         32 => Some(IpAddr::V6(u128::from_str_radix(label, 16).ok()?.into())),
@@ -217,14 +217,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_labels_round_trip() {
+    fn hex_ip_labels_round_trip() {
         for (ip, label) in [("10.0.0.7", "0a000007"), ("::1", "00000000000000000000000000000001")] {
             let ip: IpAddr = ip.parse().expect("an address");
-            assert_eq!(encode_address_label(ip), label);
-            assert_eq!(parse_address_label(label), Some(ip));
+            assert_eq!(encode_hex_ip_label(ip), label);
+            assert_eq!(parse_hex_ip_label(label), Some(ip));
         }
-        assert_eq!(parse_address_label("0a00000x"), None);
-        assert_eq!(parse_address_label(""), None);
+        assert_eq!(parse_hex_ip_label("0a00000x"), None);
+        assert_eq!(parse_hex_ip_label(""), None);
     }
 
     #[test]

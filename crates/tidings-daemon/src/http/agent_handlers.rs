@@ -10,23 +10,23 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::membership::UnresponsiveNodes;
 use tidings::{Member, MemberState, NodeState};
-use tidings_api::body::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
+use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
 
 use crate::http::extractors::{self, expand_bare_query_flags};
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::state::AppState;
-use crate::http::unanswered_exchanges;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
+use crate::http::one_way_link_detection;
 
 pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
-    let mut warnings = state.access().warnings(&state.api_address);
+    let mut warnings = state.access_control().warnings(&state.api_address);
     warnings.extend(lost_log_lines_warning());
     let mut status = state.node.status().await?;
     let members = state.node.members().await?;
     status.disk = state.registry.disk_health(status.disk);
-    let seeds_source = state.seeds_source.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let seeds_source = state.seeds_setting_origin.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let seeds =
         state.node.seeds().await?.into_iter().map(|seed| SeedBody::new(seed, seeds_source.as_deref()));
-    let one_way_nodes = unanswered_exchanges::find_one_way_nodes(&state, &members).await?;
+    let one_way_nodes = one_way_link_detection::find_one_way_links(&state, &members).await?;
     Ok(Json(StatusBody {
         unanswered: one_way_nodes,
         loopback: state.loopback_notice(),
@@ -97,7 +97,7 @@ pub(super) async fn leave_cluster(
     state.leave().await?;
     Ok(Json(LeaveResponseBody {
         name: state.node.name().to_string(),
-        state: body::MemberStateBody::Departed,
+        state: json_bodies::MemberStateBody::Departed,
     }))
 }
 

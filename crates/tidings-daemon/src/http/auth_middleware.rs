@@ -18,10 +18,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use crate::http::access::ConnectionKind;
-use crate::http::exempt_paths::is_monitoring_path;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::state::AppState;
+use crate::http::access_control::ConnectionKind;
+use crate::http::auth_exempt_paths::is_monitoring_path;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
 
 /// The response header that names the responding node, which a client behind a load balancer cannot otherwise
 /// know.
@@ -34,12 +34,12 @@ pub(crate) async fn authorize_request(
     request: Request,
     next: Next,
 ) -> Response {
-    let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlainRemote);
+    let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlaintextRemote);
     let method = request.method();
     let path = request.uri().path();
     let authorization =
         check_host_and_origin(&request, connection_kind, &state.allowed_hosts, method.is_safe())
-            .and_then(|()| state.access().authorize(connection_kind, method, path, request.headers()));
+            .and_then(|()| state.access_control().authorize(connection_kind, method, path, request.headers()));
     let mut response = match authorization {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
@@ -139,7 +139,7 @@ fn is_same_origin(origin: &Uri, host: &Authority) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::exempt_paths::MONITORING_PATHS;
+    use crate::http::auth_exempt_paths::MONITORING_PATHS;
 
     fn test_allowed_hosts() -> Vec<String> {
         vec!["tidings.example".to_owned()]
@@ -167,7 +167,7 @@ mod tests {
                 axum::http::Request::post("/v1/leave").header("host", host).header("origin", origin);
             check_host_and_origin(
                 &request.body(()).expect("a request"),
-                ConnectionKind::PlainLoopback,
+                ConnectionKind::PlaintextLoopback,
                 &test_allowed_hosts(),
                 false,
             )
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn host_check_exempts_http_1_0_probes_and_tls_and_unix_socket_connections() {
+    fn host_check_exempts_health_probes_tls_and_unix_sockets() {
         let check_read_over = |connection_kind, version, path: &str, host: Option<&str>| {
             let mut request = axum::http::Request::get(path).version(version);
             if let Some(host) = host {
@@ -200,7 +200,7 @@ mod tests {
                 .map_err(|problem| problem.kind())
         };
         let check_read =
-            |version, path: &str, host| check_read_over(ConnectionKind::PlainLoopback, version, path, host);
+            |version, path: &str, host| check_read_over(ConnectionKind::PlaintextLoopback, version, path, host);
         assert_eq!(check_read(Version::HTTP_10, "/v1/status", None), Ok(()));
         assert_eq!(check_read(Version::HTTP_11, "/v1/status", None), Err(ProblemKind::BadRequest));
         assert_eq!(

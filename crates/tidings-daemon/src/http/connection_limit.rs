@@ -36,14 +36,14 @@ struct ConnectionUsage {
     /// it.
     idle_connections: BTreeMap<u64, (Instant, Arc<Notify>)>,
     /// The most recently assigned key of `idle_connections`.
-    last_idle_id: u64,
+    last_idle_queue_key: u64,
 }
 
 /// One connection's slot in the [`ConnectionLimiter`]. Dropping the permit frees the slot.
 pub(crate) struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
     /// The connection's key in `idle_connections`, from the last time that it became idle.
-    idle_id: AtomicU64,
+    idle_queue_key: AtomicU64,
     eviction_signal: Arc<Notify>,
 }
 
@@ -67,7 +67,7 @@ impl ConnectionLimiter {
     }
 
     /// Returns whether so many connections are busy that only those reserved for monitoring are left.
-    pub(super) fn has_only_reserved_capacity(&self) -> bool {
+    pub(super) fn has_only_monitoring_capacity(&self) -> bool {
         self.lock().busy_count >= self.max_unreserved_connections()
     }
 
@@ -116,7 +116,7 @@ impl ConnectionLimiter {
         usage.open_count += 1;
         let idle_id = AtomicU64::new(usage.add_idle_connection(&eviction));
         drop(usage);
-        Arc::new(ConnectionPermit { limiter: Arc::clone(self), idle_id, eviction_signal: eviction })
+        Arc::new(ConnectionPermit { limiter: Arc::clone(self), idle_queue_key: idle_id, eviction_signal: eviction })
     }
 
     /// Waits briefly for evicted connections to close, so that there are file descriptors for the next
@@ -143,9 +143,9 @@ impl ConnectionUsage {
     }
 
     fn add_idle_connection(&mut self, eviction: &Arc<Notify>) -> u64 {
-        self.last_idle_id += 1;
-        self.idle_connections.insert(self.last_idle_id, (Instant::now(), Arc::clone(eviction)));
-        self.last_idle_id
+        self.last_idle_queue_key += 1;
+        self.idle_connections.insert(self.last_idle_queue_key, (Instant::now(), Arc::clone(eviction)));
+        self.last_idle_queue_key
     }
 }
 
@@ -158,10 +158,10 @@ impl ConnectionPermit {
     /// Marks the connection as busy until the returned guard is dropped.
     pub(crate) fn begin_request(self: &Arc<Self>) -> BusyConnectionGuard {
         let mut usage = self.limiter.lock();
-        usage.idle_connections.remove(&self.idle_id.load(Relaxed));
+        usage.idle_connections.remove(&self.idle_queue_key.load(Relaxed));
         let uses_reserved_capacity = usage.busy_count >= self.limiter.max_unreserved_connections();
         usage.busy_count += 1;
-        BusyConnectionGuard { permit: Arc::clone(self), uses_reserved_capacity }
+        BusyConnectionGuard { permit: Arc::clone(self), uses_monitoring_capacity: uses_reserved_capacity }
     }
 }
 
@@ -169,7 +169,7 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         // The connection cannot be busy, because a request in progress keeps the permit alive.
         let mut usage = self.limiter.lock();
-        usage.idle_connections.remove(&self.idle_id.load(Relaxed));
+        usage.idle_connections.remove(&self.idle_queue_key.load(Relaxed));
         usage.open_count -= 1;
         self.limiter.connection_closed.notify_one();
     }
@@ -180,7 +180,7 @@ pub(crate) struct BusyConnectionGuard {
     permit: Arc<ConnectionPermit>,
     /// Whether the request uses the capacity reserved for monitoring. If so, only monitoring requests are
     /// served.
-    pub(super) uses_reserved_capacity: bool,
+    pub(super) uses_monitoring_capacity: bool,
 }
 
 impl BusyConnectionGuard {
@@ -195,7 +195,7 @@ impl Drop for BusyConnectionGuard {
         let mut usage = self.permit.limiter.lock();
         usage.busy_count -= 1;
         let idle_id = usage.add_idle_connection(&self.permit.eviction_signal);
-        self.permit.idle_id.store(idle_id, Relaxed);
+        self.permit.idle_queue_key.store(idle_id, Relaxed);
     }
 }
 
@@ -244,19 +244,19 @@ mod tests {
     }
 
     #[test]
-    fn admits_a_monitoring_connection_while_all_others_are_busy() {
+    fn busy_server_still_admits_a_monitoring_connection() {
         let limiter = ConnectionLimiter::new(2);
         let permits = [limiter.acquire_permit(), limiter.acquire_permit()];
         let requests = permits.each_ref().map(ConnectionPermit::begin_request);
-        assert!(requests.iter().all(|request| !request.uses_reserved_capacity));
+        assert!(requests.iter().all(|request| !request.uses_monitoring_capacity));
         let idle_permit = limiter.acquire_permit();
         assert!(
-            limiter.acquire_permit().begin_request().uses_reserved_capacity && is_evicted(&idle_permit),
+            limiter.acquire_permit().begin_request().uses_monitoring_capacity && is_evicted(&idle_permit),
             "a silent one gives way as well"
         );
         assert!(permits.iter().all(|permit| !is_evicted(permit)));
         drop((idle_permit, requests));
-        assert!(!permits[0].begin_request().uses_reserved_capacity);
+        assert!(!permits[0].begin_request().uses_monitoring_capacity);
     }
 
     #[tokio::test(start_paused = true)]

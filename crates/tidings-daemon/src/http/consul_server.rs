@@ -13,10 +13,10 @@ use axum::response::{IntoResponse as _, Response};
 use tidings::Node;
 use tokio::sync::SemaphorePermit;
 
-use crate::http::access::ConnectionKind;
-use crate::http::problem::Problem;
+use crate::http::access_control::ConnectionKind;
+use crate::http::problem_details::Problem;
 use crate::http::server::{self, ConnectionTracker};
-use crate::http::state::AppState;
+use crate::http::app_state::AppState;
 use crate::http::{Listeners, auth_middleware};
 use crate::services::{ServiceCatalog, ServiceRegistry};
 
@@ -33,7 +33,7 @@ pub(crate) async fn serve(
         listeners,
         connections,
         (routes.clone(), routes),
-        move || state.access().tls_config(),
+        move || state.access_control().tls_config(),
         shutdown,
     )
     .await;
@@ -41,8 +41,8 @@ pub(crate) async fn serve(
 
 impl AppState {
     /// Acquires a permit for a blocking query. Fails if none is free; event streams draw on the same permits.
-    pub(crate) fn acquire_reader_permit(&self) -> Result<SemaphorePermit<'_>, Problem> {
-        self.reader_permits.try_acquire().map_err(|_| Problem::too_many_readers(self.max_readers))
+    pub(crate) fn acquire_watcher_permit(&self) -> Result<SemaphorePermit<'_>, Problem> {
+        self.watcher_permits.try_acquire().map_err(|_| Problem::too_many_watchers(self.max_watchers))
     }
 
     /// Returns the node, the registry of its own instances, and the catalog of all nodes' instances.
@@ -63,10 +63,10 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
     {
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
-    let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlainRemote);
+    let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlaintextRemote);
     let method = request.method();
     let path = request.uri().path();
-    if connection_kind == ConnectionKind::PlainRemote && state.access().tls_config().is_some() {
+    if connection_kind == ConnectionKind::PlaintextRemote && state.access_control().tls_config().is_some() {
         let message = "this agent serves HTTPS, and plain HTTP only to its own machine: ask https://";
         return (StatusCode::BAD_REQUEST, message).into_response();
     }
@@ -76,7 +76,7 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
         &state.allowed_hosts,
         method.is_safe(),
     )
-    .and_then(|()| state.access().authorize(connection_kind, method, path, request.headers()));
+    .and_then(|()| state.access_control().authorize(connection_kind, method, path, request.headers()));
     let mut response = match authorization {
         Ok(()) => next.run(request).await,
         Err(problem) => plain_text_error_response(problem),

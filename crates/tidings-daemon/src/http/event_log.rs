@@ -5,8 +5,8 @@
 //! last written. New readers, and readers that have fallen behind, first get a snapshot of the cluster state.
 
 mod last_writes;
-pub(super) mod ring;
-pub(super) mod snapshot;
+pub(super) mod ring_buffer;
+pub(super) mod chunked_snapshot;
 pub(super) mod sse_frame;
 #[cfg(test)]
 mod tests;
@@ -17,26 +17,26 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tidings::topics::WallClock;
 use tidings::{Event, Node, Notice, Watch};
-use tidings_api::body::KeyEntryBody;
+use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::event::EventBody;
-use tidings_api::time::format_timestamp;
+use tidings_api::timestamps::format_timestamp;
 use tokio::sync::watch;
 
 use crate::http::event_log::last_writes::LastWrites;
-use crate::http::event_log::ring::{EventRing, RingEntry};
-use crate::http::event_log::snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
+use crate::http::event_log::ring_buffer::{EventRing, RingEntry};
+use crate::http::event_log::chunked_snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
 use crate::http::event_log::sse_frame::SseFrame;
 use crate::http::memory_budget::MemoryBudget;
-use crate::http::problem::Problem;
+use crate::http::problem_details::Problem;
 use crate::timeline::Timeline;
 
 /// The node's recent events, and the data derived from them. A background task ingests the events, so the log
-/// can lag behind the node. Code that answers a request from the log must call `catch_up` first.
+/// can lag behind the node. Code that answers a request from the log must call `wait_for_pending_events` first.
 pub struct EventLog {
     pub(super) node: Node,
     /// The prefix of all event IDs in this run of the agent. It differs between runs, so that IDs from
     /// another run are recognised.
-    id_prefix: String,
+    event_id_prefix: String,
     ring: Mutex<EventRing>,
     /// The sequence number of the last event in the ring. The channel closes when the node stops.
     pub(super) last_seq: watch::Receiver<u64>,
@@ -83,7 +83,7 @@ impl EventLog {
         let start_nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let event_log = Arc::new(Self {
             node: node.clone(),
-            id_prefix: format!("{start_nanos:x}"),
+            event_id_prefix: format!("{start_nanos:x}"),
             ring: Mutex::new(EventRing::new(watch.position())),
             last_seq,
             snapshot_chunks: tokio::sync::Mutex::default(),
@@ -126,14 +126,14 @@ impl EventLog {
     }
 
     /// Waits until the log has ingested all events that the node has emitted so far, for at most
-    /// [`CATCH_UP_TIMEOUT`].
-    pub(super) async fn catch_up(&self) {
+    /// [`PENDING_EVENTS_TIMEOUT`].
+    pub(super) async fn wait_for_pending_events(&self) {
         let caught_up = async {
             let position = self.node.event_position().await.ok()?;
             self.last_seq.clone().wait_for(|last_seq| *last_seq >= position).await.ok().map(drop)
         };
         // If the node is overloaded or has stopped, the request is answered from what the log has so far.
-        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await;
+        let _ = tokio::time::timeout(PENDING_EVENTS_TIMEOUT, caught_up).await;
     }
 
     /// Sets the `at` field of each entry to the time at which this agent received the write, if that is
@@ -142,7 +142,7 @@ impl EventLog {
         &self,
         entries: impl IntoIterator<Item = &'a mut KeyEntryBody>,
     ) {
-        self.catch_up().await;
+        self.wait_for_pending_events().await;
         let last_writes = lock(&self.last_writes);
         for entry in entries {
             entry.at = last_writes.received_at(&entry.owner, &entry.key, entry.version).map(format_timestamp);
@@ -152,7 +152,7 @@ impl EventLog {
     /// Returns the timeline of membership changes, after waiting for the log to ingest pending events. The
     /// timeline then includes every change that earlier API responses have shown.
     pub(crate) async fn timeline(&self) -> &Timeline {
-        self.catch_up().await;
+        self.wait_for_pending_events().await;
         &self.timeline
     }
 
@@ -162,7 +162,7 @@ impl EventLog {
     }
 
     /// Waits until the timeline has been saved after the node has stopped.
-    pub(crate) async fn wait_until_saved(&self) {
+    pub(crate) async fn wait_until_timeline_saved(&self) {
         self.timeline.wait_until_saved().await;
     }
 
@@ -177,11 +177,11 @@ impl EventLog {
 
     /// Builds the snapshot that starts the event stream of a client that reads the keys under `prefix`. Waits
     /// while the memory `budget` is exceeded.
-    pub(super) async fn build_initial_state(
+    pub(super) async fn build_start_snapshot(
         &self,
         prefix: &str,
         budget: &Arc<MemoryBudget>,
-    ) -> Result<InitialState, Problem> {
+    ) -> Result<StreamStartSnapshot, Problem> {
         let mut chunks = loop {
             // The snapshot charges for itself, so there is nothing to reserve.
             budget.reserve(0).await?;
@@ -192,8 +192,8 @@ impl EventLog {
         };
         let StateSnapshot { seq, taken_at, generation, mut events } = self.state_snapshot().await?;
         events.retain(|event| event_key(event).is_none_or(|key| key.as_str().starts_with(prefix)));
-        Ok(InitialState {
-            gap_frame: None,
+        Ok(StreamStartSnapshot {
+            missed_events_frame: None,
             seq,
             taken_at,
             generation,
@@ -202,21 +202,21 @@ impl EventLog {
     }
 
     pub(super) fn event_id(&self, seq: u64) -> String {
-        format!("{}-{seq}", self.id_prefix)
+        format!("{}-{seq}", self.event_id_prefix)
     }
 
     /// Returns the ID that all snapshot events carry. A reader that reconnects with this ID gets the whole
     /// snapshot again.
     pub(super) fn snapshot_event_id(&self) -> String {
-        format!("{}-begun", self.id_prefix)
+        format!("{}-begun", self.event_id_prefix)
     }
 
     /// Returns the sequence number in an event ID, or `None` if this run of the agent did not issue the ID.
     pub(super) async fn parse_event_id(&self, id: &str) -> Option<u64> {
         let (id_prefix, seq) = id.rsplit_once('-')?;
         let seq = seq.parse().ok()?;
-        self.catch_up().await;
-        (id_prefix == self.id_prefix && seq <= *self.last_seq.borrow()).then_some(seq)
+        self.wait_for_pending_events().await;
+        (id_prefix == self.event_id_prefix && seq <= *self.last_seq.borrow()).then_some(seq)
     }
 
     pub(super) fn lock_ring(&self) -> MutexGuard<'_, EventRing> {
@@ -229,12 +229,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The maximum time that a request waits for the log to ingest the node's pending events.
-pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PENDING_EVENTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The snapshot that starts a client's event stream, before the live events from the ring buffer. Also holds
 /// the data for the `synced` event, which marks the end of the snapshot.
-pub(super) struct InitialState {
-    pub(super) gap_frame: Option<SseFrame>,
+pub(super) struct StreamStartSnapshot {
+    pub(super) missed_events_frame: Option<SseFrame>,
     /// The sequence number of the last event that the snapshot includes.
     pub(super) seq: u64,
     pub(super) taken_at: WallClock,

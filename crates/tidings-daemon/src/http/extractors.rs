@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use tidings::NodeName;
 
-use crate::http::problem::{Problem, ProblemKind};
+use crate::http::problem_details::{Problem, ProblemKind};
 
 /// The owner and key in a path of the form `/v1/kv/{owner}/{key}`. Everything after the owner is the key,
 /// which may contain `/` either literally or as `%2F`.

@@ -10,10 +10,10 @@ use axum::extract::State;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidings::diagnostics::Exchange;
-use tidings_api::time::format_timestamp;
+use tidings_api::timestamps::format_timestamp;
 
-use crate::http::problem::Problem;
-use crate::http::state::AppState;
+use crate::http::problem_details::Problem;
+use crate::http::app_state::AppState;
 
 /// A gossip exchange that a node initiated.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -11,23 +11,23 @@ use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::KeyRecord;
-use tidings_api::body::KeyEntryBody;
+use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::etag::ETag;
-use tidings_api::timeouts::MAX_WAIT;
+use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::extractors::{KeyPath, expand_bare_query_flags};
-use crate::http::kv_write::humantime_text;
-use crate::http::preconditions::Preconditions;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::state::AppState;
+use crate::http::kv_write::optional_duration_serde;
+use crate::http::etag_preconditions::Preconditions;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
 
 /// The query parameters for reading a key, for example `?wait=30s&raw=true`.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct ReadParams {
     /// How long to wait for the key to differ from the `ETag` in `If-None-Match` or, without that header, for
     /// the key to exist. For example `30s`; the maximum is one hour.
-    #[serde(default, deserialize_with = "humantime_text::deserialize")]
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
     /// Whether to return only the raw bytes of the value instead of JSON.
@@ -48,7 +48,7 @@ pub(super) async fn get_key(
         Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
     })?;
     let wait = params.wait.unwrap_or_default();
-    if wait > MAX_WAIT {
+    if wait > MAX_BLOCKING_WAIT {
         let detail = "a change is waited for no longer than an hour";
         return Err(Problem::new(ProblemKind::BadRequest, detail, "ask with ?wait=1h or less"));
     }
@@ -101,9 +101,9 @@ async fn wait_for_key_change(
         }
         let Some((_, changes)) = &mut subscription else {
             let permit = state
-                .reader_permits
+                .watcher_permits
                 .try_acquire()
-                .map_err(|_| Problem::too_many_readers(state.max_readers))?;
+                .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;
             let mut changes = state.node.watch(key).await?;
             changes.take_state();
             subscription = Some((permit, changes));

@@ -15,21 +15,21 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::requests::{ABSENT_REVISION, Request, RequestError, RequestOutcome};
 use tidings::{Error, Generation, Key, Lifetime, Value, Version, WriteError};
-use tidings_api::body::WriteReceiptBody;
+use tidings_api::json_bodies::WriteReceiptBody;
 use tidings_api::etag::ETag;
-use tidings_api::timeouts::MAX_WAIT;
+use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::http::extractors::{KeyPath, expand_bare_query_flags};
-use crate::http::preconditions::Preconditions;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::state::AppState;
+use crate::http::etag_preconditions::Preconditions;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
 
 /// The preconditions and options of a write, extracted from the request's headers and query.
 pub(super) struct WriteOptions {
     /// The conditions that the key's current revision must meet.
     preconditions: Preconditions,
     /// How long to wait for the key's owner to reply.
-    owner_timeout: Duration,
+    owner_reply_timeout: Duration,
     /// The value's TTL, and whether the value is ephemeral.
     lifetime: Lifetime,
 }
@@ -40,12 +40,12 @@ pub(super) struct WriteOptions {
 pub(super) struct WriteParams {
     /// How long to wait for the owner's reply if the key belongs to another node, for example `500ms` or
     /// `1m`. The default is `10s`, and the maximum is one hour.
-    #[serde(default, deserialize_with = "humantime_text::deserialize")]
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
     /// The time after which the key expires on all nodes, for example `30s`. By default the key never
     /// expires.
-    #[serde(default, deserialize_with = "humantime_text::deserialize")]
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
     #[schemars(with = "Option<String>")]
     ttl: Option<Duration>,
     /// Whether the key is deleted when its owner restarts or leaves.
@@ -61,7 +61,7 @@ const MAX_CAS_ATTEMPTS: usize = 5;
 const LARGE_VALUE_BYTES: usize = 4 << 10;
 
 /// The default time to wait for the reply of a key's owner.
-const DEFAULT_OWNER_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_OWNER_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handles `PUT /v1/kv/{owner}/{key}`: sets the key to the request body.
 pub(super) async fn put_key(
@@ -75,7 +75,7 @@ pub(super) async fn put_key(
     let response = state.write_key(key_path, Some(Value::from(value)), options).await?;
     if is_large {
         // Backpressure: the node queues events by count, so a fast writer could otherwise pile up thousands of values.
-        state.event_log.catch_up().await;
+        state.event_log.wait_for_pending_events().await;
     }
     Ok(response)
 }
@@ -116,7 +116,7 @@ impl AppState {
         &self,
         key_path: KeyPath,
         value: Option<Value>,
-        WriteOptions { preconditions, owner_timeout, lifetime }: WriteOptions,
+        WriteOptions { preconditions, owner_reply_timeout: owner_timeout, lifetime }: WriteOptions,
     ) -> Result<WriteResponse, Problem> {
         let local_name = self.node.name();
         let owner = if key_path.is_owned_by(local_name) { local_name.to_string() } else { key_path.owner };
@@ -218,7 +218,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
                     "say it as ?wait=10s, ?ttl=30s (500ms, 1h) or ?ephemeral=true, with & between several";
                 bad_request(error.body_text(), fix)
             })?;
-        if wait.is_some_and(|wait| wait > MAX_WAIT) {
+        if wait.is_some_and(|wait| wait > MAX_BLOCKING_WAIT) {
             return Err(bad_request(
                 "an answer is waited for no longer than an hour".to_owned(),
                 "ask with ?wait=1h or less",
@@ -226,7 +226,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
         }
         let preconditions = Preconditions::from_headers(&parts.headers)?;
         let lifetime = Lifetime { ttl, is_ephemeral: ephemeral };
-        Ok(Self { preconditions, owner_timeout: wait.unwrap_or(DEFAULT_OWNER_TIMEOUT), lifetime })
+        Ok(Self { preconditions, owner_reply_timeout: wait.unwrap_or(DEFAULT_OWNER_REPLY_TIMEOUT), lifetime })
     }
 }
 
@@ -235,7 +235,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
 const MAX_BODY_BYTES: usize = 4 * Value::MAX_LEN;
 
 /// Deserialises an optional duration from text such as `10s`.
-pub(super) mod humantime_text {
+pub(super) mod optional_duration_serde {
     use std::time::Duration;
 
     use serde::de::Error as _;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use rustix::process::umask;
 use tidings::net::bind_tcp;
-use tidings_api::address::{ApiAddress, socket_url};
+use tidings_api::listen_address::{ApiAddress, format_unix_socket_url};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 /// The TCP and Unix listeners of an HTTP API, either of which may be absent.
@@ -50,7 +50,7 @@ impl Listeners {
     pub async fn bind(api_address: &ApiAddress) -> Result<(Self, ApiAddress), BindError> {
         let mut bound_address = api_address.clone();
         let mut listeners = Self { tcp: None, unix: None };
-        if let Some(address) = &mut bound_address.address {
+        if let Some(address) = &mut bound_address.tcp_address {
             let bind_error = |error| BindError { address: address.to_string(), error };
             let listener = bind_tcp(*address).and_then(TcpListener::from_std).map_err(bind_error)?;
             *address = listener.local_addr().map_err(bind_error)?;
@@ -58,7 +58,7 @@ impl Listeners {
         }
         if let Some(path) = &bound_address.unix_socket {
             let socket = UnixSocketListener::bind(path)
-                .map_err(|error| BindError { address: socket_url(path), error })?;
+                .map_err(|error| BindError { address: format_unix_socket_url(path), error })?;
             listeners.unix = Some(socket);
         }
         Ok((listeners, bound_address))
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replaces_a_stale_socket_but_no_other_file() {
+    async fn bind_replaces_only_a_stale_socket_file() {
         let dir = TempDir::new().expect("a directory");
         let path = dir.path().join("t.sock");
         // The standard library's listener leaves its file behind when dropped.
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn drop_keeps_a_socket_file_that_another_listener_created() {
+    async fn drop_keeps_the_socket_file_of_another_listener() {
         let dir = TempDir::new().expect("a directory");
         let path = dir.path().join("t.sock");
         let old_socket = UnixSocketListener::bind(&path).expect("it is free");

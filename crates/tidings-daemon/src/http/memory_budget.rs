@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::http::problem::{Problem, ProblemKind};
+use crate::http::problem_details::{Problem, ProblemKind};
 
 /// How long a request waits for memory before it is rejected.
 pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_response_larger_than_the_budget_does_not_block_others() {
+    fn one_oversized_response_does_not_block_other_responses() {
         let budget = MemoryBudget::new(100);
         let huge_charge = budget.try_reserve(1_000).expect("nothing is in use");
         let _small_charge = budget.try_reserve(101).expect("the largest response does not count");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_newest_waiter_is_served_first_and_the_others_time_out() {
+    async fn newest_waiter_gets_memory_and_older_waiters_time_out() {
         let budget = MemoryBudget::new(0);
         let _slow_charge = budget.try_reserve(10);
         let stalled_charge = budget.try_reserve(10);

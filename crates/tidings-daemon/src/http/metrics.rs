@@ -15,9 +15,9 @@ use tidings::diagnostics::{DiskHealth, Status, Traffic};
 use tidings::membership::UnreachableCause;
 use tidings::services::{Health, Label};
 
-use crate::http::problem::Problem;
-use crate::http::state::AppState;
-use crate::timeline::logger::NodeChangeCounts;
+use crate::http::problem_details::Problem;
+use crate::http::app_state::AppState;
+use crate::timeline::node_change_logger::NodeChangeCounts;
 
 /// Builds the text of the response to a Prometheus scrape.
 struct MetricsWriter {
@@ -70,7 +70,7 @@ impl MetricsWriter {
 /// The reasons for dropping a datagram that an operator should investigate. The counter for each reason is
 /// exported from the start with the value 0. Otherwise Prometheus would not see the first drop as an
 /// increase.
-const PREDECLARED_DROP_REASONS: [&str; 8] =
+const NOTABLE_DATAGRAM_DROP_REASONS: [&str; 8] =
     ["checksum", "cluster", "flood", "malformed", "own_name", "too_large", "unbelievable", "version"];
 
 /// Formats a label as `name="value"`, escaping the value.
@@ -159,7 +159,7 @@ fn add_membership_metrics(
         "For how long the node may lack updates that others have: some seconds are usual.",
         status.lag.as_secs_f64(),
     );
-    let reason_count = tidings_api::body::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
+    let reason_count = tidings_api::json_bodies::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
     writer.add_gauge(
         "tidings_reasons",
         "How many things are wrong, according to the status.",
@@ -228,7 +228,7 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
         writer.add_family(name, MetricType::Counter, help, samples);
     }
     let mut dropped: BTreeMap<_, _> =
-        PREDECLARED_DROP_REASONS.into_iter().map(|reason| (reason, 0)).collect();
+        NOTABLE_DATAGRAM_DROP_REASONS.into_iter().map(|reason| (reason, 0)).collect();
     dropped.extend(&status.dropped);
     let dropped = dropped.into_iter().map(|(reason, count)| (format_label("reason", reason), to_f64(count)));
     writer.add_family(
@@ -248,13 +248,13 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
         "Whether the data directory is well.",
         f64::from(u8::from(!is_failing)),
     );
-    let active_reader_count = state.max_readers - state.reader_permits.available_permits();
+    let active_reader_count = state.max_watchers - state.watcher_permits.available_permits();
     writer.add_gauge(
         "tidings_event_readers",
         "Clients that read /v1/events.",
         to_f64(active_reader_count as u64),
     );
-    writer.add_gauge("tidings_event_readers_max", "How many there can be.", to_f64(state.max_readers as u64));
+    writer.add_gauge("tidings_event_readers_max", "How many there can be.", to_f64(state.max_watchers as u64));
 }
 
 /// Adds the process's use of CPU, memory and file descriptors, as far as the operating system reports it.

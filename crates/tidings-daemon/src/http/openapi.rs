@@ -12,14 +12,14 @@ use schemars::generate::SchemaSettings;
 use schemars::transform::transform_subschemas;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
-use tidings_api::body::ProblemBody;
+use tidings_api::json_bodies::ProblemBody;
 
 use crate::http::event_log::sse_frame::EVENT_STREAM_MEDIA_TYPE;
-use crate::http::problem::ProblemKind;
-use crate::http::route::{BodyContent, Route, SchemaFn};
-use crate::http::{access, exempt_paths, routes};
+use crate::http::problem_details::ProblemKind;
+use crate::http::route_builder::{BodyContent, Route, SchemaFn};
+use crate::http::{access_control, auth_exempt_paths, route_table};
 
-static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| build_document(&routes::all_routes()).to_string());
+static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| build_document(&route_table::all_routes()).to_string());
 
 /// Handles `GET /openapi.json`. The document is built on first use.
 pub(super) async fn get_document() -> impl IntoResponse {
@@ -88,7 +88,7 @@ fn problem_example(kind: ProblemKind) -> Value {
 
 impl DocumentBuilder {
     fn build_operation(&mut self, route: &Route) -> Value {
-        let needs_token = !access::is_token_exempt(route.path);
+        let needs_token = !access_control::is_token_exempt(route.path);
         let mut operation = json!({
             "operationId": operation_id(route),
             "summary": route.summary,
@@ -122,11 +122,11 @@ impl DocumentBuilder {
                     .push(json!({"name": name, "in": "query", "description": description, "schema": schema}));
             }
         }
-        if route.is_conditional && route.method != "get" {
+        if route.supports_preconditions && route.method != "get" {
             parameters
                 .push(header_parameter("If-Match", "Writes only if the key has this `ETag`. `*` is any."));
             parameters.push(header_parameter("If-None-Match", "`*` writes only if the key does not exist."));
-        } else if route.is_conditional {
+        } else if route.supports_preconditions {
             parameters.push(header_parameter(
                 "If-None-Match",
                 "The `ETag` that the client has. The answer is 304 if nothing changed.",
@@ -157,7 +157,7 @@ impl DocumentBuilder {
             ok_response["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
         }
         let mut responses = Map::from_iter([("200".to_owned(), ok_response)]);
-        if route.is_conditional && route.method == "get" {
+        if route.supports_preconditions && route.method == "get" {
             responses.insert("304".to_owned(), json!({"description": "Not changed"}));
         }
         let mut by_status = BTreeMap::<_, Vec<ProblemKind>>::new();
@@ -193,8 +193,8 @@ fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bo
         (ProblemKind::AgentStarting, route.path != "/livez"),
         (ProblemKind::TooLarge, route.request_body.is_some()),
         (ProblemKind::RequestTimeout, route.request_body.is_some()),
-        (ProblemKind::Overloaded, !exempt_paths::is_monitoring_path(route.path)),
-        (ProblemKind::HostNotAllowed, !exempt_paths::is_monitoring_path(route.path)),
+        (ProblemKind::Overloaded, !auth_exempt_paths::is_monitoring_path(route.path)),
+        (ProblemKind::HostNotAllowed, !auth_exempt_paths::is_monitoring_path(route.path)),
         (ProblemKind::CrossOriginWrite, route.method != "get"),
         (ProblemKind::MissingToken, needs_token),
         (ProblemKind::InvalidToken, needs_token),

@@ -16,20 +16,20 @@ use serde::Deserialize;
 use tidings::diagnostics::{Trace, TraceArrival};
 use tidings::requests::{ABSENT_REVISION, Request};
 use tidings::{Key, KeyRecord, Lifetime, NodeName, Revision, Value, WriteError};
-use tidings_api::timeouts::MAX_WAIT;
-use tidings_api::trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
+use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+use tidings_api::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 use tidings_services::wave::SpreadModel;
 
 use crate::http::extractors::{decode_path_suffix, expand_bare_query_flags};
-use crate::http::gossip_timing::GossipTiming;
-use crate::http::kv_write::{humantime_text, read_body};
-use crate::http::preconditions::Preconditions;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::state::AppState;
+use crate::http::propagation_settings::GossipTiming;
+use crate::http::kv_write::{optional_duration_serde, read_body};
+use crate::http::etag_preconditions::Preconditions;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
 
 /// The default time to wait for other nodes to report that they have received the traced write. Usually all
 /// nodes have reported after little more than a second.
-const DEFAULT_REPORT_WAIT: Duration = Duration::from_secs(5);
+const DEFAULT_ARRIVAL_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The random seed of the model that predicts how fast a write spreads. The seed is fixed, so that equal
 /// clusters get equal predictions.
 const SPREAD_MODEL_RNG_SEED: u64 = 1;
@@ -41,12 +41,12 @@ const SPREAD_MODEL_RNG_SEED: u64 = 1;
 pub(super) struct TraceParams {
     /// How long to wait for other nodes to report that they have received the write, for example `500ms` or
     /// `1m`. The default is `5s`, and the maximum is one hour.
-    #[serde(default, deserialize_with = "humantime_text::deserialize")]
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
     /// The time after which the key expires on all nodes, for example `30s`. By default the key never
     /// expires.
-    #[serde(default, deserialize_with = "humantime_text::deserialize")]
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
     #[schemars(with = "Option<String>")]
     ttl: Option<Duration>,
     /// Whether the key is deleted when its owner restarts or leaves.
@@ -70,8 +70,8 @@ pub(super) async fn trace_write_propagation(
             let fix = "say it as ?wait=5s, ?ttl=30s, ?ephemeral=true or ?again=true, with & between several";
             bad_request(error.body_text(), fix)
         })?;
-    let wait = params.wait.unwrap_or(DEFAULT_REPORT_WAIT);
-    if wait > MAX_WAIT {
+    let wait = params.wait.unwrap_or(DEFAULT_ARRIVAL_REPORT_TIMEOUT);
+    if wait > MAX_BLOCKING_WAIT {
         return Err(bad_request(
             "answers are waited for no longer than an hour".to_owned(),
             "ask with ?wait=1h or less",

@@ -28,14 +28,14 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::http::access::ConnectionKind;
-use crate::http::admission;
+use crate::http::access_control::ConnectionKind;
+use crate::http::request_limits;
 use crate::http::connection_limit::{ConnectionLimiter, ConnectionPermit};
-use crate::http::exempt_paths::is_monitoring_path;
+use crate::http::auth_exempt_paths::is_monitoring_path;
 use crate::http::listeners::{AcceptedConnection, Listeners};
 use crate::http::memory_budget::MemoryBudget;
-use crate::http::problem::{Problem, ProblemKind};
-use crate::http::stall_timeouts::{SharedLimits, WriteTimeoutStream};
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::stall_timeouts::{ClientResourceLimits, WriteTimeoutStream};
 use crate::limits;
 
 /// How long a connection may be idle between two requests, and how long a request's head may take to arrive.
@@ -71,14 +71,14 @@ struct HttpServer {
     routes: TowerToHyperService<Router>,
     /// The router for clients that send plain HTTP to an HTTPS port.
     plain_http_rejection_routes: TowerToHyperService<Router>,
-    limits: SharedLimits,
+    limits: ClientResourceLimits,
 }
 
 /// Tracks the open connections of one port for graceful shutdown, and holds the limits that they share.
 pub struct ConnectionTracker {
     graceful_shutdown: GracefulShutdown,
     shutdown_sender: watch::Sender<()>,
-    limits: SharedLimits,
+    limits: ClientResourceLimits,
 }
 
 impl Default for ConnectionTracker {
@@ -92,7 +92,7 @@ impl ConnectionTracker {
     pub fn new() -> Self {
         let connection_limiter = ConnectionLimiter::new(limits::max_api_connections());
         let limits =
-            SharedLimits { connection_limiter, memory_budget: MemoryBudget::new(MEMORY_BUDGET_BYTES) };
+            ClientResourceLimits { connection_limiter, memory_budget: MemoryBudget::new(MEMORY_BUDGET_BYTES) };
         Self { graceful_shutdown: GracefulShutdown::new(), shutdown_sender: watch::Sender::new(()), limits }
     }
 
@@ -251,10 +251,10 @@ impl HttpServer {
             let limits = limits.clone();
             async move {
                 let response =
-                    if request_guard.uses_reserved_capacity && !is_monitoring_path(request.uri().path()) {
+                    if request_guard.uses_monitoring_capacity && !is_monitoring_path(request.uri().path()) {
                         connection_limit_response()
                     } else {
-                        admission::respond_within_limits(&routes, request.map(Body::new), &limits).await
+                        request_limits::respond_within_limits(&routes, request.map(Body::new), &limits).await
                     };
                 Ok::<_, Infallible>(
                     close_if_unavailable_or_timed_out(response)

@@ -28,14 +28,14 @@ const TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(2);
 
 /// The connection limit and the memory budget that all clients share.
 #[derive(Clone)]
-pub(super) struct SharedLimits {
+pub(super) struct ClientResourceLimits {
     pub(super) connection_limiter: Arc<ConnectionLimiter>,
     pub(super) memory_budget: Arc<MemoryBudget>,
 }
 
-impl SharedLimits {
+impl ClientResourceLimits {
     fn is_under_pressure(&self) -> bool {
-        self.memory_budget.is_exceeded() || self.connection_limiter.has_only_reserved_capacity()
+        self.memory_budget.is_exceeded() || self.connection_limiter.has_only_monitoring_capacity()
     }
 }
 
@@ -43,7 +43,7 @@ impl SharedLimits {
 /// connections.
 struct StallDeadline {
     timeout: Duration,
-    limits: SharedLimits,
+    limits: ClientResourceLimits,
     timer: Option<StallTimer>,
 }
 
@@ -53,7 +53,7 @@ struct StallTimer {
 }
 
 impl StallDeadline {
-    fn new(timeout: Duration, limits: SharedLimits) -> Self {
+    fn new(timeout: Duration, limits: ClientResourceLimits) -> Self {
         Self { timeout, limits, timer: None }
     }
 
@@ -80,7 +80,7 @@ pub(super) struct WriteTimeoutStream<S> {
 }
 
 impl<S: Unpin> WriteTimeoutStream<S> {
-    pub(super) fn new(stream: S, limits: SharedLimits) -> Self {
+    pub(super) fn new(stream: S, limits: ClientResourceLimits) -> Self {
         Self { stream, deadline: StallDeadline::new(WRITE_TIMEOUT, limits) }
     }
 
@@ -150,7 +150,7 @@ pub(super) struct ReadTimeoutBody {
 impl ReadTimeoutBody {
     /// Wraps `body` in a timeout. On a timeout, `timed_out` is set, because handlers do not distinguish one
     /// body error from another.
-    pub(super) fn new(body: Body, limits: SharedLimits, timed_out: Arc<AtomicBool>) -> Self {
+    pub(super) fn new(body: Body, limits: ClientResourceLimits, timed_out: Arc<AtomicBool>) -> Self {
         let received_charge = limits.memory_budget.charge(0);
         Self {
             body,
@@ -197,15 +197,15 @@ mod tests {
 
     use super::*;
 
-    fn test_limits() -> SharedLimits {
-        SharedLimits {
+    fn test_limits() -> ClientResourceLimits {
+        ClientResourceLimits {
             connection_limiter: ConnectionLimiter::new(8),
             memory_budget: MemoryBudget::new(1_000),
         }
     }
 
     /// Returns how many seconds it takes for a write to fail if the client never reads.
-    async fn seconds_until_write_fails(limits: &SharedLimits) -> u64 {
+    async fn seconds_until_write_fails(limits: &ClientResourceLimits) -> u64 {
         let (server, _client) = duplex(1);
         let started_at = Instant::now();
         let error = WriteTimeoutStream::new(server, limits.clone()).write_all(b"ab").await.unwrap_err();

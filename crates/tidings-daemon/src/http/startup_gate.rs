@@ -15,11 +15,11 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::http::access::AccessControl;
+use crate::http::access_control::AccessControl;
 use crate::http::agent_handlers::livez;
-use crate::http::fallback::reject_plain_http;
+use crate::http::fallback_handlers::reject_plain_http;
 use crate::http::listeners::Listeners;
-use crate::http::problem::{Problem, ProblemKind};
+use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::server::{self, ConnectionTracker};
 
 /// How long a request waits for the node to start; most nodes start at once. Health probes do not wait. Event
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_wait_for_startup_but_health_probes_do_not() {
+    async fn only_health_probes_are_answered_during_startup() {
         let routes = watch::Sender::new(None);
         let started_at = tokio::time::Instant::now();
         assert_eq!(send_get(&routes, "/livez").await, (StatusCode::OK, "{\"ok\":true}".to_owned()));

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn drops_lines_while_the_reader_stalls_and_reports_the_loss_in_order() {
+    fn stalled_output_drops_lines_and_reports_the_loss() {
         let (queue, reader) = spawn_queue_with_writer();
         let long_line = [&[b'x'; 1_023][..], b"\n"].concat();
         let mut pushed_lines = 0;

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 pub struct InstanceFilter {
     pub(crate) tags: Vec<(String, String)>,
     pub(crate) node: Option<String>,
-    pub(crate) zone_scope: ZonePreference,
+    pub(crate) zone_preference: ZonePreference,
 }
 
 impl InstanceFilter {
@@ -34,7 +34,7 @@ pub enum NotReadyError {
     /// The node has not joined its cluster.
     NotJoined,
     /// Some node has marked this service as pending, because it is still discovering the instances.
-    ServicePending(Label),
+    ServiceDiscoveryPending(Label),
     NodeFailed(Error),
 }
 
@@ -42,7 +42,7 @@ impl NotReadyError {
     /// Returns the reason why `directory` can't list the instances of `service`.
     pub(crate) fn from_directory(directory: &Directory, service: Option<&Label>) -> Self {
         match service {
-            Some(service) if directory.is_pending(service) => Self::ServicePending(service.clone()),
+            Some(service) if directory.is_pending(service) => Self::ServiceDiscoveryPending(service.clone()),
             _ => Self::NotJoined,
         }
     }
@@ -54,11 +54,11 @@ pub struct ServiceCatalog {
     node: Node,
     /// The time from which the node counts as ready even if it has not joined a cluster. If this is unset,
     /// the node is only ready once it has joined.
-    ready_alone_at: OnceLock<Instant>,
+    ready_without_join_at: OnceLock<Instant>,
     services: tokio::sync::Mutex<Option<Services>>,
     /// Notifies subscribers whenever instances change.
     instance_change_sender: watch::Sender<()>,
-    is_watcher_running: Mutex<bool>,
+    is_change_notifier_running: Mutex<bool>,
     balancers: tokio::sync::Mutex<BTreeMap<(Label, BalancingStrategy, InstanceFilter), Balancer>>,
 }
 
@@ -74,30 +74,30 @@ impl ServiceCatalog {
         let ready_alone_at = OnceLock::new();
         Arc::new(Self {
             node,
-            ready_alone_at,
+            ready_without_join_at: ready_alone_at,
             services,
             instance_change_sender: change_sender,
-            is_watcher_running,
+            is_change_notifier_running: is_watcher_running,
             balancers,
         })
     }
 
     /// Sets the time from which the node counts as ready even if it has not joined a cluster.
-    pub(crate) fn set_ready_alone_at(&self, ready_at: Instant) {
+    pub(crate) fn set_ready_without_join_at(&self, ready_at: Instant) {
         // This is called once at startup, so the value can't be set already.
-        let _ = self.ready_alone_at.set(ready_at);
+        let _ = self.ready_without_join_at.set(ready_at);
     }
 
     /// Returns the service directory, provided that the node is ready to answer lookups.
     ///
-    /// The node is ready once it has joined its cluster. It is also ready after `ready_alone_at`, unless it
+    /// The node is ready once it has joined its cluster. It is also ready after `ready_without_join_at`, unless it
     /// has found its cluster and is still joining.
     pub(crate) async fn ready_directory(&self) -> Result<Arc<Directory>, NotReadyError> {
         let directory = self.current_directory().await?;
         if directory.has_joined() {
             return Ok(directory);
         }
-        let has_waited = self.ready_alone_at.get().is_some_and(|ready_at| Instant::now() >= *ready_at);
+        let has_waited = self.ready_without_join_at.get().is_some_and(|ready_at| Instant::now() >= *ready_at);
         if !has_waited || self.node.status().await?.joining {
             return Err(NotReadyError::NotJoined);
         }
@@ -105,7 +105,7 @@ impl ServiceCatalog {
         Ok(self.current_directory().await?)
     }
 
-    /// Returns an error unless the node is ready: it has joined its cluster, or has passed `ready_alone_at`
+    /// Returns an error unless the node is ready: it has joined its cluster, or has passed `ready_without_join_at`
     /// without finding the cluster.
     #[cfg(feature = "consul")]
     pub(crate) async fn ensure_ready(&self) -> Result<(), NotReadyError> {
@@ -138,7 +138,7 @@ impl ServiceCatalog {
     /// only while there are receivers.
     pub(crate) fn subscribe_to_changes(self: &Arc<Self>) -> watch::Receiver<()> {
         let receiver = self.instance_change_sender.subscribe();
-        let mut is_watcher_running = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_watcher_running = self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_watcher_running {
             *is_watcher_running = true;
             tokio::spawn(Arc::clone(self).notify_subscribers_of_changes());
@@ -159,7 +159,7 @@ impl ServiceCatalog {
                     self.instance_change_sender.send_replace(());
                 }
                 () = self.instance_change_sender.closed() => {
-                    let mut is_watcher_running = self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut is_watcher_running = self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner);
                     if self.instance_change_sender.receiver_count() == 0 {
                         *is_watcher_running = false;
                         return;
@@ -167,7 +167,7 @@ impl ServiceCatalog {
                 }
             }
         }
-        *self.is_watcher_running.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        *self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner) = false;
     }
 
     /// Returns the load balancer for a service, strategy and filter, and creates it if necessary.
@@ -188,7 +188,7 @@ impl ServiceCatalog {
         if balancers.len() >= MAX_CACHED_BALANCERS {
             balancers.clear();
         }
-        let zone_preference = filter.zone_scope.clone();
+        let zone_preference = filter.zone_preference.clone();
         let matches_filter = move |instance: &Instance| filter.matches(instance);
         let balancer = self
             .node

@@ -14,12 +14,12 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings::services::{Health, Label, Registration};
-use tidings_api::instance::{
+use tidings_api::instance_address::{
     Host, InstanceDefinitionError, missing_port_error, parse_host_and_port, parse_port,
 };
 
 use crate::services::health_check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
-use crate::services::restart_detection::DrainState;
+use crate::services::restart_detection::DrainedProcessState;
 use crate::services::ttl_heartbeat::TtlHeartbeat;
 
 /// The definition of a service instance to register. A client may send back an instance from an API response
@@ -119,7 +119,7 @@ pub struct LocalInstance {
     pub(crate) last_ttl_heartbeat: Option<TtlHeartbeat>,
     /// What is needed to detect the instance's restart while it is drained (out of service until its process
     /// restarts). `None` if the instance is not drained.
-    pub(crate) drain_state: Option<DrainState>,
+    pub(crate) drain_state: Option<DrainedProcessState>,
     pub(crate) source: RegistrationSource,
     /// The registration and checks of an instance that was registered through the Consul API. Those checks
     /// replace `check_schedule`.
@@ -337,7 +337,7 @@ impl LocalInstance {
             "name": self.service.as_str(), "id": self.id.as_str(), "address": address, "tags": tags, "weight": weight,
             "zone": zone, "health": health,
         });
-        if let Some(CheckSchedule { check, interval, timeout, remove_after }) = &self.check_schedule {
+        if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) = &self.check_schedule {
             table["check"] = json!(check.to_string());
             table["every"] = json!(humantime::format_duration(*interval).to_string());
             table["timeout"] = json!(humantime::format_duration(*timeout).to_string());
@@ -459,7 +459,7 @@ fn parse_check_schedule(
     })?;
     let remove_after =
         remove_after.map(|text| parse_duration(&text, "the time that an instance may fail")).transpose()?;
-    Ok(Some(CheckSchedule { check, interval, timeout, remove_after }))
+    Ok(Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }))
 }
 
 #[cfg(test)]
@@ -468,7 +468,7 @@ mod tests {
 
     use super::*;
 
-    fn parse_table(table: Value) -> Result<LocalInstance, InstanceDefinitionError> {
+    fn parse_service_table(table: Value) -> Result<LocalInstance, InstanceDefinitionError> {
         parse_service_tables(&json!([table]))
             .map(|mut instances| instances.remove(0))
             .map_err(|(_, error)| error)
@@ -476,7 +476,7 @@ mod tests {
 
     #[test]
     fn parses_a_service_table_with_defaults_and_numeric_values() {
-        let instance = parse_table(
+        let instance = parse_service_table(
             json!({"name": "Web", "address": ":8080", "tags": ["version=2", ""], "check": "http://:8080/health"}),
         );
         let instance = instance.expect("it is an instance");
@@ -485,7 +485,7 @@ mod tests {
         assert_eq!(instance.registration.tags.get("version").map(String::as_str), Some("2"));
         assert_eq!(instance.check_schedule.expect("a check").interval, DEFAULT_CHECK_INTERVAL);
         for address in [json!("10.0.0.7:80"), json!("10.0.0.7")] {
-            let instance = parse_table(json!({"name": "web", "id": 7, "address": address, "port": 80}))
+            let instance = parse_service_table(json!({"name": "web", "id": 7, "address": address, "port": 80}))
                 .expect("an instance");
             assert_eq!(
                 (instance.id.as_str(), instance.registration.address),
@@ -493,7 +493,7 @@ mod tests {
             );
         }
         assert_eq!(
-            parse_table(json!({"name": "web", "address": 8080})).expect("a port").registration.port,
+            parse_service_table(json!({"name": "web", "address": 8080})).expect("a port").registration.port,
             8080
         );
     }
@@ -528,7 +528,7 @@ mod tests {
             (json!({"name": "web", "port": 1, "check": "tcp://:1", "every": 5}), "with the unit"),
             (json!({"name": "a_b", "port": 1}), "can't have '_'"),
         ] {
-            let error = parse_table(table.clone()).expect_err("it is wrong").to_string();
+            let error = parse_service_table(table.clone()).expect_err("it is wrong").to_string();
             assert!(error.contains(expected_error), "{table}: {error}");
         }
         let duplicate_tables = json!([{"name": "web", "port": 1}, {"name": "web", "port": 1}]);

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn change_completes_after_its_caller_is_dropped() {
+    async fn task_completes_after_the_caller_is_dropped() {
         let tasks = DetachedTasks::default();
         let (proceed_sender, proceed_receiver) = oneshot::channel();
         let (result_sender, result_receiver) = oneshot::channel();

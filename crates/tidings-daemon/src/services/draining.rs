@@ -16,14 +16,14 @@ use crate::services::definition::LocalInstance;
 use crate::services::health_check::CheckError;
 use crate::services::health_state::HealthState;
 use crate::services::registry::{InstanceKey, RegistryEntry, ServiceRegistry};
-use crate::services::restart_detection::DrainState;
+use crate::services::restart_detection::DrainedProcessState;
 use crate::services::ttl_heartbeat::TtlHeartbeat;
 
 /// How often the agent checks whether a drained instance has restarted.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an instance may stay drained before the node's status warns about it.
 const LONG_DRAIN_THRESHOLD: Duration = Duration::from_secs(600);
-/// The [`CheckError::reason`] of a health check that could not connect. A single failure to connect shows
+/// The [`CheckError::gossiped_reason`] of a health check that could not connect. A single failure to connect shows
 /// that the instance's process is gone, whereas a timeout or an error status does not.
 const CONNECT_FAILED_REASON: &str = "it takes no connection";
 
@@ -45,14 +45,14 @@ impl ServiceRegistry {
         if !old_entry.instance.is_in_maintenance() {
             // A second drain applies to the process that is running now, which may already have replaced the
             // one that was drained first.
-            let is_down = old_entry.instance.is_known_down() || old_entry.is_failing_active_check();
+            let is_down = old_entry.instance.is_known_down() || old_entry.is_failing_polled_check();
             let drain_state =
-                Some(DrainState::capture(old_entry.instance.socket_address(&self.node), is_down));
+                Some(DrainedProcessState::capture(old_entry.instance.socket_address(&self.node), is_down));
             let instance = LocalInstance { drain_state, ..old_entry.instance.clone() };
             let health_state = old_entry.health_state.clone();
             // Probe at once: after a crash, the instance may be back before its next regular check.
             let delay = (!instance.has_ttl_check()).then_some(Duration::ZERO);
-            self.install_entry(&mut entries, instance, health_state, delay);
+            self.insert_and_start_entry(&mut entries, instance, health_state, delay);
         }
         let pending_save = self.save_instance(&entries, &instance_key);
         self.update_warnings(&entries).await;
@@ -65,7 +65,7 @@ impl ServiceRegistry {
 
     /// Stops all health checks and blocks further health updates. Called when the node begins to leave,
     /// because leaving takes its instances out of service.
-    pub(crate) async fn stop_publishing_health(&self) {
+    pub(crate) async fn freeze_instance_health(&self) {
         let entries = self.entries.lock().await;
         self.is_leaving.store(true, Ordering::Relaxed);
         for entry in entries.values() {
@@ -107,7 +107,7 @@ impl ServiceRegistry {
             if instance.has_ttl_check() { old_entry.health_state.clone() } else { HealthState::default() };
         if let Some((result, duration)) = first_check {
             health_state.record_last_check(&result, Some(duration));
-            health_state.apply_result_immediately(result);
+            health_state.apply_result_ignoring_thresholds(result);
         }
         let service = instance.service.as_str();
         let id = instance.id.as_str();
@@ -115,7 +115,7 @@ impl ServiceRegistry {
         let publish_result =
             self.publish_registration(service, id, &instance.to_registration(&health_state)).await;
         let delay = (!instance.has_ttl_check()).then(|| instance.next_check_delay(&health_state));
-        self.install_entry(&mut entries, instance, health_state, delay).publish_error =
+        self.insert_and_start_entry(&mut entries, instance, health_state, delay).publish_error =
             publish_result.err().map(|error| error.to_string());
         let pending_save = self.save_instance(&entries, &instance_key);
         self.update_warnings(&entries).await;
@@ -147,7 +147,7 @@ impl LocalInstance {
 }
 
 impl RegistryEntry {
-    fn is_failing_active_check(&self) -> bool {
+    fn is_failing_polled_check(&self) -> bool {
         !self.instance.has_ttl_check()
             && !self.health_state.is_passing()
             && self.health_state.last_error().is_some()
@@ -165,14 +165,14 @@ impl RegistryEntry {
     ) -> (bool, bool) {
         let drain_before = self.instance.drain_state.clone();
         if let (Some(drain), Err(error)) = (&mut self.instance.drain_state, &result) {
-            drain.has_ended |= error.reason == CONNECT_FAILED_REASON && !error.is_agent_failure;
+            drain.has_ended |= error.gossiped_reason == CONNECT_FAILED_REASON && !error.is_caused_by_agent;
         }
         let apply_to = |health_state: &mut HealthState, result: Result<(), CheckError>| {
             health_state.record_last_check(&result, duration);
             if duration.is_some() {
                 health_state.apply_result(result)
             } else {
-                health_state.apply_result_immediately(result)
+                health_state.apply_result_ignoring_thresholds(result)
             }
         };
         // A failure shows that the process has exited only if the instance was passing, because one that was

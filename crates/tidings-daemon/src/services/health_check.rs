@@ -7,7 +7,7 @@
 //! A check may fail for a reason on the agent's side, such as a lack of file descriptors. Such a check is
 //! inconclusive, and leaves the instance's health unchanged.
 
-mod command;
+mod shell_command;
 pub(crate) mod http;
 pub(crate) mod tcp;
 mod tls;
@@ -18,7 +18,7 @@ use std::{fmt, io};
 
 use axum::http::{HeaderValue, Uri, header};
 use rustix::io::Errno;
-use tidings_api::instance::{InstanceDefinitionError, parse_port};
+use tidings_api::instance_address::{InstanceDefinitionError, parse_port};
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// The kind and the target of a health check.
@@ -45,21 +45,21 @@ pub(crate) struct CheckSchedule {
     pub(crate) timeout: Duration,
     /// How long the instance may keep failing before it is deregistered. `None` means that it is never
     /// deregistered.
-    pub(crate) remove_after: Option<Duration>,
+    pub(crate) deregister_after_failing_for: Option<Duration>,
 }
 
 /// The reason why a health check failed or was inconclusive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CheckError {
     /// A short reason that is gossiped to all nodes. It never contains addresses or command output.
-    pub(crate) reason: String,
+    pub(crate) gossiped_reason: String,
     /// Additional detail that is not gossiped, such as the address and the operating system's error.
-    detail: String,
+    local_detail: String,
     /// The first [`MAX_OUTPUT_BYTES`] bytes of the HTTP response body or of the command's output.
     output: String,
     /// Whether the cause lies with the agent, for example a lack of file descriptors. Such a result says
     /// nothing about the instance's health.
-    pub(crate) is_agent_failure: bool,
+    pub(crate) is_caused_by_agent: bool,
 }
 
 /// The default timeout of a check. If the check's interval is shorter, the interval is used instead.
@@ -183,7 +183,7 @@ impl CheckSchedule {
             HealthCheck::Tcp { host, port } => {
                 tcp::run_tcp_check(&target_host_port(host.as_deref(), *port, address), self.timeout).await
             }
-            HealthCheck::Command(command) => command::run_command_check(command, self.timeout).await,
+            HealthCheck::Command(command) => shell_command::run_command_check(command, self.timeout).await,
             HealthCheck::Ttl(_) => Ok(()),
         }
     }
@@ -213,7 +213,7 @@ impl CheckDeadline {
         match timeout(self.remaining(), check).await {
             Ok(result) => result,
             Err(_) if self.started_at.elapsed() > self.timeout.saturating_add(PAUSE_DETECTION_THRESHOLD) => {
-                Err(CheckError::new("the agent stood still during the check", "").into_agent_failure())
+                Err(CheckError::new("the agent stood still during the check", "").mark_caused_by_agent())
             }
             Err(_) => Err(CheckError::new(
                 format!("no result within {}", humantime::format_duration(self.timeout)),
@@ -226,10 +226,10 @@ impl CheckDeadline {
 impl CheckError {
     pub(crate) fn new(reason: impl Into<String>, detail: impl fmt::Display) -> Self {
         Self {
-            reason: reason.into(),
-            detail: detail.to_string(),
+            gossiped_reason: reason.into(),
+            local_detail: detail.to_string(),
             output: String::new(),
-            is_agent_failure: false,
+            is_caused_by_agent: false,
         }
     }
 
@@ -245,8 +245,8 @@ impl CheckError {
     }
 
     /// Marks this error as caused by the agent rather than by the instance.
-    pub(super) fn into_agent_failure(self) -> Self {
-        Self { is_agent_failure: true, ..self }
+    pub(super) fn mark_caused_by_agent(self) -> Self {
+        Self { is_caused_by_agent: true, ..self }
     }
 
     /// Builds a check error from an I/O error. If the local machine lacked memory, file descriptors or a
@@ -254,7 +254,7 @@ impl CheckError {
     fn from_io_error(reason: &str, detail: impl fmt::Display, error: &io::Error) -> Self {
         let build_error = |reason| Self::new(reason, format_args!("{detail}{error}"));
         if is_local_resource_error(error) {
-            build_error("the check did not start").into_agent_failure()
+            build_error("the check did not start").mark_caused_by_agent()
         } else {
             build_error(reason)
         }
@@ -293,7 +293,7 @@ fn is_local_resource_error(error: &io::Error) -> bool {
 
 impl fmt::Display for CheckError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { reason, detail, .. } = self;
+        let Self { gossiped_reason: reason, local_detail: detail, .. } = self;
         if detail.is_empty() { f.write_str(reason) } else { write!(f, "{reason} ({detail})") }
     }
 }
@@ -305,11 +305,11 @@ impl std::error::Error for CheckError {}
 ///
 /// If the process is paused or the machine is suspended, no heartbeat can reach the agent, so the wait starts
 /// over.
-pub(crate) async fn sleep_restarting_on_pause(duration: Duration) {
-    sleep_restarting_on_pause_with_clock(duration, SystemTime::now).await;
+pub(crate) async fn sleep_for_unpaused_duration(duration: Duration) {
+    sleep_unpaused_with_clock(duration, SystemTime::now).await;
 }
 
-async fn sleep_restarting_on_pause_with_clock(duration: Duration, wall_clock: impl Fn() -> SystemTime) {
+async fn sleep_unpaused_with_clock(duration: Duration, wall_clock: impl Fn() -> SystemTime) {
     let sleep_step = (duration / 16).clamp(Duration::from_millis(50), Duration::from_secs(1));
     let mut last_tick = Instant::now();
     let mut last_wall_time = wall_clock();
@@ -376,14 +376,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn timeout_is_an_agent_failure_only_if_the_agent_was_paused() {
+    async fn only_a_paused_agent_is_blamed_for_a_timeout() {
         let run_hanging_check = || {
             CheckDeadline::after(DEFAULT_CHECK_TIMEOUT).run(std::future::pending::<Result<(), CheckError>>())
         };
         assert_eq!(run_hanging_check().await, Err(CheckError::new("no result within 2s", "")));
         let (paused_result, ()) =
             tokio::join!(run_hanging_check(), tokio::time::advance(10 * DEFAULT_CHECK_TIMEOUT));
-        assert!(paused_result.expect_err("it never ends").is_agent_failure);
+        assert!(paused_result.expect_err("it never ends").is_caused_by_agent);
     }
 
     #[test]
@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn distinguishes_local_resource_errors_from_instance_failures() {
         let is_agent_failure =
-            |error: Errno| CheckError::from_io_error("", "", &error.into()).is_agent_failure;
+            |error: Errno| CheckError::from_io_error("", "", &error.into()).is_caused_by_agent;
         assert!(
             [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::ADDRNOTAVAIL]
                 .map(is_agent_failure)
@@ -417,13 +417,13 @@ mod tests {
     async fn sleep_restarts_after_the_agent_was_paused() {
         let started_at = Instant::now();
         let duration = Duration::from_secs(15);
-        let sleep_task = tokio::spawn(sleep_restarting_on_pause(duration));
+        let sleep_task = tokio::spawn(sleep_for_unpaused_duration(duration));
         tokio::time::sleep(Duration::from_secs(10)).await;
         tokio::time::advance(Duration::from_secs(25)).await;
         sleep_task.await.expect("it ends");
         assert!(started_at.elapsed() >= Duration::from_secs(50), "{:?}", started_at.elapsed());
         let started_at = Instant::now();
-        sleep_restarting_on_pause(duration).await;
+        sleep_for_unpaused_duration(duration).await;
         assert!(started_at.elapsed() < duration + PAUSE_DETECTION_THRESHOLD);
     }
 
@@ -435,7 +435,7 @@ mod tests {
         let hour = Duration::from_secs(3_600);
         let suspended_for =
             || if started_at.elapsed() > Duration::from_secs(10) { hour } else { Duration::ZERO };
-        sleep_restarting_on_pause_with_clock(duration, || {
+        sleep_unpaused_with_clock(duration, || {
             SystemTime::UNIX_EPOCH + started_at.elapsed() + suspended_for()
         })
         .await;

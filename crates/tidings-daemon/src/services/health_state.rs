@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use tidings::topics::WallClock;
-use tidings_api::time::{format_timestamp, timestamp_now};
+use tidings_api::timestamps::{format_timestamp, timestamp_now};
 
 use crate::services::health_check::CheckError;
 use crate::services::ttl_heartbeat::TtlHeartbeat;
@@ -59,16 +59,16 @@ struct HealthHysteresis {
     /// Whether any check has passed since the agent started.
     has_ever_passed: bool,
     /// The number of consecutive check results that contradict `is_passing`.
-    contrary_result_streak: u32,
+    consecutive_contradicting_results: u32,
 }
 
 impl HealthState {
     /// Applies a received or missed TTL heartbeat, and records it as the last check with the heartbeat's own
     /// timestamp.
-    pub(super) fn apply_heartbeat(&mut self, heartbeat: TtlHeartbeat, ttl: Duration) {
+    pub(super) fn apply_ttl_heartbeat(&mut self, heartbeat: TtlHeartbeat, ttl: Duration) {
         let result = heartbeat.state.to_check_result(ttl);
         self.record_last_check(&result, None);
-        self.apply_result_immediately(result);
+        self.apply_result_ignoring_thresholds(result);
         if let Some(last_check) = &mut self.last_check {
             last_check.checked_at = format_timestamp(WallClock(heartbeat.at_ms));
         }
@@ -81,7 +81,7 @@ impl HealthState {
             self.last_check.as_ref().map_or(0, |last_check| last_check.consecutive_failures);
         let has_passed = match result {
             Ok(()) => Some(true),
-            Err(error) => (!error.is_agent_failure).then_some(false),
+            Err(error) => (!error.is_caused_by_agent).then_some(false),
         };
         let consecutive_failures = match has_passed {
             Some(true) => 0,
@@ -105,23 +105,23 @@ impl HealthState {
     /// Counts a check result towards [`FAILURE_THRESHOLD`] or [`SUCCESS_THRESHOLD`]. Returns whether the
     /// health or the failure reason changed, in which case other nodes must be updated.
     pub(super) fn apply_result(&mut self, result: Result<(), CheckError>) -> bool {
-        let Some(result) = self.filter_inconclusive(result) else { return false };
+        let Some(result) = self.discard_if_inconclusive(result) else { return false };
         let has_changed = self.hysteresis.record_result(result.is_ok());
         self.update_failure_details(result, has_changed)
     }
 
     /// Like [`apply_result`](Self::apply_result), but sets the health at once, ignoring the thresholds. Used
     /// for the first check, and for received and missed heartbeats.
-    pub(super) fn apply_result_immediately(&mut self, result: Result<(), CheckError>) -> bool {
-        let Some(result) = self.filter_inconclusive(result) else { return false };
+    pub(super) fn apply_result_ignoring_thresholds(&mut self, result: Result<(), CheckError>) -> bool {
+        let Some(result) = self.discard_if_inconclusive(result) else { return false };
         let has_changed = self.hysteresis.set_passing(result.is_ok());
         self.update_failure_details(result, has_changed)
     }
 
     /// Returns `result` if it is conclusive. If the agent itself caused the check to fail, stores the error
     /// in `inconclusive_error` and returns `None`.
-    fn filter_inconclusive(&mut self, result: Result<(), CheckError>) -> Option<Result<(), CheckError>> {
-        self.inconclusive_error = result.as_ref().err().filter(|error| error.is_agent_failure).cloned();
+    fn discard_if_inconclusive(&mut self, result: Result<(), CheckError>) -> Option<Result<(), CheckError>> {
+        self.inconclusive_error = result.as_ref().err().filter(|error| error.is_caused_by_agent).cloned();
         self.inconclusive_error.is_none().then_some(result)
     }
 
@@ -133,7 +133,7 @@ impl HealthState {
             self.failure_reason.is_none() && !self.is_passing() && self.last_error.is_some();
         let should_publish = has_changed || is_first_failure;
         if should_publish {
-            self.failure_reason = self.last_error.as_ref().map(|error| error.reason.clone());
+            self.failure_reason = self.last_error.as_ref().map(|error| error.gossiped_reason.clone());
         }
         should_publish
     }
@@ -150,9 +150,9 @@ impl HealthState {
 
     /// Returns whether the next check can wait for the full interval: the last result agrees with the
     /// instance's health, and the fast re-checks after startup are over.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn can_wait_full_interval(&self) -> bool {
         let is_starting = !self.hysteresis.has_ever_passed && self.check_count <= STARTUP_RECHECK_COUNT;
-        !is_starting && self.hysteresis.contrary_result_streak == 0
+        !is_starting && self.hysteresis.consecutive_contradicting_results == 0
     }
 
     pub(super) fn failure_reason(&self) -> &str {
@@ -173,20 +173,20 @@ impl HealthHysteresis {
     /// Counts the result of a check. Returns whether the instance's health has changed.
     fn record_result(&mut self, has_passed: bool) -> bool {
         if has_passed == self.is_passing {
-            self.contrary_result_streak = 0;
+            self.consecutive_contradicting_results = 0;
             return false;
         }
-        self.contrary_result_streak += 1;
+        self.consecutive_contradicting_results += 1;
         let threshold = if self.is_passing { FAILURE_THRESHOLD } else { SUCCESS_THRESHOLD };
         // The first success since the agent started counts at once.
         let is_first_success = has_passed && !self.has_ever_passed;
-        if self.contrary_result_streak < threshold && !is_first_success {
+        if self.consecutive_contradicting_results < threshold && !is_first_success {
             return false;
         }
         *self = Self {
             is_passing: has_passed,
             has_ever_passed: self.has_ever_passed || has_passed,
-            contrary_result_streak: 0,
+            consecutive_contradicting_results: 0,
         };
         true
     }
@@ -196,7 +196,7 @@ impl HealthHysteresis {
         *self = Self {
             is_passing,
             has_ever_passed: self.has_ever_passed || is_passing,
-            contrary_result_streak: 0,
+            consecutive_contradicting_results: 0,
         };
         has_changed
     }
@@ -230,13 +230,13 @@ mod tests {
     #[test]
     fn fast_startup_rechecks_end_even_if_the_check_never_passes() {
         for error in
-            [CheckError::new("refused", ""), CheckError::new("no free file", "").into_agent_failure()]
+            [CheckError::new("refused", ""), CheckError::new("no free file", "").mark_caused_by_agent()]
         {
             let mut health_state = HealthState::default();
             let settled = [(); 7].map(|()| {
                 health_state.record_last_check(&Err(error.clone()), Some(Duration::ZERO));
                 health_state.apply_result(Err(error.clone()));
-                health_state.is_settled()
+                health_state.can_wait_full_interval()
             });
             assert_eq!(settled, [false, false, false, false, false, true, true]);
             assert!(
@@ -253,8 +253,8 @@ mod tests {
         assert_eq!(health_state.failure_reason(), "it was not checked yet");
         assert!(health_state.apply_result(failure("a")) && !health_state.apply_result(failure("b")));
         assert_eq!(health_state.failure_reason(), "a", "another reason for the same state is no news");
-        assert!(health_state.apply_result(Ok(())) && health_state.is_settled());
-        assert!(!health_state.apply_result(failure("c")) && !health_state.is_settled());
+        assert!(health_state.apply_result(Ok(())) && health_state.can_wait_full_interval());
+        assert!(!health_state.apply_result(failure("c")) && !health_state.can_wait_full_interval());
         assert!(!health_state.apply_result(failure("d")) && health_state.apply_result(failure("e")));
         assert_eq!((health_state.failure_reason(), health_state.is_passing()), ("e", false));
     }

@@ -17,8 +17,8 @@ use tidings::diagnostics::DiskHealth;
 use tidings::net::has_address;
 use tidings::services::{Health, Label, Registration};
 use tidings::{Error, Node, WriteError};
-use tidings_api::check::HealthCheckResultBody;
-use tidings_api::time::{saturating_millis, unix_time_ms};
+use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::timestamps::{saturating_millis, unix_time_ms};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,21 +26,21 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached_tasks::DetachedTasks;
 use crate::services::draining::watch_for_restart;
-use crate::services::health_check::{CheckError, CheckSchedule, HealthCheck, sleep_restarting_on_pause};
+use crate::services::health_check::{CheckError, CheckSchedule, HealthCheck, sleep_for_unpaused_duration};
 use crate::services::health_state::HealthState;
-use crate::services::remote_checks::STATE_ANSWERED;
-use crate::services::saver::BackgroundSaver;
-use crate::services::store::InstanceChanges;
+use crate::services::remote_check_results::STATE_ANSWERED;
+use crate::services::background_saver::BackgroundSaver;
+use crate::services::disk_store::InstanceChanges;
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
-use crate::services::warnings;
+use crate::services::status_warnings;
 
-mod consul_instances;
+mod consul_instance_health;
 #[cfg(feature = "consul")]
 mod consul_updates;
 mod restore;
 
 #[cfg(feature = "consul")]
-pub(crate) use consul_updates::UpdateEffect;
+pub(crate) use consul_updates::UpdatePersistence;
 
 /// The service instances of this agent's node, with the tasks that check and save them.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub struct ServiceRegistry {
     pub(super) entries: Mutex<RegistryEntries>,
     /// The instances that are still published in the gossiped state after a restart, but whose saved health
     /// check definition was lost. Never lock `entries` while holding this lock.
-    instances_with_lost_check: Mutex<BTreeSet<InstanceKey>>,
+    instances_missing_check_definition: Mutex<BTreeSet<InstanceKey>>,
     detached_tasks: DetachedTasks,
     /// Whether the node is leaving the cluster, in which case health changes are no longer published.
     pub(super) is_leaving: AtomicBool,
@@ -131,7 +131,7 @@ impl LocalInstance {
             is_failing_check.then(|| health_state.failure_reason().chars().filter(|c| !c.is_control()));
         let mut registration = self.registration.clone();
         registration.health = health;
-        registration.reason = reason.map(|reason| reason.take(MAX_REASON_LEN).collect());
+        registration.reason = reason.map(|reason| reason.take(MAX_FAILURE_REASON_LEN).collect());
         registration.checked = Some(self.check_schedule.is_some());
         registration
     }
@@ -146,7 +146,7 @@ impl LocalInstance {
     fn restored_health_state(&self) -> HealthState {
         let mut health_state = HealthState::default();
         if let Some((heartbeat, ttl)) = self.last_ttl_heartbeat.zip(self.ttl()) {
-            health_state.apply_heartbeat(heartbeat, ttl);
+            health_state.apply_ttl_heartbeat(heartbeat, ttl);
         }
         health_state
     }
@@ -187,7 +187,7 @@ impl LocalInstance {
         match (self.ttl(), &self.check_schedule) {
             (Some(ttl), _) => ttl,
             (None, Some(schedule)) if health_state.last_check().is_some() => {
-                schedule.next_check_delay(health_state.is_settled() && self.drain_state.is_none())
+                schedule.next_check_delay(health_state.can_wait_full_interval() && self.drain_state.is_none())
             }
             (None, _) => Duration::ZERO,
         }
@@ -204,7 +204,7 @@ impl LocalInstance {
 }
 
 /// The maximum length of a published failure reason. Reasons are ASCII, so this is both characters and bytes.
-const MAX_REASON_LEN: usize = 128;
+const MAX_FAILURE_REASON_LEN: usize = 128;
 
 /// Merges the previously known instances with those in the configuration file, and returns two lists.
 ///
@@ -293,13 +293,13 @@ impl ServiceRegistry {
             old_entry.map_or_else(HealthState::default, |old_entry| old_entry.health_state.clone());
         if let Some((heartbeat, ttl)) = new_heartbeat {
             instance.last_ttl_heartbeat = Some(heartbeat);
-            health_state.apply_heartbeat(heartbeat, ttl);
+            health_state.apply_ttl_heartbeat(heartbeat, ttl);
             if health_state.is_passing() {
                 instance.end_drain_if_restarted();
             }
         } else if let Some((result, duration)) = first_check {
             health_state.record_last_check(&result, Some(duration));
-            health_state.apply_result_immediately(result);
+            health_state.apply_result_ignoring_thresholds(result);
         }
         // Restarting an unchanged check would let frequent registrations postpone it forever.
         let keeps_check = new_heartbeat.is_none()
@@ -307,7 +307,7 @@ impl ServiceRegistry {
                 .is_some_and(|old_entry| old_entry.instance.check_schedule == instance.check_schedule);
         let delay = (!keeps_check).then(|| instance.next_check_delay(&health_state));
         if is_new {
-            self.save_and_publish_new(&instance, &health_state).await?;
+            self.save_and_publish_instance(&instance, &health_state).await?;
         } else {
             self.publish_registration(
                 &instance_key.0,
@@ -316,9 +316,9 @@ impl ServiceRegistry {
             )
             .await?;
         }
-        let status = self.install_entry(&mut entries, instance, health_state, delay).to_status();
+        let status = self.insert_and_start_entry(&mut entries, instance, health_state, delay).to_status();
         let pending_save = (!is_new).then(|| self.save_instance(&entries, &instance_key));
-        self.instances_with_lost_check.lock().await.remove(&instance_key);
+        self.instances_missing_check_definition.lock().await.remove(&instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
         if let Some(pending_save) = pending_save {
@@ -358,7 +358,7 @@ impl ServiceRegistry {
 
     /// Saves a new instance to disk, and then publishes it in the node's gossiped state. If the node refuses
     /// that write, the saved instance is removed again.
-    async fn save_and_publish_new(
+    async fn save_and_publish_instance(
         &self,
         instance: &LocalInstance,
         health_state: &HealthState,
@@ -407,7 +407,7 @@ impl ServiceRegistry {
         let mut entries = self.entries.lock().await;
         let had_key = self.node.deregister(&instance_key.0, &instance_key.1).await?;
         let pending_save = entries.remove(&instance_key).map(|_| self.save_instance(&entries, &instance_key));
-        self.instances_with_lost_check.lock().await.remove(&instance_key);
+        self.instances_missing_check_definition.lock().await.remove(&instance_key);
         self.update_warnings(&entries).await;
         drop(entries);
         let Some(pending_save) = pending_save else { return Ok(had_key) };
@@ -415,7 +415,7 @@ impl ServiceRegistry {
         Ok(true)
     }
 
-    /// Deregisters an instance if it has been failing for longer than its `remove_after`.
+    /// Deregisters an instance if it has been failing for longer than its `deregister_after_failing_for`.
     async fn deregister_if_failed_too_long(self: Arc<Self>, (service, id): (Label, Label)) {
         let mut entries = self.entries.lock().await;
         let instance_key = (service, id);
@@ -539,7 +539,7 @@ impl ServiceRegistry {
     ///
     /// The next check or heartbeat is due after `delay`. If `delay` is `None`, the check task of the replaced
     /// entry keeps running.
-    pub(super) fn install_entry<'a>(
+    pub(super) fn insert_and_start_entry<'a>(
         self: &Arc<Self>,
         entries: &'a mut RegistryEntries,
         instance: LocalInstance,
@@ -657,7 +657,7 @@ impl ServiceRegistry {
 
     /// Recomputes the warnings about local instances that the node's status shows.
     pub(super) async fn update_warnings(&self, entries: &RegistryEntries) {
-        let messages = warnings::collect_warnings(entries, &*self.instances_with_lost_check.lock().await);
+        let messages = status_warnings::collect_warnings(entries, &*self.instances_missing_check_definition.lock().await);
         // This fails only if the node has stopped, and then there is no status to update.
         let _ = self.node.set_warnings("services", messages).await;
     }
@@ -690,7 +690,7 @@ impl RegistryEntry {
     /// Returns whether the instance has been failing for at least its `remove_after`. An instance in
     /// maintenance is exempt, because the operator intends to bring it back.
     fn has_failed_too_long(&self) -> bool {
-        let remove_after = self.instance.check_schedule.as_ref().and_then(|schedule| schedule.remove_after);
+        let remove_after = self.instance.check_schedule.as_ref().and_then(|schedule| schedule.deregister_after_failing_for);
         !self.instance.is_in_maintenance()
             && remove_after.is_some_and(|remove_after| self.health_state.failing_duration() >= remove_after)
     }
@@ -749,7 +749,7 @@ async fn run_check_loop(
         let outcome = if let HealthCheck::Ttl(ttl) = schedule.check {
             // Each heartbeat replaces this task with a new one, so finishing the sleep means that a heartbeat
             // was missed.
-            sleep_restarting_on_pause(delay).await;
+            sleep_for_unpaused_duration(delay).await;
             (TtlHeartbeatState::Missed.to_check_result(ttl), ttl)
         } else {
             sleep(delay).await;
@@ -771,7 +771,7 @@ async fn run_check_loop(
             let is_lost = last_local_ip == Some(address.ip()) && has_address(address) == Some(false);
             let address_lost_error = || {
                 CheckError::new("the machine has lost the address of its node", address.ip())
-                    .into_agent_failure()
+                    .mark_caused_by_agent()
             };
             let result = result.map_err(|error| if is_lost { address_lost_error() } else { error });
             (result, started_at.elapsed())

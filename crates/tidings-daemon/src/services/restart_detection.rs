@@ -17,7 +17,7 @@ use tidings::net::has_address;
 /// The state of an instance's process at the time when the instance was drained. The agent detects a restart
 /// by comparing this with the current state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct DrainState {
+pub(crate) struct DrainedProcessState {
     /// The kernel's boot ID at the time of the drain. A different ID means that the machine, and so the
     /// instance, has restarted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -36,7 +36,7 @@ pub(crate) struct DrainState {
     pub(super) has_ended: bool,
 }
 
-impl DrainState {
+impl DrainedProcessState {
     /// Records the boot ID and the sockets that currently listen at `address`. `is_down` says whether the
     /// instance's check is already failing.
     pub(super) fn capture(address: SocketAddr, is_down: bool) -> Self {
@@ -137,13 +137,13 @@ mod tests {
                 SocketAddr::V4(_) => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), address.port()),
                 SocketAddr::V6(_) => SocketAddr::new(Ipv6Addr::LOCALHOST.into(), address.port()),
             };
-            let drained = DrainState::capture(instance_address, true);
+            let drained = DrainedProcessState::capture(instance_address, true);
             assert!(!drained.has_ended, "it fails its check, but it still listens");
             assert_eq!(drained.sockets.len(), 1, "{bind_address}");
             assert!(!drained.has_restarted(instance_address) && !drained.is_from_earlier_boot());
             drop(first_listener);
             assert!(!drained.has_restarted(instance_address), "nothing listens");
-            let crashed = DrainState::capture(instance_address, false);
+            let crashed = DrainedProcessState::capture(instance_address, false);
             assert!(!crashed.has_restarted(instance_address));
             let second_listener = TcpListener::bind(address).expect("the port is free again");
             assert!(
@@ -159,9 +159,9 @@ mod tests {
         let listener = TcpListener::bind("0.0.0.0:0").expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         let remote_address = SocketAddr::from(([192, 0, 2, 1], port));
-        assert_eq!(DrainState::capture(remote_address, false).sockets, BTreeSet::new());
-        assert!(!DrainState::capture(remote_address, false).has_restarted(remote_address));
-        let rebooted = DrainState { boot: Some("another".to_owned()), ..DrainState::default() };
-        assert!(rebooted.is_from_earlier_boot() && !DrainState::default().is_from_earlier_boot());
+        assert_eq!(DrainedProcessState::capture(remote_address, false).sockets, BTreeSet::new());
+        assert!(!DrainedProcessState::capture(remote_address, false).has_restarted(remote_address));
+        let rebooted = DrainedProcessState { boot: Some("another".to_owned()), ..DrainedProcessState::default() };
+        assert!(rebooted.is_from_earlier_boot() && !DrainedProcessState::default().is_from_earlier_boot());
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_api::time::saturating_millis;
+use tidings_api::timestamps::saturating_millis;
 
 use crate::services::health_check::CheckError;
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ttl_expires_by_wall_clock_and_is_not_extended_by_setting_the_clock_back() {
+    fn ttl_follows_the_wall_clock_but_is_never_extended() {
         let ttl = Duration::from_secs(8);
         let heartbeat = TtlHeartbeat { at_ms: 100_000, state: TtlHeartbeatState::Passing };
         assert_eq!(heartbeat.remaining_ttl(ttl, 103_000), Duration::from_secs(5));

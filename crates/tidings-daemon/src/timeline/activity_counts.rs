@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidings::topics::WallClock;
-use tidings_api::time::{format_timestamp, saturating_millis, unix_time_ms};
+use tidings_api::timestamps::{format_timestamp, saturating_millis, unix_time_ms};
 use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
 use tokio::time::Instant;
 
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn counts_an_evicted_change_in_the_bucket_where_it_happened() {
+    async fn evicted_change_is_counted_in_the_original_time_bucket() {
         let mut counts = ActivityCounts::new();
         counts.record_node_counts(NodeCounts::default());
         tokio::time::advance(Duration::from_secs(100)).await;

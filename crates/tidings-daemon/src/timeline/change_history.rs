@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use tidings::services::{Health, Registration};
 use tidings::topics::WallClock;
 use tidings::{Generation, Key, NodeName};
-use tidings_api::time::{format_timestamp, parse_timestamp};
+use tidings_api::timestamps::{format_timestamp, parse_timestamp};
 use tidings_api::timeline::{EvidenceBody, NodeChangeBody, TimelineChangeBody};
 
 /// The maximum number of changes that are stored for one node or instance.
@@ -108,7 +108,7 @@ impl NodeOrInstanceState {
 
     /// Returns whether a move to `next` counts as staying in this state, so that `state_since` is kept. For
     /// example, a live node that becomes suspected still counts as live.
-    fn is_continued_by(self, next: Self) -> bool {
+    fn is_same_phase_as(self, next: Self) -> bool {
         self == next || self.is_live() && matches!(next, Self::Live | Self::Suspected)
     }
 
@@ -160,7 +160,7 @@ impl From<Health> for NodeOrInstanceState {
 impl ChangeHistory {
     /// Sets the state that a node or instance already had when this agent first saw it, without recording a
     /// change. `since` is the time to report as the state's start, if any.
-    pub(super) fn set_baseline_state(
+    pub(super) fn set_initial_state(
         &mut self,
         subject: ChangeSubject,
         state: NodeOrInstanceState,
@@ -208,7 +208,7 @@ impl ChangeHistory {
             .and_then(NodeOrInstanceState::parse_node_state)
             .or(existing.map(|tracked| tracked.state));
         let state_since = match existing {
-            Some(tracked) if tracked.state.is_continued_by(state) => tracked.state_since,
+            Some(tracked) if tracked.state.is_same_phase_as(state) => tracked.state_since,
             _ => Some(changed_at),
         };
         let change_ids = self.subjects.remove(&subject).map(|tracked| tracked.change_ids).unwrap_or_default();
@@ -282,7 +282,7 @@ impl ChangeHistory {
         self.update_node_counts(counted_state, state);
         match self.subjects.get_mut(subject) {
             Some(tracked) => {
-                let since = if tracked.state.is_continued_by(state) { tracked.state_since } else { since };
+                let since = if tracked.state.is_same_phase_as(state) { tracked.state_since } else { since };
                 tracked.state = state;
                 tracked.state_since = since;
                 tracked.is_from_previous_run = false;
@@ -325,7 +325,7 @@ impl ChangeHistory {
 
     /// Marks the instances of a forgotten node as removed. Their stored changes are kept.
     pub(super) fn forget_node_instances(&mut self, node: &NodeName) {
-        for subject in self.present_subjects().filter(|subject| subject.node == *node) {
+        for subject in self.active_nodes_and_instances().filter(|subject| subject.node == *node) {
             let has_changes =
                 self.subjects.get(&subject).is_some_and(|tracked| !tracked.change_ids.is_empty());
             if has_changes {
@@ -369,7 +369,7 @@ impl ChangeHistory {
 
     /// Returns the nodes or instances that this run of the agent has seen, and that are not forgotten or
     /// deregistered.
-    pub(super) fn present_subjects(&self) -> impl Iterator<Item = ChangeSubject> + use<> {
+    pub(super) fn active_nodes_and_instances(&self) -> impl Iterator<Item = ChangeSubject> + use<> {
         let is_present =
             |tracked: &TrackedNodeOrInstance| !tracked.state.is_removed() && !tracked.is_from_previous_run;
         let matching = self.subjects.iter().filter(|(_, tracked)| is_present(tracked));
@@ -510,7 +510,7 @@ mod tests {
 
     /// Toggles the health of an instance `count` times, a millisecond apart. Returns how many changes were
     /// evicted.
-    fn flap_health(
+    fn toggle_instance_health(
         history: &mut ChangeHistory,
         subject: &ChangeSubject,
         count: u64,
@@ -532,17 +532,17 @@ mod tests {
     #[test]
     fn history_is_bounded_by_change_count_and_bytes() {
         let mut history = ChangeHistory::default();
-        assert_eq!(flap_health(&mut history, &instance_subject(0), 20, 0), 4);
+        assert_eq!(toggle_instance_health(&mut history, &instance_subject(0), 20, 0), 4);
         assert_eq!(
             history.changes_since(WallClock(0)).map(|change| change.changed_at.0).collect::<Vec<_>>(),
             (4..20).collect::<Vec<_>>()
         );
         let evicted_count: usize =
-            (1..=300).map(|id| flap_health(&mut history, &instance_subject(id), 16, 0)).sum();
+            (1..=300).map(|id| toggle_instance_health(&mut history, &instance_subject(id), 16, 0)).sum();
         assert!(history.changes_by_id.len() <= MAX_TOTAL_CHANGES && history.total_bytes <= MAX_TOTAL_BYTES);
         assert_eq!(evicted_count + history.changes_by_id.len(), 301 * 16);
         assert!(
-            (1..=300).map(|id| flap_health(&mut history, &instance_subject(id), 16, 4_096)).sum::<usize>()
+            (1..=300).map(|id| toggle_instance_health(&mut history, &instance_subject(id), 16, 4_096)).sum::<usize>()
                 > 4_000
         );
         assert!(
@@ -562,14 +562,14 @@ mod tests {
     fn tracks_at_most_the_maximum_number_of_instances() {
         let mut history = ChangeHistory::default();
         for id in 0..MAX_TRACKED_INSTANCES + 9 {
-            history.set_baseline_state(instance_subject(id), NodeOrInstanceState::Passing, None);
+            history.set_initial_state(instance_subject(id), NodeOrInstanceState::Passing, None);
         }
         assert_eq!(
             (history.subjects.len(), history.instance_count),
             (MAX_TRACKED_INSTANCES, MAX_TRACKED_INSTANCES)
         );
         let untracked = instance_subject(MAX_TRACKED_INSTANCES + 1);
-        assert_eq!(flap_health(&mut history, &untracked, 1, 0), 1, "it counts as dropped");
+        assert_eq!(toggle_instance_health(&mut history, &untracked, 1, 0), 1, "it counts as dropped");
         history.forget_node_instances(&untracked.node);
         assert_eq!((history.subjects.len(), history.instance_count), (0, 0));
     }

@@ -2,8 +2,8 @@
 //! reported. `tidings why` shows this evidence.
 
 use tidings::{EventKind, Node, NodeName};
-use tidings_api::body::{AccuserBody, round_phi};
-use tidings_api::time::saturating_millis;
+use tidings_api::json_bodies::{AccuserBody, round_phi};
+use tidings_api::timestamps::saturating_millis;
 use tidings_api::timeline::EvidenceBody;
 
 use crate::timeline::change_history::NodeOrInstanceState;

@@ -15,8 +15,8 @@ pub(super) struct DemandEstimator {
     /// The sum of the request costs since `sampled_at`, and the sum of their squares.
     pending_cost_sums: [f64; 2],
     sampled_at: Moment,
-    /// One moving average for each of the [`WINDOW_SECONDS`], shortest first.
-    moving_averages: [MovingAverage; WINDOW_SECONDS.len()],
+    /// One moving average for each of the [`AVERAGING_WINDOW_SECONDS`], shortest first.
+    moving_averages: [MovingAverage; AVERAGING_WINDOW_SECONDS.len()],
     /// The current per-second estimates of two sums: the request costs, and the squares of the request costs.
     estimated_cost_sums: [f64; 2],
     /// The time of the latest sample that contained at least one request.
@@ -31,7 +31,7 @@ struct MovingAverage {
 }
 
 /// The lengths of the averaging windows, in seconds.
-const WINDOW_SECONDS: [f64; 4] = [0.05, 0.5, 2.0, 20.0];
+const AVERAGING_WINDOW_SECONDS: [f64; 4] = [0.05, 0.5, 2.0, 20.0];
 /// The minimum time between samples, because a shorter sample would be mostly noise.
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(40);
 /// The time without requests after which the node counts as idle.
@@ -43,7 +43,7 @@ const SIGNIFICANT_STD_DEVS: f64 = 3.0;
 impl DemandEstimator {
     pub(super) fn new(now: Moment) -> Self {
         let pending_sums = [0.0; 2];
-        let moving_averages = [MovingAverage::default(); WINDOW_SECONDS.len()];
+        let moving_averages = [MovingAverage::default(); AVERAGING_WINDOW_SECONDS.len()];
         let estimated_sums = [0.0; 2];
         Self {
             pending_cost_sums: pending_sums,
@@ -75,12 +75,12 @@ impl DemandEstimator {
             }
             let seconds = elapsed.as_secs_f64();
             let sample = self.pending_cost_sums.map(|sum| sum / seconds);
-            for (average, max_window_seconds) in self.moving_averages.iter_mut().zip(WINDOW_SECONDS) {
+            for (average, max_window_seconds) in self.moving_averages.iter_mut().zip(AVERAGING_WINDOW_SECONDS) {
                 average.add_sample(sample, seconds, max_window_seconds);
             }
             self.pending_cost_sums = [0.0; 2];
             self.sampled_at = now;
-            if let Some(index) = (0..WINDOW_SECONDS.len())
+            if let Some(index) = (0..AVERAGING_WINDOW_SECONDS.len())
                 .find(|index| self.moving_averages[*index].differs_significantly(self.estimated_cost_sums))
             {
                 self.estimated_cost_sums = self.moving_averages[index].cost_sums_per_second;
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn follows_a_jump_in_demand_but_ignores_random_noise() {
+    fn estimate_follows_rate_jumps_but_ignores_noise() {
         let mut now = Moment::default();
         let mut estimator = DemandEstimator::new(Moment::default());
         let mut rng = tidings_core::Rng::new(1);

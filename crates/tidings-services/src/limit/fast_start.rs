@@ -13,7 +13,7 @@
 
 use tidings_core::Moment;
 
-use super::{FREE_CAPACITY_DELAY, PeerLedger, Quota, count_as_f64, round_amount};
+use super::{ACQUIRE_FREE_CAPACITY_DELAY, PeerLedger, Quota, count_as_f64, round_capacity};
 
 /// The state of a quota during its fast start, in which it takes capacity without the usual wait. The fast
 /// start lasts for two seconds, or until the node's claim to free capacity is decided.
@@ -45,7 +45,7 @@ impl Quota {
     /// published so far. It has no effect after the first update.
     pub fn enable_fast_start(&mut self, cluster_size: usize) {
         if self.published_at.is_none() {
-            self.startup = Some(FastStartState {
+            self.fast_start = Some(FastStartState {
                 cluster_size: cluster_size.max(1),
                 started_at: None,
                 provisional_share: 0.0,
@@ -70,7 +70,7 @@ impl Quota {
     /// The next [`update`](Self::update) makes the claimed capacity usable. Pass all ledgers that have
     /// arrived by now to that call, so that it can detect conflicting claims.
     pub fn confirm_claim(&mut self) {
-        if let Some(FastStartState { capacity_claim: Some(claim), .. }) = &mut self.startup {
+        if let Some(FastStartState { capacity_claim: Some(claim), .. }) = &mut self.fast_start {
             claim.is_confirmed = true;
         }
     }
@@ -83,44 +83,44 @@ impl Quota {
     /// During the fast start, marks the newly acquired capacity `amount` as provisional, so that it is given
     /// up on a conflict. Another node may have taken the same capacity in an update that has not arrived yet.
     pub(super) fn add_provisional_share(&mut self, amount: f64) {
-        if let Some(startup) = &mut self.startup {
+        if let Some(startup) = &mut self.fast_start {
             startup.provisional_share += amount;
         }
     }
 
     fn capacity_claim(&self) -> Option<CapacityClaim> {
-        self.startup.as_ref()?.capacity_claim
+        self.fast_start.as_ref()?.capacity_claim
     }
 
     /// Advances the fast start. The first call takes this node's provisional share of the limit. If all
     /// nodes' shares add up to more than the limit, this node gives up capacity. Once the fast start is over,
     /// its state is dropped.
     pub(super) fn advance_fast_start(&mut self, limit: f64, active_peers: &[&PeerLedger], now: Moment) {
-        if self.startup.is_none() {
+        if self.fast_start.is_none() {
             return;
         }
         let free_capacity = limit - self.total_capacity_held(active_peers);
         let share = self.share();
-        let Some(startup) = &mut self.startup else { return };
+        let Some(startup) = &mut self.fast_start else { return };
         let Some(started_at) = startup.started_at else {
             startup.started_at = Some(now);
             startup.provisional_share =
                 (limit / count_as_f64(startup.cluster_size)).min(free_capacity).max(0.0);
-            self.ledger.start = round_amount(self.ledger.start + startup.provisional_share, limit);
+            self.ledger.start = round_capacity(self.ledger.start + startup.provisional_share, limit);
             return;
         };
         if free_capacity < -limit / 1_000.0 {
             let surrendered = startup.surrender_excess_capacity(-free_capacity, share);
-            self.ledger.start = round_amount(self.ledger.start - surrendered, limit);
+            self.ledger.start = round_capacity(self.ledger.start - surrendered, limit);
             self.has_unpublished_change |= surrendered > 0.0;
         }
         let is_startup_over = match startup.capacity_claim {
-            Some(claim) => claim.is_confirmed || now.since(claim.claimed_at) >= FREE_CAPACITY_DELAY,
+            Some(claim) => claim.is_confirmed || now.since(claim.claimed_at) >= ACQUIRE_FREE_CAPACITY_DELAY,
             // Wait long enough to cover the first regular acquisition of free capacity.
-            None => now.since(started_at) >= 2 * FREE_CAPACITY_DELAY,
+            None => now.since(started_at) >= 2 * ACQUIRE_FREE_CAPACITY_DELAY,
         };
         if is_startup_over {
-            self.startup = None;
+            self.fast_start = None;
         }
     }
 
@@ -133,19 +133,19 @@ impl Quota {
         active_peers: &[&PeerLedger],
         now: Moment,
     ) -> bool {
-        if self.startup.as_ref().is_none_or(|startup| startup.capacity_claim.is_some()) {
+        if self.fast_start.as_ref().is_none_or(|startup| startup.capacity_claim.is_some()) {
             return false;
         }
         let total_held = self.total_capacity_held(active_peers);
         let total_demand = demand + active_peers.iter().map(|peer| peer.ledger.demand).sum::<f64>();
         if total_demand <= total_held
-            || self.imbalance.as_ref().is_none_or(|imbalance| imbalance.amount <= 0.0)
+            || self.imbalance.as_ref().is_none_or(|imbalance| imbalance.unheld_capacity <= 0.0)
         {
             return false;
         }
         let amount = self.acquire_free_capacity(limit, active_peers, now);
         if amount > 0.0
-            && let Some(startup) = &mut self.startup
+            && let Some(startup) = &mut self.fast_start
         {
             startup.capacity_claim = Some(CapacityClaim { amount, claimed_at: now, is_confirmed: false });
         }

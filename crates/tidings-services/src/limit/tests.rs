@@ -34,7 +34,7 @@ struct Scenario {
 #[derive(Debug, Default)]
 struct RunStats {
     /// The number of requests admitted in the busiest second, divided by the limit.
-    peak_rate_ratio: f64,
+    peak_rate_to_limit_ratio: f64,
     /// The number of admitted requests, divided by the number that could have been admitted.
     utilisation: f64,
     /// The fraction of the admissible requests that were admitted, counting only the seconds in which the
@@ -245,7 +245,7 @@ fn compute_stats(
     };
     let all_publications = || simulation.published_ledgers.iter().flatten();
     RunStats {
-        peak_rate_ratio: peak_admitted as f64 / RATE_LIMIT,
+        peak_rate_to_limit_ratio: peak_admitted as f64 / RATE_LIMIT,
         utilisation: utilisation_over(&|_| true),
         steady_utilisation: utilisation_over(&|second| is_demand_steady(pattern, second)),
         max_publishes_per_second: simulation.published_ledgers.iter().map(peak_publishes).max().unwrap_or(0),
@@ -284,7 +284,7 @@ fn slow_random_demand(node: usize, second: usize) -> usize {
 /// and "steady" is the utilisation once the demand has been unchanged for two seconds. "told" is the number
 /// of updates that each node gossips per second.
 #[test]
-fn cluster_stays_within_the_limit_and_uses_most_of_it() {
+fn cluster_nearly_reaches_the_rate_limit_without_overshooting() {
     let no_faults = Scenario::default();
     let partition = Scenario { partition_seconds: 20..50, ..no_faults.clone() };
     let crash = Scenario { crashed_node_and_second: Some((0, 20)), ..no_faults.clone() };
@@ -307,7 +307,7 @@ fn cluster_stays_within_the_limit_and_uses_most_of_it() {
             simulate(pattern, &Scenario { has_fixed_shares: true, ..scenario.clone() }, 60, 1);
         let shared_limit_stats = simulate(pattern, scenario, 60, 1);
         assert!(
-            shared_limit_stats.peak_rate_ratio <= 1.05
+            shared_limit_stats.peak_rate_to_limit_ratio <= 1.05
                 && shared_limit_stats.max_publishes_per_second <= 4
                 && shared_limit_stats.max_ledger_bytes < 256,
             "{name}: {shared_limit_stats:?}"
@@ -317,9 +317,9 @@ fn cluster_stays_within_the_limit_and_uses_most_of_it() {
             "{name}: {shared_limit_stats:?}"
         );
         let [fixed_peak, fixed_used, shared_peak, shared_used, shared_steady] = [
-            fixed_share_stats.peak_rate_ratio,
+            fixed_share_stats.peak_rate_to_limit_ratio,
             fixed_share_stats.utilisation,
-            shared_limit_stats.peak_rate_ratio,
+            shared_limit_stats.peak_rate_to_limit_ratio,
             shared_limit_stats.utilisation,
             shared_limit_stats.steady_utilisation,
         ]
@@ -346,7 +346,7 @@ fn cluster_stays_within_the_limit_and_uses_most_of_it() {
 
 /// Runs `quota` for `millis` milliseconds with more demand than the limit. Returns the last record of its
 /// share (ledger) that the quota published.
-fn run_overloaded(
+fn run_with_excess_demand(
     quota: &mut Quota,
     peers: &[&PeerLedger],
     now: &mut Moment,
@@ -374,7 +374,7 @@ fn claimed_capacity_is_usable_only_after_confirmation_or_one_second() {
     for is_confirmed in [true, false] {
         let mut quota = fast_start_quota(10, 1);
         let mut now = Moment::default();
-        let published = run_overloaded(&mut quota, &[], &mut now, 900).unwrap();
+        let published = run_with_excess_demand(&mut quota, &[], &mut now, 900).unwrap();
         assert_eq!(
             (published.ledger.start, quota.share(), quota.has_unconfirmed_claim()),
             (RATE_LIMIT, 50.0, true)
@@ -382,60 +382,60 @@ fn claimed_capacity_is_usable_only_after_confirmation_or_one_second() {
         if is_confirmed {
             quota.confirm_claim();
         }
-        run_overloaded(&mut quota, &[], &mut now, if is_confirmed { 1 } else { 400 });
+        run_with_excess_demand(&mut quota, &[], &mut now, if is_confirmed { 1 } else { 400 });
         assert_eq!((quota.share(), quota.has_unconfirmed_claim()), (RATE_LIMIT, false));
     }
 }
 
 #[test]
-fn later_node_gives_up_capacity_that_two_nodes_claimed() {
+fn later_claimant_releases_doubly_claimed_capacity() {
     let mut first = fast_start_quota(10, 1);
     let mut second = fast_start_quota(10, 2);
     let mut first_now = Moment::default();
     let mut second_now = Moment::default();
-    let first_ledger = run_overloaded(&mut first, &[], &mut first_now, 300).unwrap();
-    run_overloaded(&mut second, &[], &mut second_now, 300);
+    let first_ledger = run_with_excess_demand(&mut first, &[], &mut first_now, 300).unwrap();
+    run_with_excess_demand(&mut second, &[], &mut second_now, 300);
     first.confirm_claim();
     first.update(&[], None, first_now);
     second.confirm_claim();
     second.update(&[&first_ledger], None, second_now);
     assert_eq!((first.share(), second.share()), (RATE_LIMIT, 0.0));
     assert_eq!(
-        run_overloaded(&mut second, &[&first_ledger], &mut second_now, 300).unwrap().ledger.start,
+        run_with_excess_demand(&mut second, &[&first_ledger], &mut second_now, 300).unwrap().ledger.start,
         0.0
     );
 }
 
 #[test]
-fn fast_start_takes_no_capacity_that_another_node_holds() {
+fn fast_start_takes_only_unheld_capacity() {
     let mut now = Moment::default();
-    let holding_peer = run_overloaded(&mut Quota::new(RATE_LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
+    let holding_peer = run_with_excess_demand(&mut Quota::new(RATE_LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
     let mut quota = fast_start_quota(2, 2);
-    run_overloaded(&mut quota, &[&holding_peer], &mut now, 3_000);
+    run_with_excess_demand(&mut quota, &[&holding_peer], &mut now, 3_000);
     assert_eq!(quota.share(), 0.0);
 }
 
 #[test]
-fn node_does_not_give_away_its_fast_start_share_while_it_may_conflict() {
+fn provisional_share_is_not_transferred_during_fast_start() {
     let mut now = Moment::default();
-    let mut busy_peer = run_overloaded(&mut fast_start_quota(10, 1), &[], &mut now, 1).unwrap();
+    let mut busy_peer = run_with_excess_demand(&mut fast_start_quota(10, 1), &[], &mut now, 1).unwrap();
     busy_peer.ledger.demand = RATE_LIMIT;
     let mut quota = fast_start_quota(10, 2);
-    assert!(run_overloaded(&mut quota, &[&busy_peer], &mut now, 1).unwrap().ledger.given.is_empty());
+    assert!(run_with_excess_demand(&mut quota, &[&busy_peer], &mut now, 1).unwrap().ledger.given.is_empty());
     busy_peer.ledger.start = RATE_LIMIT;
     quota.update(&[&busy_peer], None, now);
     assert_eq!(quota.share(), 0.0);
 }
 
 #[test]
-fn node_gives_up_free_capacity_when_a_peers_claim_to_it_arrives_late() {
+fn late_peer_claim_makes_a_node_release_acquired_capacity() {
     let mut idle_quota = fast_start_quota(10, 1);
     let started_at = Moment::default();
     idle_quota.update(&[], None, started_at);
-    idle_quota.update(&[], None, started_at + FREE_CAPACITY_DELAY);
+    idle_quota.update(&[], None, started_at + ACQUIRE_FREE_CAPACITY_DELAY);
     assert_eq!(idle_quota.share(), RATE_LIMIT);
     let claiming_peer =
-        run_overloaded(&mut fast_start_quota(10, 2), &[], &mut Moment::default(), 300).unwrap();
-    idle_quota.update(&[&claiming_peer], None, started_at + FREE_CAPACITY_DELAY + TIME_STEP);
+        run_with_excess_demand(&mut fast_start_quota(10, 2), &[], &mut Moment::default(), 300).unwrap();
+    idle_quota.update(&[&claiming_peer], None, started_at + ACQUIRE_FREE_CAPACITY_DELAY + TIME_STEP);
     assert_eq!(idle_quota.share(), 0.0);
 }

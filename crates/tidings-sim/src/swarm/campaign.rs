@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{generate_scenario, shrink};
-use tidings_world::checker::Violation;
+use tidings_world::invariant_checker::Violation;
 use tidings_world::scenario::{Action, Outcome, Scenario, run};
 
 /// A fuzzing run over a range of random seeds. Each seed generates one fault scenario, which is simulated and
@@ -153,7 +153,7 @@ impl Campaign {
     pub fn run(&self, progress: &(dyn Fn(u64) + Sync)) -> Report {
         let next_index = AtomicU64::new(0);
         let completed_seeds = AtomicU64::new(0);
-        let results = Mutex::new(OrderedResults::default());
+        let results = Mutex::new(OutcomeReorderBuffer::default());
         let worker = || {
             while let Some(seed) = self.nth_seed(next_index.fetch_add(1, Ordering::Relaxed)) {
                 let timer = CpuTimer::start();
@@ -181,17 +181,17 @@ impl Campaign {
 /// A reorder buffer that adds outcomes to the report in seed order, although threads finish seeds in any
 /// order.
 #[derive(Debug, Default)]
-struct OrderedResults {
+struct OutcomeReorderBuffer {
     report: Report,
     /// The outcomes and CPU times of finished seeds that are waiting for an earlier seed to finish.
-    out_of_order: BTreeMap<u64, (Outcome, Duration)>,
+    pending_outcomes: BTreeMap<u64, (Outcome, Duration)>,
 }
 
-impl OrderedResults {
+impl OutcomeReorderBuffer {
     fn insert(&mut self, campaign: &Campaign, seed: u64, outcome: Outcome, cpu_time: Duration) {
-        self.out_of_order.insert(seed, (outcome, cpu_time));
+        self.pending_outcomes.insert(seed, (outcome, cpu_time));
         while let Some(seed) = campaign.nth_seed(self.report.seeds) {
-            let Some((outcome, cpu_time)) = self.out_of_order.remove(&seed) else { return };
+            let Some((outcome, cpu_time)) = self.pending_outcomes.remove(&seed) else { return };
             self.report.add_outcome(seed, outcome, cpu_time);
         }
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use super::generate::{ScenarioGenerator, choose_random, sample_range};
-use super::transfer_faults::TransferFault;
+use super::scenario_generator::{ScenarioGenerator, choose_random, sample_range};
+use super::state_transfer_faults::StateTransferFault;
 use tidings_world::scenario::{Action, LossDirection, Scenario, Topology};
 
 /// A fault pattern that affects a whole cluster. About half of all random seeds have one.
@@ -24,7 +24,7 @@ pub(super) enum ClusterFault {
     /// Half of the nodes crash at the same time.
     MassCrash,
     /// The gossip interval is only 50 ms.
-    ShortIntervals,
+    ShortGossipInterval,
     /// The round-trip time is more than half of the gossip interval.
     HighLatency,
     /// A node is paused or cut off for a while, and another process starts with the same name.
@@ -34,7 +34,7 @@ pub(super) enum ClusterFault {
     /// A node crashes, and a new node takes over its address.
     AddressReuse,
     /// A condition that makes it hard to transfer state to a node.
-    Transfer(TransferFault),
+    StateTransfer(StateTransferFault),
 }
 
 impl ClusterFault {
@@ -46,28 +46,28 @@ impl ClusterFault {
             5..10 => Self::FlappingPartition,
             10..15 => Self::MassLeave,
             15..20 => Self::MassCrash,
-            20..25 => Self::ShortIntervals,
+            20..25 => Self::ShortGossipInterval,
             25..30 => Self::HighLatency,
             30..33 => Self::NameTakeover,
             33..37 => Self::ShortLivedNodes,
             37..40 => Self::AddressReuse,
-            88..91 => Self::Transfer(TransferFault::LowPathMtu),
-            91..94 => Self::Transfer(TransferFault::SlowLinks),
-            94..97 => Self::Transfer(TransferFault::UnequalSizeLimits),
-            97..100 => Self::Transfer(TransferFault::MassJoin),
+            88..91 => Self::StateTransfer(StateTransferFault::LowPathMtu),
+            91..94 => Self::StateTransfer(StateTransferFault::SlowLinks),
+            94..97 => Self::StateTransfer(StateTransferFault::UnequalSizeLimits),
+            97..100 => Self::StateTransfer(StateTransferFault::MassJoin),
             _ => Self::NoFault,
         }
     }
 
     /// Adjusts the scenario's cluster size, topology or timing to what this fault needs.
-    pub(super) fn configure(self, rng: &mut Rng, scenario: &mut Scenario) {
+    pub(super) fn adjust_scenario(self, rng: &mut Rng, scenario: &mut Scenario) {
         let interval = match self {
             Self::NoFault => return,
-            Self::Transfer(transfer_fault) => {
-                transfer_fault.configure(scenario);
+            Self::StateTransfer(transfer_fault) => {
+                transfer_fault.adjust_scenario(scenario);
                 return;
             }
-            Self::ShortIntervals => Duration::from_millis(50),
+            Self::ShortGossipInterval => Duration::from_millis(50),
             Self::HighLatency => Duration::from_millis(200),
             Self::ShortLivedNodes | Self::AddressReuse => {
                 // With so few nodes, the failure detector needs a report from each of them.
@@ -103,8 +103,8 @@ impl ClusterFault {
         generator.rng.shuffle(&mut shuffled_nodes);
         let affected_count = generator.random_in_range(1, shuffled_nodes.len().div_ceil(5));
         match self {
-            Self::NoFault | Self::ShortIntervals | Self::HighLatency => {}
-            Self::Transfer(transfer_fault) => transfer_fault.add_steps(generator),
+            Self::NoFault | Self::ShortGossipInterval | Self::HighLatency => {}
+            Self::StateTransfer(transfer_fault) => transfer_fault.add_steps(generator),
             Self::LossyNodes => {
                 let direction = choose_random(
                     generator.rng,
@@ -195,21 +195,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cluster_fault_occurs_in_at_least_one_of_fifty_seeds() {
+    fn fifty_seeds_cover_every_cluster_fault() {
         let all_faults = [
             ClusterFault::LossyNodes,
             ClusterFault::FlappingPartition,
             ClusterFault::MassLeave,
             ClusterFault::MassCrash,
-            ClusterFault::ShortIntervals,
+            ClusterFault::ShortGossipInterval,
             ClusterFault::HighLatency,
             ClusterFault::NameTakeover,
             ClusterFault::ShortLivedNodes,
             ClusterFault::AddressReuse,
-            ClusterFault::Transfer(TransferFault::LowPathMtu),
-            ClusterFault::Transfer(TransferFault::SlowLinks),
-            ClusterFault::Transfer(TransferFault::UnequalSizeLimits),
-            ClusterFault::Transfer(TransferFault::MassJoin),
+            ClusterFault::StateTransfer(StateTransferFault::LowPathMtu),
+            ClusterFault::StateTransfer(StateTransferFault::SlowLinks),
+            ClusterFault::StateTransfer(StateTransferFault::UnequalSizeLimits),
+            ClusterFault::StateTransfer(StateTransferFault::MassJoin),
         ];
         for fault in all_faults {
             let seed_count = (0..2_000).filter(|&seed| ClusterFault::from_seed(seed) == fault).count();

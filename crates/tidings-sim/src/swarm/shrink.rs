@@ -16,17 +16,17 @@ const MAX_SHRINK_ATTEMPTS: usize = 800;
 /// durations. It calls `still_fails` at most 800 times, and returns `scenario` unchanged if no variant fails.
 #[must_use]
 pub fn shrink(scenario: Scenario, still_fails: &dyn Fn(&Scenario) -> bool) -> Scenario {
-    let mut shrinker = Shrinker { smallest: scenario, still_fails, attempts_left: MAX_SHRINK_ATTEMPTS };
+    let mut shrinker = Shrinker { smallest_failing_scenario: scenario, still_fails, attempts_left: MAX_SHRINK_ATTEMPTS };
     shrinker.drop_steps();
     shrinker.drop_nodes();
     shrinker.simplify_settings();
     shrinker.drop_steps();
     shrinker.shorten_durations();
-    shrinker.smallest
+    shrinker.smallest_failing_scenario
 }
 
 struct Shrinker<'a> {
-    smallest: Scenario,
+    smallest_failing_scenario: Scenario,
     still_fails: &'a dyn Fn(&Scenario) -> bool,
     attempts_left: usize,
 }
@@ -35,16 +35,16 @@ impl Shrinker<'_> {
     /// Applies `change` to a copy of the smallest scenario, and keeps the copy if it still fails. Returns
     /// whether the copy was kept.
     fn try_simplification(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
-        let mut candidate = self.smallest.clone();
+        let mut candidate = self.smallest_failing_scenario.clone();
         change(&mut candidate);
         candidate.drop_invalid_steps();
-        if candidate == self.smallest || self.attempts_left == 0 {
+        if candidate == self.smallest_failing_scenario || self.attempts_left == 0 {
             return false;
         }
         self.attempts_left -= 1;
         let fails = (self.still_fails)(&candidate);
         if fails {
-            self.smallest = candidate;
+            self.smallest_failing_scenario = candidate;
         }
         fails
     }
@@ -52,11 +52,11 @@ impl Shrinker<'_> {
     /// Tries to drop chunks of consecutive steps, starting with all steps and halving the chunk length down
     /// to one.
     fn drop_steps(&mut self) {
-        let mut chunk_len = self.smallest.steps.len();
+        let mut chunk_len = self.smallest_failing_scenario.steps.len();
         while chunk_len > 0 {
             let mut start = 0;
-            while start < self.smallest.steps.len() {
-                let end = (start + chunk_len).min(self.smallest.steps.len());
+            while start < self.smallest_failing_scenario.steps.len() {
+                let end = (start + chunk_len).min(self.smallest_failing_scenario.steps.len());
                 if !self.try_simplification(|scenario| drop(scenario.steps.drain(start..end))) {
                     start = end;
                 }
@@ -70,10 +70,10 @@ impl Shrinker<'_> {
             scenario.nodes = node_count;
             scenario.seeds = scenario.seeds.min(node_count);
         };
-        while self.smallest.nodes > 3
+        while self.smallest_failing_scenario.nodes > 3
             && self.try_simplification(|scenario| set_node_count(scenario, scenario.nodes / 2))
         {}
-        while self.smallest.nodes > 2
+        while self.smallest_failing_scenario.nodes > 2
             && self.try_simplification(|scenario| set_node_count(scenario, scenario.nodes - 1))
         {}
     }
@@ -99,12 +99,12 @@ impl Shrinker<'_> {
 
     /// Tries to shorten the scenario's fault phase, and to remove the optional `duration` of each step.
     fn shorten_durations(&mut self) {
-        let last_step_at = self.smallest.steps.iter().map(|step| step.at).max().unwrap_or_default();
+        let last_step_at = self.smallest_failing_scenario.steps.iter().map(|step| step.at).max().unwrap_or_default();
         let second = Duration::from_secs(1);
-        while self.smallest.chaos / 2 > last_step_at + second
+        while self.smallest_failing_scenario.chaos / 2 > last_step_at + second
             && self.try_simplification(|scenario| scenario.chaos /= 2)
         {}
-        for step_index in 0..self.smallest.steps.len() {
+        for step_index in 0..self.smallest_failing_scenario.steps.len() {
             self.try_simplification(|scenario| scenario.steps[step_index].lasts = None);
         }
     }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn returns_the_original_scenario_when_no_smaller_one_fails() {
+    fn shrinking_leaves_a_minimal_scenario_unchanged() {
         let attempts = std::cell::Cell::new(0);
         let never_fails = |_: &Scenario| {
             attempts.set(attempts.get() + 1);

@@ -11,12 +11,12 @@ use tidings_core::{
 };
 use tidings_sim::{Simulation, StreamFault};
 
-use crate::forgery::empty_syn;
+use crate::forged_messages::empty_syn;
 use crate::{MINUTE, SECOND, config, start_cluster};
 
 /// Returns an encoded SYN from an unknown node. Its digest is empty, which asks the receiver for all of its
 /// state.
-fn syn_requesting_everything() -> Vec<u8> {
+fn encode_unknown_node_syn() -> Vec<u8> {
     let heartbeat_state =
         HeartbeatState { generation: Generation(1_799_999_999_000), heartbeat: Heartbeat(1) };
     let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
@@ -28,7 +28,7 @@ fn syn_requesting_everything() -> Vec<u8> {
 /// A spoofed source address that never responds receives at most three times the bytes sent in its name,
 /// regardless of how much state there is and how many requests arrive.
 #[test]
-fn unvalidated_address_receives_at_most_three_times_what_it_sent() {
+fn replies_to_unvalidated_addresses_respect_the_amplification_limit() {
     let mut sim = Simulation::new(1);
     let nodes = start_cluster(&mut sim, 30, &config());
     for &node in &nodes {
@@ -36,7 +36,7 @@ fn unvalidated_address_receives_at_most_three_times_what_it_sent() {
     }
     sim.run_until(MINUTE, Simulation::has_converged).expect("all nodes have the write");
     let victim = sim.start("victim", Config::new("another"), &[]);
-    let request = syn_requesting_everything();
+    let request = encode_unknown_node_syn();
     let mut bytes_sent = 0;
     for _ in 0..200 {
         for &node in &nodes[..3] {
@@ -63,7 +63,7 @@ fn replies_to_a_flooding_source_are_rate_limited() {
     let flooder = sim.start("flooder", Config::new("another"), &[]);
     let counts_before = sim.counts();
     for _ in 0..1_000 {
-        sim.inject(nodes[0], flooder.address(), &syn_requesting_everything());
+        sim.inject(nodes[0], flooder.address(), &encode_unknown_node_syn());
     }
     sim.run(SECOND / 100);
     assert!((sim.counts() - counts_before).acks <= 64);
@@ -89,7 +89,7 @@ fn new_node_receives_the_full_state_after_echoing_the_cookie() {
 /// When an outdated incarnation of a node sends a PUSH message, the reply is at most three times as large as
 /// that message.
 #[test]
-fn reply_to_a_push_from_an_old_incarnation_respects_the_amplification_limit() {
+fn reply_to_an_outdated_push_respects_the_amplification_limit() {
     let mut sim = Simulation::new(4);
     let nodes = start_cluster(&mut sim, 30, &config());
     for &node in &nodes {
@@ -124,7 +124,7 @@ fn reply_to_a_push_from_an_old_incarnation_respects_the_amplification_limit() {
 /// SYNs that carry the receiver's own id and an implausible generation are subject to the usual rate limit
 /// and amplification limit.
 #[test]
-fn syns_forged_in_the_receivers_own_name_are_rate_limited() {
+fn syns_impersonating_the_receiver_are_rate_limited() {
     let mut sim = Simulation::new(5);
     let nodes = start_cluster(&mut sim, 5, &config());
     let outsider = sim.start("stranger", Config::new("another"), &[]);
@@ -166,7 +166,7 @@ fn syns_forged_in_the_receivers_own_name_are_rate_limited() {
 fn corrupt_datagrams_are_rejected() {
     let mut sim = Simulation::new(4);
     let nodes = start_cluster(&mut sim, 3, &config());
-    let valid_datagram = syn_requesting_everything();
+    let valid_datagram = encode_unknown_node_syn();
     let state_hash = sim.core(nodes[0]).state_hash();
     let counts_before = sim.counts();
     for bit in 0..8 * valid_datagram.len() {
@@ -213,13 +213,13 @@ fn forged_advertisement_of_large_state_triggers_no_fetch() {
 /// Thousands of datagrams are spoofed from a healthy node's address. They do not use up the rate limit that
 /// the node's real messages need, so the node is never marked as unreachable.
 #[test]
-fn flood_spoofed_from_a_members_address_does_not_make_it_unreachable() {
+fn spoofed_flood_does_not_make_the_impersonated_member_unreachable() {
     let mut sim = Simulation::new(6);
     let nodes = start_cluster(&mut sim, 5, &config());
     for _ in 0..1_000 {
         for &node in nodes.iter().filter(|node| **node != nodes[1]) {
             for _ in 0..10 {
-                sim.inject(node, nodes[1].address(), &syn_requesting_everything());
+                sim.inject(node, nodes[1].address(), &encode_unknown_node_syn());
             }
         }
         sim.run(SECOND / 50);

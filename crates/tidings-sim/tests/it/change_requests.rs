@@ -13,11 +13,11 @@ use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster, value_text};
 
-fn allow_config_requests(config: Config) -> Config {
+fn with_change_requests_allowed(config: Config) -> Config {
     Config { requests: RequestPolicy::Keys(vec!["config/*".to_owned()]), ..config }
 }
 
-fn change_request(key: &str, value: Option<&str>, expected_revision: Option<Revision>) -> Request {
+fn build_change_request(key: &str, value: Option<&str>, expected_revision: Option<Revision>) -> Request {
     Request { expected: expected_revision, ..Request::new(Key::new(key).unwrap(), value.map(Value::from)) }
 }
 
@@ -28,7 +28,7 @@ fn request_color_change(
     owner: NodeIndex,
     value: &str,
 ) -> RequestId {
-    sim.request(requester, owner, change_request("config/color", Some(value), None), MINUTE).expect("it asks")
+    sim.request(requester, owner, build_change_request("config/color", Some(value), None), MINUTE).expect("it asks")
 }
 
 /// Returns a cluster of three nodes that accept requests, with the invariant checker enabled. The tests use
@@ -36,7 +36,7 @@ fn request_color_change(
 fn three_node_cluster(seed: u64, config: Config) -> (Simulation, [NodeIndex; 3]) {
     let mut sim = Simulation::new(seed);
     sim.enable_checker();
-    let nodes = start_cluster(&mut sim, 3, &allow_config_requests(config));
+    let nodes = start_cluster(&mut sim, 3, &with_change_requests_allowed(config));
     (sim, [nodes[0], nodes[1], nodes[2]])
 }
 
@@ -46,12 +46,12 @@ fn run_until_answered(sim: &mut Simulation, requester: NodeIndex, answer_count: 
 }
 
 /// Returns the outcome of the most recently answered request of `requester`.
-fn last_outcome(sim: &Simulation, requester: NodeIndex) -> &Result<RequestOutcome, UnansweredReason> {
+fn last_request_outcome(sim: &Simulation, requester: NodeIndex) -> &Result<RequestOutcome, UnansweredReason> {
     &sim.answers(requester).last().expect("an answer").1
 }
 
 fn is_last_request_applied(sim: &Simulation, requester: NodeIndex) -> bool {
-    matches!(last_outcome(sim, requester), Ok(RequestOutcome::Applied(_)))
+    matches!(last_request_outcome(sim, requester), Ok(RequestOutcome::Applied(_)))
 }
 
 /// Returns how many events `viewer` emitted that set `owner`'s `config/color` to `color`.
@@ -65,7 +65,7 @@ fn color_event_count(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, colo
 }
 
 /// Returns how many of `node`'s own keys start with `prefix`, not counting tombstones.
-fn own_entry_count(sim: &Simulation, node: NodeIndex, prefix: &str) -> usize {
+fn count_keys_with_prefix(sim: &Simulation, node: NodeIndex, prefix: &str) -> usize {
     let own_replica = sim.core(node).replica(sim.name(node).id()).expect("a node has its own replica");
     own_replica
         .entries()
@@ -78,7 +78,7 @@ fn own_entry_count(sim: &Simulation, node: NodeIndex, prefix: &str) -> usize {
 fn assert_cluster_settles(sim: &mut Simulation, requester: NodeIndex) {
     sim.run(20 * SECOND);
     assert_eq!(sim.first_violation(), None);
-    assert_eq!(own_entry_count(sim, requester, "tidings/req/"), 0);
+    assert_eq!(count_keys_with_prefix(sim, requester, "tidings/req/"), 0);
     assert!(sim.has_converged());
 }
 
@@ -88,7 +88,7 @@ fn reachable_owner_responds_within_a_few_round_trips() {
     request_color_change(&mut sim, requester, owner, "green");
     let elapsed = run_until_answered(&mut sim, requester, 1);
     assert!(elapsed < SECOND / 10, "{elapsed:?}");
-    let Ok(RequestOutcome::Applied((generation, version))) = last_outcome(&sim, requester).clone() else {
+    let Ok(RequestOutcome::Applied((generation, version))) = last_request_outcome(&sim, requester).clone() else {
         panic!()
     };
     let versioned = sim.value(owner, owner, "config/color").unwrap();
@@ -118,7 +118,7 @@ fn request_is_relayed_by_a_shared_neighbour() {
     let mut sim = Simulation::new(3);
     sim.enable_checker();
     let nodes: Vec<_> = (0..3)
-        .map(|index| sim.start(&format!("node-{index}"), allow_config_requests(config()), &[]))
+        .map(|index| sim.start(&format!("node-{index}"), with_change_requests_allowed(config()), &[]))
         .collect();
     for (index, neighbours) in [(0, vec![nodes[1]]), (1, vec![nodes[0], nodes[2]]), (2, vec![nodes[1]])] {
         sim.set_neighbours(nodes[index], &neighbours);
@@ -183,7 +183,7 @@ fn request_is_not_repeated_when_the_requester_restarts() {
 /// crash at every millisecond. The request is not applied a second time, even after the owner overwrites the
 /// same key itself.
 #[test]
-fn request_is_applied_once_when_the_owner_restarts_midway() {
+fn change_request_is_applied_once_despite_owner_restarts() {
     for step in 0..40_u32 {
         let (mut sim, [requester, relay, owner]) =
             three_node_cluster(100 + u64::from(step), durable_config());
@@ -212,7 +212,7 @@ fn request_is_applied_once_when_the_owner_restarts_midway() {
 /// Without a disk, an owner remembers nothing of its earlier incarnation. A request that is still pending is
 /// applied again, but only once in the new incarnation.
 #[test]
-fn owner_without_a_disk_applies_a_request_once_per_incarnation() {
+fn diskless_owner_applies_a_change_request_once_per_incarnation() {
     for step in 0..20_u32 {
         let (mut sim, [requester, _, owner]) = three_node_cluster(200 + u64::from(step), config());
         request_color_change(&mut sim, requester, owner, "green");
@@ -253,13 +253,13 @@ fn requests_of_a_new_incarnation_are_not_treated_as_duplicates() {
 }
 
 #[test]
-fn conflicting_request_returns_the_current_revision() {
+fn compare_and_set_conflict_returns_the_current_revision() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(5, config());
     let request_if_revision = |sim: &mut Simulation, value, expected| {
         let answer_count = sim.answers(requester).len() + 1;
-        sim.request(requester, owner, change_request("config/color", value, expected), MINUTE).unwrap();
+        sim.request(requester, owner, build_change_request("config/color", value, expected), MINUTE).unwrap();
         run_until_answered(sim, requester, answer_count);
-        last_outcome(sim, requester).clone().expect("an outcome")
+        last_request_outcome(sim, requester).clone().expect("an outcome")
     };
     let generation = sim.core(owner).generation();
     let unwritten_revision = (generation, sim.core(owner).own_version());
@@ -285,14 +285,14 @@ fn conflicting_request_returns_the_current_revision() {
 }
 
 #[test]
-fn refusal_includes_its_reason() {
+fn refused_change_request_reports_the_reason() {
     let (mut sim, [requester, _, owner]) =
         three_node_cluster(6, Config { max_value: 100, max_keys: 4, ..config() });
     let refusal_reason = |sim: &mut Simulation, key: &str, value: Option<&str>| {
         let answer_count = sim.answers(requester).len() + 1;
-        sim.request(requester, owner, change_request(key, value, None), MINUTE).unwrap();
+        sim.request(requester, owner, build_change_request(key, value, None), MINUTE).unwrap();
         run_until_answered(sim, requester, answer_count);
-        match last_outcome(sim, requester) {
+        match last_request_outcome(sim, requester) {
             Ok(RequestOutcome::Refused(reason)) => reason.clone(),
             Ok(RequestOutcome::NotAllowed) => "not allowed".to_owned(),
             Ok(RequestOutcome::Absent) => "absent".to_owned(),
@@ -310,31 +310,31 @@ fn refusal_includes_its_reason() {
     let reason = refusal_reason(&mut sim, "config/more", Some("x"));
     assert_eq!(reason, "this node would have more than 4 keys, deleted ones included");
     let reserved_key_result =
-        sim.request(requester, owner, change_request("tidings/departed", Some(""), None), MINUTE);
+        sim.request(requester, owner, build_change_request("tidings/departed", Some(""), None), MINUTE);
     assert!(matches!(reserved_key_result, Err(RequestError::Write(_))));
     assert_cluster_settles(&mut sim, requester);
 }
 
 /// The default request policy allows no keys.
 #[test]
-fn requests_are_refused_by_default() {
+fn change_requests_are_refused_by_default() {
     let mut sim = Simulation::new(7);
     let nodes = start_cluster(&mut sim, 2, &config());
     request_color_change(&mut sim, nodes[0], nodes[1], "green");
     run_until_answered(&mut sim, nodes[0], 1);
-    assert!(matches!(last_outcome(&sim, nodes[0]), Ok(RequestOutcome::NotAllowed)));
+    assert!(matches!(last_request_outcome(&sim, nodes[0]), Ok(RequestOutcome::NotAllowed)));
     assert_eq!(sim.value(nodes[1], nodes[1], "config/color"), None);
 }
 
 /// A request that times out is withdrawn, so an owner that returns later does not apply it.
 #[test]
-fn request_is_withdrawn_when_it_times_out() {
+fn timed_out_change_request_is_withdrawn() {
     let (mut sim, [requester, relay, owner]) = three_node_cluster(8, durable_config());
     sim.crash(owner);
-    let request = change_request("config/color", Some("green"), None);
+    let request = build_change_request("config/color", Some("green"), None);
     sim.request(requester, owner, request, 3 * SECOND).unwrap();
     assert_eq!(run_until_answered(&mut sim, requester, 1), 3 * SECOND);
-    assert_eq!(*last_outcome(&sim, requester), Err(UnansweredReason::Late));
+    assert_eq!(*last_request_outcome(&sim, requester), Err(UnansweredReason::Late));
     sim.run(10 * SECOND);
     sim.restart(owner, DiskAfterCrash::Kept);
     sim.run(30 * SECOND);
@@ -345,19 +345,19 @@ fn request_is_withdrawn_when_it_times_out() {
 /// A node may have at most 64 change requests pending. The owner tracks them in a single entry per requester.
 /// Once the requests are complete, that entry shrinks to a watermark of a few bytes.
 #[test]
-fn pending_requests_are_limited_and_completed_ones_are_cleaned_up() {
+fn change_requests_are_capped_and_cleaned_up() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(9, config());
     sim.network.partition(&[requester], &[owner]);
     for turn in 0..64 {
         request_color_change(&mut sim, requester, owner, &format!("{turn}"));
     }
-    let request = || change_request("config/color", Some("one too many"), None);
+    let request = || build_change_request("config/color", Some("one too many"), None);
     assert_eq!(sim.request(requester, owner, request(), MINUTE), Err(RequestError::TooMany));
     run_until_answered(&mut sim, requester, 64);
     assert_eq!(value_text(&sim, owner, owner, "config/color").as_deref(), Some("63"), "in their order");
     sim.network.heal();
     assert_cluster_settles(&mut sim, requester);
-    assert_eq!(own_entry_count(&sim, owner, "tidings/ack/"), 1);
+    assert_eq!(count_keys_with_prefix(&sim, owner, "tidings/ack/"), 1);
     let own_replica = sim.core(owner).replica(sim.name(owner).id()).unwrap();
     let watermark = own_replica.entry("tidings/ack/node-0").and_then(|entry| entry.value.as_ref()).unwrap();
     assert!(watermark.as_bytes().len() < 16, "{} bytes", watermark.as_bytes().len());
@@ -365,12 +365,12 @@ fn pending_requests_are_limited_and_completed_ones_are_cleaned_up() {
 
 /// A request that cannot be saved is never sent, and does not block later requests.
 #[test]
-fn a_request_that_cannot_be_saved_is_not_sent() {
+fn change_request_is_not_sent_after_a_failed_save() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(10, durable_config());
     sim.break_disk(requester, true);
     request_color_change(&mut sim, requester, owner, "green");
     run_until_answered(&mut sim, requester, 1);
-    assert_eq!(*last_outcome(&sim, requester), Err(UnansweredReason::Unsaved));
+    assert_eq!(*last_request_outcome(&sim, requester), Err(UnansweredReason::Unsaved));
     sim.break_disk(requester, false);
     sim.run(5 * SECOND);
     request_color_change(&mut sim, requester, owner, "blue");
@@ -382,7 +382,7 @@ fn a_request_that_cannot_be_saved_is_not_sent() {
 
 /// An owner that cannot save its response sends it once its disk works again.
 #[test]
-fn an_owner_whose_disk_fails_answers_later() {
+fn owner_responds_after_recovering_from_a_disk_failure() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(11, durable_config());
     sim.break_disk(owner, true);
     request_color_change(&mut sim, requester, owner, "green");
@@ -397,13 +397,13 @@ fn an_owner_whose_disk_fails_answers_later() {
 
 /// A requester that leaves stops waiting for responses, and its pending requests are never applied.
 #[test]
-fn leaving_withdraws_pending_requests() {
+fn leaving_requester_withdraws_pending_change_requests() {
     let (mut sim, [requester, relay, owner]) = three_node_cluster(12, durable_config());
     sim.crash(owner);
     request_color_change(&mut sim, requester, owner, "green");
     sim.run(SECOND);
     sim.leave(requester);
-    assert_eq!(*last_outcome(&sim, requester), Err(UnansweredReason::Left));
+    assert_eq!(*last_request_outcome(&sim, requester), Err(UnansweredReason::Left));
     sim.run_until(10 * SECOND, |sim| sim.core(requester).has_left()).expect("the leave completes");
     sim.crash(requester);
     sim.restart(owner, DiskAfterCrash::Kept);
@@ -417,10 +417,10 @@ fn leaving_withdraws_pending_requests() {
 /// A change request is complete once it has been answered, even if the requester then fails to save the
 /// request's removal to disk.
 #[test]
-fn request_is_answered_once_even_if_its_withdrawal_cannot_be_saved() {
+fn requester_disk_failure_causes_no_duplicate_response() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(13, durable_config());
     request_color_change(&mut sim, requester, owner, "green");
-    sim.run_until(SECOND, |sim| own_entry_count(sim, requester, "tidings/req/") == 1).expect("it is saved");
+    sim.run_until(SECOND, |sim| count_keys_with_prefix(sim, requester, "tidings/req/") == 1).expect("it is saved");
     sim.break_disk(requester, true);
     run_until_answered(&mut sim, requester, 1);
     sim.run(2 * MINUTE);
@@ -438,10 +438,10 @@ fn request_is_answered_once_even_if_its_withdrawal_cannot_be_saved() {
 /// the request was in transit. It can also make the key ephemeral. Such a key is gone after the owner
 /// restarts, although the owner's disk records the request as applied.
 #[test]
-fn requested_write_keeps_its_ttl_or_ephemeral_lifetime() {
+fn change_request_can_set_a_ttl_or_ephemeral_lifetime() {
     let (mut sim, [requester, relay, owner]) = three_node_cluster(14, durable_config());
     let request_with_lifetime =
-        |lifetime| Request { lifetime, ..change_request("config/color", Some("green"), None) };
+        |lifetime| Request { lifetime, ..build_change_request("config/color", Some("green"), None) };
     sim.crash(owner);
     sim.request(requester, owner, request_with_lifetime(Lifetime::ttl(5 * SECOND)), MINUTE).unwrap();
     sim.run(10 * SECOND);
@@ -470,12 +470,12 @@ fn requested_write_keeps_its_ttl_or_ephemeral_lifetime() {
 
 /// A request that times out before it reaches the disk is never sent.
 #[test]
-fn request_that_times_out_before_it_is_saved_is_not_sent() {
+fn unsaved_change_request_is_not_sent_after_timing_out() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(15, durable_config());
-    sim.request(requester, owner, change_request("config/color", Some("green"), None), SECOND / 1_000)
+    sim.request(requester, owner, build_change_request("config/color", Some("green"), None), SECOND / 1_000)
         .unwrap();
     run_until_answered(&mut sim, requester, 1);
-    assert_eq!(*last_outcome(&sim, requester), Err(UnansweredReason::Late));
+    assert_eq!(*last_request_outcome(&sim, requester), Err(UnansweredReason::Late));
     assert_cluster_settles(&mut sim, requester);
     assert_eq!(color_event_count(&sim, owner, owner, "green"), 0);
 }

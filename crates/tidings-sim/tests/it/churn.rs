@@ -8,7 +8,7 @@ use tidings_core::{Config, EventKind, MemberState};
 use tidings_services::{Instance, Label, Registration, collect_instances};
 use tidings_sim::{NodeIndex, PausedDelivery, Simulation};
 
-use crate::{MINUTE, SECOND, config, live_count, member_state, start_cluster, value_text};
+use crate::{MINUTE, SECOND, config, live_member_count, member_state, start_cluster, value_text};
 
 /// Starts `count` pods that join through the first node, and crashes them after `lifetime`.
 fn start_and_crash_pods(sim: &mut Simulation, count: usize, lifetime: Duration) -> Vec<NodeIndex> {
@@ -32,11 +32,11 @@ fn settled_cluster(seed: u64, count: usize) -> (Simulation, Vec<NodeIndex>) {
 
 /// Runs until each of `survivors` reports only the survivors as live, and returns how long that took.
 fn run_until_only_survivors_are_live(sim: &mut Simulation, survivors: &[NodeIndex]) -> Duration {
-    let is_done = |sim: &Simulation| survivors.iter().all(|&node| live_count(sim, node) == survivors.len());
+    let is_done = |sim: &Simulation| survivors.iter().all(|&node| live_member_count(sim, node) == survivors.len());
     sim.run_until(10 * MINUTE, is_done).expect("the dead are marked as unreachable")
 }
 
-fn was_ever_live(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex, since: Duration) -> bool {
+fn was_reported_live_since(sim: &Simulation, viewer: NodeIndex, subject: NodeIndex, since: Duration) -> bool {
     let events =
         sim.events(viewer).iter().filter(|(event_at, _)| event_at.since(Default::default()) >= since);
     events
@@ -106,11 +106,11 @@ fn new_node_never_reports_known_dead_nodes_as_live() {
         run_until_only_survivors_are_live(&mut sim, &nodes);
         let new_node = sim.start("newcomer", config(), &nodes[..1]);
         sim.run(MINUTE);
-        assert_eq!(live_count(&sim, new_node), 4);
+        assert_eq!(live_member_count(&sim, new_node), 4);
         for pod in pods {
             assert_eq!(member_state(&sim, new_node, pod), Some(MemberState::Unreachable));
             assert!(
-                !was_ever_live(&sim, new_node, pod, Duration::ZERO),
+                !was_reported_live_since(&sim, new_node, pod, Duration::ZERO),
                 "one of {dead_count} dead nodes was live"
             );
         }
@@ -118,20 +118,20 @@ fn new_node_never_reports_known_dead_nodes_as_live() {
 }
 
 #[test]
-fn new_node_sees_a_node_as_live_that_its_seed_wrongly_marked_unreachable() {
+fn new_node_does_not_inherit_a_seeds_false_positive() {
     let (mut sim, nodes) = settled_cluster(3, 4);
     sim.network.partition(&nodes[..2], &nodes[2..]);
     run_until_only_survivors_are_live(&mut sim, &nodes[..2]);
     // The new node is on neither side of the partition, so it reaches all four nodes.
     let new_node = sim.start("newcomer", config(), &nodes[..1]);
     let elapsed = sim
-        .run_until(MINUTE, |sim| live_count(sim, new_node) == 5)
+        .run_until(MINUTE, |sim| live_member_count(sim, new_node) == 5)
         .expect("the new node finds the other side");
     assert!(elapsed <= 10 * SECOND, "{elapsed:?}");
 }
 
 #[test]
-fn a_crash_is_detected_as_usual_when_another_node_takes_the_address() {
+fn address_reuse_does_not_delay_crash_detection() {
     for seed in 0..5 {
         let (mut sim, nodes) = settled_cluster(seed, 4);
         sim.crash(nodes[3]);
@@ -147,7 +147,7 @@ fn a_crash_is_detected_as_usual_when_another_node_takes_the_address() {
 }
 
 #[test]
-fn lookups_stop_falling_back_to_a_dead_instance_once_its_address_is_reused() {
+fn lookup_fallback_skips_dead_instances_at_reused_addresses() {
     let (mut sim, nodes) = settled_cluster(4, 3);
     let label = |text| Label::new(text).expect("a label");
     let mut register = |id, registration: Registration| {
@@ -184,7 +184,7 @@ fn lookups_stop_falling_back_to_a_dead_instance_once_its_address_is_reused() {
 /// The paused node's socket then holds the dead node's last heartbeats.
 ///
 /// Returns the simulation, its nodes and the time at which the first node resumed.
-fn pause_during_a_crash(
+fn simulate_crash_during_pause(
     seed: u64,
     config: &Config,
     pause: Duration,
@@ -208,9 +208,9 @@ fn datagrams_queued_during_a_pause_do_not_revive_a_dead_node() {
     // After the longer pause, the others have forgotten the dead node and dropped its death certificate.
     for pause in [8 * SECOND, 5 * MINUTE] {
         for seed in 0..20 {
-            let (sim, nodes, resumed_at) = pause_during_a_crash(seed, &config, pause);
+            let (sim, nodes, resumed_at) = simulate_crash_during_pause(seed, &config, pause);
             for &viewer in &nodes[1..3] {
-                assert!(!was_ever_live(&sim, viewer, nodes[3], resumed_at), "seed {seed}, pause {pause:?}");
+                assert!(!was_reported_live_since(&sim, viewer, nodes[3], resumed_at), "seed {seed}, pause {pause:?}");
                 assert_eq!(member_state(&sim, viewer, nodes[0]), Some(MemberState::Live));
             }
         }
@@ -220,6 +220,6 @@ fn datagrams_queued_during_a_pause_do_not_revive_a_dead_node() {
 #[test]
 fn datagrams_queued_during_a_pause_are_not_counted_as_a_flood() {
     let config = Config { interval: SECOND / 10, ..config() };
-    let (sim, nodes, _) = pause_during_a_crash(0, &config, MINUTE);
+    let (sim, nodes, _) = simulate_crash_during_pause(0, &config, MINUTE);
     assert_eq!(sim.core(nodes[0]).drop_counts().get("flood"), None);
 }

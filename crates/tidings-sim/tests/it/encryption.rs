@@ -7,7 +7,7 @@ use tidings_core::{EventKind, MemberState};
 use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, Key, Keyring};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
-use crate::{SECOND, durable_config, member_state, see_each_other_live, start_cluster, value_text};
+use crate::{SECOND, durable_config, member_state, are_mutually_live, start_cluster, value_text};
 
 fn keyring_from_repeated_bytes(key_bytes: &[u8]) -> Keyring {
     Keyring::new(key_bytes.iter().map(|&byte| Key::new([byte; Key::LEN]))).expect("keys")
@@ -19,7 +19,7 @@ fn encrypted_cluster(seed: u64, node_count: usize) -> (Simulation, Vec<NodeIndex
     sim.set_encryption(Some(keyring_from_repeated_bytes(&[7])), false);
     sim.enable_capture();
     let nodes = start_cluster(&mut sim, node_count, &durable_config());
-    sim.run_until(20 * SECOND, |sim| see_each_other_live(sim, &nodes)).expect("the cluster forms");
+    sim.run_until(20 * SECOND, |sim| are_mutually_live(sim, &nodes)).expect("the cluster forms");
     (sim, nodes)
 }
 
@@ -39,7 +39,7 @@ fn encrypted_cluster_spreads_writes_and_detects_a_crash() {
         };
         sim.run_until(20 * SECOND, is_crash_detected).expect("all nodes detect the crash");
         sim.restart(nodes[3], DiskAfterCrash::Kept);
-        sim.run_until(20 * SECOND, |sim| see_each_other_live(sim, &nodes)).expect("the node is live again");
+        sim.run_until(20 * SECOND, |sim| are_mutually_live(sim, &nodes)).expect("the node is live again");
         let plaintext_count =
             sim.captured().iter().filter(|captured| captured.bytes.first() != Some(&b'E')).count();
         assert_eq!(plaintext_count, 0, "every datagram is encrypted");
@@ -49,7 +49,7 @@ fn encrypted_cluster_spreads_writes_and_detects_a_crash() {
 /// Replaying a crashed node's datagrams does not make it live on any node, even on a node that has restarted
 /// since.
 #[test]
-fn replayed_datagrams_change_nothing() {
+fn replayed_datagrams_do_not_revive_a_crashed_node() {
     for seed in 0..6 {
         let (mut sim, nodes) = encrypted_cluster(seed, 6);
         sim.set(nodes[5], "color", "green");
@@ -98,13 +98,13 @@ fn node_with_a_different_key_cannot_join() {
     sim.crash(outsider);
     sim.restart(outsider, DiskAfterCrash::Kept);
     let all_nodes: Vec<_> = nodes.iter().copied().chain([outsider]).collect();
-    sim.run_until(20 * SECOND, |sim| see_each_other_live(sim, &all_nodes))
+    sim.run_until(20 * SECOND, |sim| are_mutually_live(sim, &all_nodes))
         .expect("the node joins once it has the key");
 }
 
 /// A gossip exchange between two nodes with identical state takes at most 224 bytes, counting both messages.
 #[test]
-fn an_idle_exchange_stays_small() {
+fn encrypted_idle_gossip_exchange_stays_small() {
     let (mut sim, nodes) = encrypted_cluster(1, 2);
     sim.run(60 * SECOND);
     let captured_before = sim.captured().len();

@@ -12,7 +12,7 @@ use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulatio
 use crate::{MINUTE, SECOND, config, member_state, start_cluster};
 
 /// Returns how many times `viewer` has marked a node as unreachable since `start_time`.
-fn marked_unreachable_count(sim: &Simulation, viewer: NodeIndex, start_time: Duration) -> usize {
+fn count_unreachable_events(sim: &Simulation, viewer: NodeIndex, start_time: Duration) -> usize {
     let start_moment = Moment::default() + start_time;
     let events = sim.events(viewer).iter().filter(|(event_at, _)| *event_at >= start_moment);
     events.filter(|(_, event)| matches!(event.kind, EventKind::Unreachable { .. })).count()
@@ -123,7 +123,7 @@ fn graceful_leave_is_not_reported_as_a_crash() {
     let started_at = sim.now();
     sim.run(5 * MINUTE);
     assert!(all_see_departed(&sim), "the node stays departed");
-    assert!(others.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0));
+    assert!(others.iter().all(|&node| count_unreachable_events(&sim, node, started_at) == 0));
 }
 
 /// A node that resumes from a pause has heard nothing from its peers, but does not mark them as unreachable.
@@ -141,7 +141,7 @@ fn resumed_node_marks_no_peer_unreachable() {
             sim.resume(nodes[3]);
             sim.run(2 * MINUTE);
             assert_eq!(
-                marked_unreachable_count(&sim, nodes[3], resumed_at),
+                count_unreachable_events(&sim, nodes[3], resumed_at),
                 0,
                 "after {seconds} s, datagrams {paused_delivery:?}"
             );
@@ -153,7 +153,7 @@ fn resumed_node_marks_no_peer_unreachable() {
 /// With a very high phi threshold, a crashed node is probed for a long time before it is marked as
 /// unreachable. No counter overflows meanwhile.
 #[test]
-fn probing_a_crashed_node_for_an_hour_does_not_overflow() {
+fn hour_of_failed_probes_causes_no_overflow() {
     let mut sim = Simulation::new(6);
     let high_threshold_config = Config { threshold: 100.0, ..config() };
     let nodes = start_cluster(&mut sim, 3, &high_threshold_config);
@@ -172,7 +172,7 @@ fn no_false_positives_in_an_hour_of_25_percent_loss() {
         let started_at = sim.now();
         sim.run(60 * MINUTE);
         assert!(
-            nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0),
+            nodes.iter().all(|&node| count_unreachable_events(&sim, node, started_at) == 0),
             "{node_count} nodes"
         );
     }
@@ -212,7 +212,7 @@ fn new_node_sees_all_members_of_an_idle_cluster_as_live() {
         sim.run(MINUTE);
         assert_eq!(sim.core(new_node).member_counts()[0], (MemberState::Live, node_count + 1));
         assert_eq!(
-            marked_unreachable_count(&sim, new_node, Duration::ZERO),
+            count_unreachable_events(&sim, new_node, Duration::ZERO),
             0,
             "{node_count} nodes with {key_count} keys"
         );
@@ -262,7 +262,7 @@ fn short_stall_is_not_reported_as_a_crash() {
             sim.run(10 * SECOND);
         }
         assert!(
-            nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0),
+            nodes.iter().all(|&node| count_unreachable_events(&sim, node, started_at) == 0),
             "seed {seed}"
         );
     }
@@ -285,7 +285,7 @@ fn single_cut_link_makes_neither_end_unreachable() {
         }
         sim.run(30 * MINUTE);
         assert!(
-            nodes.iter().all(|&node| marked_unreachable_count(&sim, node, started_at) == 0),
+            nodes.iter().all(|&node| count_unreachable_events(&sim, node, started_at) == 0),
             "{cut_directions:?}"
         );
         sim.set(nodes[2], "color", "green");
@@ -322,7 +322,7 @@ fn five_nodes_detect_a_crash_despite_25_percent_loss() {
 /// The replication lag that a node reports stays at a few intervals while all nodes write. On a partitioned
 /// node, the lag grows until the node marks its peers as unreachable.
 #[test]
-fn replication_lag_stays_bounded_under_writes_and_grows_in_a_partition() {
+fn replication_lag_grows_only_during_a_partition() {
     let mut sim = Simulation::new(7);
     let nodes = sim.start_warm(16, &config());
     let lag = |sim: &Simulation, node: NodeIndex| sim.core(node).lag(sim.moment());

@@ -5,7 +5,7 @@
 use tidings_core::{Config, MemberState, Mode, RumorSpread};
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
-use crate::{MINUTE, SECOND, config, member_state, see_each_other_live, value_text};
+use crate::{MINUTE, SECOND, config, member_state, are_mutually_live, value_text};
 
 const MODES: [Mode; 3] = [Mode::PushPull, Mode::Push, Mode::Pull];
 
@@ -21,7 +21,7 @@ fn converged_pair(seed: u64, mode: Mode) -> (Simulation, [NodeIndex; 2]) {
     let ann = sim.start("ann", slow_config, &[]);
     let bob = sim.start("bob", Config { threshold: 100.0, ..config_with_mode(mode) }, &[ann]);
     sim.run(5 * MINUTE);
-    assert!(sim.has_converged() && see_each_other_live(&sim, &[ann, bob]));
+    assert!(sim.has_converged() && are_mutually_live(&sim, &[ann, bob]));
     (sim, [ann, bob])
 }
 
@@ -36,7 +36,7 @@ fn measure_traffic_until(sim: &mut Simulation, is_done: impl Fn(&Simulation) -> 
 /// An exchange that carries updates takes one message in push mode, two in pull mode and three in push-pull
 /// mode.
 #[test]
-fn each_mode_uses_its_expected_number_of_messages() {
+fn messages_per_exchange_match_the_gossip_mode() {
     for (mode, expected_messages) in [(Mode::PushPull, 3), (Mode::Push, 1), (Mode::Pull, 2)] {
         let (mut sim, [ann, bob]) = converged_pair(1, mode);
         if mode != Mode::Push {
@@ -61,7 +61,7 @@ fn each_mode_uses_its_expected_number_of_messages() {
 /// A reply may span several datagrams, which can arrive out of order. The receiver then requests the missing
 /// part immediately, instead of waiting for the next digest to reveal the gap.
 #[test]
-fn reordered_datagrams_of_one_reply_are_repaired_immediately() {
+fn reordered_reply_datagrams_trigger_an_immediate_repair() {
     for seed in 0..20 {
         let (mut sim, [ann, bob]) = converged_pair(seed, Mode::Push);
         sim.network.latency = (SECOND / 1_000, SECOND / 50);
@@ -77,7 +77,7 @@ fn reordered_datagrams_of_one_reply_are_repaired_immediately() {
 }
 
 #[test]
-fn idle_round_takes_two_messages_or_one_in_push_mode() {
+fn idle_round_message_count_matches_the_gossip_mode() {
     for (mode, expected_messages) in [(Mode::PushPull, 2), (Mode::Push, 1), (Mode::Pull, 2)] {
         let (mut sim, _) = converged_pair(2, mode);
         let counts_before = sim.counts();
@@ -88,7 +88,7 @@ fn idle_round_takes_two_messages_or_one_in_push_mode() {
 
 /// When a push reveals a missing update, the receiver pulls it immediately and counts that as a repair.
 #[test]
-fn gap_revealed_by_a_push_is_repaired_by_a_pull() {
+fn version_gap_in_a_push_triggers_a_pull() {
     let (mut sim, [ann, bob]) = converged_pair(3, Mode::Push);
     sim.network.loss = PerMille(1_000);
     sim.set(bob, "color", "green");
@@ -128,7 +128,7 @@ fn every_mode_converges_without_false_positives() {
                 )
             })
             .collect();
-        sim.run_until(5 * MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("the cluster forms");
+        sim.run_until(5 * MINUTE, |sim| are_mutually_live(sim, &nodes)).expect("the cluster forms");
         for (turn, &node) in nodes.iter().enumerate() {
             sim.set(node, "turn", &turn.to_string());
         }
@@ -160,7 +160,7 @@ fn every_mode_detects_a_crash_and_a_leave() {
         let nodes: Vec<_> = (0..8)
             .map(|index| sim.start(&format!("node-{index}"), config_with_mode(mode), &[NodeIndex(0)]))
             .collect();
-        sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("the cluster forms");
+        sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes)).expect("the cluster forms");
         sim.run(MINUTE);
         sim.crash(nodes[5]);
         sim.leave(nodes[6]);

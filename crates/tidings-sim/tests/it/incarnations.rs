@@ -7,7 +7,7 @@ use tidings_core::{Config, Event, EventKind, Generation, MemberState};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::{
-    MINUTE, SECOND, config, durable_config, member_state, see_each_other_live, start_cluster, value_text,
+    MINUTE, SECOND, config, durable_config, member_state, are_mutually_live, start_cluster, value_text,
 };
 
 const HOUR_MILLIS: i64 = 3_600_000;
@@ -30,7 +30,7 @@ fn restart_last_node(
     sim.run(SECOND);
     sim.set(last_node, "life", "second");
     let has_converged = |sim: &Simulation| {
-        see_each_other_live(sim, nodes)
+        are_mutually_live(sim, nodes)
             && sim.has_converged()
             && value_text(sim, nodes[0], last_node, "life").is_some()
     };
@@ -56,7 +56,7 @@ fn cluster_converges_after_a_restart_a_lost_disk_and_a_join() {
     assert!(new_generation > old_generation);
     assert_eq!(value_text(&sim, nodes[0], last_node, "kept"), None, "what was lost is gone everywhere");
     nodes.push(sim.start("newcomer", durable_config(), &[nodes[0]]));
-    sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes) && sim.has_converged())
+    sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes) && sim.has_converged())
         .expect("the new node learns all");
 }
 
@@ -69,18 +69,18 @@ fn a_restart_after_more_than_a_year_is_accepted() {
     let nodes: Vec<_> =
         (0..3).map(|index| sim.start(&format!("node-{index}"), config.clone(), &[NodeIndex(0)])).collect();
     sim.run(400 * 24 * 60 * MINUTE);
-    assert!(see_each_other_live(&sim, &nodes));
+    assert!(are_mutually_live(&sim, &nodes));
     let old_generation = sim.core(nodes[2]).generation();
     sim.crash(nodes[2]);
     sim.restart(nodes[2], DiskAfterCrash::Lost);
     sim.run(24 * 60 * MINUTE);
-    assert!(see_each_other_live(&sim, &nodes));
+    assert!(are_mutually_live(&sim, &nodes));
     assert!(sim.member(nodes[0], nodes[2]).unwrap().generation > old_generation);
 }
 
 /// A node restarts with its clock set back by an hour, once with its data directory and once without.
 #[test]
-fn a_restart_with_an_older_clock_is_accepted() {
+fn peers_accept_a_restart_after_a_clock_rollback() {
     for (seed, disk) in [DiskAfterCrash::Kept, DiskAfterCrash::Lost].into_iter().enumerate() {
         let mut sim = Simulation::new(30 + seed as u64);
         let nodes = start_cluster(&mut sim, 5, &durable_config());
@@ -119,7 +119,7 @@ fn node_rejoins_after_starting_with_a_clock_ten_years_ahead() {
 /// A node starts with its clock ten years ahead, and only one of its two peers is running. After that peer
 /// has refused the node's generation eight times, the node falls back to a plausible generation.
 #[test]
-fn node_with_a_wrong_clock_rejoins_when_only_one_peer_responds() {
+fn clock_skewed_node_rejoins_through_a_single_peer() {
     let mut sim = Simulation::new(11);
     let nodes = start_cluster(&mut sim, 3, &durable_config());
     let old_generation = sim.core(nodes[2]).generation();
@@ -128,7 +128,7 @@ fn node_with_a_wrong_clock_rejoins_when_only_one_peer_responds() {
     }
     sim.set_clock_skew(nodes[2], 10 * YEAR_MILLIS);
     sim.restart(nodes[2], DiskAfterCrash::Lost);
-    sim.run_until(30 * SECOND, |sim| see_each_other_live(sim, &[nodes[0], nodes[2]]))
+    sim.run_until(30 * SECOND, |sim| are_mutually_live(sim, &[nodes[0], nodes[2]]))
         .expect("the node falls back to a plausible generation");
     assert!(sim.core(nodes[2]).generation().0 < old_generation.0 + 600_000);
 }
@@ -148,10 +148,10 @@ fn rejoining_right_after_a_leave_starts_a_new_incarnation() {
         sim.crash(last_node);
         sim.run(Duration::from_millis(50));
         sim.restart(last_node, if seed % 2 == 0 { DiskAfterCrash::Kept } else { DiskAfterCrash::Lost });
-        sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes) && sim.has_converged())
+        sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes) && sim.has_converged())
             .expect("the node is live again");
         sim.run(MINUTE);
-        assert!(see_each_other_live(&sim, &nodes), "the node stays live");
+        assert!(are_mutually_live(&sim, &nodes), "the node stays live");
         assert!(sim.member(nodes[0], last_node).unwrap().generation > old_generation);
     }
 }
@@ -159,7 +159,7 @@ fn rejoining_right_after_a_leave_starts_a_new_incarnation() {
 /// A write is not gossiped before it is on disk, so no peer has the write if its owner crashes while saving
 /// it.
 #[test]
-fn write_becomes_visible_only_after_it_is_persisted() {
+fn write_is_persisted_before_being_gossiped() {
     let mut sim = Simulation::new(6);
     let nodes = start_cluster(&mut sim, 3, &durable_config());
     for (turn, crash_after_micros) in [500, 1_500, 2_500].into_iter().enumerate() {
@@ -175,7 +175,7 @@ fn write_becomes_visible_only_after_it_is_persisted() {
             "no peer has the write yet"
         );
         sim.restart(nodes[2], DiskAfterCrash::Kept);
-        sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes) && sim.has_converged())
+        sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes) && sim.has_converged())
             .expect("the node is live again");
         assert_eq!(visible_after.is_some(), crash_after_micros > 2_000, "saving takes two milliseconds");
         assert_eq!(
@@ -188,7 +188,7 @@ fn write_becomes_visible_only_after_it_is_persisted() {
 
 /// A failing disk makes writes fail. Gossip, failure detection and leaving gracefully keep working.
 #[test]
-fn failing_disk_loses_writes_but_does_not_stop_gossip() {
+fn disk_failure_fails_writes_but_does_not_stop_gossip() {
     let mut sim = Simulation::new(7);
     let nodes = start_cluster(&mut sim, 4, &durable_config());
     sim.set(nodes[3], "color", "green");
@@ -217,7 +217,7 @@ fn failing_disk_loses_writes_but_does_not_stop_gossip() {
 /// An owner deletes and adds keys while its state is at the size limit. Nodes whose replicas lag behind never
 /// reject that state as too large. The owner can also still announce that it is leaving.
 #[test]
-fn replicas_keep_up_with_an_owner_at_its_size_limit() {
+fn replication_continues_at_the_state_size_limit() {
     let mut sim = Simulation::new(8);
     let limited_config = Config { max_bytes: 4_000, max_keys: 8, ..config() };
     let nodes = start_cluster(&mut sim, 3, &limited_config);
@@ -280,7 +280,7 @@ fn restart_during_an_exchange_does_not_mix_incarnations() {
 /// latest write of a key, the replica must hold that write. A delta must therefore never raise `max_version`
 /// past entries that it leaves out.
 #[test]
-fn replica_version_never_runs_ahead_of_its_entries() {
+fn replica_holds_every_write_up_to_max_version() {
     let mut sim = Simulation::new(15);
     let nodes = start_cluster(&mut sim, 4, &config());
     sim.network.latency = (SECOND / 1_000, SECOND / 5);

@@ -4,7 +4,7 @@
 use tidings_core::{Config, MemberState, Moment, RumorSpread};
 use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, StreamFault};
 
-use crate::{MINUTE, SECOND, config, live_count};
+use crate::{MINUTE, SECOND, config, live_member_count};
 
 /// With three thousand nodes, a full digest does not fit in a datagram. In other gossip systems, that has
 /// made nodes stop responding. Here, a join and a write must still reach every node.
@@ -13,7 +13,7 @@ fn join_and_write_reach_three_thousand_nodes() {
     let mut sim = Simulation::new(3_000);
     sim.network.latency = (SECOND / 100, SECOND / 10);
     let nodes = sim.start_with_known_members(3_000, &config());
-    assert_eq!(live_count(&sim, nodes[2_999]), 3_000);
+    assert_eq!(live_member_count(&sim, nodes[2_999]), 3_000);
 
     let new_node = sim.start("newcomer", config(), &[nodes[7]]);
     let name = sim.name(new_node).clone();
@@ -44,7 +44,7 @@ fn join_and_write_reach_three_thousand_nodes() {
 /// time. The node still joins quickly, because it also learns which state it lacks from any peer that opens a
 /// stream to it.
 #[test]
-fn new_node_fetches_state_from_other_peers_when_its_seed_refuses_streams() {
+fn new_node_fetches_state_despite_a_seed_refusing_streams() {
     let mut sim = Simulation::new(600);
     sim.network.latency = (SECOND / 1_000, SECOND / 100);
     let nodes = sim.start_with_known_members(600, &config());
@@ -61,7 +61,7 @@ fn new_node_fetches_state_from_other_peers_when_its_seed_refuses_streams() {
 /// that theory predicts for unsynchronised timers. The cluster then stays idle for ten minutes.
 #[test]
 #[ignore = "takes minutes and gigabytes: run it with --release"]
-fn ten_thousand_nodes_spread_a_write_and_stay_idle() {
+fn ten_thousand_nodes_spread_a_write_in_the_expected_time() {
     const NODE_COUNT: usize = 10_000;
     let mut sim = Simulation::new(10);
     sim.network.latency = (SECOND / 10, SECOND / 10);
@@ -96,11 +96,11 @@ fn ten_thousand_nodes_spread_a_write_and_stay_idle() {
 /// Nodes started by `start_with_known_members` hold identical state and exchange no entries, but still spread
 /// writes and detect crashes.
 #[test]
-fn preconverged_nodes_stay_idle_but_react_to_a_write_and_a_crash() {
+fn preconverged_cluster_spreads_writes_and_detects_crashes() {
     let mut sim = Simulation::new(100);
     sim.network.latency = (SECOND / 100, SECOND / 10);
     let nodes = sim.start_with_known_members(100, &config());
-    assert!(nodes.iter().all(|&node| live_count(&sim, node) == 100 && sim.events(node).is_empty()));
+    assert!(nodes.iter().all(|&node| live_member_count(&sim, node) == 100 && sim.events(node).is_empty()));
     assert!(sim.has_converged());
     sim.run(10 * MINUTE);
     assert!(nodes.iter().all(|&node| sim.core(node).is_converged() && sim.events(node).is_empty()));
@@ -121,6 +121,6 @@ fn preconverged_nodes_stay_idle_but_react_to_a_write_and_a_crash() {
         "all see the crash"
     );
     sim.restart(nodes[42], tidings_sim::DiskAfterCrash::Lost);
-    sim.run_until(MINUTE, |sim| nodes.iter().all(|&node| live_count(sim, node) == 100))
+    sim.run_until(MINUTE, |sim| nodes.iter().all(|&node| live_member_count(sim, node) == 100))
         .expect("all nodes see the restart");
 }

@@ -3,39 +3,39 @@
 //! Each module covers one area of the protocol, and this file holds the helpers that they share.
 
 mod address_validation;
-mod announcements;
-mod basics;
+mod disk_bypassing_writes;
+mod basic_replication;
 mod change_requests;
 mod churn;
-mod deletes;
+mod deletion_and_expiry;
 mod encryption;
-mod events;
+mod watch_events;
 mod failure_detection;
-mod forgery;
+mod forged_messages;
 mod gossip_modes;
 mod incarnations;
-mod islands;
+mod split_cluster_merging;
 mod large_clusters;
-mod membership;
+mod membership_under_stress;
 mod model_checking;
-mod neighbours;
-mod network_conditions;
-mod network_paths;
+mod restricted_topologies;
+mod membership_under_faults;
+mod mtu_nat_and_dual_stack;
 mod node_identity;
-mod overload;
-mod partitions;
+mod cpu_overload;
+mod lookups_during_partitions;
 mod planted_faults;
 mod regressions;
-mod removal;
+mod node_removal;
 mod restarts;
 mod rumors;
 mod scenario_validation;
 mod service_routing;
-mod services;
-mod spread_time;
-mod streams;
-mod topics;
-mod write_traces;
+mod instances_and_key_assignment;
+mod write_spread_time;
+mod large_state_transfer;
+mod pubsub_topics;
+mod write_propagation_tracing;
 
 use std::time::Duration;
 
@@ -60,17 +60,17 @@ fn start_cluster(sim: &mut Simulation, count: usize, config: &Config) -> Vec<Nod
     let nodes: Vec<_> = (0..count)
         .map(|offset| sim.start(&format!("node-{}", seed_node.0 + offset), config.clone(), &[seed_node]))
         .collect();
-    sim.run_until(2 * MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("the cluster forms");
+    sim.run_until(2 * MINUTE, |sim| are_mutually_live(sim, &nodes)).expect("the cluster forms");
     nodes
 }
 
 /// Returns whether each of `nodes` counts exactly as many live members as there are `nodes`.
-fn see_each_other_live(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
-    nodes.iter().all(|&viewer| live_count(sim, viewer) == nodes.len())
+fn are_mutually_live(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
+    nodes.iter().all(|&viewer| live_member_count(sim, viewer) == nodes.len())
 }
 
 /// Returns how many nodes `viewer` considers live, including itself.
-fn live_count(sim: &Simulation, viewer: NodeIndex) -> usize {
+fn live_member_count(sim: &Simulation, viewer: NodeIndex) -> usize {
     sim.core(viewer).member_counts().iter().find(|(state, _)| *state == MemberState::Live).unwrap().1
 }
 

@@ -76,7 +76,7 @@ fn delta_for_another_incarnation_loses_no_data() {
 }
 
 #[test]
-fn outdated_peer_does_not_resurrect_a_deleted_key_after_a_replica_reset() {
+fn outdated_peer_resurrects_no_key_after_a_replica_reset() {
     for search in [&ONE_INCARNATION_SEARCH, &PARTIAL_GC_SEARCH, &FOUR_NODES_SEARCH] {
         assert_invariants_hold(search);
         let stats = &search.tally;
@@ -164,7 +164,7 @@ fn no_combination_of_gc_and_max_versions_panics() {
 }
 
 #[test]
-fn searches_cover_gaps_delayed_deltas_and_restarts() {
+fn model_searches_cover_version_gaps_delays_and_restarts() {
     let searches = [
         &*ONE_INCARNATION_SEARCH,
         &PARTIAL_GC_SEARCH,
@@ -283,12 +283,12 @@ mod planted {
 
     use super::{Bounds, Invariant, explore};
 
-    fn assert_detected(fault: PlantedFault, invariant: Invariant) {
+    fn assert_fault_detected(fault: PlantedFault, invariant: Invariant) {
         let bounds = Bounds { versions: 4, ..Bounds::default() };
-        assert_detected_within(bounds, fault, invariant);
+        assert_detected_within_bounds(bounds, fault, invariant);
     }
 
-    fn assert_detected_within(bounds: Bounds, fault: PlantedFault, invariant: Invariant) {
+    fn assert_detected_within_bounds(bounds: Bounds, fault: PlantedFault, invariant: Invariant) {
         plant(Some(fault));
         let search = explore(bounds);
         plant(None);
@@ -299,28 +299,28 @@ mod planted {
     }
 
     #[test]
-    fn detects_entries_that_the_owner_never_wrote() {
-        assert_detected(PlantedFault::RelayRewritesVersions, Invariant::NoInvention);
-        assert_detected(PlantedFault::ResetForgesTombstones, Invariant::NoInvention);
+    fn detects_fabricated_entries() {
+        assert_fault_detected(PlantedFault::RelayRewritesVersions, Invariant::NoInvention);
+        assert_fault_detected(PlantedFault::ResetForgesTombstones, Invariant::NoInvention);
     }
 
     #[test]
     fn detects_decreasing_versions() {
-        assert_detected(PlantedFault::AppliesStaleDelta, Invariant::Growth);
+        assert_fault_detected(PlantedFault::AppliesStaleDelta, Invariant::Growth);
     }
 
     #[test]
     fn detects_resurrected_keys() {
-        assert_detected(PlantedFault::OmitsTombstones, Invariant::NoResurrection);
-        assert_detected(PlantedFault::SkipsResetBelowGcVersion, Invariant::NoResurrection);
-        assert_detected(PlantedFault::OmitsGcVersion, Invariant::NoResurrection);
-        assert_detected(PlantedFault::CollectsTombstonesEarly, Invariant::NoResurrection);
+        assert_fault_detected(PlantedFault::OmitsTombstones, Invariant::NoResurrection);
+        assert_fault_detected(PlantedFault::SkipsResetBelowGcVersion, Invariant::NoResurrection);
+        assert_fault_detected(PlantedFault::OmitsGcVersion, Invariant::NoResurrection);
+        assert_fault_detected(PlantedFault::CollectsTombstonesEarly, Invariant::NoResurrection);
     }
 
     #[test]
-    fn detects_replicas_that_miss_writes() {
-        assert_detected(PlantedFault::AppliesDeltaAcrossGap, Invariant::Kept);
-        assert_detected_within(
+    fn detects_writes_missing_from_replicas() {
+        assert_fault_detected(PlantedFault::AppliesDeltaAcrossGap, Invariant::Kept);
+        assert_detected_within_bounds(
             Bounds { lives: 2, ..Bounds::default() },
             PlantedFault::MixesGenerations,
             Invariant::Kept,
@@ -329,12 +329,12 @@ mod planted {
 
     #[test]
     fn detects_a_batch_split_across_deltas() {
-        assert_detected(PlantedFault::SplitsVersionAcrossDeltas, Invariant::Together);
+        assert_fault_detected(PlantedFault::SplitsVersionAcrossDeltas, Invariant::Together);
     }
 
     #[test]
-    fn detects_that_a_replica_applied_a_stale_reset() {
-        assert_detected_within(
+    fn detects_stale_replica_resets() {
+        assert_detected_within_bounds(
             Bounds { versions: 5, ..Bounds::default() },
             PlantedFault::AppliesStaleReset,
             Invariant::Growth,
@@ -342,12 +342,12 @@ mod planted {
     }
 
     #[test]
-    fn detects_truncated_resets() {
-        assert_detected(PlantedFault::TruncatesReset, Invariant::OnlyDeleted);
+    fn detects_truncated_replica_resets() {
+        assert_fault_detected(PlantedFault::TruncatesReset, Invariant::OnlyDeleted);
     }
 
     #[test]
-    fn detects_replica_changes_that_emit_no_event() {
-        assert_detected(PlantedFault::OmitsResetEvents, Invariant::Told);
+    fn detects_missing_change_events() {
+        assert_fault_detected(PlantedFault::OmitsResetEvents, Invariant::Told);
     }
 }

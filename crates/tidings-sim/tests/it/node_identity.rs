@@ -10,12 +10,12 @@ use tidings_core::{
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{
-    MINUTE, SECOND, config, durable_config, live_count, member_state, see_each_other_live, start_cluster,
+    MINUTE, SECOND, config, durable_config, live_member_count, member_state, are_mutually_live, start_cluster,
     value_text,
 };
 
 /// Returns how many restarts of the node called `name` were reported by `viewer`.
-fn restart_count(sim: &Simulation, viewer: NodeIndex, name: &str) -> usize {
+fn count_restart_events(sim: &Simulation, viewer: NodeIndex, name: &str) -> usize {
     let is_restart = |kind: &EventKind| matches!(kind, EventKind::Restarted);
     sim.events(viewer)
         .iter()
@@ -39,7 +39,7 @@ fn new_node_with_a_duplicate_name_does_not_join() {
         assert_eq!((conflict.here, conflict.there), (duplicate.address(), nodes[3].address()));
         assert!(conflict.at_start);
         sim.run(MINUTE);
-        assert!(nodes.iter().all(|&node| restart_count(&sim, node, "node-3") == 0));
+        assert!(nodes.iter().all(|&node| count_restart_events(&sim, node, "node-3") == 0));
         assert_eq!(value_text(&sim, nodes[0], nodes[3], "color").as_deref(), Some("green"));
         assert!(sim.core(nodes[3]).name_conflict().is_none());
     }
@@ -49,7 +49,7 @@ fn new_node_with_a_duplicate_name_does_not_join() {
 /// unreachable. Once they can communicate, exactly one of them stops, and other nodes do not keep switching
 /// between the two.
 #[test]
-fn name_conflict_is_resolved_when_the_seed_was_down_at_startup() {
+fn name_conflict_missed_at_startup_is_resolved_later() {
     for seed in 0..10 {
         let mut sim = Simulation::new(100 + seed);
         let nodes = start_cluster(&mut sim, 6, &config());
@@ -74,7 +74,7 @@ fn name_conflict_is_resolved_when_the_seed_was_down_at_startup() {
             others.iter().all(|&node| value_text(sim, node, winner, "mine").as_deref() == Some(winner_value))
         })
         .expect("the winner is believed");
-        let restart_counts: Vec<_> = others.iter().map(|&node| restart_count(&sim, node, "node-3")).collect();
+        let restart_counts: Vec<_> = others.iter().map(|&node| count_restart_events(&sim, node, "node-3")).collect();
         assert!(restart_counts.iter().all(|&count| count <= 4), "{restart_counts:?}");
         sim.run(2 * MINUTE);
         assert!(sim.core(winner).name_conflict().is_none());
@@ -82,9 +82,9 @@ fn name_conflict_is_resolved_when_the_seed_was_down_at_startup() {
             others
                 .iter()
                 .zip(restart_counts)
-                .all(|(&node, count_before)| restart_count(&sim, node, "node-3") == count_before)
+                .all(|(&node, count_before)| count_restart_events(&sim, node, "node-3") == count_before)
         );
-        assert!(others.iter().all(|&node| live_count(&sim, node) == 6));
+        assert!(others.iter().all(|&node| live_member_count(&sim, node) == 6));
     }
 }
 
@@ -94,9 +94,9 @@ enum NodeOutage {
     /// The node is paused, and its datagrams are either queued or lost.
     Paused(PausedDelivery),
     /// The node is partitioned from all others.
-    Isolated,
+    PartitionedAlone,
     /// The node is partitioned from the cluster together with one other node.
-    IsolatedWithPeer,
+    PartitionedWithPeer,
 }
 
 /// Makes node-3 unavailable after `uptime`, starts a replacement with the same name ten seconds later, and
@@ -104,7 +104,7 @@ enum NodeOutage {
 ///
 /// Returns `true` if only the old process gives up the name, and the other nodes hold the replacement's keys
 /// half a minute later.
-fn does_replacement_keep_its_name(
+fn replacement_wins_name_conflict(
     seed: u64,
     outage: NodeOutage,
     uptime: Duration,
@@ -115,7 +115,7 @@ fn does_replacement_keep_its_name(
     sim.run(uptime);
     sim.set(nodes[3], "who", "old");
     sim.run(5 * SECOND);
-    let isolated = if let NodeOutage::IsolatedWithPeer = outage { &nodes[3..5] } else { &nodes[3..4] };
+    let isolated = if let NodeOutage::PartitionedWithPeer = outage { &nodes[3..5] } else { &nodes[3..4] };
     if let NodeOutage::Paused(paused_delivery) = outage {
         sim.pause(nodes[3], paused_delivery);
     } else {
@@ -146,12 +146,12 @@ fn does_replacement_keep_its_name(
 /// A machine is lost, and a scheduler starts its node elsewhere. When the machine returns, the new process
 /// keeps the name, no matter how recently it started.
 #[test]
-fn returning_node_yields_its_name_to_its_replacement() {
+fn replacement_wins_the_name_conflict_with_a_returning_node() {
     let outages = [
         NodeOutage::Paused(PausedDelivery::Wait),
         NodeOutage::Paused(PausedDelivery::AreLost),
-        NodeOutage::Isolated,
-        NodeOutage::IsolatedWithPeer,
+        NodeOutage::PartitionedAlone,
+        NodeOutage::PartitionedWithPeer,
     ];
     let mut seed = 800;
     for outage in outages {
@@ -159,13 +159,13 @@ fn returning_node_yields_its_name_to_its_replacement() {
             for replacement_age in [Duration::ZERO, SECOND, 20 * SECOND, 2 * MINUTE] {
                 seed += 1;
                 assert!(
-                    does_replacement_keep_its_name(seed, outage, uptime, replacement_age),
+                    replacement_wins_name_conflict(seed, outage, uptime, replacement_age),
                     "{outage:?}, {uptime:?}, {replacement_age:?}"
                 );
             }
         }
         plant(Some(PlantedFault::YieldsNameToReplacedProcess));
-        let keeps_name = does_replacement_keep_its_name(seed, outage, MINUTE, SECOND);
+        let keeps_name = replacement_wins_name_conflict(seed, outage, MINUTE, SECOND);
         plant(None);
         assert!(!keeps_name, "the planted fault must change the result");
     }
@@ -208,7 +208,7 @@ fn node_can_restart_at_a_new_address() {
 
 /// A node that restarts twenty times appears once in every member list.
 #[test]
-fn node_that_restarts_twenty_times_is_listed_once() {
+fn twenty_restarts_leave_one_member_entry() {
     let mut sim = Simulation::new(12);
     let nodes = start_cluster(&mut sim, 5, &config());
     for turn in 0..20 {
@@ -217,7 +217,7 @@ fn node_that_restarts_twenty_times_is_listed_once() {
         sim.restart(nodes[3], if turn % 2 == 0 { DiskAfterCrash::Lost } else { DiskAfterCrash::Kept });
         sim.run(SECOND * (turn % 5));
     }
-    sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("all are live");
+    sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes)).expect("all are live");
     for &node in &nodes {
         assert_eq!(sim.core(node).members(sim.moment()).len(), 5);
     }
@@ -226,7 +226,7 @@ fn node_that_restarts_twenty_times_is_listed_once() {
 /// Two nodes swap their addresses. Each is found at its new address under its own name, and their state is
 /// not mixed up.
 #[test]
-fn two_nodes_that_swap_addresses_are_not_mistaken_for_each_other() {
+fn address_swap_preserves_node_identities() {
     for seed in 0..10 {
         let mut sim = Simulation::new(400 + seed);
         let nodes = start_cluster(&mut sim, 6, &config());
@@ -248,7 +248,7 @@ fn two_nodes_that_swap_addresses_are_not_mistaken_for_each_other() {
         sim.set(nodes[2], "who", "again");
         sim.run_until(MINUTE, Simulation::has_converged).expect("the cluster converges");
         assert_eq!(value_text(&sim, nodes[0], nodes[2], "who").as_deref(), Some("again"));
-        assert_eq!(live_count(&sim, nodes[0]), 6);
+        assert_eq!(live_member_count(&sim, nodes[0]), 6);
     }
 }
 
@@ -273,19 +273,19 @@ fn new_node_at_a_reused_address_is_a_separate_member() {
     };
     sim.run_until(2 * MINUTE, is_old_node_unreachable).expect("the old one is not taken for the new one");
     sim.run(5 * MINUTE);
-    assert!(is_old_node_unreachable(&sim) && others.iter().all(|&node| live_count(&sim, node) == 5));
+    assert!(is_old_node_unreachable(&sim) && others.iter().all(|&node| live_member_count(&sim, node) == 5));
 }
 
 /// Nodes of two different clusters swap addresses. No state crosses from one cluster to the other.
 #[test]
-fn clusters_whose_addresses_are_reused_stay_apart() {
+fn address_reuse_does_not_merge_clusters() {
     let mut sim = Simulation::new(38);
     let our_nodes = start_cluster(&mut sim, 4, &config());
     let other_config = Config::new("other");
     let their_nodes: Vec<_> = (0..4)
         .map(|index| sim.start(&format!("their-{index}"), other_config.clone(), &[NodeIndex(4)]))
         .collect();
-    sim.run_until(MINUTE, |sim| see_each_other_live(sim, &their_nodes)).expect("the other cluster forms");
+    sim.run_until(MINUTE, |sim| are_mutually_live(sim, &their_nodes)).expect("the other cluster forms");
     sim.set(our_nodes[2], "color", "green");
     sim.set(their_nodes[2], "color", "red");
     sim.run(5 * SECOND);
@@ -297,7 +297,7 @@ fn clusters_whose_addresses_are_reused_stay_apart() {
             assert_eq!(members.len(), 4);
             assert!(members.iter().all(|member| !member.name.as_str().starts_with(foreign_prefix)));
         }
-        assert!(see_each_other_live(&sim, nodes));
+        assert!(are_mutually_live(&sim, nodes));
     }
     assert!(sim.counts().refused > 0);
 }
@@ -305,7 +305,7 @@ fn clusters_whose_addresses_are_reused_stay_apart() {
 /// A node advertises an address at which it cannot be reached. Its peers try the source address of its
 /// datagrams, and use that instead.
 #[test]
-fn wrong_advertised_address_is_replaced_by_the_observed_one() {
+fn observed_address_replaces_a_wrong_advertised_address() {
     let mut sim = Simulation::new(39);
     let nodes = start_cluster(&mut sim, 4, &config());
     sim.restart_advertising(nodes[3], NodeIndex(77).address());
@@ -322,7 +322,7 @@ fn wrong_advertised_address_is_replaced_by_the_observed_one() {
 /// one seed knows no members, replies are late or lost, or the new node is paused while it checks whether the
 /// name is in use.
 #[test]
-fn duplicate_node_yields_despite_late_or_lost_replies() {
+fn duplicate_name_is_detected_despite_late_or_lost_replies() {
     let mut incumbents_stopped = 0;
     for seed in 0..40_u64 {
         let mut sim = Simulation::new(500 + seed);
@@ -383,7 +383,7 @@ fn forged_name_conflicts_do_not_stop_a_node() {
     }
     assert!(sim.core(nodes[2]).name_conflict().is_none());
     assert_eq!(sim.core(nodes[2]).seed_count(), 1);
-    sim.run_until(MINUTE, |sim| see_each_other_live(sim, &nodes)).expect("all nodes are live");
+    sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes)).expect("all nodes are live");
 }
 
 /// A peer falsely attributes a higher generation to a node. The node still refutes that, even while it

@@ -4,12 +4,12 @@
 //! scenario must expose that fault within 1,500 seeds. Test names start with the promise's number.
 
 use tidings_core::{PlantedFault, plant};
-use tidings_sim::checker::Promise;
-use tidings_sim::scenario::{Scenario, run};
+use tidings_sim::invariant_checker::Promise;
+use tidings_sim::scenario::{Scenario, runner};
 use tidings_sim::swarm::generate_scenario;
 
 /// The number of random seeds to try before a fault counts as undetected.
-const MAX_SEEDS: u64 = 1_500;
+const MAX_SEEDS_PER_FAULT: u64 = 1_500;
 
 /// A guard that enables a planted fault (a deliberate bug for mutation testing) on the current thread, until
 /// the guard is dropped.
@@ -36,7 +36,7 @@ impl Drop for PlantedFaultGuard {
 fn assert_fault_is_detected(fault: PlantedFault, promise: Promise, known_seed: u64) {
     let guard = PlantedFaultGuard::new(fault);
     let mut other_violations = Vec::new();
-    for seed in std::iter::once(known_seed).chain(0..MAX_SEEDS) {
+    for seed in std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT) {
         match run(&generate_scenario(seed)).broken {
             Some(violation) if violation.promise == promise => {
                 eprintln!("{fault:?}: {promise} by seed {seed}: {}", violation.what);
@@ -123,7 +123,7 @@ fault_detection_tests! {
 /// Five of a hundred nodes receive nothing for twenty seconds out of every forty, so all their probes fail.
 /// The checker must notice if other nodes trust those failed probes.
 #[test]
-fn f2_detects_trusting_reports_from_nodes_that_receive_nothing() {
+fn f2_detects_false_positives_caused_by_inbound_loss() {
     let (cut_off, healthy): (Vec<_>, Vec<_>) = (0..100).partition(|node| *node < 5);
     let links = format!("do = \"one-way\"\nfrom = {healthy:?}\nto = {cut_off:?}\n");
     let scenario_toml = format!(
@@ -139,7 +139,7 @@ fn f2_detects_trusting_reports_from_nodes_that_receive_nothing() {
 /// The checker must notice if nodes stay overloaded after the cause is gone. Three hundred nodes share one
 /// host, and get only 1.5 % of its CPU time for twenty seconds.
 #[test]
-fn l6_detects_overload_that_outlasts_its_cause() {
+fn l6_detects_self_sustaining_overload() {
     let scenario_toml = "name = \"overload\"\nnodes = 300\nchaos = \"40s\"\n\
                     [[step]]\nat = \"10s\"\nfor = \"20s\"\ndo = \"overload\"\nleft = 0.015\n";
     let scenario = Scenario::parse(scenario_toml).expect("a scenario");

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Generation, MemberState, NodeName, Rng};
-use tidings_sim::checker::Violation;
+use tidings_sim::invariant_checker::Violation;
 use tidings_sim::{DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
 
 use crate::{
-    MINUTE, SECOND, config, durable_config, live_count, member_state, see_each_other_live, start_cluster,
+    MINUTE, SECOND, config, durable_config, live_member_count, member_state, are_mutually_live, start_cluster,
     value_text,
 };
 
@@ -37,7 +37,7 @@ fn run_until_converged(sim: &mut Simulation, nodes: &[NodeIndex], limit: Duratio
 }
 
 fn are_live_and_converged(sim: &Simulation, nodes: &[NodeIndex]) -> bool {
-    see_each_other_live(sim, nodes) && sim.has_converged()
+    are_mutually_live(sim, nodes) && sim.has_converged()
 }
 
 /// Returns the theoretical time for gossip rounds alone to spread a write to `node_count` nodes: log2 n + ln
@@ -80,7 +80,7 @@ fn events_since(sim: &Simulation, viewer: NodeIndex, name: &str, start_time: Dur
 /// A node restarts right after leaving. Only one of its two seeds knows that it left, and one of them replies
 /// late.
 #[test]
-fn node_rejoins_through_seeds_that_disagree_about_its_leave() {
+fn departed_node_rejoins_despite_disagreeing_seeds() {
     for (seed, disk) in
         [DiskAfterCrash::Kept, DiskAfterCrash::Lost, DiskAfterCrash::Kept, DiskAfterCrash::Lost]
             .into_iter()
@@ -195,7 +195,7 @@ fn values_stop_flapping_after_a_name_conflict() {
 /// Two processes with the same node name know no peers, until a third node starts with both as its seeds. The
 /// older process keeps the name.
 #[test]
-fn older_process_wins_a_name_conflict_revealed_by_a_third_node() {
+fn older_process_wins_a_late_discovered_name_conflict() {
     for seed in 0..200 {
         let mut sim = Simulation::new(1_200 + seed);
         let older = sim.start("twin", config(), &[]);
@@ -213,7 +213,7 @@ fn older_process_wins_a_name_conflict_revealed_by_a_third_node() {
 /// A node with a new name takes over a known address. The previous node's last messages arrive either before
 /// or after the new node's.
 #[test]
-fn delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
+fn delayed_messages_from_a_reused_address_preserve_node_identities() {
     for seed in 0..10 {
         let mut sim = simulation_with_invariant_checks(1_100 + seed);
         let nodes = start_cluster(&mut sim, 5, &config());
@@ -255,7 +255,7 @@ fn delayed_messages_from_a_reused_address_do_not_mix_up_its_nodes() {
 /// A node that lost its disk returns, at the same address or a new one. It is still one member, with a new
 /// incarnation and none of its old keys.
 #[test]
-fn wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
+fn node_rejoins_as_the_same_member_after_disk_loss() {
     for (seed, at_new_address) in [false, true, false, true].into_iter().enumerate() {
         let mut sim = simulation_with_invariant_checks(1_300 + seed as u64);
         let mut nodes = start_cluster(&mut sim, 5, &durable_config());
@@ -284,7 +284,7 @@ fn wiped_node_rejoins_as_a_new_incarnation_of_the_same_member() {
 
 /// Replies to an earlier incarnation's requests arrive at the next incarnation, which must ignore them.
 #[test]
-fn replies_to_an_earlier_incarnation_do_not_affect_the_next() {
+fn restarted_node_ignores_replies_to_an_earlier_incarnation() {
     for seed in 0..10 {
         let mut sim = simulation_with_invariant_checks(3_500 + seed);
         let mut nodes = start_cluster(&mut sim, 5, &durable_config());
@@ -310,7 +310,7 @@ fn replies_to_an_earlier_incarnation_do_not_affect_the_next() {
 
 /// A new node crashes at each step of its startup, and another node immediately starts at its address.
 #[test]
-fn crash_during_startup_does_not_block_the_next_node_at_that_address() {
+fn crash_during_startup_does_not_block_address_reuse() {
     let mut undiscovered_count = 0;
     let mut discovered_count = 0;
     for step in 0..250 {
@@ -328,7 +328,7 @@ fn crash_during_startup_does_not_block_the_next_node_at_that_address() {
             let states = nodes.iter().filter_map(|&viewer| sim.core(viewer).state(&old_name, sim.moment()));
             states.into_iter().all(|state| state.member.standing == MemberState::Unreachable)
         };
-        sim.run_until(30 * SECOND, |sim| is_old_unreachable(sim) && see_each_other_live(sim, &nodes))
+        sim.run_until(30 * SECOND, |sim| is_old_unreachable(sim) && are_mutually_live(sim, &nodes))
             .expect("the crashed node is marked as unreachable");
         let is_known = sim.core(nodes[0]).state(&old_name, sim.moment()).is_some();
         if is_known {
@@ -381,7 +381,7 @@ fn node_restored_from_a_stale_disk_uses_a_higher_generation() {
 /// saves it. After a restart with the correct clock, all peers see the node within twice the time that a
 /// write needs to spread. No peer ever adopts the implausible generation.
 #[test]
-fn node_recovers_from_a_generation_saved_with_a_clock_ten_years_ahead() {
+fn node_recovers_from_a_saved_far_future_generation() {
     let mut slowest = Duration::ZERO;
     for seed in 0..20 {
         let mut sim = simulation_with_invariant_checks(200 + seed);
@@ -472,7 +472,7 @@ fn measure_restart_storm_recovery(count: usize, seed: u64) -> Duration {
     }
     let started_at = sim.now();
     let limit = 3 * expected_spread_time(count);
-    while !(nodes.iter().all(|&viewer| live_count(&sim, viewer) == count) && sim.has_converged()) {
+    while !(nodes.iter().all(|&viewer| live_member_count(&sim, viewer) == count) && sim.has_converged()) {
         assert!(sim.now() - started_at <= limit, "somebody is not seen by everybody after {limit:?}");
         sim.run(SECOND / 2);
     }

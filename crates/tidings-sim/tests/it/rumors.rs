@@ -12,7 +12,7 @@ use tidings_core::{
 };
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
-use crate::{MINUTE, SECOND, config, live_count, start_cluster, value_text};
+use crate::{MINUTE, SECOND, config, live_member_count, start_cluster, value_text};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
@@ -91,7 +91,7 @@ fn write_reaches_all_nodes_despite_25_percent_loss() {
 /// However many writes there are, a node sends no more rumors than its budget allows, and every write still
 /// arrives.
 #[test]
-fn rumors_stay_within_their_budget_under_load() {
+fn rumors_respect_the_rate_limit_under_load() {
     let limited_config = Config { rumor_datagrams: 40, ..config() };
     let (mut sim, nodes) = lan_cluster(1, 32, &limited_config);
     let counts_before = sim.counts();
@@ -155,7 +155,7 @@ fn joins_and_leaves_spread_as_rumors() {
     );
     nodes.push(new_node);
     sim.run(5 * SECOND);
-    assert_eq!(live_count(&sim, new_node), 61);
+    assert_eq!(live_member_count(&sim, new_node), 61);
     let leaver = nodes.swap_remove(7);
     let id = sim.name(leaver).id();
     sim.leave(leaver);
@@ -181,7 +181,7 @@ fn large_value_is_advertised_by_rumor_and_then_fetched() {
 /// When a pushed delta builds on a missing version, the receiver requests that version from the sender, which
 /// takes one round trip.
 #[test]
-fn missing_version_is_fetched_from_the_rumor_sender_in_one_round_trip() {
+fn rumor_receiver_repairs_a_version_gap_in_one_round_trip() {
     let mut sim = Simulation::new(6);
     let nodes = start_cluster(&mut sim, 2, &config_with_rumors("ring+1"));
     sim.run(10 * SECOND);
@@ -203,7 +203,7 @@ fn missing_version_is_fetched_from_the_rumor_sender_in_one_round_trip() {
 /// Rumors that go to random peers (Demers et al.) die out before they reach every node. Regular gossip rounds
 /// reach the remaining nodes.
 #[test]
-fn random_rumors_reach_most_nodes_and_gossip_rounds_reach_the_rest() {
+fn gossip_rounds_reach_nodes_missed_by_random_rumors() {
     for (strategy, min_reached_share, max_copies_per_node) in [
         ("blind-counter-3", 0.9, 3.2),
         ("blind-coin-3", 0.85, 3.6),
@@ -232,7 +232,7 @@ fn random_rumors_reach_most_nodes_and_gossip_rounds_reach_the_rest() {
 /// An ASK message requests the updates that a rumor advertised. If it matches no rumor that the node sent,
 /// its source address is not validated, so the reply may be at most three times as large.
 #[test]
-fn reply_to_an_unsolicited_ask_message_respects_the_amplification_limit() {
+fn unsolicited_update_requests_respect_the_amplification_limit() {
     let mut sim = Simulation::new(7);
     let nodes = start_cluster(&mut sim, 2, &config());
     sim.set(nodes[0], "key", &"v".repeat(900));

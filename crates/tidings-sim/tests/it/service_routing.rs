@@ -42,7 +42,7 @@ fn build_directory(sim: &Simulation, viewer: NodeIndex, zones: &[&[NodeIndex]]) 
 }
 
 /// Looks up the service `web` on `viewer`, and returns the nodes of the resulting instances.
-fn lookup_nodes(
+fn resolve_web_service_nodes(
     sim: &Simulation,
     viewer: NodeIndex,
     client_kind: ClientKind,
@@ -59,18 +59,18 @@ fn node_names(sim: &Simulation, nodes: &[NodeIndex]) -> BTreeSet<NodeName> {
 /// A service lookup falls back to instances on unreachable nodes, because those may still respond. It never
 /// returns instances on nodes that have left.
 #[test]
-fn lookup_falls_back_to_unreachable_instances_but_not_departed_ones() {
+fn lookup_fallback_includes_unreachable_but_not_departed_nodes() {
     let mut sim = Simulation::new(40);
     let nodes = start_cluster(&mut sim, 8, &config());
     let caller = nodes[7];
-    assert_eq!(lookup_nodes(&sim, caller, ClientKind::Caller), Err(LookupError::NoSuchService));
+    assert_eq!(resolve_web_service_nodes(&sim, caller, ClientKind::Caller), Err(LookupError::NoSuchService));
     for node in &nodes[..3] {
         register_web_instance(&mut sim, *node, Health::Passing);
     }
     register_web_instance(&mut sim, nodes[3], Health::Failing);
     let expected_names = node_names(&sim, &nodes[..3]);
     sim.run_until(MINUTE, |sim| {
-        lookup_nodes(sim, caller, ClientKind::Caller).as_ref() == Ok(&expected_names)
+        resolve_web_service_nodes(sim, caller, ClientKind::Caller).as_ref() == Ok(&expected_names)
     })
     .expect("all instances are known");
 
@@ -78,7 +78,7 @@ fn lookup_falls_back_to_unreachable_instances_but_not_departed_ones() {
     sim.crash(nodes[0]);
     let remaining_names = node_names(&sim, &nodes[1..3]);
     sim.run_until(4 * SECOND, |sim| {
-        lookup_nodes(sim, caller, ClientKind::Caller).as_ref() == Ok(&remaining_names)
+        resolve_web_service_nodes(sim, caller, ClientKind::Caller).as_ref() == Ok(&remaining_names)
     })
     .expect("the crashed instance is left out");
     // One node leaves and the last live one crashes, so only unreachable instances remain.
@@ -88,12 +88,12 @@ fn lookup_falls_back_to_unreachable_instances_but_not_departed_ones() {
     sim.run(MINUTE);
     let unreachable_names = node_names(&sim, &[nodes[0], nodes[2]]);
     assert_eq!(
-        lookup_nodes(&sim, caller, ClientKind::Caller),
+        resolve_web_service_nodes(&sim, caller, ClientKind::Caller),
         Ok(unreachable_names),
         "unreachable nodes may still run, unlike the departed one"
     );
     let registered_names = node_names(&sim, &[nodes[0], nodes[2], nodes[3]]);
-    assert_eq!(lookup_nodes(&sim, caller, ClientKind::Monitor), Ok(registered_names));
+    assert_eq!(resolve_web_service_nodes(&sim, caller, ClientKind::Monitor), Ok(registered_names));
 }
 
 /// One node's gossip is blocked while all services keep running, so its lookups must keep returning
@@ -110,7 +110,7 @@ fn partitioned_node_keeps_returning_known_instances() {
         }
         let expected_names = node_names(&sim, providers);
         sim.run_until(MINUTE, |sim| {
-            lookup_nodes(sim, *isolated, ClientKind::Caller).as_ref() == Ok(&expected_names)
+            resolve_web_service_nodes(sim, *isolated, ClientKind::Caller).as_ref() == Ok(&expected_names)
         })
         .expect("all instances are known");
 
@@ -118,12 +118,12 @@ fn partitioned_node_keeps_returning_known_instances() {
         for _ in 0..300 {
             sim.run(SECOND);
             assert_eq!(
-                lookup_nodes(&sim, *isolated, ClientKind::Balancer).as_ref(),
+                resolve_web_service_nodes(&sim, *isolated, ClientKind::Balancer).as_ref(),
                 Ok(&expected_names),
                 "after {:?}",
                 sim.now()
             );
-            let resolved = lookup_nodes(&sim, *isolated, ClientKind::Caller).expect("there is one");
+            let resolved = resolve_web_service_nodes(&sim, *isolated, ClientKind::Caller).expect("there is one");
             assert!(
                 resolved == expected_names
                     || has_local_instance && resolved == node_names(&sim, &[*isolated]),
@@ -131,7 +131,7 @@ fn partitioned_node_keeps_returning_known_instances() {
             );
         }
         assert!(
-            !lookup_nodes(&sim, others[0], ClientKind::Balancer)
+            !resolve_web_service_nodes(&sim, others[0], ClientKind::Balancer)
                 .expect("there are some")
                 .contains(sim.name(*isolated))
         );
@@ -146,7 +146,7 @@ fn partitioned_node_keeps_returning_known_instances() {
 /// Each of twelve nodes in three zones runs an instance and sends ten requests per second. Requests stay
 /// within their zone, and avoid a zone whose nodes crash.
 #[test]
-fn requests_stay_in_their_zone_and_avoid_a_failed_zone() {
+fn load_balancing_prefers_the_local_zone_and_avoids_failed_zones() {
     let mut sim = Simulation::new(42);
     let nodes = start_cluster(&mut sim, 12, &config());
     for &node in &nodes {
@@ -154,7 +154,7 @@ fn requests_stay_in_their_zone_and_avoid_a_failed_zone() {
     }
     let expected_names = node_names(&sim, &nodes);
     let resolves_all = |sim: &Simulation, node: &NodeIndex| {
-        lookup_nodes(sim, *node, ClientKind::Caller).as_ref() == Ok(&expected_names)
+        resolve_web_service_nodes(sim, *node, ClientKind::Caller).as_ref() == Ok(&expected_names)
     };
     sim.run_until(MINUTE, |sim| nodes.iter().all(|node| resolves_all(sim, node)))
         .expect("all instances are known");

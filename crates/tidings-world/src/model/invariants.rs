@@ -5,7 +5,7 @@
 
 use super::Invariant;
 use super::memoized_core::{CompactKeyEntry, CompactReplica};
-use super::owner::{KEYS, ModelIncarnation, ModelOwner};
+use super::key_owner::{KEYS, ModelIncarnation, ModelOwner};
 
 /// A violated invariant, with a description of the violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,7 +74,7 @@ fn check_entry_was_written(
         CompactKeyEntry::Tombstone(version) if incarnation.keys[key_index].was_deleted_at(version) => Ok(()),
         CompactKeyEntry::Tombstone(version) if incarnation.keys[key_index].can_expire_at(version) => Ok(()),
         CompactKeyEntry::Tombstone(_) => Err("a tombstone of a delete that never was"),
-        CompactKeyEntry::Write(version, tag) => {
+        CompactKeyEntry::Value(version, tag) => {
             let matches_history = tag.origin_generation == incarnation.origin_generation
                 && tag.version == version
                 && usize::from(tag.key_index) == key_index
@@ -110,7 +110,7 @@ fn check_latest_write_visible(
         && match entry {
             CompactKeyEntry::Absent => history.latest_version <= replica.gc_version,
             CompactKeyEntry::Tombstone(version) => version == history.latest_version,
-            CompactKeyEntry::Write(..) => false,
+            CompactKeyEntry::Value(..) => false,
         };
     let is_correct = entry.visible_version() == Some(history.latest_version) || has_expired;
     if is_correct { Ok(()) } else { Err((Invariant::Kept, "is not its newest write, which is known")) }
@@ -154,7 +154,7 @@ pub(super) fn check_replicas_agree(
         let first_entry = first.keys[key_index];
         let second_entry = second.keys[key_index];
         let can_expire =
-            |entry: CompactKeyEntry| matches!(entry, CompactKeyEntry::Write(_, tag) if tag.can_expire);
+            |entry: CompactKeyEntry| matches!(entry, CompactKeyEntry::Value(_, tag) if tag.can_expire);
         let has_expired = first_entry.visible_version().is_none() && can_expire(second_entry)
             || second_entry.visible_version().is_none() && can_expire(first_entry);
         if first_entry.version().is_some()

@@ -16,7 +16,7 @@ use tidings_core::{
     Message, MessageCodec, Moment, NodeName, Replica, Sender, StateSize, Value, Version,
 };
 
-use super::owner::{KEYS, WriteTag};
+use super::key_owner::{KEYS, WriteId};
 use super::{Bounds, Invariant};
 
 /// A hash builder that is fast and gives the same hashes in every run. It needs no collision resistance,
@@ -45,13 +45,13 @@ pub(super) struct CompactReplica {
 }
 
 /// A replica's entry for one key, packed for the model checker. It is absent, a tombstone, or a value. The
-/// `u8` is the entry's version, and the [`WriteTag`] identifies the write that produced the value.
+/// `u8` is the entry's version, and the [`WriteId`] identifies the write that produced the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) enum CompactKeyEntry {
     #[default]
     Absent,
     Tombstone(u8),
-    Write(u8, WriteTag),
+    Value(u8, WriteId),
 }
 
 /// The result of applying a delta to a replica.
@@ -59,7 +59,7 @@ pub(super) enum CompactKeyEntry {
 pub(super) struct DeltaApplyResult {
     pub outcome: DeltaOutcome,
     /// The replica after the delta was handled.
-    pub replica_after: ReplicaId,
+    pub resulting_replica: ReplicaId,
     /// The invariant that the protocol core violated while applying the delta, if any. Covers only violations
     /// that show without the owner's write history, such as a panic.
     pub violated_invariant: Option<Invariant>,
@@ -68,7 +68,7 @@ pub(super) struct DeltaApplyResult {
 /// Whether a replica applied a delta, ignored it as stale, or could not use it because of a gap in versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeltaOutcome {
-    Ignored,
+    IgnoredAsStale,
     VersionGap,
     Applied,
 }
@@ -88,7 +88,7 @@ pub(super) struct MemoizedCore {
         HashMap<(ReplicaId, ReplicaId), Option<(DeltaId, DeltaApplyResult)>, DeterministicBuildHasher>,
     expiry_cache: HashMap<ReplicaId, DeltaApplyResult, DeterministicBuildHasher>,
     /// The number of deltas that the decoder rejected.
-    pub undecodable_deltas: u64,
+    pub undecodable_delta_count: u64,
 }
 
 impl MultiplyRotateHasher {
@@ -125,7 +125,7 @@ impl CompactKeyEntry {
     pub(super) fn visible_version(self) -> Option<u8> {
         match self {
             Self::Absent | Self::Tombstone(_) => None,
-            Self::Write(version, _) => Some(version),
+            Self::Value(version, _) => Some(version),
         }
     }
 
@@ -133,7 +133,7 @@ impl CompactKeyEntry {
     pub(super) fn version(self) -> Option<u8> {
         match self {
             Self::Absent => None,
-            Self::Tombstone(version) | Self::Write(version, _) => Some(version),
+            Self::Tombstone(version) | Self::Value(version, _) => Some(version),
         }
     }
 }
@@ -156,7 +156,7 @@ impl CompactKeyEntry {
     pub(super) fn from_entry(entry: &Entry) -> Self {
         let version = narrow_to_u8(entry.version.0);
         match &entry.value {
-            Some(value) => Self::Write(version, WriteTag::from_value(value)),
+            Some(value) => Self::Value(version, WriteId::from_value(value)),
             None => Self::Tombstone(version),
         }
     }
@@ -191,7 +191,7 @@ impl MemoizedCore {
             apply_delta_cache: HashMap::default(),
             replica_sync_cache: HashMap::default(),
             expiry_cache: HashMap::default(),
-            undecodable_deltas: 0,
+            undecodable_delta_count: 0,
         };
         core.insert_replica(CompactReplica::default(), None);
         let placeholder_delta = Replica::new(Generation(1)).build_delta(
@@ -294,7 +294,7 @@ impl MemoizedCore {
         }
         let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) = self.codec.decode(&bytes)
         else {
-            self.undecodable_deltas += 1;
+            self.undecodable_delta_count += 1;
             return None;
         };
         assert_eq!(deltas, [delta], "a delta must survive encoding and decoding");
@@ -314,14 +314,14 @@ impl MemoizedCore {
         let result = match catch_unwind(AssertUnwindSafe(apply)) {
             Err(_) => DeltaApplyResult {
                 outcome: DeltaOutcome::VersionGap,
-                replica_after: receiver,
+                resulting_replica: receiver,
                 violated_invariant: Some(Invariant::NoPanic),
             },
             Ok((replica_after, outcome, changes)) => {
                 let after_id =
                     replica_after.map_or(ReplicaId(0), |replica_after| self.intern_replica(replica_after));
                 let violated_invariant = self.find_violated_invariant(receiver, outcome, after_id, &changes);
-                DeltaApplyResult { outcome, replica_after: after_id, violated_invariant }
+                DeltaApplyResult { outcome, resulting_replica: after_id, violated_invariant }
             }
         };
         self.apply_delta_cache.insert((receiver, delta), result);
@@ -335,14 +335,14 @@ impl MemoizedCore {
         }
         let mut result = DeltaApplyResult {
             outcome: DeltaOutcome::Applied,
-            replica_after: replica,
+            resulting_replica: replica,
             violated_invariant: None,
         };
         if let Some(mut replica_after) = self.replica(replica).cloned() {
             let changes = replica_after.expire(Self::EXPIRY_TIME);
-            result.replica_after = self.intern_replica(replica_after);
+            result.resulting_replica = self.intern_replica(replica_after);
             result.violated_invariant =
-                self.find_violated_invariant(replica, DeltaOutcome::Applied, result.replica_after, &changes);
+                self.find_violated_invariant(replica, DeltaOutcome::Applied, result.resulting_replica, &changes);
         }
         self.expiry_cache.insert(replica, result);
         result
@@ -371,13 +371,13 @@ impl MemoizedCore {
         }
         let write_tag = |entry: &CompactKeyEntry| match *entry {
             CompactKeyEntry::Absent | CompactKeyEntry::Tombstone(_) => None,
-            CompactKeyEntry::Write(_, tag) => Some(tag),
+            CompactKeyEntry::Value(_, tag) => Some(tag),
         };
         let mut visible_tags = old.keys.each_ref().map(write_tag);
         for (key, value, _) in changes {
             let key_index =
                 KEYS.iter().position(|name| *name == key.as_str()).expect("there are no other keys");
-            visible_tags[key_index] = value.as_ref().map(WriteTag::from_value);
+            visible_tags[key_index] = value.as_ref().map(WriteId::from_value);
         }
         (visible_tags != new.keys.each_ref().map(write_tag)).then_some(Invariant::Told)
     }
@@ -433,7 +433,7 @@ fn apply_to_replica(
         ApplyOutcome::Ignored if !is_known && delta.through == Version(0) => {
             (Some(replica), DeltaOutcome::Applied, Vec::new())
         }
-        ApplyOutcome::Ignored => (original.map(|_| replica), DeltaOutcome::Ignored, Vec::new()),
+        ApplyOutcome::Ignored => (original.map(|_| replica), DeltaOutcome::IgnoredAsStale, Vec::new()),
         ApplyOutcome::Gap => (original.map(|_| replica), DeltaOutcome::VersionGap, Vec::new()),
         ApplyOutcome::TooLarge => panic!("the model's state is always within the limits"),
     }

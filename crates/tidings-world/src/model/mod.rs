@@ -16,15 +16,15 @@
 
 mod invariants;
 mod memoized_core;
-mod owner;
-mod search;
-mod stats;
+mod key_owner;
+mod state_space_search;
+mod search_stats;
 mod transition;
 
 use std::fmt;
 
-pub use search::explore;
-pub use stats::SearchStats;
+pub use state_space_search::explore;
+pub use search_stats::SearchStats;
 
 /// The limits on the state space that [`explore`] searches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

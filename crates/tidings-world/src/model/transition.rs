@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use tidings_core::{Delta, DeltaSpan};
 
 use super::memoized_core::{CompactKeyEntry, DeltaApplyResult, DeltaId, DeltaOutcome, MemoizedCore};
-use super::owner::{KEYS, KeyChange, OwnerAction};
-use super::search::MAX_OTHER_NODES;
+use super::key_owner::{KEYS, KeyChange, OwnerAction};
+use super::state_space_search::MAX_NON_OWNER_NODES;
 
 /// One atomic change from a state of the model to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,54 +14,54 @@ pub(super) enum Transition {
     /// The owner writes, collects tombstones, expires values or restarts.
     OwnerAction(OwnerAction),
     /// A node sends a delta that another node receives immediately.
-    DeliverImmediately { from: ModelNode, to: usize, delta: DeltaId, result: DeltaApplyResult },
+    DeliverDeltaImmediately { from: ModelNode, to: usize, delta: DeltaId, result: DeltaApplyResult },
     /// A node sends a delta that stays in flight.
-    SendDelayed { from: ModelNode, delta: DeltaId },
+    SendDelayedDelta { from: ModelNode, delta: DeltaId },
     /// An in-flight delta arrives at a node, and stays in flight so that it can arrive again.
-    DeliverDelayed { to: usize, delta: DeltaId, result: DeltaApplyResult },
+    DeliverDelayedDelta { to: usize, delta: DeltaId, result: DeltaApplyResult },
     /// An in-flight delta is removed, because it is lost or has arrived for the last time.
-    DropDelayed { delta: DeltaId },
+    DropDelayedDelta { delta: DeltaId },
     /// All values that can expire do so at one non-owner node.
     ExpireValues { node: usize },
     /// A non-owner node restarts, and loses its replica of the owner's state.
-    RestartEmpty { node: usize },
+    RestartWithoutState { node: usize },
 }
 
 /// A node in the model: the owner, or one of the other nodes by its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ModelNode {
     Owner,
-    Other(usize),
+    NonOwner(usize),
 }
 
 impl Transition {
     /// Describes the transition for a counterexample. `names` holds the names of the nodes other than the
     /// owner.
-    pub(super) fn describe(&self, core: &MemoizedCore, names: [&str; MAX_OTHER_NODES]) -> String {
+    pub(super) fn describe(&self, core: &MemoizedCore, names: [&str; MAX_NON_OWNER_NODES]) -> String {
         let node_name = |node: ModelNode| match node {
             ModelNode::Owner => "the owner",
-            ModelNode::Other(index) => names[index],
+            ModelNode::NonOwner(index) => names[index],
         };
         match *self {
             Self::OwnerAction(action) => format!("the owner {}", action.describe()),
-            Self::DeliverImmediately { from, to, delta, result } => {
+            Self::DeliverDeltaImmediately { from, to, delta, result } => {
                 let delta_text = describe_delta(core.delta(delta));
                 let outcome = result.outcome.describe();
                 format!("{} tells {} {delta_text}: {outcome}", node_name(from), names[to])
             }
-            Self::SendDelayed { from, delta } => {
+            Self::SendDelayedDelta { from, delta } => {
                 format!("{} sends {}; it takes a while", node_name(from), describe_delta(core.delta(delta)))
             }
-            Self::DeliverDelayed { to, delta, result } => {
+            Self::DeliverDelayedDelta { to, delta, result } => {
                 let delta_text = describe_delta(core.delta(delta));
                 let outcome = result.outcome.describe();
                 format!("{} gets, late, {delta_text}: {outcome}", names[to])
             }
-            Self::DropDelayed { delta } => {
+            Self::DropDelayedDelta { delta } => {
                 format!("on its way no more: {}", describe_delta(core.delta(delta)))
             }
             Self::ExpireValues { node } => format!("at {} all expires that can", names[node]),
-            Self::RestartEmpty { node } => format!("{} starts again and knows nothing", names[node]),
+            Self::RestartWithoutState { node } => format!("{} starts again and knows nothing", names[node]),
         }
     }
 }
@@ -81,7 +81,7 @@ impl OwnerAction {
             Self::ExpireValues => "lets expire what can".to_owned(),
             Self::RaiseGcVersion(gc_version) => format!("raises its gc_version to {gc_version}"),
             Self::RestartWithState => "begins another life with all that it has".to_owned(),
-            Self::RestartEmpty => "begins another life with nothing".to_owned(),
+            Self::RestartWithoutState => "begins another life with nothing".to_owned(),
         }
     }
 }
@@ -89,7 +89,7 @@ impl OwnerAction {
 impl DeltaOutcome {
     fn describe(self) -> &'static str {
         match self {
-            Self::Ignored => "old news",
+            Self::IgnoredAsStale => "old news",
             Self::VersionGap => "of no use there",
             Self::Applied => "taken",
         }
@@ -111,10 +111,10 @@ fn describe_delta(delta: &Delta) -> String {
         let _ = match CompactKeyEntry::from_entry(entry) {
             CompactKeyEntry::Absent => Ok(()),
             CompactKeyEntry::Tombstone(version) => write!(text, "{separator}{version}: no {key}"),
-            CompactKeyEntry::Write(version, tag) if tag.version == version => {
+            CompactKeyEntry::Value(version, tag) if tag.version == version => {
                 write!(text, "{separator}{version}: {key}")
             }
-            CompactKeyEntry::Write(version, tag) => {
+            CompactKeyEntry::Value(version, tag) => {
                 write!(text, "{separator}{version}: {key} of {}", tag.version)
             }
         };

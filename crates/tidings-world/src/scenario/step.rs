@@ -513,7 +513,7 @@ impl Action {
 
     /// Returns whether the action is too mild to get a running node marked as unreachable. Losing up to 10%
     /// of datagrams, or delaying them by up to `max_harmless_delay`, counts as mild.
-    pub(super) fn cannot_cause_false_positives(&self, max_harmless_delay: Duration) -> bool {
+    pub(super) fn is_harmless_to_failure_detection(&self, max_harmless_delay: Duration) -> bool {
         let loss_share = if let Self::Loss { share } = self { *share } else { 1.0 };
         let max_delay =
             if let Self::Hold { most: max_delay, .. } = self { *max_delay } else { Duration::MAX };

@@ -20,7 +20,7 @@ const MAX_CLOCK_JUMP_SECS: u64 = 100 * 365 * 24 * 3_600;
 /// A validation failure: the field's name, the rejected value, and a description of the allowed values.
 type InvalidValue = (&'static str, String, String);
 
-fn invalid_value<T>(
+fn invalid_value_error<T>(
     field: &'static str,
     given: &dyn fmt::Display,
     requirement: impl Into<String>,
@@ -57,24 +57,24 @@ impl Scenario {
 
     fn validate_settings(&self) -> Result<(), InvalidValue> {
         if !(1..=10_000).contains(&self.nodes) {
-            return invalid_value("nodes", &self.nodes, "it must be from 1 to 10000");
+            return invalid_value_error("nodes", &self.nodes, "it must be from 1 to 10000");
         }
         if !(1..=self.nodes).contains(&self.seeds) {
-            return invalid_value("seeds", &self.seeds, "it must be from 1 to the number of nodes");
+            return invalid_value_error("seeds", &self.seeds, "it must be from 1 to the number of nodes");
         }
         for (field, duration) in [("chaos", self.chaos), ("load", self.load), ("tail", self.tail)] {
             validate_duration(field, duration)?;
         }
         if self.latency.0 > self.latency.1 || self.latency.1 > MAX_DURATION {
             let given = humantime::format_duration(self.latency.1);
-            return invalid_value(
+            return invalid_value_error(
                 "latency",
                 &given,
                 "the second must not be less than the first, and a day at most",
             );
         }
         if let Some(drift) = self.drift.iter().find(|drift| drift.unsigned_abs() > 100_000) {
-            return invalid_value("drift", drift, "it must be within 100000 millionths");
+            return invalid_value_error("drift", drift, "it must be within 100000 millionths");
         }
         Ok(())
     }
@@ -89,14 +89,14 @@ impl Scenario {
         let Step { at, lasts: duration, every: period, action } = step;
         let start_time = humantime::format_duration(*at);
         if *at >= self.chaos && !action.is_write() {
-            return invalid_value(
+            return invalid_value_error(
                 "at",
                 &start_time,
                 "after the chaos nothing happens but writes: make the chaos longer",
             );
         }
         if *at >= self.chaos + self.load {
-            return invalid_value(
+            return invalid_value_error(
                 "at",
                 &start_time,
                 "the chaos and the load are over by then: make one of them longer",
@@ -105,7 +105,7 @@ impl Scenario {
         if let Some(duration) = duration {
             validate_duration("for", *duration)?;
             if !action.can_have_duration() {
-                return invalid_value(
+                return invalid_value_error(
                     "for",
                     &humantime::format_duration(*duration),
                     "it happens at once: leave it out",
@@ -117,10 +117,10 @@ impl Scenario {
         }
         if self.shape != Topology::Full && action.may_disconnect_topology() {
             let requirement = "where nodes have neighbours, nobody joins, leaves, moves or stays down: others might lose their only way";
-            return invalid_value("shape", &"no full one", requirement);
+            return invalid_value_error("shape", &"no full one", requirement);
         }
         if let Some(node) = action.referenced_nodes().into_iter().find(|node| *node >= node_count) {
-            return invalid_value("node", &node, format!("there are {node_count}, numbered from 0"));
+            return invalid_value_error("node", &node, format!("there are {node_count}, numbered from 0"));
         }
         validate_short_lived_node_wave(action)?;
         validate_probabilities(action)?;
@@ -131,7 +131,7 @@ impl Scenario {
 
 fn validate_duration(field: &'static str, duration: Duration) -> Result<(), InvalidValue> {
     if duration > MAX_DURATION {
-        return invalid_value(field, &humantime::format_duration(duration), "it must be a day at most");
+        return invalid_value_error(field, &humantime::format_duration(duration), "it must be a day at most");
     }
     Ok(())
 }
@@ -144,15 +144,15 @@ fn validate_repeat_interval(
     let given = humantime::format_duration(period);
     validate_duration("every", period)?;
     if period < Duration::from_millis(1) {
-        return invalid_value("every", &given, "it must be a millisecond at least");
+        return invalid_value_error("every", &given, "it must be a millisecond at least");
     }
     match duration {
         None if action.can_have_duration() => {
-            invalid_value("every", &given, "say for how long it lasts each time, with `for`")
+            invalid_value_error("every", &given, "say for how long it lasts each time, with `for`")
         }
         Some(duration) if duration > period => {
             let duration_text = humantime::format_duration(duration);
-            invalid_value(
+            invalid_value_error(
                 "every",
                 &given,
                 format!("it must be as long as it lasts at least, which is {duration_text}"),
@@ -165,7 +165,7 @@ fn validate_repeat_interval(
 fn validate_short_lived_node_wave(action: &Action) -> Result<(), InvalidValue> {
     let Action::Wave { count, lifetime } = action else { return Ok(()) };
     if !(1..=1_000).contains(count) {
-        return invalid_value("count", count, "it must be from 1 to 1000");
+        return invalid_value_error("count", count, "it must be from 1 to 1000");
     }
     validate_duration("lifetime", *lifetime)
 }
@@ -185,7 +185,7 @@ fn validate_probabilities(action: &Action) -> Result<(), InvalidValue> {
         Vec::new()
     };
     match shares.iter().find(|(_, share)| !(0.0..=1.0).contains(share)) {
-        Some((field, share)) => invalid_value(field, share, "a share must be from 0 to 1"),
+        Some((field, share)) => invalid_value_error(field, share, "a share must be from 0 to 1"),
         None => Ok(()),
     }
 }
@@ -196,7 +196,7 @@ fn validate_action_durations(action: &Action) -> Result<(), InvalidValue> {
     }
     if let Action::SetFor { ttl: Some(ttl), .. } | Action::Request { ttl: Some(ttl), .. } = action {
         if ttl.is_zero() {
-            return invalid_value("ttl", &"0s", "it must be a millisecond at least");
+            return invalid_value_error("ttl", &"0s", "it must be a millisecond at least");
         }
         validate_duration("ttl", *ttl)?;
     }
@@ -215,7 +215,7 @@ fn validate_action_durations(action: &Action) -> Result<(), InvalidValue> {
     if let Action::Clock { by, .. } = action
         && by.unsigned_abs() > MAX_CLOCK_JUMP_SECS
     {
-        return invalid_value("by", by, "a clock jumps by a hundred years at most, in seconds");
+        return invalid_value_error("by", by, "a clock jumps by a hundred years at most, in seconds");
     }
     Ok(())
 }
@@ -224,7 +224,7 @@ fn validate_write(action: &Action) -> Result<(), InvalidValue> {
     if let Action::Publish { topic, .. } | Action::Subscribe { topic, .. } = action
         && let Err(error) = Topic::new(topic)
     {
-        return invalid_value("topic", &format_args!("{topic:?}"), error.to_string());
+        return invalid_value_error("topic", &format_args!("{topic:?}"), error.to_string());
     }
     let (keys, value, bytes) = if let Action::Set { key, value, bytes, .. } = action {
         (std::slice::from_ref(key), value.as_deref(), *bytes)
@@ -233,7 +233,7 @@ fn validate_write(action: &Action) -> Result<(), InvalidValue> {
     } else if let Action::Publish { bytes, .. } = action {
         return match bytes {
             Some(len) if *len > MAX_VALUE_BYTES => {
-                invalid_value("bytes", len, format!("it must be {MAX_VALUE_BYTES} at most"))
+                invalid_value_error("bytes", len, format!("it must be {MAX_VALUE_BYTES} at most"))
             }
             Some(_) | None => Ok(()),
         };
@@ -245,23 +245,23 @@ fn validate_write(action: &Action) -> Result<(), InvalidValue> {
         return Ok(());
     };
     if let (Some(value), Some(_)) = (value, bytes) {
-        return invalid_value("value", &format_args!("{value:?}"), "give it or bytes, not both");
+        return invalid_value_error("value", &format_args!("{value:?}"), "give it or bytes, not both");
     }
     let len = value.map(str::len).or(bytes).unwrap_or(0);
     if len > MAX_VALUE_BYTES {
-        return invalid_value("bytes", &len, format!("it must be {MAX_VALUE_BYTES} at most"));
+        return invalid_value_error("bytes", &len, format!("it must be {MAX_VALUE_BYTES} at most"));
     }
     if keys.is_empty() {
-        return invalid_value("keys", &"empty", "name one at least");
+        return invalid_value_error("keys", &"empty", "name one at least");
     }
     for (position, key_text) in keys.iter().enumerate() {
         let key = Key::new(key_text)
-            .or_else(|error| invalid_value("key", &format_args!("{key_text:?}"), error.to_string()))?;
+            .or_else(|error| invalid_value_error("key", &format_args!("{key_text:?}"), error.to_string()))?;
         if key.as_str().starts_with(Key::RESERVED_PREFIX) {
-            return invalid_value("key", &key, "it belongs to the protocol: take another one");
+            return invalid_value_error("key", &key, "it belongs to the protocol: take another one");
         }
         if keys[..position].contains(key_text) {
-            return invalid_value("key", &key, "it is there twice: name it once");
+            return invalid_value_error("key", &key, "it is there twice: name it once");
         }
     }
     Ok(())

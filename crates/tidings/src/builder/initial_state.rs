@@ -83,8 +83,8 @@ impl Builder {
         lifetime: Lifetime,
     ) -> Self {
         match parse_key_value_pairs(keys) {
-            Ok(keys) => self.initial_keys.push((keys, lifetime)),
-            Err(error) => self.record_error(error.into()),
+            Ok(keys) => self.initial_key_batches.push((keys, lifetime)),
+            Err(error) => self.record_first_error(error.into()),
         }
         self
     }
@@ -109,7 +109,7 @@ impl Builder {
         keys: impl IntoIterator<Item = (K, V)>,
         lifetime: Lifetime,
     ) -> Result<Self, Error> {
-        self.initial_keys.push((parse_key_value_pairs(keys)?, lifetime));
+        self.initial_key_batches.push((parse_key_value_pairs(keys)?, lifetime));
         Ok(self)
     }
 
@@ -142,8 +142,8 @@ impl Builder {
     #[must_use]
     pub fn register(mut self, service: &str, id: &str, registration: Registration) -> Self {
         match validate_instance(service, id, &registration) {
-            Ok((service, id)) => self.services.push((service, id, registration)),
-            Err(error) => self.record_error(error),
+            Ok((service, id)) => self.initial_instances.push((service, id, registration)),
+            Err(error) => self.record_first_error(error),
         }
         self
     }
@@ -161,7 +161,7 @@ impl Builder {
         registration: Registration,
     ) -> Result<Self, Error> {
         let (service, id) = validate_instance(service, id, &registration)?;
-        self.services.push((service, id, registration));
+        self.initial_instances.push((service, id, registration));
         Ok(self)
     }
 
@@ -172,7 +172,7 @@ impl Builder {
     /// capacity.
     #[must_use]
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
-        self.description.zone = Some(zone.into());
+        self.node_description.zone = Some(zone.into());
         self
     }
 
@@ -180,7 +180,7 @@ impl Builder {
     /// their weights. The default is 1. A node with weight 0 is assigned no keys.
     #[must_use]
     pub fn weight(mut self, weight: u16) -> Self {
-        self.description.weight = Some(weight);
+        self.node_description.weight = Some(weight);
         self
     }
 
@@ -190,13 +190,13 @@ impl Builder {
     /// An unspecified IP address, such as `0.0.0.0`, is replaced by the node's advertised IP address.
     #[must_use]
     pub fn api_address(mut self, address: impl Into<SocketAddr>) -> Self {
-        self.description.api = Some(address.into());
+        self.node_description.api = Some(address.into());
         self
     }
 
     /// Stores `error` for `start` to return, unless an earlier error is already stored.
-    fn record_error(&mut self, error: InitialStateError) {
-        self.first_setter_error.get_or_insert(error);
+    fn record_first_error(&mut self, error: InitialStateError) {
+        self.initial_state_error.get_or_insert(error);
     }
 }
 
@@ -251,7 +251,7 @@ pub(super) fn write_initial_state(
         let failing_value = mark_check_lost(undrained_value.as_ref().unwrap_or(&saved.value));
         if let Some(failed) = failing_value.filter(|_| saved.lifetime == Lifetime::default()) {
             if failed != saved.value {
-                publish_failing_instance(core, now, key, failed)?;
+                publish_unhealthy_instance(core, now, key, failed)?;
             }
         } else if let Some(undrained) = undrained_value {
             // The remaining time to live may have dropped below the minimum that a write accepts.
@@ -270,7 +270,7 @@ pub(super) fn write_initial_state(
 
 /// Publishes the registration of a service instance that is failing its health check. The failure reason is
 /// left out if it would exceed the size limit of the node's state.
-fn publish_failing_instance(core: &mut Gossiper, now: Time, key: Key, value: Value) -> Result<(), Error> {
+fn publish_unhealthy_instance(core: &mut Gossiper, now: Time, key: Key, value: Value) -> Result<(), Error> {
     let without_reason = Registration::from_value(&value).map(|mut without_reason| {
         without_reason.reason = None;
         without_reason.to_value()

@@ -11,15 +11,15 @@ use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::initial_state::write_initial_state;
-use super::{Builder, advertised_address, bind_sockets};
+use super::{Builder, choose_advertised_address, bind_sockets};
 use crate::clock::Clock;
 use crate::disk::{Disk, RecoveredState};
 use crate::doctor::{self, Diagnosis};
-use crate::driver::local_address::LocalAddress;
-use crate::driver::{Driver, DriverSetup};
+use crate::driver::local_address::LocalAddressState;
+use crate::driver::{Driver, DriverParams};
 use crate::encryption;
 use crate::error::Error;
-use crate::events;
+use crate::event_reader;
 use crate::fault_injection::FaultInjector;
 use crate::node::Node;
 use crate::resource_reservations::{self, ExclusiveResource};
@@ -65,21 +65,21 @@ impl Builder {
     /// last handle is dropped. It may have written to its data directory and contacted its seeds by then.
     pub async fn start(self) -> Result<Node, Error> {
         let name = NodeName::new(&self.name)?;
-        if let Some(error) = self.first_setter_error.clone() {
+        if let Some(error) = self.initial_state_error.clone() {
             return Err(error.into());
         }
         let are_neighbours = !self.neighbours.is_empty();
-        let seeds = self.parse_contact_points()?;
+        let seeds = self.parse_seeds_or_neighbours()?;
         let has_seeds = !seeds.is_empty();
         let isolation = IsolationFlag::default();
         let mut resolved_seeds = seeds::spawn_resolver(seeds, &isolation);
         let (listen, sockets) = self.open_sockets(&mut resolved_seeds).await?;
         let bind_error = |source| Error::Bind { address: listen, source };
         let bound_address = sockets.0.local_addr().map_err(bind_error)?;
-        let address = advertised_address(&self.advertise, bound_address)?;
+        let address = choose_advertised_address(&self.advertise, bound_address)?;
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
-        let (disk, recovered) = self.open_disk(&name).await?;
+        let (disk, recovered) = self.open_data_dir(&name).await?;
         let address_family = seeds::socket_address_family(listen);
         let mut config = Config { durable: self.data_dir.is_some(), reach: address_family, ..self.config };
         let key_file = self.key_file.as_deref().filter(|_| self.encryption != Encryption::Off);
@@ -88,7 +88,7 @@ impl Builder {
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
-            if has_seeds { seeds::initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
+            if has_seeds { seeds::wait_for_initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
         let mut clock = Clock::for_network(self.network.as_ref());
         let codec = MessageCodec::new(&config.cluster);
         let cluster = config.cluster.clone();
@@ -98,18 +98,18 @@ impl Builder {
             core.handle_remembered_peers(peer_addresses);
         }
         let contact_points =
-            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), isolation };
+            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), is_node_isolated: isolation };
         contact_points.apply_to_core(&mut core, clock.now(), seed_addresses);
-        let description = write_initial_state(&mut core, clock.now(), &self.description, &self.services)?;
-        for (keys, lifetime) in self.initial_keys {
+        let description = write_initial_state(&mut core, clock.now(), &self.node_description, &self.initial_instances)?;
+        for (keys, lifetime) in self.initial_key_batches {
             core.set_with_lifetime(clock.now(), keys, lifetime)?;
         }
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
-        let (event_sender, _) = broadcast::channel(events::EVENT_BUFFER_CAPACITY);
+        let (event_sender, _) = broadcast::channel(event_reader::EVENT_BUFFER_CAPACITY);
         let weak_events = event_sender.downgrade();
         let (startup_reply, startup_result) = oneshot::channel();
         let name_conflict = Arc::new(OnceLock::new());
-        let driver = Driver::new(DriverSetup {
+        let driver = Driver::new(DriverParams {
             core,
             codec,
             sockets,
@@ -119,7 +119,7 @@ impl Builder {
             events: event_sender,
             disk,
             contact_points,
-            startup_reply,
+            startup_result_sender: startup_reply,
             name_conflict: Arc::clone(&name_conflict),
         });
         let driver =
@@ -160,7 +160,7 @@ impl Builder {
             let source = io::Error::new(io::ErrorKind::Unsupported, "only UDP and TCP can be diagnosed");
             return Err(Error::Bind { address, source });
         }
-        let seeds = self.parse_contact_points()?;
+        let seeds = self.parse_seeds_or_neighbours()?;
         doctor::diagnose(doctor::NodeSettings {
             name: NodeName::new(&self.name)?,
             former_name: self.renamed_from.as_deref().map(NodeName::new).transpose()?,
@@ -176,7 +176,7 @@ impl Builder {
     }
 
     /// Parses the configured seeds or neighbours. It is an error to have both.
-    fn parse_contact_points(&self) -> Result<Vec<Seed>, Error> {
+    fn parse_seeds_or_neighbours(&self) -> Result<Vec<Seed>, Error> {
         if !self.neighbours.is_empty() && !self.seeds.is_empty() {
             return Err(Error::SeedsAndNeighbours);
         }
@@ -220,17 +220,17 @@ impl Builder {
     }
 
     /// Returns the state with which the driver tracks changes to the advertised `address`.
-    fn local_address_state(&self, address: SocketAddr) -> LocalAddress {
-        LocalAddress {
+    fn local_address_state(&self, address: SocketAddr) -> LocalAddressState {
+        LocalAddressState {
             is_auto_selected: self.listen.is_none(),
             advertise_candidates: self.advertise.clone(),
-            api_uses_node_ip: self.description.api.is_some_and(|api| api.ip().is_unspecified()),
-            ..LocalAddress::new(address)
+            api_uses_node_ip: self.node_description.api.is_some_and(|api| api.ip().is_unspecified()),
+            ..LocalAddressState::new(address)
         }
     }
 
     /// Opens the data directory, if one is configured, and recovers the state that is saved in it.
-    async fn open_disk(&self, name: &NodeName) -> Result<(Option<Disk>, RecoveredState), Error> {
+    async fn open_data_dir(&self, name: &NodeName) -> Result<(Option<Disk>, RecoveredState), Error> {
         let former_name = self.renamed_from.as_deref().map(NodeName::new).transpose()?;
         let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
         let try_open = || std::future::ready(Disk::open(dir, name, former_name.as_ref()));

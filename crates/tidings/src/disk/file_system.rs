@@ -94,13 +94,13 @@ pub(super) fn create_dir_durably(dir: &Path, sync_dir: impl Fn(&Path) -> io::Res
 
 /// Returns a function that adds the name of `file` to an error, because errors of the operating system do not
 /// name the file.
-pub(super) fn with_file_context(file: &str) -> impl Fn(io::Error) -> io::Error {
+pub(super) fn add_file_name_context(file: &str) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{file}: {error}"))
 }
 
 /// Returns whether a read error indicates a damaged file, rather than a lack of permissions or resources in
 /// this process.
-pub(super) fn is_file_damage(error: &io::Error) -> bool {
+pub(super) fn indicates_damaged_file(error: &io::Error) -> bool {
     // std has no `ErrorKind` for these two errors, but they have the same numbers on all Unix systems.
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn creating_a_directory_syncs_the_parent_of_each_new_level() {
+    fn syncs_the_parent_of_each_created_directory() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         let synced_dirs = RefCell::new(Vec::new());

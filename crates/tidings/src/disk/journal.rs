@@ -15,7 +15,7 @@ use std::io;
 use tidings_core::{SavedChanges, SavedState};
 
 use super::file_system::FileSystem;
-use super::format;
+use super::file_formats;
 
 pub(super) const JOURNAL_FILE: &str = "journal";
 pub(super) const RECORD_COUNT_FILE: &str = "journal.count";
@@ -29,10 +29,10 @@ const MIN_JOURNAL_BYTES: usize = if cfg!(test) { 4 * BLOCK_BYTES } else { 64 * B
 #[derive(Debug)]
 pub(super) struct Journal {
     /// The sequence number of the state snapshot to which this journal's changes apply.
-    sequence: u64,
+    snapshot_sequence: u64,
     record_count: u32,
     /// The file offset at which the next record starts.
-    next_offset: usize,
+    next_record_offset: usize,
     /// The file offset at which the usable space ends.
     end_offset: usize,
 }
@@ -59,9 +59,9 @@ impl Journal {
             || files.write(JOURNAL_FILE, current_len, &vec![0; target_len - current_len]).is_ok();
         let file_len = if has_target_len { current_len.max(target_len) } else { current_len };
         let journal = Self {
-            sequence,
+            snapshot_sequence: sequence,
             record_count: 0,
-            next_offset: 0,
+            next_record_offset: 0,
             end_offset: file_len.min(target_len) / BLOCK_BYTES * BLOCK_BYTES,
         };
         journal.save_record_count(files);
@@ -70,7 +70,7 @@ impl Journal {
 
     /// Returns the maximum size of the next record's body, in bytes.
     pub(super) fn remaining_capacity(&self) -> usize {
-        (self.end_offset - self.next_offset).saturating_sub(format::RECORD_OVERHEAD_BYTES)
+        (self.end_offset - self.next_record_offset).saturating_sub(file_formats::RECORD_OVERHEAD_BYTES)
     }
 
     /// Returns whether the journal has no records.
@@ -80,13 +80,13 @@ impl Journal {
 
     /// Appends a record, which is durable once this returns.
     pub(super) fn append(&mut self, files: &dyn FileSystem, body: &[u8]) -> io::Result<()> {
-        let mut record = format::encode_record(self.sequence, self.record_count, body);
+        let mut record = file_formats::encode_journal_record(self.snapshot_sequence, self.record_count, body);
         record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
-        if self.next_offset + record.len() > self.end_offset {
+        if self.next_record_offset + record.len() > self.end_offset {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        files.write(JOURNAL_FILE, self.next_offset, &record)?;
-        self.next_offset += record.len();
+        files.write(JOURNAL_FILE, self.next_record_offset, &record)?;
+        self.next_record_offset += record.len();
         self.record_count += 1;
         self.save_record_count(files);
         Ok(())
@@ -96,7 +96,7 @@ impl Journal {
     /// and a count that is too low only makes damage harder to detect.
     fn save_record_count(&self, files: &dyn FileSystem) {
         let count_bytes =
-            format::add_checksum(&format::encode_record_count(self.sequence, self.record_count));
+            file_formats::encode_checksummed_file(&file_formats::encode_record_count(self.snapshot_sequence, self.record_count));
         if let Err(error) = files.write_unsynced(RECORD_COUNT_FILE, &count_bytes) {
             tracing::debug!(%error, "the journal's record count could not be saved");
         }
@@ -107,7 +107,7 @@ impl Journal {
 /// or `None` if no valid count exists for that state.
 fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
     let bytes = files.read(RECORD_COUNT_FILE).ok()??;
-    let (counted_sequence, record_count) = format::decode_record_count(format::verify_checksum(&bytes)?)?;
+    let (counted_sequence, record_count) = file_formats::decode_record_count(file_formats::decode_checksummed_file(&bytes)?)?;
     (counted_sequence == sequence).then_some(record_count)
 }
 
@@ -118,7 +118,7 @@ fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
 /// records could then be applied to the wrong snapshot.
 pub(super) fn clear_if_stale(files: &dyn FileSystem, bytes: &[u8], sequence: u64) -> io::Result<()> {
     let is_blank = bytes.chunks(BLOCK_BYTES).all(|block| *block == [0; BLOCK_BYTES][..block.len()]);
-    if is_blank || format::decode_record(bytes, sequence, 0).is_some() {
+    if is_blank || file_formats::decode_journal_record(bytes, sequence, 0).is_some() {
         return Ok(());
     }
     files.write(JOURNAL_FILE, 0, &vec![0; bytes.len()])
@@ -137,10 +137,10 @@ pub(super) fn replay(
     let mut remaining = bytes;
     let mut changes: Vec<SavedChanges> = Vec::new();
     let mut index = 0;
-    while let Some(body) = format::decode_record(remaining, sequence, index)
-        && let Some(change) = format::decode_changes(body)
+    while let Some(body) = file_formats::decode_journal_record(remaining, sequence, index)
+        && let Some(change) = file_formats::decode_changes(body)
     {
-        let padded_len = (format::RECORD_OVERHEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
+        let padded_len = (file_formats::RECORD_OVERHEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
         remaining = remaining.get(padded_len..).unwrap_or_default();
         changes.push(change);
         index += 1;
@@ -149,7 +149,7 @@ pub(super) fn replay(
     // Records are written in order, so a record after the damaged one proves that the damaged one was once
     // intact.
     let is_later_record = |block: &[u8]| {
-        format::decode_record_header(block).is_some_and(|header| header.0 == sequence && header.1 > index)
+        file_formats::decode_record_header(block).is_some_and(|header| header.0 == sequence && header.1 > index)
     };
     // Without a count, the only sign of truncation is a file that is below its preallocated size and ends
     // with its last record.
@@ -175,8 +175,8 @@ pub(super) fn replay(
 /// Only a power cut or disk damage can break a single-block record. A longer record can also be broken by
 /// `kill -9` during the write.
 fn starts_with_damaged_single_block_record(bytes: &[u8], sequence: u64, index: u32) -> bool {
-    format::decode_record_header(bytes).is_some_and(|(found_sequence, found_index, len)| {
+    file_formats::decode_record_header(bytes).is_some_and(|(found_sequence, found_index, len)| {
         (found_sequence, found_index) == (sequence, index)
-            && len as usize <= BLOCK_BYTES - format::RECORD_OVERHEAD_BYTES
+            && len as usize <= BLOCK_BYTES - file_formats::RECORD_OVERHEAD_BYTES
     })
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use tidings_core::{Entry, Generation, Key, Value, Version};
 
-use super::fake::{DiskImage, FakeDisk};
-use super::format::tests::{node_name, saved_state};
+use super::fake_disk::{DiskImage, FakeDisk};
+use super::file_formats::tests::{node_name, saved_state};
 use super::journal::RECORD_COUNT_FILE;
 use super::*;
 
@@ -51,7 +51,7 @@ fn reopening_recovers_the_saved_state_and_peers() {
         for saved in states_of_three_incarnations(20_000) {
             disk.save(&saved).unwrap();
         }
-        disk.save_peers(&peers).unwrap();
+        disk.save_peer_addresses(&peers).unwrap();
         assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
     }
     let (_disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
@@ -59,11 +59,11 @@ fn reopening_recovers_the_saved_state_and_peers() {
         (recovered.saved_state, recovered.peer_addresses),
         (states_of_three_incarnations(0).pop(), peers)
     );
-    assert!(recovered.damage.quarantined_files.is_empty() && recovered.damage.recovered_damage.is_empty());
+    assert!(recovered.damage.quarantined_files.is_empty() && recovered.damage.recoverable_damage.is_empty());
 }
 
 #[test]
-fn refuses_the_directory_of_another_node_unless_it_was_renamed() {
+fn different_node_name_is_rejected_without_a_declared_rename() {
     let dir = tempfile::tempdir().unwrap();
     Disk::open(dir.path(), &node_name(), None).unwrap().0.save(&saved_state()).unwrap();
     let other_name = NodeName::new("api-2").unwrap();
@@ -105,7 +105,7 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
             }
             disk.save(&saved).unwrap();
             acknowledged_states.push((fake_disk.operation_count(), Some(saved)));
-            disk.save_peers(&make_peers(10 - step)).unwrap();
+            disk.save_peer_addresses(&make_peers(10 - step)).unwrap();
             acknowledged_peers.push((fake_disk.operation_count(), make_peers(10 - step)));
         }
         for cut_point in first_operation..=fake_disk.operation_count() {
@@ -136,7 +136,7 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
                 );
                 power_cut_count += 1;
                 damaged_slot_count +=
-                    u32::from(recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]);
+                    u32::from(recovered.damage.recoverable_damage == [RecoverableDamage::DamagedStateSlot]);
                 let next_state = sample_state(4_000_000_000_000, 7, 40);
                 disk.save(&next_state).unwrap();
                 assert_eq!(
@@ -154,7 +154,7 @@ fn recovers_the_old_or_new_state_after_a_power_cut() {
 /// Flips each bit of each of the two state files (slots) in turn, and expects the state from the other slot.
 /// If both slots are damaged, both are moved aside.
 #[test]
-fn one_damaged_slot_loses_no_data() {
+fn one_damaged_state_file_loses_no_data() {
     let fake_disk = FakeDisk::default();
     let disk = open_fake_disk(&fake_disk).0;
     let states = states_of_three_incarnations(40);
@@ -162,14 +162,14 @@ fn one_damaged_slot_loses_no_data() {
         disk.save(saved).unwrap();
         let image = fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap();
         for slot in STATE_SLOT_FILES {
-            let slot_len = format::decode_slot(&image[slot]).map_or(0, |(_, body)| body.len() + 24);
+            let slot_len = file_formats::decode_state_slot(&image[slot]).map_or(0, |(_, body)| body.len() + 24);
             for bit in 0..8 * slot_len {
                 let mut image = image.clone();
                 image.get_mut(slot).unwrap()[bit / 8] ^= 1 << (bit % 8);
                 let (_, recovered) = open_fake_disk(&FakeDisk::from_image(&image));
                 let recovered_state = recovered.saved_state.expect("the other one is whole");
                 assert!(
-                    recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]
+                    recovered.damage.recoverable_damage == [RecoverableDamage::DamagedStateSlot]
                         && recovered.damage.quarantined_files.is_empty()
                 );
                 assert_eq!(&recovered_state, saved, "{slot}, bit {bit}");
@@ -183,7 +183,7 @@ fn one_damaged_slot_loses_no_data() {
             (
                 recovered.saved_state,
                 recovered.damage.quarantined_files.len(),
-                recovered.damage.recovered_damage
+                recovered.damage.recoverable_damage
             ),
             (None, 2, vec![])
         );
@@ -199,7 +199,7 @@ fn one_damaged_slot_loses_no_data() {
 /// If one of the two state files (slots) is unreadable, the other is used. If both are unreadable, the node
 /// refuses to start and moves no file aside.
 #[test]
-fn starts_with_one_unreadable_slot_but_not_with_two() {
+fn open_fails_only_if_both_state_files_are_unreadable() {
     for slot in [0, 1] {
         let fake_disk = FakeDisk::default();
         let disk = open_fake_disk(&fake_disk).0;
@@ -209,7 +209,7 @@ fn starts_with_one_unreadable_slot_but_not_with_two() {
         fake_disk.set_unreadable(STATE_SLOT_FILES[slot]);
         let (_, recovered) = open_fake_disk(&fake_disk);
         assert!(
-            recovered.damage.recovered_damage == [RecoveredDamage::DamagedStateSlot]
+            recovered.damage.recoverable_damage == [RecoverableDamage::DamagedStateSlot]
                 && states_of_three_incarnations(40)[..2].contains(&recovered.saved_state.unwrap())
         );
         fake_disk.set_unreadable(STATE_SLOT_FILES[1 - slot]);
@@ -289,7 +289,7 @@ fn recovers_all_acknowledged_changes_after_a_power_cut() {
         let changes =
             sample_changes(&format!("key-{}", version % 3), version, 5_000 * usize::from(version == 4));
         saved = saved.with_changes([changes.clone()]);
-        if disk.journal_capacity() > 5_100 {
+        if disk.remaining_journal_bytes() > 5_100 {
             disk.save_changes(&changes).unwrap();
         } else {
             full_save_count += 1;
@@ -311,14 +311,14 @@ fn recovers_all_acknowledged_changes_after_a_power_cut() {
                 allowed_states.iter().any(|(_, saved)| Some(saved) == recovered.saved_state.as_ref()),
                 "{cut_point}"
             );
-            assert!(recovered.damage.warnings().is_empty(), "{cut_point}: {:?}", recovered.damage);
+            assert!(recovered.damage.lost_write_warnings().is_empty(), "{cut_point}: {:?}", recovered.damage);
         }
     }
 }
 
 /// Returns the disk image after a crash, with the state at version 1 and one journal record for each of the
 /// versions 2 to 4.
-fn image_with_three_records() -> DiskImage {
+fn image_with_journal_records() -> DiskImage {
     let fake_disk = FakeDisk::default();
     let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();
@@ -329,23 +329,23 @@ fn image_with_three_records() -> DiskImage {
 }
 
 /// Opens `image`, and returns the version of the recovered state and the damage that was recovered from.
-fn recover_version_and_damage(image: &DiskImage) -> (u64, Vec<RecoveredDamage>) {
+fn recover_version_and_damage(image: &DiskImage) -> (u64, Vec<RecoverableDamage>) {
     let recovered = open_fake_disk(&FakeDisk::from_image(image)).1;
-    (recovered.saved_state.unwrap().max.0, recovered.damage.recovered_damage)
+    (recovered.saved_state.unwrap().max.0, recovered.damage.recoverable_damage)
 }
 
 #[test]
 fn reports_damage_to_any_byte_of_a_journal_record() {
-    let image = image_with_three_records();
+    let image = image_with_journal_records();
     for record in 0..3 {
         let start = 4_096 * record;
-        let (_, _, body_len) = format::decode_record_header(&image[JOURNAL_FILE][start..]).unwrap();
-        for byte in start..start + format::RECORD_OVERHEAD_BYTES + body_len as usize {
+        let (_, _, body_len) = file_formats::decode_record_header(&image[JOURNAL_FILE][start..]).unwrap();
+        for byte in start..start + file_formats::RECORD_OVERHEAD_BYTES + body_len as usize {
             let mut image = image.clone();
             image.get_mut(JOURNAL_FILE).unwrap()[byte] ^= 1;
             assert_eq!(
                 recover_version_and_damage(&image),
-                (1 + record as u64, vec![RecoveredDamage::LostJournalRecords]),
+                (1 + record as u64, vec![RecoverableDamage::LostJournalRecords]),
                 "byte {byte}"
             );
         }
@@ -355,8 +355,8 @@ fn reports_damage_to_any_byte_of_a_journal_record() {
 /// The file with the journal's record count can be missing, because earlier releases do not write it and a
 /// power cut can lose it.
 #[test]
-fn detects_journal_damage_without_a_record_count() {
-    let mut image = image_with_three_records();
+fn detects_journal_damage_when_the_count_file_is_missing() {
+    let mut image = image_with_journal_records();
     image.remove(RECORD_COUNT_FILE).unwrap();
     let recover_after = |edit: fn(&mut Vec<u8>)| {
         let mut image = image.clone();
@@ -366,38 +366,38 @@ fn detects_journal_damage_without_a_record_count() {
     assert_eq!(recover_after(|_| {}), (4, vec![]));
     assert_eq!(
         recover_after(|journal| journal[4_096 + 40] ^= 1),
-        (2, vec![RecoveredDamage::LostJournalRecords])
+        (2, vec![RecoverableDamage::LostJournalRecords])
     );
     assert_eq!(
         recover_after(|journal| journal[2 * 4_096 + 40] ^= 1),
-        (3, vec![RecoveredDamage::DamagedJournalEnd])
+        (3, vec![RecoverableDamage::DamagedJournalEnd])
     );
     assert_eq!(
         recover_after(|journal| journal.truncate(4_096)),
-        (2, vec![RecoveredDamage::DamagedJournalEnd])
+        (2, vec![RecoverableDamage::DamagedJournalEnd])
     );
 }
 
 #[test]
 fn reports_no_damage_for_a_directory_without_a_journal() {
-    let mut image = image_with_three_records();
+    let mut image = image_with_journal_records();
     image.retain(|file, _| STATE_SLOT_FILES.contains(&file.as_str()));
     let fake_disk = FakeDisk::from_image(&image);
     // The second start finds the empty journal that the first one created.
     for _ in 0..2 {
-        assert_eq!(open_fake_disk(&fake_disk).1.damage.recovered_damage, []);
+        assert_eq!(open_fake_disk(&fake_disk).1.damage.recoverable_damage, []);
     }
 }
 
 /// After a downgrade, the older release writes newer state snapshots, but leaves the journal's outdated
 /// record count in place.
 #[test]
-fn ignores_the_record_count_of_an_earlier_state() {
-    let mut image = image_with_three_records();
+fn ignores_a_stale_journal_record_count() {
+    let mut image = image_with_journal_records();
     for slot in STATE_SLOT_FILES {
         image.insert(
             slot.to_owned(),
-            format::encode_slot(2, &format::encode_state(&node_name(), &sample_state(6, 9, 9))),
+            file_formats::encode_state_slot(2, &file_formats::encode_state(&node_name(), &sample_state(6, 9, 9))),
         );
     }
     assert_eq!(recover_version_and_damage(&image), (9, vec![]));
@@ -405,7 +405,7 @@ fn ignores_the_record_count_of_an_earlier_state() {
 
 /// `kill -9` can interrupt a long write, because the kernel checks for fatal signals between pages.
 #[test]
-fn reports_no_damage_after_a_kill_during_a_multi_block_record() {
+fn interrupted_multi_block_append_is_not_reported_as_damage() {
     let fake_disk = FakeDisk::default();
     let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();
@@ -417,57 +417,57 @@ fn reports_no_damage_after_a_kill_during_a_multi_block_record() {
 }
 
 #[test]
-fn reports_no_damage_for_a_journal_that_could_not_be_preallocated() {
-    let mut image = image_with_three_records();
+fn failed_journal_preallocation_is_not_reported_as_damage() {
+    let mut image = image_with_journal_records();
     image.get_mut(JOURNAL_FILE).unwrap().truncate(4_096);
     let fake_disk = FakeDisk::from_image(&image);
     let disk = open_fake_disk(&fake_disk).0;
     fake_disk.set_free_space(Some(0));
     disk.save(&sample_state(6, 1, 9)).unwrap();
     disk.save_changes(&sample_changes("key", 2, 9)).unwrap();
-    assert_eq!(disk.journal_capacity(), 0);
-    assert_eq!(open_fake_disk(&fake_disk).1.damage.recovered_damage, []);
+    assert_eq!(disk.remaining_journal_bytes(), 0);
+    assert_eq!(open_fake_disk(&fake_disk).1.damage.recoverable_damage, []);
 }
 
 /// Starting without the journal would lose writes that a simple `chown` could recover.
 #[test]
 fn refuses_to_start_without_permission_to_read_the_journal() {
-    let fake_disk = FakeDisk::from_image(&image_with_three_records());
+    let fake_disk = FakeDisk::from_image(&image_with_journal_records());
     fake_disk.fail_reads(JOURNAL_FILE, io::ErrorKind::PermissionDenied);
     let error = Disk::from_files(Box::new(fake_disk.clone()), Path::new("data"), &node_name(), None, None)
         .unwrap_err();
     assert_eq!(error.to_string(), "cannot use the data directory data: journal: permission denied");
-    assert_eq!(fake_disk.images_after_power_cut(fake_disk.operation_count()), [image_with_three_records()]);
+    assert_eq!(fake_disk.images_after_power_cut(fake_disk.operation_count()), [image_with_journal_records()]);
 }
 
 #[test]
 fn retries_a_failed_read_of_the_journal() {
-    let fake_disk = FakeDisk::from_image(&image_with_three_records());
+    let fake_disk = FakeDisk::from_image(&image_with_journal_records());
     fake_disk.fail_next_read(JOURNAL_FILE);
     let recovered = open_fake_disk(&fake_disk).1;
     assert_eq!(recovered.saved_state.unwrap().max, Version(4));
-    assert!(matches!(recovered.damage.recovered_damage[..], [RecoveredDamage::JournalReadRetried { .. }]));
+    assert!(matches!(recovered.damage.recoverable_damage[..], [RecoverableDamage::JournalReadRetried { .. }]));
 }
 
 #[test]
 fn a_damaged_member_list_is_reported_once() {
-    let mut image = image_with_three_records();
-    image.insert(MEMBERS_FILE.to_owned(), b"damage".to_vec());
+    let mut image = image_with_journal_records();
+    image.insert(MEMBER_NAMES_FILE.to_owned(), b"damage".to_vec());
     let fake_disk = FakeDisk::from_image(&image);
     assert!(matches!(
-        open_fake_disk(&fake_disk).1.damage.recovered_damage[..],
-        [RecoveredDamage::UnusableNodeList { file: MEMBERS_FILE, .. }]
+        open_fake_disk(&fake_disk).1.damage.recoverable_damage[..],
+        [RecoverableDamage::UnusableNodeListFile { file: MEMBER_NAMES_FILE, .. }]
     ));
-    assert_eq!(open_fake_disk(&fake_disk).1.damage.recovered_damage, []);
+    assert_eq!(open_fake_disk(&fake_disk).1.damage.recoverable_damage, []);
 }
 
 #[test]
-fn the_records_of_an_earlier_state_are_not_replayed() {
-    let fake_disk = FakeDisk::from_image(&image_with_three_records());
+fn journal_records_of_an_older_snapshot_are_not_replayed() {
+    let fake_disk = FakeDisk::from_image(&image_with_journal_records());
     open_fake_disk(&fake_disk).0.save(&sample_state(5, 9, 9)).unwrap();
     let recovered = open_fake_disk(&fake_disk).1;
     assert_eq!(
-        (recovered.saved_state, recovered.damage.recovered_damage),
+        (recovered.saved_state, recovered.damage.recoverable_damage),
         (Some(sample_state(5, 9, 9)), vec![])
     );
 }
@@ -475,7 +475,7 @@ fn the_records_of_an_earlier_state_are_not_replayed() {
 /// Compacting the journal matters for a downgrade, because releases without a journal read only the
 /// full-state files (slots).
 #[test]
-fn compaction_moves_all_changes_into_the_slots() {
+fn compaction_moves_journal_changes_into_the_state_files() {
     let fake_disk = FakeDisk::default();
     let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();
@@ -483,7 +483,7 @@ fn compaction_moves_all_changes_into_the_slots() {
     let full_state = sample_state(5, 1, 9).with_changes([sample_changes("other", 2, 9)]);
     disk.compact_journal().unwrap();
     for slot in STATE_SLOT_FILES {
-        let Ok(SlotContent::Intact(_, _, saved)) = disk.read_slot(slot) else {
+        let Ok(StateSlotContent::Intact(_, _, saved)) = disk.read_state_slot(slot) else {
             panic!("{slot} is not whole")
         };
         assert_eq!(saved, full_state);
@@ -492,12 +492,12 @@ fn compaction_moves_all_changes_into_the_slots() {
 
 /// A nearly full disk can still fit a small state, although it cannot fit one journal block.
 #[test]
-fn saves_full_states_when_there_is_no_room_for_a_journal() {
+fn saves_full_snapshots_when_the_journal_does_not_fit() {
     let fake_disk = FakeDisk::default();
     let disk = open_fake_disk(&fake_disk).0;
     fake_disk.set_free_space(Some(300));
     disk.save(&sample_state(5, 1, 9)).unwrap();
-    assert_eq!(disk.journal_capacity(), 0);
+    assert_eq!(disk.remaining_journal_bytes(), 0);
     assert!(disk.save_changes(&sample_changes("key", 2, 9)).is_err());
     disk.save(&sample_state(5, 2, 9)).unwrap();
     assert_eq!(open_fake_disk(&fake_disk).1.saved_state, Some(sample_state(5, 2, 9)));
@@ -506,7 +506,7 @@ fn saves_full_states_when_there_is_no_room_for_a_journal() {
 /// The sequence numbers of state snapshots restart when both state files are damaged. Old journal records
 /// must not be applied to a later snapshot that reuses their number.
 #[test]
-fn does_not_replay_the_journal_of_a_lost_state() {
+fn journal_is_ignored_after_both_state_files_are_lost() {
     let fake_disk = FakeDisk::default();
     let disk = open_fake_disk(&fake_disk).0;
     disk.save(&sample_state(5, 1, 9)).unwrap();

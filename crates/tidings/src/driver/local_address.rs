@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::key_manager::publish_description;
-use super::{Driver, SeedSocket};
-use crate::builder::{advertised_address, bind_sockets};
+use super::keyring_manager::publish_own_description;
+use super::{Driver, SeedRetrySocket};
+use crate::builder::{choose_advertised_address, bind_sockets};
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::net;
@@ -21,7 +21,7 @@ use crate::seeds::{socket_address_family, source_ip_for};
 use crate::socket::DatagramSocket;
 use crate::socket::StreamListener;
 use crate::socket_errors::SocketErrors;
-use crate::status_report::DriverStats;
+use crate::status_builder::DriverStats;
 use tidings_core::Gossiper;
 use tidings_services::NodeDescription;
 
@@ -39,9 +39,9 @@ const IP_VERSION_SWITCH_DELAY: Duration = Duration::from_secs(5);
 
 /// The node's advertised address, which the driver updates and the `Node` handles read.
 #[derive(Debug, Clone)]
-pub(crate) struct SharedAddress(Arc<RwLock<SocketAddr>>);
+pub(crate) struct SharedAdvertisedAddress(Arc<RwLock<SocketAddr>>);
 
-impl SharedAddress {
+impl SharedAdvertisedAddress {
     pub(crate) fn new(address: SocketAddr) -> Self {
         Self(Arc::new(RwLock::new(address)))
     }
@@ -57,17 +57,17 @@ impl SharedAddress {
 
 /// The node's own address, how it was chosen, and the state of the checks that the machine still has it.
 #[derive(Debug)]
-pub(crate) struct LocalAddress {
-    pub(crate) address: SharedAddress,
+pub(crate) struct LocalAddressState {
+    pub(crate) address: SharedAdvertisedAddress,
     /// Whether the node chose its listen address automatically, and may therefore move to another one.
     pub(crate) is_auto_selected: bool,
     /// Whether the node started with an IPv4 address.
     pub(crate) started_on_ipv4: bool,
     /// When the node last checked that the machine still has its address.
-    pub(crate) checked_at: Instant,
+    pub(crate) last_checked_at: Instant,
     /// When the node noticed that the machine had lost the listen address. `None` while the machine has the
     /// address.
-    pub(crate) lost_at: Option<Instant>,
+    pub(crate) address_lost_at: Option<Instant>,
     /// The addresses that the user configured for advertising. The first one that suits the socket's IP
     /// version is used.
     pub(crate) advertise_candidates: Vec<SocketAddr>,
@@ -79,14 +79,14 @@ pub(crate) struct LocalAddress {
     pub(crate) verified_local_ip: Option<IpAddr>,
 }
 
-impl LocalAddress {
+impl LocalAddressState {
     pub(crate) fn new(address: SocketAddr) -> Self {
         Self {
-            address: SharedAddress::new(address),
+            address: SharedAdvertisedAddress::new(address),
             is_auto_selected: false,
             started_on_ipv4: address.is_ipv4(),
-            checked_at: Instant::now(),
-            lost_at: None,
+            last_checked_at: Instant::now(),
+            address_lost_at: None,
             advertise_candidates: Vec::new(),
             api_uses_node_ip: false,
             verified_local_ip: None,
@@ -95,7 +95,7 @@ impl LocalAddress {
 
     /// Returns the latest time at which the next address check must run.
     pub(super) fn address_check_deadline(&self) -> Instant {
-        self.checked_at + ADDRESS_CHECK_INTERVAL_RANGE.1
+        self.last_checked_at + ADDRESS_CHECK_INTERVAL_RANGE.1
     }
 }
 
@@ -110,7 +110,7 @@ impl Driver {
             socket: &mut self.socket,
             listener: &mut self.listener,
             seed_socket: &mut self.seed_socket,
-            description: &mut self.description,
+            own_description: &mut self.own_description,
             stats: &mut self.stats,
         }
     }
@@ -131,11 +131,11 @@ pub(super) struct AddressUpdater<'a> {
     contact_points: &'a ContactPoints,
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
-    local_address: &'a mut LocalAddress,
+    local_address: &'a mut LocalAddressState,
     socket: &'a mut DatagramSocket,
     listener: &'a mut StreamListener,
-    seed_socket: &'a mut SeedSocket,
-    description: &'a mut NodeDescription,
+    seed_socket: &'a mut SeedRetrySocket,
+    own_description: &'a mut NodeDescription,
     stats: &'a mut DriverStats,
 }
 
@@ -144,10 +144,10 @@ impl AddressUpdater<'_> {
     /// address was chosen automatically, moves the node to a better one when needed. Also updates the status
     /// warning about a lost address.
     pub(super) async fn check_local_address(&mut self) {
-        if self.local_address.checked_at.elapsed() < ADDRESS_CHECK_INTERVAL_RANGE.0 {
+        if self.local_address.last_checked_at.elapsed() < ADDRESS_CHECK_INTERVAL_RANGE.0 {
             return;
         }
-        self.local_address.checked_at = Instant::now();
+        self.local_address.last_checked_at = Instant::now();
         let DatagramSocket::Udp(socket) = &self.socket else { return };
         let Ok(mut listen_address) = socket.local_addr() else { return };
         let mut warning = None;
@@ -160,12 +160,12 @@ impl AddressUpdater<'_> {
                     tracing::info!(from = %listen_address, to = %new_address, "this machine has another address: the node listens there now");
                     *self.socket = socket;
                     *self.listener = listener;
-                    *self.seed_socket = SeedSocket::default();
+                    *self.seed_socket = SeedRetrySocket::default();
                     listen_address = new_address;
                     is_lost = false;
                     self.core.handle_reach(self.clock.now(), socket_address_family(new_address));
                     self.reapply_seeds();
-                    if let Err(error) = self.publish_address() {
+                    if let Err(error) = self.publish_address_if_changed() {
                         warning = Some(error.to_string());
                     }
                 }
@@ -188,16 +188,16 @@ impl AddressUpdater<'_> {
     /// Returns `None` if the node should stay, or if the user configured its address.
     fn choose_new_address(&mut self, listen_address: SocketAddr, is_lost: bool) -> Option<SocketAddr> {
         let [(_, live_count), ..] = self.core.member_counts();
-        self.local_address.lost_at = is_lost.then(|| self.local_address.lost_at.unwrap_or_else(Instant::now));
+        self.local_address.address_lost_at = is_lost.then(|| self.local_address.address_lost_at.unwrap_or_else(Instant::now));
         let may_move = self.local_address.is_auto_selected && !listen_address.ip().is_loopback();
         let is_address_working = !is_lost && live_count > 1;
         if !may_move || is_address_working {
             return None;
         }
         let is_lost_for_long =
-            self.local_address.lost_at.is_some_and(|lost_at| lost_at.elapsed() >= IP_VERSION_SWITCH_DELAY);
+            self.local_address.address_lost_at.is_some_and(|lost_at| lost_at.elapsed() >= IP_VERSION_SWITCH_DELAY);
         let started_on_ipv4 = self.local_address.started_on_ipv4;
-        let remote_addresses = self.remote_addresses();
+        let remote_addresses = self.seed_and_peer_addresses();
         let mut ip_versions = vec![started_on_ipv4];
         if is_lost_for_long || listen_address.is_ipv4() != started_on_ipv4 {
             ip_versions.push(!started_on_ipv4);
@@ -223,7 +223,7 @@ impl AddressUpdater<'_> {
     }
 
     /// Returns the addresses of the seeds and of some peers, without loopback addresses.
-    fn remote_addresses(&self) -> Vec<SocketAddr> {
+    fn seed_and_peer_addresses(&self) -> Vec<SocketAddr> {
         let seeds = self.stats.seeds.as_ref().map_or_else(Vec::new, |seeds| seeds.borrow().addresses());
         let remote_addresses = seeds.into_iter().chain(self.core.peer_addresses(MAX_ROUTE_LOOKUPS));
         remote_addresses.filter(|remote| !remote.ip().is_loopback()).collect()
@@ -234,7 +234,7 @@ impl AddressUpdater<'_> {
         let advertised_ip = self.core.address().ip();
         if is_lost {
             return Some(if self.local_address.is_auto_selected {
-                let remote_addresses = self.remote_addresses();
+                let remote_addresses = self.seed_and_peer_addresses();
                 let ip_version_note = match remote_addresses.first().map(SocketAddr::is_ipv4) {
                     Some(is_ipv4) if remote_addresses.iter().any(|remote| remote.is_ipv4() != is_ipv4) => "",
                     Some(true) => ", of which only IPv4 addresses are known",
@@ -268,16 +268,16 @@ impl AddressUpdater<'_> {
     pub(super) fn advertise(&mut self, address: SocketAddr) -> Result<(), Error> {
         let previous_candidates =
             std::mem::replace(&mut self.local_address.advertise_candidates, vec![address]);
-        self.publish_address().inspect_err(|_| self.local_address.advertise_candidates = previous_candidates)
+        self.publish_address_if_changed().inspect_err(|_| self.local_address.advertise_candidates = previous_candidates)
     }
 
     /// Announces the node's advertised address to the cluster, if that address has changed.
-    fn publish_address(&mut self) -> Result<(), Error> {
+    fn publish_address_if_changed(&mut self) -> Result<(), Error> {
         let listen_address = self
             .socket
             .local_addr()
             .map_err(|source| Error::Bind { address: self.core.address(), source })?;
-        let address = advertised_address(&self.local_address.advertise_candidates, listen_address)?;
+        let address = choose_advertised_address(&self.local_address.advertise_candidates, listen_address)?;
         if address == self.core.address() {
             return Ok(());
         }
@@ -288,13 +288,13 @@ impl AddressUpdater<'_> {
         self.local_address.verified_local_ip = Some(address.ip()).filter(|ip| is_local_ip(*ip) == Some(true));
         // Send errors from the old address say nothing about the new one.
         self.stats.send_errors = SocketErrors::default();
-        self.description.moved_to = Some(address);
+        self.own_description.moved_to = Some(address);
         if self.local_address.api_uses_node_ip
-            && let Some(api_address) = &mut self.description.api
+            && let Some(api_address) = &mut self.own_description.api
         {
             api_address.set_ip(address.ip());
         }
-        publish_description(self.core, self.clock.now(), self.description);
+        publish_own_description(self.core, self.clock.now(), self.own_description);
         self.reapply_seeds();
         Ok(())
     }

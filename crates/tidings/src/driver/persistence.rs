@@ -18,7 +18,7 @@ use super::{Driver, SavedPeers, join_task_if_running};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::status_report::DriverStats;
+use crate::status_builder::DriverStats;
 use tidings_core::Gossiper;
 use tidings_core::Version;
 use tokio::task::JoinHandle;
@@ -89,7 +89,7 @@ impl Driver {
             peers_save_task: &mut self.peers_save_task,
             saved_peers: &mut self.saved_peers,
             pending_writes: &mut self.pending_writes,
-            startup_reply: &mut self.startup_reply,
+            startup_result_sender: &mut self.startup_result_sender,
             has_failed_to_start: &mut self.has_failed_to_start,
             stats: &mut self.stats,
         }
@@ -111,7 +111,7 @@ impl Driver {
         }
         if self.keyring_save_task.is_some() {
             let result = join_task_if_running(&mut self.keyring_save_task).await;
-            self.key_manager().on_keys_saved(result);
+            self.keyring_manager().on_keys_saved(result);
         }
         // A caller that dropped the node may be about to delete its data directory, so no new save is started
         // then. Little is lost, because the peers are saved every few seconds anyway.
@@ -136,7 +136,7 @@ pub(super) struct StateSaver<'a> {
     peers_save_task: &'a mut Option<JoinHandle<io::Result<SavedPeers>>>,
     saved_peers: &'a mut SavedPeers,
     pending_writes: &'a mut Vec<(Version, WriteReplySender)>,
-    startup_reply: &'a mut Option<oneshot::Sender<io::Result<()>>>,
+    startup_result_sender: &'a mut Option<oneshot::Sender<io::Result<()>>>,
     has_failed_to_start: &'a mut bool,
     stats: &'a mut DriverStats,
 }
@@ -145,7 +145,7 @@ impl StateSaver<'_> {
     /// Starts the next save that the core requests, unless a save of the state is still running.
     pub(super) fn start_next_save(&mut self) {
         let (Some(disk), None) = (&self.disk, &self.state_save_task) else { return };
-        if let Some(SaveRequest { mark, what: payload }) = self.core.poll_save(disk.journal_capacity()) {
+        if let Some(SaveRequest { mark, what: payload }) = self.core.poll_save(disk.remaining_journal_bytes()) {
             let disk = Arc::clone(disk);
             self.pending_save.start(mark);
             let save = move || {
@@ -225,7 +225,7 @@ impl StateSaver<'_> {
                     let _ = reply.send(outcome);
                 }
                 // The start must fail, because no other node may learn of a generation that is not on disk.
-                if let Some(startup_reply) = self.startup_reply.take() {
+                if let Some(startup_reply) = self.startup_result_sender.take() {
                     *self.has_failed_to_start = true;
                     let _ = startup_reply.send(Err(error));
                 }
@@ -256,8 +256,8 @@ impl StateSaver<'_> {
         if !peers.0.is_empty() && peers != *self.saved_peers {
             let disk = Arc::clone(disk);
             let save = move || {
-                disk.save_members(&peers.1)?;
-                disk.save_peers(&peers.0).map(|()| peers)
+                disk.save_member_names(&peers.1)?;
+                disk.save_peer_addresses(&peers.0).map(|()| peers)
             };
             *self.peers_save_task = Some(tokio::task::spawn_blocking(save));
         }

@@ -9,17 +9,17 @@ use std::net::SocketAddr;
 use tidings_core::{Message, StreamEnd, StreamId};
 use tokio::time::Instant;
 
-use super::key_manager::read_clock_and_renew_session_if_jumped;
-use super::seed_socket::SeedSocket;
-use super::{Driver, to_socket_family};
+use super::keyring_manager::read_clock_and_renew_session_if_jumped;
+use super::seed_retry_socket::SeedRetrySocket;
+use super::{Driver, map_to_socket_family};
 use crate::clock::Clock;
 use crate::encryption::Encryptor;
-use crate::exchange_log::{Exchange, ExchangeLog};
+use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::fault_injection::{FaultAction, FaultInjector};
 use crate::socket::DatagramSocket;
-use crate::status_report::DriverStats;
-use crate::status_report::DriverView;
-use crate::streams::Streams;
+use crate::status_builder::DriverStats;
+use crate::status_builder::DriverStateView;
+use crate::peer_streams::PeerStreams;
 use tidings_core::Gossiper;
 use tidings_core::MessageCodec;
 
@@ -32,7 +32,7 @@ impl Driver {
             seed_socket: &self.seed_socket,
             core: &mut self.core,
             clock: &mut self.clock,
-            encryption: &mut self.encryption,
+            encryptor: &mut self.encryptor,
             streams: &mut self.streams,
             fault_injector: &mut self.fault_injector,
             exchange_log: &mut self.exchange_log,
@@ -44,7 +44,7 @@ impl Driver {
     /// joined before it has met another node.
     pub(super) fn update_cluster_founder_flag(&mut self) {
         if !self.core.has_joined() {
-            let view = DriverView {
+            let view = DriverStateView {
                 core: &self.core,
                 now: self.clock.now(),
                 stats: &self.stats,
@@ -74,11 +74,11 @@ impl Driver {
 pub(super) struct Transmitter<'a> {
     codec: &'a MessageCodec,
     socket: &'a DatagramSocket,
-    seed_socket: &'a SeedSocket,
+    seed_socket: &'a SeedRetrySocket,
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
-    encryption: &'a mut Option<Encryptor>,
-    streams: &'a mut Streams,
+    encryptor: &'a mut Option<Encryptor>,
+    streams: &'a mut PeerStreams,
     fault_injector: &'a mut Option<Box<FaultInjector>>,
     exchange_log: &'a mut Option<Box<ExchangeLog>>,
     stats: &'a mut DriverStats,
@@ -94,8 +94,8 @@ impl Transmitter<'_> {
         if let Some(seeds) = &self.stats.seeds {
             self.stats.seed_attempts.on_message_sent(&seeds.borrow(), to, message);
         }
-        let now = read_clock_and_renew_session_if_jumped(self.clock, self.encryption);
-        if let Some(encryption) = &mut self.encryption {
+        let now = read_clock_and_renew_session_if_jumped(self.clock, self.encryptor);
+        if let Some(encryption) = &mut self.encryptor {
             encryption.send(now, to, message);
             self.flush_encrypted_datagrams().await;
             return;
@@ -108,11 +108,11 @@ impl Transmitter<'_> {
     /// the encryptor dropped while it waited for a handshake.
     pub(super) async fn flush_encrypted_datagrams(&mut self) {
         while let Some((reason, count)) =
-            self.encryption.as_mut().and_then(Encryptor::poll_dropped_message_count)
+            self.encryptor.as_mut().and_then(Encryptor::poll_dropped_message_count)
         {
             *self.stats.drop_counts.entry(reason).or_default() += count;
         }
-        while let Some((to, bytes)) = self.encryption.as_mut().and_then(Encryptor::poll_datagram) {
+        while let Some((to, bytes)) = self.encryptor.as_mut().and_then(Encryptor::poll_datagram) {
             self.send_with_injected_faults(to, bytes).await;
         }
     }
@@ -120,11 +120,11 @@ impl Transmitter<'_> {
     async fn send_with_injected_faults(&mut self, to: SocketAddr, mut bytes: Vec<u8>) {
         if let Some(fault_injector) = &mut self.fault_injector {
             let len = bytes.len();
-            match fault_injector.apply(to, bytes) {
+            match fault_injector.apply_faults(to, bytes) {
                 FaultAction::Deliver(delivered) => bytes = delivered,
                 FaultAction::Discard => {
                     self.stats.sent.record_datagram(len);
-                    self.stats.count_drop("lost");
+                    self.stats.record_dropped_message("lost");
                     return;
                 }
                 FaultAction::Delay => return,
@@ -135,13 +135,13 @@ impl Transmitter<'_> {
 
     async fn send_on_socket(&mut self, to: SocketAddr, bytes: &[u8]) {
         let socket = self.seed_socket.socket_for(to).unwrap_or(self.socket);
-        match socket.send_to(bytes, to_socket_family(to, self.core.config().reach)).await {
+        match socket.send_to(bytes, map_to_socket_family(to, self.core.config().reach)).await {
             Ok(_) => self.stats.sent.record_datagram(bytes.len()),
             Err(error) => {
                 let now = self.clock.now();
                 self.core.handle_send_failed(now, to);
                 self.stats.send_errors.record(to, bytes.len(), &error);
-                self.stats.count_drop("unsendable");
+                self.stats.record_dropped_message("unsendable");
             }
         }
     }
@@ -154,7 +154,7 @@ impl Transmitter<'_> {
             self.core.handle_stream_closed(now, stream, StreamEnd::Refused);
             return;
         }
-        let is_encrypted = self.encryption.as_ref().is_none_or(|encryption| encryption.should_encrypt_to(to));
+        let is_encrypted = self.encryptor.as_ref().is_none_or(|encryption| encryption.should_encrypt_to(to));
         self.streams.open(stream, to, is_encrypted);
     }
 

@@ -155,7 +155,7 @@ impl Encryptor {
                     .map_err(|error| key_error(format!("of the keys to install: {error}")))?;
                 current_keys.merged_with(&new_keys).map_err(|error| key_error(error.to_string()))?
             }
-            KeyChange::Use(key) => {
+            KeyChange::MakePrimary(key) => {
                 current_keys.with_primary(parse_fingerprint(key)?).ok_or_else(|| unknown_key_error(key))?
             }
             KeyChange::Remove(key) => {

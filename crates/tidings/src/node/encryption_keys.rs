@@ -14,7 +14,7 @@ use crate::key_file::KeyChange;
 use crate::node::Node;
 
 /// The interval at which `wait_for_key_sync` checks whether all nodes have the same keys.
-const KEY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const KEY_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// # Encryption keys
 ///
@@ -141,7 +141,7 @@ impl Node {
             if Instant::now() >= deadline || all_failed_to_save {
                 return Err(Error::KeysLate { nodes: late_nodes });
             }
-            sleep(KEY_POLL_INTERVAL).await;
+            sleep(KEY_SYNC_POLL_INTERVAL).await;
         }
     }
 
@@ -158,7 +158,7 @@ impl Node {
     /// - [`Error::NoKeys`]: this node does not use encryption.
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn use_key(&self, fingerprint: impl Into<String>, is_forced: bool) -> Result<(), Error> {
-        let change = KeyChange::Use(fingerprint.into());
+        let change = KeyChange::MakePrimary(fingerprint.into());
         self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?
     }
 

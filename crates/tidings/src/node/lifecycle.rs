@@ -76,7 +76,7 @@ impl Node {
     /// that a handle keeps it running until then.
     pub async fn leave(&self) -> Result<(), Error> {
         // A failed drain must not prevent the node from leaving.
-        let _ = self.drain_all().await;
+        let _ = self.drain_all_instances().await;
         self.send_command(Command::Leave).await?;
         self.stopped().await;
         Ok(())

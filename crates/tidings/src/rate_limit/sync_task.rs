@@ -13,11 +13,11 @@ use tidings_services::limit::{Ledger, PeerLedger, Quota};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
-use crate::events::Notice;
+use crate::event_reader::Notice;
 use crate::node::{Node, WeakNode};
 use crate::rate_limit::share_confirmation::ShareConfirmationQuery;
 use crate::rate_limit::{RateLimitRegistry, RateLimitState, SharedRateLimit, SyncTaskSignal};
-use crate::watch::Watch;
+use crate::state_watch::Watch;
 
 /// The interval between two updates of the limits while any of them is receiving requests.
 const BUSY_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
@@ -33,7 +33,7 @@ const STATUS_WARNING_SUBJECT: &str = "limits";
 struct RateLimitSyncTask {
     node: WeakNode,
     local_name: NodeName,
-    ledger_key_watch: Watch,
+    share_ledger_watch: Watch,
     has_joined: bool,
     /// The other nodes' ledgers (the published records of their rate limit shares), by limit name and then by
     /// node.
@@ -49,11 +49,11 @@ struct RateLimitSyncTask {
 
 /// The result of counting the nodes among which a new rate limit is initially divided.
 #[derive(Clone, Copy)]
-enum NodeCountOutcome {
+enum ClusterSizeOutcome {
     /// The nodes were not counted, because there is no new limit.
-    NotCounted,
+    NotNeeded,
     /// This node has not yet fetched the state of all live nodes.
-    Unknown,
+    NotYetKnown,
     Known(usize),
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn run(node: WeakNode, limits: RateLimitRegistry, signal: Arc<S
         while sync.update_limits_and_wait(&limits, &signal).await.is_ok() {}
     }
     for limit in limits.lock().by_name.values().filter_map(Weak::upgrade) {
-        limit.lock_state().quota = None;
+        limit.lock_state().local_quota = None;
     }
 }
 
@@ -79,7 +79,7 @@ impl RateLimitSyncTask {
         Ok(Self {
             node,
             local_name,
-            ledger_key_watch: watch,
+            share_ledger_watch: watch,
             has_joined: false,
             peer_share_ledgers,
             unreachable_since,
@@ -97,14 +97,14 @@ impl RateLimitSyncTask {
     ) -> Result<(), Error> {
         // This comes first, so that the ledgers read next are at least as new as the node count.
         let cluster_size = self.cluster_size_for_new_limits(limits).await?;
-        while let Ok(notice) = timeout(Duration::ZERO, self.ledger_key_watch.next()).await {
+        while let Ok(notice) = timeout(Duration::ZERO, self.share_ledger_watch.next()).await {
             self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now());
         }
         let is_busy = self.update_limits(limits, cluster_size, signal.now()).await?;
         self.publish_share_ledgers().await?;
         self.request_share_confirmation(limits).await?;
         tokio::select! {
-            notice = self.ledger_key_watch.next() => self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now()),
+            notice = self.share_ledger_watch.next() => self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now()),
             views = wait_for_confirmation_answers(&mut self.pending_share_confirmation) => {
                 if let Some(confirmation) = self.pending_share_confirmation.take() {
                     confirmation.confirm_if_all_answered(&self.upgrade_node()?, views).await?;
@@ -123,15 +123,15 @@ impl RateLimitSyncTask {
     async fn cluster_size_for_new_limits(
         &mut self,
         limits: &RateLimitRegistry,
-    ) -> Result<NodeCountOutcome, Error> {
+    ) -> Result<ClusterSizeOutcome, Error> {
         if !self.has_joined {
             self.has_joined = self.upgrade_node()?.status().await?.joined;
         }
-        if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_first_update) {
-            return Ok(NodeCountOutcome::NotCounted);
+        if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_initial_share) {
+            return Ok(ClusterSizeOutcome::NotNeeded);
         }
         if !self.has_joined {
-            return Ok(NodeCountOutcome::Unknown);
+            return Ok(ClusterSizeOutcome::NotYetKnown);
         }
         let node = self.upgrade_node()?;
         node.inspect_state(|view| {
@@ -142,7 +142,7 @@ impl RateLimitSyncTask {
             let is_complete = members.iter().all(|member| {
                 member.standing != MemberState::Live || descriptions.contains_key(&member.name)
             });
-            if is_complete { NodeCountOutcome::Known(members.len()) } else { NodeCountOutcome::Unknown }
+            if is_complete { ClusterSizeOutcome::Known(members.len()) } else { ClusterSizeOutcome::NotYetKnown }
         })
         .await
     }
@@ -155,7 +155,7 @@ impl RateLimitSyncTask {
         }
         let mut claiming_limits = limits.active_limits();
         claiming_limits
-            .retain(|limit| limit.lock_state().quota.as_ref().is_some_and(Quota::has_unconfirmed_claim));
+            .retain(|limit| limit.lock_state().local_quota.as_ref().is_some_and(Quota::has_unconfirmed_claim));
         if claiming_limits.is_empty() {
             return Ok(());
         }
@@ -232,7 +232,7 @@ impl RateLimitSyncTask {
     async fn update_limits(
         &mut self,
         limits: &RateLimitRegistry,
-        cluster_size: NodeCountOutcome,
+        cluster_size: ClusterSizeOutcome,
         now: Moment,
     ) -> Result<bool, Error> {
         let mut is_busy = false;
@@ -249,8 +249,8 @@ impl RateLimitSyncTask {
                 self.peer_share_ledgers.get(&limit_name).into_iter().flat_map(BTreeMap::values).collect();
             warnings.extend(self.rate_mismatch_warning(&limit_name, &limit));
             let mut state = limit.lock_state();
-            let RateLimitState { unreachable_share_ttl, needs_first_update: is_new, .. } = *state;
-            let Some(quota) = &mut state.quota else { continue };
+            let RateLimitState { unreachable_share_ttl, needs_initial_share: is_new, .. } = *state;
+            let Some(quota) = &mut state.local_quota else { continue };
             if !self.has_joined
                 && (unreachable_share_ttl.is_none() || now.since(Moment::default()) < JOIN_TIMEOUT)
             {
@@ -259,15 +259,15 @@ impl RateLimitSyncTask {
             }
             match cluster_size {
                 // The limit was created during this step, and has already woken the task for another step.
-                NodeCountOutcome::NotCounted if is_new => continue,
-                NodeCountOutcome::Known(node_count) if is_new => quota.enable_fast_start(node_count),
-                NodeCountOutcome::NotCounted | NodeCountOutcome::Unknown | NodeCountOutcome::Known(_) => {}
+                ClusterSizeOutcome::NotNeeded if is_new => continue,
+                ClusterSizeOutcome::Known(node_count) if is_new => quota.enable_fast_start(node_count),
+                ClusterSizeOutcome::NotNeeded | ClusterSizeOutcome::NotYetKnown | ClusterSizeOutcome::Known(_) => {}
             }
             if let Some(ledger) = quota.update(&peer_share_ledgers, unreachable_share_ttl, now) {
                 self.unpublished_share_ledgers.insert(key, Some(ledger.to_value()));
             }
             let is_idle = quota.is_idle(now);
-            state.needs_first_update = false;
+            state.needs_initial_share = false;
             state.is_idle = is_idle;
             is_busy = is_busy || !is_idle;
         }
@@ -280,7 +280,7 @@ impl RateLimitSyncTask {
 
     /// Returns a warning if another node has configured a different rate for this limit.
     fn rate_mismatch_warning(&self, limit_name: &str, limit: &SharedRateLimit) -> Option<String> {
-        let local_rate = limit.lock_state().quota.as_ref()?.limit();
+        let local_rate = limit.lock_state().local_quota.as_ref()?.limit();
         let (node, peer_ledger) = self
             .peer_share_ledgers
             .get(limit_name)?

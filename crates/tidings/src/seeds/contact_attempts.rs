@@ -10,21 +10,21 @@ use tokio::time::Instant;
 
 use super::ResolvedSeeds;
 use crate::status::SeedContact;
-use crate::status_report::DriverView;
+use crate::status_builder::DriverStateView;
 
 /// The record of gossip exchanges with the seeds, by address.
 #[derive(Debug, Default)]
-pub(crate) struct SeedAttempts(BTreeMap<SocketAddr, AddressAttempts>);
+pub(crate) struct SeedContactAttempts(BTreeMap<SocketAddr, AddressContactAttempts>);
 
 #[derive(Debug, Default)]
-struct AddressAttempts {
+struct AddressContactAttempts {
     /// The number of exchanges that were started with this address since it last answered.
     unanswered_count: u64,
     last_exchange_id: u32,
-    answered_at: Option<Instant>,
+    last_answered_at: Option<Instant>,
 }
 
-impl SeedAttempts {
+impl SeedContactAttempts {
     /// Counts an attempt if `message` is a SYN and `to` is the address of one of the `seeds`.
     pub(crate) fn on_message_sent(&mut self, seeds: &ResolvedSeeds, to: SocketAddr, message: &Message) {
         if !matches!(message.body, Body::Syn(_)) {
@@ -53,7 +53,7 @@ impl SeedAttempts {
             .find(|attempts| attempts.unanswered_count > 0 && attempts.last_exchange_id == exchange_id);
         if let Some(attempts) = attempts {
             attempts.unanswered_count = 0;
-            attempts.answered_at = Some(Instant::now());
+            attempts.last_answered_at = Some(Instant::now());
         }
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn answered_exchange_id(message: &Message) -> Option<u32> {
     matches!(message.body, Body::Ack(_) | Body::Refusal(_)).then_some(message.exchange)
 }
 
-impl DriverView<'_> {
+impl DriverStateView<'_> {
     /// Returns each seed (or neighbour) with its addresses, its unanswered attempts and the age of its last
     /// answer.
     pub(crate) fn seed_contacts(&self) -> Vec<SeedContact> {
@@ -78,7 +78,7 @@ impl DriverView<'_> {
                 attempts: attempts.iter().map(|attempts| attempts.unanswered_count).sum(),
                 answered: attempts
                     .iter()
-                    .filter_map(|attempts| attempts.answered_at)
+                    .filter_map(|attempts| attempts.last_answered_at)
                     .map(|answered_at| answered_at.elapsed())
                     .min(),
             }

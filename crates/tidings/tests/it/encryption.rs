@@ -10,7 +10,7 @@ use tidings::diagnostics::{Encryption, StreamDiagnosis};
 use tidings::testing::Network;
 use tidings::{Builder, Error, EventKind, Node, Notice};
 
-mod departed_nodes;
+mod rotation_with_departed_nodes;
 #[cfg(unix)]
 mod hung_key_file;
 
@@ -60,7 +60,7 @@ async fn start_three_nodes(dir: &Path, make_builder: impl Fn(&str, &[SocketAddr]
 
 /// Sleeps briefly between two polls. Yielding would not do, because a paused clock advances only while all
 /// tasks wait.
-async fn pause_before_retry() {
+async fn sleep_between_polls() {
     tokio::time::sleep(Duration::from_millis(1)).await;
 }
 
@@ -74,7 +74,7 @@ async fn wait_for_status(
         if predicate(&status) {
             return status;
         }
-        pause_before_retry().await;
+        sleep_between_polls().await;
     }
 }
 
@@ -102,7 +102,7 @@ async fn nodes_with_shared_keys_replicate_over_encrypted_streams() {
 }
 
 #[tokio::test]
-async fn a_node_without_the_cluster_key_warns_in_its_status() {
+async fn a_missing_cluster_key_causes_a_status_warning() {
     let dir = tempfile::tempdir().expect("a directory");
     let ann_keys = write_key_file(dir.path(), "ours", &[FIRST_KEY]);
     let ann = node_builder("ann", &[]).key_file(&ann_keys).start().await.expect("the node starts");
@@ -125,7 +125,7 @@ async fn a_node_without_the_cluster_key_warns_in_its_status() {
 }
 
 #[tokio::test]
-async fn an_invalid_key_file_error_names_the_file_without_leaking_it() {
+async fn key_file_error_shows_the_path_but_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");
     for (name, contents, expected_message) in [
         ("none", "# no key\n", "there is no key in it"),
@@ -168,7 +168,7 @@ async fn rotates_keys_by_reloading_each_key_file() {
                     record.is_some_and(|record| record.value.as_bytes() == value.as_bytes())
                 };
                 while !has_value().await {
-                    pause_before_retry().await;
+                    sleep_between_polls().await;
                 }
             }
         }
@@ -227,7 +227,7 @@ async fn a_running_cluster_migrates_from_plaintext_to_encryption() {
 /// Runs each step of a rotation on a different node. Every node must save the keys, and none may become
 /// unreachable.
 #[tokio::test(start_paused = true)]
-async fn rotates_keys_with_install_use_and_remove() {
+async fn install_use_and_remove_commands_rotate_the_keys() {
     let dir = tempfile::tempdir().expect("a directory");
     let make_builder = in_memory_node_builder();
     let nodes = start_three_nodes(dir.path(), &make_builder).await;
@@ -245,7 +245,7 @@ async fn rotates_keys_with_install_use_and_remove() {
                 if descriptions.len() == 3 && descriptions.values().all(has_expected_keys) {
                     break;
                 }
-                pause_before_retry().await;
+                sleep_between_polls().await;
             }
         }
     };
@@ -289,25 +289,25 @@ async fn rotates_keys_with_install_use_and_remove() {
 /// The rotation refuses to lock out a node that is down, and succeeds when it is repeated after the node is
 /// back.
 #[tokio::test]
-async fn rotate_keys_resumes_once_an_unreachable_node_is_back() {
-    const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+async fn key_rotation_succeeds_only_after_an_unreachable_node_returns() {
+    const KEY_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = start_three_nodes(dir.path(), node_builder).await;
     wait_for_status(&nodes[0], |status| status.live == 3).await;
     nodes.remove(2).stop().await;
     wait_for_status(&nodes[0], |status| status.live == 2).await;
-    let error = nodes[0].rotate_keys(SECOND_KEY, SYNC_TIMEOUT).await.expect_err("cyd lacks the key");
+    let error = nodes[0].rotate_keys(SECOND_KEY, KEY_SYNC_TIMEOUT).await.expect_err("cyd lacks the key");
     assert_eq!(error.to_string(), "this would lock out cyd");
     let cyd = node_builder("cyd", &[nodes[0].address()]).key_file(dir.path().join("cyd"));
     nodes.push(cyd.start().await.expect("the node starts"));
     wait_for_status(&nodes[0], |status| status.live == 3).await;
-    nodes[0].rotate_keys(SECOND_KEY, SYNC_TIMEOUT).await.expect("all have the key");
+    nodes[0].rotate_keys(SECOND_KEY, KEY_SYNC_TIMEOUT).await.expect("all have the key");
     for name in NODE_NAMES {
         let saved_keys = fs::read_to_string(dir.path().join(name)).expect("the key file");
         assert!(saved_keys.contains(SECOND_KEY) && !saved_keys.contains(FIRST_KEY), "{name}: {saved_keys}");
     }
-    assert!(matches!(nodes[1].rotate_keys("nonsense", SYNC_TIMEOUT).await, Err(Error::Keys { .. })));
-    nodes[1].rotate_keys(SECOND_KEY, SYNC_TIMEOUT).await.expect("nothing is left to do");
+    assert!(matches!(nodes[1].rotate_keys("nonsense", KEY_SYNC_TIMEOUT).await, Err(Error::Keys { .. })));
+    nodes[1].rotate_keys(SECOND_KEY, KEY_SYNC_TIMEOUT).await.expect("nothing is left to do");
 }
 
 /// A diagnosing node that lacks the seed's encryption key gets no answer, but learns the fingerprint of that

@@ -48,7 +48,7 @@ async fn partitioned_nodes_are_unreachable_until_the_partition_heals() {
 }
 
 #[tokio::test]
-async fn a_paused_node_does_not_respond_until_it_resumes() {
+async fn a_paused_node_is_unresponsive_until_resumed() {
     let ann = start_node("ann", None).await;
     let bob = start_node("bob", Some(&ann)).await;
     wait_for_member_state(&ann, "bob", MemberState::Live).await;
@@ -88,7 +88,7 @@ async fn delayed_datagrams_arrive_after_the_delay() {
 }
 
 #[tokio::test]
-async fn the_exchange_log_records_each_peer_and_whether_it_answered() {
+async fn exchange_log_records_answered_and_unanswered_gossip() {
     let ann = start_node("ann", None).await;
     let bob = start_node("bob", Some(&ann)).await;
     assert_eq!(ann.exchanges().await.unwrap(), [], "nobody looked until now");

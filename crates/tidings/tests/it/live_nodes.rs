@@ -88,7 +88,7 @@ impl Wake for EventReadingWaker {
 /// An event must be emitted before watchers of the live nodes wake. A balancer learns of a dead instance from
 /// the events, while its caller may learn of it from the live nodes.
 #[tokio::test(start_paused = true)]
-async fn the_event_is_emitted_before_live_node_watchers_are_woken() {
+async fn events_are_emitted_before_live_node_watchers_wake() {
     let network = Network::new();
     let [ann, bob] = start_cluster(&network, ["ann", "bob"]).await;
     let mut live_nodes = ann.live_nodes().await.unwrap();
@@ -129,7 +129,7 @@ async fn reads_see_completed_writes_and_no_expired_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_watcher_gets_the_current_nodes_with_their_initial_keys() {
+async fn a_new_watcher_sees_current_nodes_and_initial_keys() {
     let network = Network::new();
     let ann = Node::builder("ann").network(&network).start().await.unwrap();
     let mut live_nodes = ann.live_nodes().await.unwrap();
@@ -165,7 +165,7 @@ async fn a_node_can_be_started_in_a_spawned_task() {
 
 /// A value that does not fit in a datagram travels over a stream, also on the in-memory network.
 #[tokio::test(start_paused = true)]
-async fn the_in_memory_network_supports_streams_and_rejects_an_address_in_use() {
+async fn memory_network_carries_streams_and_rejects_duplicate_addresses() {
     let network = Network::new();
     let [ann, bob] = start_cluster(&network, ["ann", "bob"]).await;
     ann.set("large", vec![7; 60_000]).await.unwrap();
@@ -204,7 +204,7 @@ async fn public_state_types_serialise_to_the_expected_json() {
     let snapshot = ann.snapshot().await.unwrap();
     let snapshot_json = serde_json::to_string(&snapshot).unwrap();
     assert_eq!(serde_json::from_str::<Snapshot>(&snapshot_json).unwrap(), snapshot);
-    ann.register("web", "1", &tidings::services::Registration::new(80).with_zone("a")).await.unwrap();
+    ann.register("web", "1", &tidings::service_discovery::Registration::new(80).with_zone("a")).await.unwrap();
     let instances_json = serde_json::to_value(&*ann.live_service("web").await.unwrap().instances()).unwrap();
     let expected = json!([{
         "service": "web", "id": "1", "node": "ann", "address": "10.0.0.1", "port": 80, "tags": {}, "weight": 1, "zone": "a",

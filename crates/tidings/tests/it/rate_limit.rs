@@ -7,16 +7,16 @@ use tidings::testing::Network;
 use tidings::{Error, Node};
 use tokio::time::sleep;
 
-mod first_second;
+mod first_second_admission;
 
-const REQUESTS_PER_SECOND: f64 = 400.0;
+const RATE_LIMIT_PER_SECOND: f64 = 400.0;
 
 async fn start_nodes_with_limit<const N: usize>(network: &Network) -> [(Node, RateLimit); N] {
     let mut nodes = Vec::new();
     for index in 0..N {
         let node =
             Node::builder(format!("node-{index}")).network(network).seeds(["node-0"]).start().await.unwrap();
-        let limit = node.rate_limit("api", REQUESTS_PER_SECOND).await.unwrap();
+        let limit = node.rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap();
         nodes.push((node, limit));
     }
     nodes.try_into().expect("there are N")
@@ -24,7 +24,7 @@ async fn start_nodes_with_limit<const N: usize>(network: &Network) -> [(Node, Ra
 
 /// Sends `demand[i]` requests per second to node `i` for `seconds`. Returns how many requests each node
 /// admitted, and the highest total of all nodes in any one second.
-async fn send_requests<const N: usize>(
+async fn count_admitted_requests<const N: usize>(
     nodes: &[(Node, RateLimit); N],
     demand: [u32; N],
     seconds: usize,
@@ -45,13 +45,13 @@ async fn send_requests<const N: usize>(
 }
 
 #[tokio::test(start_paused = true)]
-async fn shares_move_to_the_node_with_the_most_demand() {
+async fn the_busiest_node_gets_most_of_the_limit() {
     let nodes = start_nodes_with_limit::<4>(&Network::new()).await;
-    send_requests(&nodes, [100, 100, 100, 100], 5).await;
+    count_admitted_requests(&nodes, [100, 100, 100, 100], 5).await;
     for busy_index in 0..4 {
         let request_rates = [0, 1, 2, 3].map(|index| if index == busy_index { 1_000 } else { 10 });
-        send_requests(&nodes, request_rates, 1).await;
-        let (admitted, peak_per_second) = send_requests(&nodes, request_rates, 4).await;
+        count_admitted_requests(&nodes, request_rates, 1).await;
+        let (admitted, peak_per_second) = count_admitted_requests(&nodes, request_rates, 4).await;
         let total_admitted: usize = admitted.iter().sum();
         assert!(total_admitted > 4 * 380, "{admitted:?} of 1600");
         assert!(peak_per_second <= 420 + 4, "{peak_per_second} in a second");
@@ -59,7 +59,7 @@ async fn shares_move_to_the_node_with_the_most_demand() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partitioned_cluster_obeys_the_limit_until_shares_of_unreachable_nodes_expire() {
+async fn limit_holds_during_a_partition_until_reserved_shares_expire() {
     let network = Network::new();
     let nodes = start_nodes_with_limit::<4>(&network).await;
     for (index, (_, limit)) in nodes.iter().enumerate() {
@@ -72,43 +72,43 @@ async fn a_partitioned_cluster_obeys_the_limit_until_shares_of_unreachable_nodes
             limit.strict()
         };
     }
-    send_requests(&nodes, [300, 300, 300, 300], 5).await;
+    count_admitted_requests(&nodes, [300, 300, 300, 300], 5).await;
     network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
-    send_requests(&nodes, [300, 300, 300, 300], 10).await;
-    let (_, peak_per_second) = send_requests(&nodes, [1_000, 10, 10, 1_000], 5).await;
+    count_admitted_requests(&nodes, [300, 300, 300, 300], 10).await;
+    let (_, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 5).await;
     assert!(peak_per_second <= 424, "{peak_per_second} in a second");
-    let (admitted, peak_per_second) = send_requests(&nodes, [1_000, 10, 10, 1_000], 20).await;
+    let (admitted, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 20).await;
     assert!(
         peak_per_second <= 424 && admitted.iter().sum::<usize>() > 20 * 380,
         "{peak_per_second} in a second, {admitted:?}"
     );
-    send_requests(&nodes, [1_000, 10, 10, 1_000], 20).await;
-    let (admitted, _) = send_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
+    count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 20).await;
+    let (admitted, _) = count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
     assert!((3_800..4_200).contains(&(admitted[0] + admitted[1])), "{admitted:?}");
     assert!((1_800..2_200).contains(&(admitted[2] + admitted[3])), "{admitted:?}");
     network.heal();
-    send_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
-    let (_, peak_per_second) = send_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
+    count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
+    let (_, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 10, 1_000], 10).await;
     assert!(peak_per_second <= 424, "{peak_per_second} in a second");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_releases_its_share_when_it_leaves_or_drops_the_limit() {
+async fn node_departure_or_dropped_limit_releases_the_share() {
     let nodes = start_nodes_with_limit::<3>(&Network::new()).await;
-    send_requests(&nodes, [300, 300, 300], 5).await;
+    count_admitted_requests(&nodes, [300, 300, 300], 5).await;
     let [(ann, ann_limit), (bob, bob_limit), (cid, cid_limit)] = nodes;
     bob.leave().await.unwrap();
     assert_eq!((bob_limit.try_acquire(1), bob_limit.share()), (Err(Duration::from_secs(1)), 0.0));
     drop(cid_limit);
     let remaining = [(ann, ann_limit)];
-    send_requests(&remaining, [1_000], 5).await;
-    let ([admitted], _) = send_requests(&remaining, [1_000], 5).await;
+    count_admitted_requests(&remaining, [1_000], 5).await;
+    let ([admitted], _) = count_admitted_requests(&remaining, [1_000], 5).await;
     assert!((1_950..2_050).contains(&admitted), "{admitted} of 2000");
     assert_eq!(cid.get("node-2", "limit/api").await.unwrap(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejects_invalid_limits_and_applies_the_lowest_of_mismatched_rates() {
+async fn invalid_limits_fail_and_the_lowest_configured_rate_wins() {
     let [(ann, ann_limit), (bob, bob_limit)] = start_nodes_with_limit::<2>(&Network::new()).await;
     for (name, rate, expected_message) in [
         ("api", 0.0, "0 requests a second can't be a limit"),
@@ -134,10 +134,10 @@ async fn rejects_invalid_limits_and_applies_the_lowest_of_mismatched_rates() {
         let warnings = node.status().await.unwrap().warnings;
         assert!(warnings.iter().any(|warning| warning.contains("the lowest holds")), "{warnings:?}");
     }
-    bob.rate_limit("api", REQUESTS_PER_SECOND).await.unwrap();
+    bob.rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap();
     sleep(Duration::from_secs(5)).await;
     assert!(
-        (ann_limit.share() + bob_limit.share() - REQUESTS_PER_SECOND).abs() < 4.0,
+        (ann_limit.share() + bob_limit.share() - RATE_LIMIT_PER_SECOND).abs() < 4.0,
         "{ann_limit:?} {bob_limit:?}"
     );
     assert_eq!(ann.status().await.unwrap().warnings, Vec::<String>::new());

@@ -36,7 +36,7 @@ fn summarise_spread(rows: &[Row]) -> Option<Vec<String>> {
             .collect();
         lines.push(format!("With {mode}, {}.", join_with_and(&points)));
         growth_phrases.extend(
-            added_rounds_per_tenfold_growth(series).map(|rounds| format!("{rounds:.1} rounds with {mode}")),
+            rounds_per_tenfold_growth(series).map(|rounds| format!("{rounds:.1} rounds with {mode}")),
         );
     }
     if !growth_phrases.is_empty() {
@@ -47,7 +47,7 @@ fn summarise_spread(rows: &[Row]) -> Option<Vec<String>> {
 
 /// Returns how many more rounds a write takes to spread when the cluster grows tenfold. Returns `None` unless
 /// the measured cluster sizes span at least that factor.
-fn added_rounds_per_tenfold_growth(series: &[&Row]) -> Option<f64> {
+fn rounds_per_tenfold_growth(series: &[&Row]) -> Option<f64> {
     let compare_node_counts =
         |left: &&&Row, right: &&&Row| left.numeric_param("nodes").total_cmp(&right.numeric_param("nodes"));
     let smallest = series.iter().min_by(compare_node_counts)?;

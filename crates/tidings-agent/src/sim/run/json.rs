@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tidings_core::{RequestOutcome, UnansweredReason};
 use tidings_sim::scenario::{CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread};
 
-use super::summary::message_counts;
+use super::summary::datagram_counts_by_kind;
 
 pub(super) fn measurements_json(measurements: &Measurements) -> Value {
     let convergence = measurements.convergence.map(
@@ -85,7 +85,7 @@ fn crash_detection_json(crash: &CrashDetection) -> Value {
 }
 
 fn traffic_json(traffic: &Traffic) -> Value {
-    let messages = message_counts(traffic).map(|(kind, count)| (kind.to_lowercase(), Value::from(count)));
+    let messages = datagram_counts_by_kind(traffic).map(|(kind, count)| (kind.to_lowercase(), Value::from(count)));
     let targets = traffic.targets;
     json!({
         "rounds": targets.rounds,

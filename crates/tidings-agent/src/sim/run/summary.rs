@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_api::text::{escape_for_terminal, format_count};
+use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_core::{RequestOutcome, UnansweredReason};
 use tidings_sim::NodeIndex;
-use tidings_sim::checker::Promise;
+use tidings_sim::invariant_checker::Promise;
 use tidings_sim::scenario::{
     CrashDetection, Disturbance, Measurements, Outcome, RequestResult, Scenario, Traffic, WriteSpread,
 };
@@ -26,7 +26,7 @@ pub(super) fn summarise_outcome(
     measurements: &Measurements,
 ) -> Vec<String> {
     let mut lines = vec![describe_convergence(outcome, measurements)];
-    lines.extend(describe_islands(&measurements.islands));
+    lines.extend(describe_disconnected_groups(&measurements.islands));
     lines.extend(describe_writes(&measurements.writes, scenario.interval));
     // The traffic during a write only shows its cost if little else is going on.
     if let ([write], [], []) =
@@ -34,7 +34,7 @@ pub(super) fn summarise_outcome(
     {
         lines.extend(write.traffic.as_ref().map(describe_traffic_during_write));
     }
-    lines.extend(describe_requests(&measurements.requests));
+    lines.extend(describe_change_requests(&measurements.requests));
     lines.extend(describe_crashes(&measurements.crashes));
     match measurements.marked_while_running {
         0 if measurements.crashes.is_empty() => {}
@@ -59,9 +59,9 @@ pub(super) fn summarise_traffic(measurements: &Measurements) -> Vec<String> {
         format!("Messages: The nodes sent {}.", format_message_counts(traffic)),
     ];
     lines.extend(
-        format_rates(traffic).map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")),
+        format_traffic_rates(traffic).map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")),
     );
-    let idle_rates = measurements.at_rest.as_ref().and_then(format_rates);
+    let idle_rates = measurements.at_rest.as_ref().and_then(format_traffic_rates);
     lines.extend(
         idle_rates.map(|rates| format!("At rest: Once nothing changed any more, each node sent {rates}.")),
     );
@@ -104,7 +104,7 @@ fn describe_convergence(outcome: &Outcome, measurements: &Measurements) -> Strin
     }
 }
 
-fn describe_islands(islands: &[Vec<NodeIndex>]) -> Option<String> {
+fn describe_disconnected_groups(islands: &[Vec<NodeIndex>]) -> Option<String> {
     let describe_members = |island: &Vec<NodeIndex>| {
         let mut names: Vec<_> =
             island.iter().take(MAX_ITEMS_LISTED).map(|node_index| node_index.0.to_string()).collect();
@@ -167,7 +167,7 @@ fn describe_write(write: &WriteSpread, interval: Duration) -> String {
         Some(duration) => {
             format!(
                 "{subject} reached {} in {}.",
-                format_all_others(reached_count),
+                format_other_nodes_phrase(reached_count),
                 format_duration_with_intervals(duration, interval)
             )
         }
@@ -181,7 +181,7 @@ fn describe_write(write: &WriteSpread, interval: Duration) -> String {
     }
 }
 
-fn describe_requests(requests: &[RequestResult]) -> Vec<String> {
+fn describe_change_requests(requests: &[RequestResult]) -> Vec<String> {
     if requests.len() <= MAX_ITEMS_LISTED {
         let describe = |request: &RequestResult| {
             let requester = request.requester.0;
@@ -189,14 +189,14 @@ fn describe_requests(requests: &[RequestResult]) -> Vec<String> {
             let key = escape_for_terminal(&request.key);
             format!(
                 "Node {requester}'s request to change \"{key}\" on node {owner} {}.",
-                describe_request_result(request)
+                describe_change_request_result(request)
             )
         };
         return requests.iter().map(describe).collect();
     }
     let mut counts_by_result = BTreeMap::<_, usize>::new();
     for request in requests {
-        *counts_by_result.entry(describe_request_result(request)).or_default() += 1;
+        *counts_by_result.entry(describe_change_request_result(request)).or_default() += 1;
     }
     let describe = |(result, count): (&str, usize)| {
         let result = if count == 1 { result.to_owned() } else { result.replacen("was ", "were ", 1) };
@@ -205,7 +205,7 @@ fn describe_requests(requests: &[RequestResult]) -> Vec<String> {
     counts_by_result.into_iter().map(describe).collect()
 }
 
-fn describe_request_result(request: &RequestResult) -> &'static str {
+fn describe_change_request_result(request: &RequestResult) -> &'static str {
     match &request.answer {
         Some(Ok(RequestOutcome::Applied(_))) => "was granted",
         Some(Ok(RequestOutcome::Conflict(_))) => "was refused for being based on a stale version",
@@ -243,7 +243,7 @@ fn describe_crash(crash: &CrashDetection) -> String {
         (Some(duration), node_count) => {
             format!(
                 "{subject} {} marked it as unreachable within {}.",
-                format_all_others(node_count),
+                format_other_nodes_phrase(node_count),
                 format_duration(duration)
             )
         }
@@ -257,7 +257,7 @@ fn describe_crash(crash: &CrashDetection) -> String {
     }
 }
 
-fn format_all_others(node_count: usize) -> String {
+fn format_other_nodes_phrase(node_count: usize) -> String {
     match node_count {
         1 => "the other node".to_owned(),
         2 => "both other nodes".to_owned(),
@@ -266,7 +266,7 @@ fn format_all_others(node_count: usize) -> String {
 }
 
 /// Returns the number of datagrams sent of each message kind, under the names that PROTOCOL.md uses.
-pub(super) fn message_counts(traffic: &Traffic) -> [(&'static str, u64); 8] {
+pub(super) fn datagram_counts_by_kind(traffic: &Traffic) -> [(&'static str, u64); 8] {
     let counts = traffic.counts;
     let gossip_count = counts.syns + counts.acks + counts.ack2s + counts.pushes + counts.rumors + counts.asks;
     [
@@ -282,7 +282,7 @@ pub(super) fn message_counts(traffic: &Traffic) -> [(&'static str, u64); 8] {
 }
 
 fn format_message_counts(traffic: &Traffic) -> String {
-    let nonzero_counts = message_counts(traffic).into_iter().filter(|(_, count)| *count > 0);
+    let nonzero_counts = datagram_counts_by_kind(traffic).into_iter().filter(|(_, count)| *count > 0);
     let kinds: Vec<_> = nonzero_counts.map(|(kind, count)| format!("{count} {kind}")).collect();
     match traffic.counts.messages() {
         0 => "no messages".to_owned(),
@@ -291,7 +291,7 @@ fn format_message_counts(traffic: &Traffic) -> String {
     }
 }
 
-fn format_rates(traffic: &Traffic) -> Option<String> {
+fn format_traffic_rates(traffic: &Traffic) -> Option<String> {
     let messages = traffic.messages_per_node_second()?;
     let bytes = traffic.bytes_per_node_second()?;
     Some(format!("{messages:.1} messages and {bytes:.0} bytes per second"))

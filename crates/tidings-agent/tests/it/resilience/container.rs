@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, run};
+use crate::harness::{Agent, run_tidings};
 
 /// As process 1, the agent inherits all orphaned processes and must reap them.
 #[test]
@@ -45,10 +45,10 @@ fn agent_as_pid_1_reaps_orphaned_processes() {
 /// A file that is mounted into a container can be read, but not replaced.
 #[test]
 #[ignore = "needs root"]
-fn doctor_reports_a_key_file_that_cannot_be_replaced() {
+fn doctor_warns_about_a_bind_mounted_key_file() {
     let dir = TempDir::new().expect("a directory");
     let key_file = dir.path().join("keys");
-    fs::write(&key_file, run(&["keyring", "generate"]).stdout).expect("the file is written");
+    fs::write(&key_file, run_tidings(&["keyring", "generate"]).stdout).expect("the file is written");
     let run_doctor = |mount: &str| {
         let script =
             format!("{mount} && exec \"$0\" doctor --listen 127.0.0.1:0 --api 127.0.0.1:0 --key-file keys");

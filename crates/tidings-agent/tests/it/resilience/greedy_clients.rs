@@ -5,15 +5,15 @@ use std::net::{Shutdown, TcpStream};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{launch_script, metric_value, open_connections, terminate, try_get};
+use super::{agent_launch_script, metric_value, open_connections, assert_exits_on_sigterm, try_get};
 use crate::harness::Agent;
 
 #[cfg(target_os = "linux")]
-mod memory;
+mod memory_bounds;
 
 #[test]
 fn clients_cannot_exhaust_file_descriptors() {
-    let agent = Agent::start_via_shell(&launch_script("ulimit -n 96"), "a", &[]);
+    let agent = Agent::start_via_shell(&agent_launch_script("ulimit -n 96"), "a", &[]);
     for path in [Some("/v1/events"), None, Some("/livez"), Some("/v1/kv/@self/none?wait=1m")] {
         let clients = open_connections(agent.api_address, 150, path);
         for probe in ["/livez", "/readyz"] {
@@ -25,11 +25,11 @@ fn clients_cannot_exhaust_file_descriptors() {
         assert!(open_fds < 80.0, "{open_fds} of 96 are in use: 150 ask for {path:?}");
         drop(clients);
     }
-    terminate(agent);
+    assert_exits_on_sigterm(agent);
 }
 
 /// Waits until the agent responds on one of `streams`, and returns that stream.
-fn first_readable(streams: &[TcpStream]) -> &TcpStream {
+fn wait_for_readable_stream(streams: &[TcpStream]) -> &TcpStream {
     let mut poll_fds: Vec<_> = streams.iter().map(|stream| PollFd::new(stream, PollFlags::IN)).collect();
     poll(&mut poll_fds, Some(&Timespec { tv_sec: 45, tv_nsec: 0 })).expect("the sockets are open");
     &streams[poll_fds
@@ -43,7 +43,7 @@ fn first_readable(streams: &[TcpStream]) -> &TcpStream {
 #[test]
 fn request_with_a_stalled_body_times_out_with_408() {
     let args: &[&str] = if cfg!(feature = "consul") { &["--consul", "127.0.0.1:0"] } else { &[] };
-    let agent = Agent::start_via_shell(&launch_script("ulimit -n 64"), "a", args);
+    let agent = Agent::start_via_shell(&agent_launch_script("ulimit -n 64"), "a", args);
     let consul_target = agent.consul_address.map(|address| (address, "/v1/agent/service/register"));
     for (address, path) in [(agent.api_address, "/v1/kv/@self/k"), (agent.api_address, "/v1/services/web/1")]
         .into_iter()
@@ -57,7 +57,7 @@ fn request_with_a_stalled_body_times_out_with_408() {
         };
         let stalled_streams: Vec<_> = (0..35).map(send_half_a_body).collect();
         let mut response = String::new();
-        first_readable(&stalled_streams)
+        wait_for_readable_stream(&stalled_streams)
             .read_to_string(&mut response)
             .expect("the agent closes the connection");
         assert!(response.starts_with("HTTP/1.1 408 ") && response.contains("too-slow"), "{path}: {response}");
@@ -68,5 +68,5 @@ fn request_with_a_stalled_body_times_out_with_408() {
             let _ = stream.read_to_end(&mut Vec::new());
         }
     }
-    agent.request("GET", "/v1/kv/@self/k", b"").assert_problem(404, "no-such-key");
+    agent.request("GET", "/v1/kv/@self/k", b"").assert_problem_json(404, "no-such-key");
 }

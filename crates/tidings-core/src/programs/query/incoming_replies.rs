@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_views::ClusterViewBaseline;
-use crate::types::entry::Value;
-use crate::types::name::NodeId;
+use crate::types::key_value::Value;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::message::ReplyPart;
 use crate::wire::{Reader, WireError};
@@ -119,7 +119,7 @@ impl PendingQuery {
     }
 
     /// Returns whether the replies of this node and of all `live_ids` are complete.
-    pub(crate) fn is_answered(&self, local_id: NodeId, live_ids: &[NodeId]) -> bool {
+    pub(crate) fn is_fully_answered(&self, local_id: NodeId, live_ids: &[NodeId]) -> bool {
         let is_done = |id: &NodeId| self.replies.get(id).is_some_and(IncomingReply::is_done);
         self.finished_node_count > live_ids.len() && live_ids.iter().chain([&local_id]).all(is_done)
     }

@@ -7,8 +7,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::types::entry::Value;
-use crate::types::name::NodeId;
+use crate::types::key_value::Value;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::Writer;
 use crate::wire::message::{QueryId, ReplyPart};
@@ -78,9 +78,9 @@ pub(crate) struct ReplyPathParams {
     /// The maximum number of reply bytes in one part.
     pub max_part_bytes: usize,
     /// How long to wait for a receipt before retransmitting.
-    pub receipt_timeout: Duration,
+    pub reply_ack_timeout: Duration,
     /// Whether the requester's address has been validated.
-    pub is_validated: bool,
+    pub is_address_validated: bool,
 }
 
 impl OutgoingReply {
@@ -157,7 +157,7 @@ impl OutgoingReply {
     pub(crate) fn take_unacked(&mut self, query_id: QueryId) -> ReplyPart {
         let offset = self.acked_offset;
         let bytes = self.unacked_bytes.iter().copied().collect();
-        self.on_receipt(u32::MAX, Moment::default(), Duration::ZERO);
+        self.on_reply_ack(u32::MAX, Moment::default(), Duration::ZERO);
         ReplyPart { query: query_id, start: self.responder_nonce, offset, bytes }
     }
 
@@ -178,7 +178,7 @@ impl OutgoingReply {
             self.sent_offset = self.acked_offset;
         }
         let window_bytes = u32::try_from(MAX_PARTS_IN_FLIGHT * link.max_part_bytes).unwrap_or(u32::MAX);
-        let send_limit = if link.is_validated {
+        let send_limit = if link.is_address_validated {
             self.end_offset().min(self.acked_offset.saturating_add(window_bytes))
         } else {
             self.header_bytes.max(self.acked_offset)
@@ -186,7 +186,7 @@ impl OutgoingReply {
         let mut parts = Vec::new();
         // An unvalidated address gets at least an empty part, because the receipt for it validates the
         // address.
-        let needs_validation = is_new_attempt && !link.is_validated;
+        let needs_validation = is_new_attempt && !link.is_address_validated;
         while self.sent_offset < send_limit || (needs_validation && parts.is_empty()) {
             let buffer_offset = (self.sent_offset - self.acked_offset) as usize;
             let len =
@@ -202,9 +202,9 @@ impl OutgoingReply {
             self.sent_offset += u32::try_from(len).unwrap_or(u32::MAX);
         }
         if is_new_attempt {
-            self.back_off(now, link.receipt_timeout);
+            self.back_off(now, link.reply_ack_timeout);
         }
-        if !link.is_validated && self.attempts > MAX_UNVALIDATED_ATTEMPTS {
+        if !link.is_address_validated && self.attempts > MAX_UNVALIDATED_ATTEMPTS {
             parts.clear();
         }
         if !parts.is_empty() {
@@ -224,7 +224,7 @@ impl OutgoingReply {
 
     /// Records that the requester has all bytes before `acked_offset`. Any remaining bytes are retransmitted
     /// after `receipt_timeout`.
-    pub(crate) fn on_receipt(&mut self, acked_offset: u32, now: Moment, receipt_timeout: Duration) {
+    pub(crate) fn on_reply_ack(&mut self, acked_offset: u32, now: Moment, receipt_timeout: Duration) {
         let acked_offset = acked_offset.min(self.end_offset());
         if acked_offset <= self.acked_offset {
             return;

@@ -12,8 +12,8 @@ use super::{MAX_OWN_QUERIES, NodeView, QueryEntry, QueryPayload, QueryReply};
 use crate::programs::topic::PublishError;
 use crate::state::cluster::Cluster;
 use crate::state::owner::WriteBatch;
-use crate::types::entry::{Entry, Key, Lifetime};
-use crate::types::name::{NodeId, NodeName};
+use crate::types::key_value::{Entry, Key, Lifetime};
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
 use crate::wire::message::{QueryId, ReplyPart};
@@ -126,7 +126,7 @@ impl OwnQueries {
     /// Returns the ids of the queries that all live nodes have answered.
     pub(crate) fn fully_answered_ids(&self, cluster: &Cluster) -> Vec<QueryId> {
         let is_answered =
-            |query: &PendingQuery| query.is_answered(cluster.local_id(), cluster.live_members());
+            |query: &PendingQuery| query.is_fully_answered(cluster.local_id(), cluster.live_members());
         self.pending.iter().filter(|(_, query)| is_answered(query)).map(|(id, _)| *id).collect()
     }
 

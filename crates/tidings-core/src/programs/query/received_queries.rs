@@ -12,8 +12,8 @@ use super::write_tracing::{TraceReport, TracedWrite};
 use super::{ArrivalPath, Query, QueryEntry, QueryPayload};
 use crate::state::cluster::Cluster;
 use crate::types::delta::Delta;
-use crate::types::entry::Value;
-use crate::types::name::NodeId;
+use crate::types::key_value::Value;
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
 use crate::types::version::Version;
@@ -27,13 +27,13 @@ const MAX_UNACKED_BYTES: usize = 16 << 20;
 /// The maximum random delay before a reply, per known node. The delay keeps all nodes from replying at once.
 const REPLY_JITTER_PER_NODE: Duration = Duration::from_millis(1);
 /// The minimum time to wait for the requester's acknowledgement (a receipt) before retransmitting a reply.
-pub(super) const MIN_RECEIPT_TIMEOUT: Duration = Duration::from_millis(20);
+pub(super) const MIN_REPLY_ACK_TIMEOUT: Duration = Duration::from_millis(20);
 /// The time to wait for the requester's acknowledgement of a reply, until a round-trip time has been
 /// measured.
-pub(super) const INITIAL_RECEIPT_TIMEOUT: Duration = Duration::from_millis(100);
+pub(super) const INITIAL_REPLY_ACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a node counts the duplicate copies of a traced write that it receives, before it reports to the
 /// writer.
-const COPY_COUNT_DURATION: Duration = Duration::from_secs(1);
+const TRACE_DUPLICATE_COUNT_WINDOW: Duration = Duration::from_secs(1);
 
 /// The received queries that have not expired, with the state of this node's replies.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ pub(crate) struct ReceivedQueries {
 
 /// The result of queueing a subscriber's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AnswerStatus {
+pub(crate) enum QueueAnswerOutcome {
     /// The query has ended or is unknown, or the subscriber index is out of range.
     NotExpected,
     /// The subscriber has already answered.
@@ -82,7 +82,7 @@ impl ReceivedQueries {
             .traced_writes
             .iter()
             .filter(|((_, id), _)| has_receipt(id))
-            .map(|(_, traced)| traced.count_until);
+            .map(|(_, traced)| traced.report_due_at);
         query_deadlines.chain(report_deadlines).min().unwrap_or(Moment::NEVER)
     }
 
@@ -131,23 +131,23 @@ impl ReceivedQueries {
         subscriber_index: u32,
         value: &Value,
         now: Moment,
-    ) -> AnswerStatus {
+    ) -> QueueAnswerOutcome {
         let unacked_bytes: usize = self.open_queries.values().map(|query| query.reply.unacked_len()).sum();
         let accepts_answer = |query: &&mut ReceivedQuery| {
             query.deadline > now && query.subscriber_count.is_some_and(|count| subscriber_index < count)
         };
         let Some(query) = self.open_queries.get_mut(&id).filter(accepts_answer) else {
-            return AnswerStatus::NotExpected;
+            return QueueAnswerOutcome::NotExpected;
         };
         if query.answered_subscribers.contains(&subscriber_index) {
-            return AnswerStatus::Duplicate;
+            return QueueAnswerOutcome::Duplicate;
         }
         if unacked_bytes + value.as_bytes().len() > MAX_UNACKED_BYTES {
-            return AnswerStatus::BufferFull;
+            return QueueAnswerOutcome::BufferFull;
         }
         query.answered_subscribers.insert(subscriber_index);
         query.reply.push_answer(subscriber_index, value, now);
-        AnswerStatus::Queued
+        QueueAnswerOutcome::Queued
     }
 
     /// Handles a change of `requester`'s query key with the number `slot`. Closes the query that the key
@@ -207,18 +207,18 @@ impl ReceivedQueries {
         self.open_queries.insert(id, query);
         let is_trace = query_entry.payload == Some(QueryPayload::WriteTrace);
         if is_trace && !is_own {
-            let count_until = now + COPY_COUNT_DURATION.min(deadline.since(now) / 2);
+            let count_until = now + TRACE_DUPLICATE_COUNT_WINDOW.min(deadline.since(now) / 2);
             let traced = TracedWrite {
                 version: entry.version,
                 first_copy_at: now,
-                count_until,
+                report_due_at: count_until,
                 first_arrival_path: None,
                 copies: 0,
                 bytes: 0,
             };
             self.traced_writes.insert((requester, id), traced);
         }
-        (Some(NewQuery { id, is_own, is_trace }), drop_reason)
+        (Some(NewQuery { id, is_own, is_write_trace: is_trace }), drop_reason)
     }
 
     /// Appends whatever can be answered immediately to `reply`, and returns `reply`. A topic query is queued
@@ -272,7 +272,7 @@ impl ReceivedQueries {
     }
 
     /// Counts `delta` as one received copy of each traced write that it contains.
-    pub(crate) fn count_traced_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
+    pub(crate) fn count_traced_write_copies(&mut self, delta: &Delta, arrival_path: ArrivalPath) {
         if self.traced_writes.is_empty() {
             return;
         }
@@ -298,7 +298,7 @@ impl ReceivedQueries {
     /// The writer must first have acknowledged the start of this node's reply. Returns the ids of the queries
     /// that got a report.
     pub(crate) fn queue_due_trace_reports(&mut self, now: Moment) -> Vec<QueryId> {
-        let due_traces = self.traced_writes.iter().filter(|(_, traced)| traced.count_until <= now);
+        let due_traces = self.traced_writes.iter().filter(|(_, traced)| traced.report_due_at <= now);
         let due_traces: Vec<_> = due_traces.map(|(key, _)| *key).collect();
         let mut reported = Vec::new();
         for (requester, id) in due_traces {
@@ -331,5 +331,5 @@ pub(crate) struct NewQuery {
     /// Whether this node itself sent the query.
     pub is_own: bool,
     /// Whether the query traces a write.
-    pub is_trace: bool,
+    pub is_write_trace: bool,
 }

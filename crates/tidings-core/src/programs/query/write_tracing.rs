@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::outgoing_replies::FirstPartArrivalWindow;
-use crate::types::entry::Value;
-use crate::types::name::NodeName;
+use crate::types::key_value::Value;
+use crate::types::node_name::NodeName;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 use crate::wire::{Reader, WireError, Writer};
@@ -53,7 +53,7 @@ pub(crate) struct TracedWrite {
     /// When the first copy arrived.
     pub first_copy_at: Moment,
     /// When counting ends and the report is due.
-    pub count_until: Moment,
+    pub report_due_at: Moment,
     /// The kind of message that delivered the first copy. `None` until that message, which also carries the
     /// trace query, has been counted.
     pub first_arrival_path: Option<ArrivalPath>,
@@ -101,7 +101,7 @@ impl TracedWrite {
 
 impl TraceReport {
     /// The report that the writer gives for itself.
-    pub(crate) const FOR_WRITER: Self = Self {
+    pub(crate) const WRITER_SELF_REPORT: Self = Self {
         first_arrival_path: ArrivalPath::Own,
         age: Duration::ZERO,
         uncertainty: Duration::ZERO,
@@ -177,7 +177,7 @@ mod tests {
         let mut traced = TracedWrite {
             version: Version(3),
             first_copy_at: at_millis(100),
-            count_until: at_millis(1_100),
+            report_due_at: at_millis(1_100),
             first_arrival_path: None,
             copies: 0,
             bytes: 0,

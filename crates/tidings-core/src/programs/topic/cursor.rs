@@ -11,7 +11,7 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TopicCursor {
     /// The first sequence number of the range being read.
-    pub range_start: u64,
+    pub range_start_seq: u64,
     pub last_read_seq: u64,
     /// The publisher's generation when the cursor was last advanced.
     pub generation: Generation,
@@ -27,7 +27,7 @@ impl TopicCursor {
     /// cursor's sequence range belongs to an earlier incarnation that crashed, the cursor gets generation 0
     /// instead. The reader is then told that messages may have been lost.
     pub(super) fn init_generation(&mut self, clean_shutdowns: &CleanShutdowns, generation: Generation) {
-        self.generation = if self.range_start < clean_shutdowns.earliest_generation(generation).0 {
+        self.generation = if self.range_start_seq < clean_shutdowns.clean_streak_start(generation).0 {
             Generation(0)
         } else {
             generation
@@ -41,7 +41,7 @@ impl TopicCursor {
     pub(super) fn encode(&self, base_seq: u64, writer: &mut Writer) {
         writer.write_varint(self.last_read_seq - base_seq);
         writer
-            .write_varint((self.last_read_seq + 1 - self.range_start) << 1 | u64::from(self.is_gap_reported));
+            .write_varint((self.last_read_seq + 1 - self.range_start_seq) << 1 | u64::from(self.is_gap_reported));
         writer.write_varint(self.generation.0);
     }
 
@@ -55,7 +55,7 @@ impl TopicCursor {
             last_read_seq.zip(range_start).ok_or(WireError::Malformed("a place out of bounds"))?;
         let generation = Generation(reader.read_varint()?);
         Ok(Self {
-            range_start,
+            range_start_seq: range_start,
             last_read_seq,
             generation,
             is_gap_reported: length_and_flag & 1 != 0,

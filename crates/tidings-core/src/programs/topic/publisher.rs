@@ -10,7 +10,7 @@ use super::{CleanShutdowns, PublicationEntry, PublishError, SequenceRange, Topic
 use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
-use crate::types::entry::{Entry, Key, Lifetime, Value};
+use crate::types::key_value::{Entry, Key, Lifetime, Value};
 use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
@@ -33,7 +33,7 @@ pub(crate) struct Publisher {
     highest_seq: u64,
     /// A topic may continue its range of sequence numbers only if the range starts at or above this number.
     /// Otherwise the topic starts a new range.
-    min_open_range_start: u64,
+    min_continuable_range_start: u64,
     /// The total size of the keys and values of all publications and sequence ranges, in bytes.
     total_bytes: usize,
     /// The size of the entry that lists clean shutdowns, in bytes, or 0 if there is none.
@@ -78,28 +78,28 @@ impl Publisher {
         // Earlier releases recorded the last clean shutdown under the key that lists all of them, so both
         // keys are checked.
         let is_shutdown_entry =
-            |(key, _): &&(Key, Entry)| [Key::TOPIC_PREFIX, Key::TOPICS_ENDED_KEY].contains(&key.as_str());
+            |(key, _): &&(Key, Entry)| [Key::TOPIC_SEQUENCE_PREFIX, Key::CLEAN_SHUTDOWN_KEY].contains(&key.as_str());
         let mut shutdown_values =
             entries.iter().filter(is_shutdown_entry).filter_map(|(_, entry)| entry.value.clone());
         let ends_with_saved_generation =
             |shutdowns: CleanShutdowns| shutdowns.0.first() == Some(&saved.generation);
         let clean_shutdowns = shutdown_values
             .rfind(|value| CleanShutdowns::decode(value).is_ok_and(ends_with_saved_generation));
-        entries.retain(|(key, _)| key.as_str() != Key::TOPICS_ENDED_KEY);
+        entries.retain(|(key, _)| key.as_str() != Key::CLEAN_SHUTDOWN_KEY);
         for (key, entry) in &entries {
             publisher.restore_entry(key, entry);
         }
         publisher.begin_incarnation(generation);
         if let Some(encoded_shutdowns) = clean_shutdowns {
-            publisher.min_open_range_start = 0;
+            publisher.min_continuable_range_start = 0;
             // Version 1 is replicated first, so peers know from the start that the ranges continue.
-            entries.retain(|(key, _)| key.as_str() != Key::TOPIC_PREFIX);
+            entries.retain(|(key, _)| key.as_str() != Key::TOPIC_SEQUENCE_PREFIX);
             publisher.clean_shutdowns_bytes =
                 key_value_bytes(&CleanShutdowns::key(), Some(&encoded_shutdowns));
-            let index = entries.partition_point(|(key, _)| key.as_str() < Key::TOPIC_PREFIX);
+            let index = entries.partition_point(|(key, _)| key.as_str() < Key::TOPIC_SEQUENCE_PREFIX);
             entries.insert(index, (CleanShutdowns::key(), Entry::new(Some(encoded_shutdowns), Version(1))));
         } else {
-            entries.retain(|(key, _)| !key.as_str().starts_with(Key::TOPIC_PREFIX));
+            entries.retain(|(key, _)| !key.as_str().starts_with(Key::TOPIC_SEQUENCE_PREFIX));
             publisher.total_bytes -=
                 publisher.topics.values().map(|activity| activity.entry_bytes).sum::<usize>();
             publisher.topics.clear();
@@ -148,7 +148,7 @@ impl Publisher {
         if planted!(ReusesSequenceNumbers) {
             self.highest_seq = 0;
         }
-        self.min_open_range_start = self.highest_seq + 1;
+        self.min_continuable_range_start = self.highest_seq + 1;
     }
 
     /// Starts new ranges of sequence numbers, after peers reported an incarnation of this node that this node
@@ -287,7 +287,7 @@ impl Publisher {
     fn allocate_sequence_number(&mut self, current_range: Option<SequenceRange>) -> SequenceRange {
         let next_seq = self.highest_seq + 1;
         let range = match current_range {
-            Some(SequenceRange { first, last }) if first >= self.min_open_range_start => {
+            Some(SequenceRange { first, last }) if first >= self.min_continuable_range_start => {
                 SequenceRange { first, last: last + 1 }
             }
             _ => SequenceRange { first: next_seq, last: next_seq },
@@ -306,7 +306,7 @@ impl Publisher {
         shutdowns.0.insert(0, own_replica.generation());
         shutdowns.0.truncate(CleanShutdowns::MAX_GENERATIONS);
         vec![(
-            Key::new_reserved(Key::TOPICS_ENDED_KEY),
+            Key::new_reserved(Key::CLEAN_SHUTDOWN_KEY),
             Entry::new_unversioned(Some(shutdowns.encode()), Lifetime::default(), now),
         )]
     }
@@ -319,12 +319,12 @@ mod tests {
     /// Earlier releases saved the last clean shutdown under the key that lists all clean shutdowns. A
     /// publisher restored from such state must continue its sequence numbers too.
     #[test]
-    fn continues_sequence_numbers_after_a_clean_shutdown_saved_in_the_old_or_new_format() {
+    fn sequence_numbers_continue_from_both_saved_shutdown_formats() {
         let topic = Topic::new("news").unwrap();
         let encoded_range = SequenceRange { first: 5, last: 7 }.encode();
         let new_entry = |value| Entry::new(Some(value), Version(9));
         for (key, should_continue) in
-            [(Some(Key::TOPIC_PREFIX), true), (Some(Key::TOPICS_ENDED_KEY), true), (None, false)]
+            [(Some(Key::TOPIC_SEQUENCE_PREFIX), true), (Some(Key::CLEAN_SHUTDOWN_KEY), true), (None, false)]
         {
             let saved = SavedState { generation: Generation(4), ..SavedState::default() };
             let shutdown_entry = key
@@ -332,13 +332,13 @@ mod tests {
             let mut entries: Vec<_> = shutdown_entry.into_iter().collect();
             entries.push((topic.sequence_key().clone(), new_entry(encoded_range.clone())));
             let (mut publisher, entries) = Publisher::from_saved(&saved, entries, Generation(6));
-            let shutdown_record = entries.iter().find(|(key, _)| key.as_str() == Key::TOPIC_PREFIX);
+            let shutdown_record = entries.iter().find(|(key, _)| key.as_str() == Key::TOPIC_SEQUENCE_PREFIX);
             assert_eq!(
                 shutdown_record.map(|(_, entry)| entry.version),
                 should_continue.then_some(Version(1)),
                 "{key:?}"
             );
-            assert!(entries.iter().all(|(key, _)| key.as_str() != Key::TOPICS_ENDED_KEY));
+            assert!(entries.iter().all(|(key, _)| key.as_str() != Key::CLEAN_SHUTDOWN_KEY));
             let next_range = publisher.allocate_sequence_number(Some(SequenceRange { first: 5, last: 7 }));
             assert_eq!(
                 (next_range.first, next_range.last),

@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::cursor::{DeliveryCursor, TopicCursor};
 use super::{CleanShutdowns, Publication, PublicationEntry, SequenceRange, Topic};
 use crate::state::replica::Replica;
-use crate::types::entry::Entry;
-use crate::types::name::{NodeId, NodeName};
+use crate::types::key_value::Entry;
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::time::{Moment, Time, WallClock, saturating_millis};
 use crate::types::version::{Generation, Version};
 use crate::wire::{Reader, WireError, Writer};
@@ -62,10 +62,10 @@ pub struct TopicReader {
 struct PublisherProgress {
     cursor: TopicCursor,
     /// The version up to which the publisher's replica has been scanned, in the cursor's generation.
-    scanned_through: Version,
+    last_scanned_version: Version,
     /// Whether nothing has been read from this publisher yet. If so, messages from before the replay window
     /// are skipped.
-    is_unread: bool,
+    is_first_read: bool,
 }
 
 /// The maximum number of cursors in an encoded position. It keeps a position, as text, small enough for an
@@ -193,7 +193,7 @@ impl TopicReader {
         let (first, last) = first_replayed
             .map_or((first, last), |(publication, _)| (publication.first_seq, publication.seq - 1));
         let mut cursor = TopicCursor {
-            range_start: first,
+            range_start_seq: first,
             last_read_seq: last,
             last_read_at: self.started_at.wall,
             ..TopicCursor::default()
@@ -227,28 +227,28 @@ impl TopicReader {
         }
         let scanned_through = progress
             .filter(|progress| progress.cursor.generation == generation)
-            .map_or(Version(0), |progress| progress.scanned_through);
+            .map_or(Version(0), |progress| progress.last_scanned_version);
         let publications = self.publications_after(replica, scanned_through);
         if progress.is_none() && range.is_none() && publications.is_empty() {
             return Vec::new();
         }
-        let PublisherProgress { cursor, is_unread, .. } = progress.unwrap_or_else(|| PublisherProgress {
+        let PublisherProgress { cursor, is_first_read: is_unread, .. } = progress.unwrap_or_else(|| PublisherProgress {
             cursor: TopicCursor { generation, ..TopicCursor::default() },
             // Nothing is skipped for a node that had not published when the reader was created.
-            is_unread: self.initial_non_publishers.binary_search(&id).is_err(),
+            is_first_read: self.initial_non_publishers.binary_search(&id).is_err(),
             ..PublisherProgress::default()
         });
         let mut collector = DeliveryCollector {
             publisher: name,
             cursor,
-            is_unread,
+            is_first_read: is_unread,
             clean_shutdowns: CleanShutdowns::from_replica(replica),
             now,
             deliveries: Vec::new(),
         };
         // After a crash, each topic starts a new range. If the range continues, the previous incarnation
         // therefore shut down cleanly, even if the record of that has not arrived yet.
-        let range_continues = range.is_some_and(|range| range.first == cursor.range_start);
+        let range_continues = range.is_some_and(|range| range.first == cursor.range_start_seq);
         if range_continues || collector.clean_shutdowns.0.contains(&cursor.generation) {
             collector.cursor.generation = generation;
         }
@@ -257,13 +257,13 @@ impl TopicReader {
             // already read.
             collector.advance_generation(generation);
             let before_range = range.first - 1;
-            collector.cursor.range_start = before_range;
+            collector.cursor.range_start_seq = before_range;
             collector.cursor.last_read_seq = before_range;
         }
         let may_have_expired = now.moment.since(self.started_at.moment) > self.retention;
         for (publication, published_at) in publications {
             // The rest of the range being read is delivered before the gap for a crash.
-            if publication.first_seq > collector.cursor.range_start {
+            if publication.first_seq > collector.cursor.range_start_seq {
                 collector.advance_generation(generation);
             }
             let is_in_replay_window =
@@ -278,9 +278,9 @@ impl TopicReader {
             None if replica.entry(self.topic.sequence_key().as_str()).is_some() => collector.close_range(),
             None => {}
         }
-        let DeliveryCollector { cursor, is_unread, deliveries, .. } = collector;
+        let DeliveryCollector { cursor, is_first_read: is_unread, deliveries, .. } = collector;
         self.publishers
-            .insert(id, PublisherProgress { cursor, scanned_through: replica.max_version(), is_unread });
+            .insert(id, PublisherProgress { cursor, last_scanned_version: replica.max_version(), is_first_read: is_unread });
         deliveries
     }
 
@@ -316,7 +316,7 @@ impl TopicReader {
 struct DeliveryCollector<'a> {
     publisher: &'a NodeName,
     cursor: TopicCursor,
-    is_unread: bool,
+    is_first_read: bool,
     /// The publisher's earlier incarnations that shut down cleanly.
     clean_shutdowns: CleanShutdowns,
     now: Time,
@@ -329,7 +329,7 @@ impl DeliveryCollector<'_> {
     fn advance_generation(&mut self, generation: Generation) {
         if self.cursor.generation != generation {
             self.cursor.generation = generation;
-            self.report_unknown_gap();
+            self.report_unknown_size_gap();
         }
     }
 
@@ -341,15 +341,15 @@ impl DeliveryCollector<'_> {
         is_in_replay_window: bool,
         may_have_expired: bool,
     ) {
-        if (publication.first_seq, publication.seq) <= (self.cursor.range_start, self.cursor.last_read_seq) {
+        if (publication.first_seq, publication.seq) <= (self.cursor.range_start_seq, self.cursor.last_read_seq) {
             return;
         }
-        if self.is_unread && !is_in_replay_window {
-            self.cursor.range_start = publication.first_seq;
+        if self.is_first_read && !is_in_replay_window {
+            self.cursor.range_start_seq = publication.first_seq;
             self.cursor.last_read_seq = publication.seq;
             return;
         }
-        if self.is_unread {
+        if self.is_first_read {
             self.init_cursor(publication.first_seq, publication.seq - 1, may_have_expired);
         }
         self.advance_to_range(publication.first_seq);
@@ -365,10 +365,10 @@ impl DeliveryCollector<'_> {
 
     /// Reports a gap if the publisher's latest messages are unread and no longer retained.
     fn report_trailing_gap(&mut self, SequenceRange { first, last }: SequenceRange, may_have_expired: bool) {
-        if self.is_unread {
+        if self.is_first_read {
             self.init_cursor(first, last, may_have_expired);
         }
-        if first >= self.cursor.range_start {
+        if first >= self.cursor.range_start_seq {
             self.advance_to_range(first);
             self.skip_missed_publications(last.saturating_sub(self.cursor.last_read_seq));
         }
@@ -378,11 +378,11 @@ impl DeliveryCollector<'_> {
     /// earlier messages may have been published and expired since this reader was created.
     fn init_cursor(&mut self, range_start: u64, last_read_seq: u64, may_have_expired: bool) {
         if self.cursor.last_read_seq == 0 && last_read_seq >= range_start && may_have_expired {
-            self.report_unknown_gap();
+            self.report_unknown_size_gap();
         }
-        self.cursor.range_start = range_start;
+        self.cursor.range_start_seq = range_start;
         self.cursor.last_read_seq = last_read_seq;
-        self.is_unread = false;
+        self.is_first_read = false;
         self.cursor.init_generation(&self.clean_shutdowns, self.cursor.generation);
     }
 
@@ -393,14 +393,14 @@ impl DeliveryCollector<'_> {
     /// messages of the range may be lost, so the reader gets a gap here unless it has had one since the last
     /// message.
     fn advance_to_range(&mut self, range_start: u64) {
-        if range_start <= self.cursor.range_start {
+        if range_start <= self.cursor.range_start_seq {
             return;
         }
-        let has_started_reading = self.cursor.range_start > 0;
+        let has_started_reading = self.cursor.range_start_seq > 0;
         if has_started_reading {
             self.close_range();
         }
-        self.cursor.range_start = range_start;
+        self.cursor.range_start_seq = range_start;
         self.cursor.last_read_seq = range_start - 1;
         self.cursor.is_gap_reported = false;
         if !has_started_reading {
@@ -411,12 +411,12 @@ impl DeliveryCollector<'_> {
     /// Ends the current range of sequence numbers by reporting a gap of unknown size. Reports nothing if such
     /// a gap was already reported, or if no message has been read.
     fn close_range(&mut self) {
-        if !self.cursor.is_gap_reported && !self.is_unread {
-            self.report_unknown_gap();
+        if !self.cursor.is_gap_reported && !self.is_first_read {
+            self.report_unknown_size_gap();
         }
     }
 
-    fn report_unknown_gap(&mut self) {
+    fn report_unknown_size_gap(&mut self) {
         self.cursor.is_gap_reported = true;
         self.push_gap(None);
     }

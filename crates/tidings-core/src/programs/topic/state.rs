@@ -11,9 +11,9 @@ use crate::state::cluster::Cluster;
 use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
-use crate::types::entry::{Entry, Key, Value, WriteError};
-use crate::types::name::NodeId;
-use crate::types::plausibility;
+use crate::types::key_value::{Entry, Key, Value, WriteError};
+use crate::types::node_name::NodeId;
+use crate::types::counter_plausibility;
 use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
@@ -84,7 +84,7 @@ impl TopicsState {
             return Err(PublishError::TooLong { len, most: max_len });
         }
         let next_version = Version(own_replica.max_version().0.saturating_add(1));
-        if next_version > plausibility::max_plausible_version(now.wall) {
+        if next_version > counter_plausibility::max_plausible_version(now.wall) {
             return Err(WriteError::TooManyWrites.into());
         }
         self.publisher.ensure_capacity(config, topic, len, now.moment)
@@ -176,7 +176,7 @@ impl TopicsState {
     }
 
     /// Drops the state for the forgotten node `id`. Notifies the readers of its [unfinished
-    /// topics](Self::unfinished_topics), on which it may have published messages that never arrived.
+    /// topics](Self::possibly_incomplete_topics), on which it may have published messages that never arrived.
     pub(crate) fn forget_node(&mut self, id: NodeId, unfinished_topics: Vec<Topic>) {
         self.partially_synced_nodes.remove(&id);
         self.updated_topics.extend(unfinished_topics.into_iter().map(|topic| (id, topic)));
@@ -184,13 +184,13 @@ impl TopicsState {
 
     /// Returns the topics on which node `id` may have published more than this node knows of. There are none
     /// if it shut down cleanly.
-    pub(crate) fn unfinished_topics(cluster: &Cluster, id: NodeId) -> Vec<Topic> {
+    pub(crate) fn possibly_incomplete_topics(cluster: &Cluster, id: NodeId) -> Vec<Topic> {
         let Some(replica) = cluster.endpoint(id).map(|endpoint| endpoint.replica()) else {
             return Vec::new();
         };
         if CleanShutdowns::from_replica(replica).0.first() == Some(&replica.generation()) {
             return Vec::new();
         }
-        replica.entries_with_prefix(Key::TOPIC_PREFIX).filter_map(|(key, _)| Topic::from_key(key)).collect()
+        replica.entries_with_prefix(Key::TOPIC_SEQUENCE_PREFIX).filter_map(|(key, _)| Topic::from_key(key)).collect()
     }
 }

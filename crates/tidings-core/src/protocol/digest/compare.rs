@@ -11,12 +11,12 @@ use std::collections::btree_map::Entry;
 use super::fingerprints;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::recent_changes::{self, RecentChange};
-use crate::state::cluster::sketch::SketchDifference;
+use crate::state::cluster::digest_sketch::SketchDifference;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
-use crate::types::summary::Summary;
+use crate::types::digest_summary::Summary;
 use crate::types::version::Version;
 use crate::wire::message::{Ack, DigestWindow, Syn};
 
@@ -78,10 +78,10 @@ pub(crate) fn infer_unlisted_differences(
     for peer_entry in std::iter::once(*sender_entry).chain(ack_entries) {
         insert_if_absent(&mut peer_digest, peer_entry);
     }
-    let unexplained = unexplained_difference(cluster, ack.summary, &peer_digest);
+    let unexplained = unexplained_summary_difference(cluster, ack.summary, &peer_digest);
     let older_changes = last_listed
         .into_iter()
-        .flat_map(|last_listed| cluster.recent_changes().older_than_owner(last_listed));
+        .flat_map(|last_listed| cluster.recent_changes().changes_older_than(last_listed));
     let unlisted_changes = older_changes
         .filter(|change| change.id != cluster.local_id() && !peer_digest.contains_key(&change.id));
     find_entries_explaining_difference(
@@ -93,7 +93,7 @@ pub(crate) fn infer_unlisted_differences(
 
 /// Returns the difference between the local summary and `peer_summary` that the entries in `peer_digest` do
 /// not account for.
-fn unexplained_difference(cluster: &Cluster, peer_summary: Summary, peer_digest: &PeerDigest) -> Summary {
+fn unexplained_summary_difference(cluster: &Cluster, peer_summary: Summary, peer_digest: &PeerDigest) -> Summary {
     let total_difference = cluster.summary().minus(peer_summary);
     peer_digest.values().fold(total_difference, |difference, peer_entry| {
         difference.minus(summary_difference_for_owner(cluster, peer_entry))
@@ -123,7 +123,7 @@ fn find_entries_explaining_difference(
     let mut run = Vec::new();
     // A run adds up to the target if two prefix sums differ by the target.
     let mut prefix_lens_by_sum = BTreeMap::from([(prefix_sum, 0)]);
-    let mut candidates = candidates.take(MAX_INFERENCE_CANDIDATES);
+    let mut candidates = candidates.take(MAX_RECENT_CHANGES_SEARCHED);
     loop {
         if let Some(&run_start) = prefix_lens_by_sum.get(&prefix_sum.minus(unexplained)) {
             return Some(run.split_off(run_start));
@@ -137,7 +137,7 @@ fn find_entries_explaining_difference(
 
 /// The maximum number of recent changes that are searched to explain why two digest summaries differ. Larger
 /// differences are repaired over a TCP stream.
-const MAX_INFERENCE_CANDIDATES: usize = 512;
+const MAX_RECENT_CHANGES_SEARCHED: usize = 512;
 
 fn digest_entry_hash(digest_entry: &DigestEntry) -> Summary {
     Summary::from_digest_entry(digest_entry).unwrap_or_default()
@@ -193,11 +193,11 @@ pub(super) fn compare_syn(
         }
         None => Vec::new(),
     };
-    let mut possible_lacks = unlisted_recent_changes(cluster, &peer_digest);
+    let mut possible_lacks = guess_unlisted_peer_entries(cluster, &peer_digest);
     let explaining_run = match peer_fingerprints {
         Some(_) => None,
         None => {
-            let unexplained = unexplained_difference(cluster, syn.summary, &peer_digest);
+            let unexplained = unexplained_summary_difference(cluster, syn.summary, &peer_digest);
             find_entries_explaining_difference(cluster, unexplained, possible_lacks.iter().copied())
         }
     };
@@ -275,7 +275,7 @@ fn classify_digest_entry(
 /// Guesses the peer's digest entries for the nodes that changed recently here but are missing from
 /// `peer_digest`. A peer lists the recent changes that it has, so it most likely still has the version from
 /// before each change.
-pub(super) fn unlisted_recent_changes(cluster: &Cluster, peer_digest: &PeerDigest) -> Vec<DigestEntry> {
+pub(super) fn guess_unlisted_peer_entries(cluster: &Cluster, peer_digest: &PeerDigest) -> Vec<DigestEntry> {
     let propagation_rounds = recent_changes::propagation_rounds(cluster.endpoints().len());
     let recent_changes = cluster
         .recent_changes()

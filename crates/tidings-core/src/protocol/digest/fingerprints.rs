@@ -11,14 +11,14 @@ use super::compare::{PeerDigest, digest_entry_before_change, insert_if_absent};
 use crate::state::cluster::Cluster;
 use crate::state::cluster::recent_changes::RecentChange;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
-use crate::types::summary::Summary;
+use crate::types::node_name::NodeId;
+use crate::types::digest_summary::Summary;
 use crate::wire::message::{Ack, DigestFingerprints};
 use crate::wire::size;
 
 /// The number of recently added nodes above which a SYN uses fingerprints instead of digest entries.
-const NEW_NODE_THRESHOLD: usize = 16;
-/// The number of rounds for which an added node counts as new, for [`NEW_NODE_THRESHOLD`]. A SYN uses
+const NEW_NODES_FOR_FINGERPRINTS: usize = 16;
+/// The number of rounds for which an added node counts as new, for [`NEW_NODES_FOR_FINGERPRINTS`]. A SYN uses
 /// fingerprints only if it can cover all changes of this many rounds, because fewer would tell the receiver
 /// too little.
 const NEW_NODE_WINDOW_ROUNDS: u64 = 4;
@@ -41,7 +41,7 @@ pub(crate) fn syn_uses_fingerprints(cluster: &Cluster, datagram_size: usize) -> 
 /// changes a peer may have some of the versions, which only a full digest entry reveals.
 fn should_use_fingerprints(cluster: &Cluster, max_fingerprints: usize) -> bool {
     let recent_changes = cluster.recent_changes();
-    if recent_changes.len() <= NEW_NODE_THRESHOLD {
+    if recent_changes.len() <= NEW_NODES_FOR_FINGERPRINTS {
         return false; // This is the common case.
     }
     let is_very_recent =
@@ -51,7 +51,7 @@ fn should_use_fingerprints(cluster: &Cluster, max_fingerprints: usize) -> bool {
         .take_while(is_very_recent)
         .filter(|change| change.is_new_owner())
         .count();
-    new_node_count > NEW_NODE_THRESHOLD
+    new_node_count > NEW_NODES_FOR_FINGERPRINTS
         && recent_changes.newest_first().nth(max_fingerprints).is_none_or(|change| !is_very_recent(&change))
 }
 

@@ -5,10 +5,10 @@
 
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
-use crate::protocol::failure::rules::SILENCE_THRESHOLD_INTERVALS;
+use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;
 use crate::protocol::failure::verdict::Verdict;
 use crate::state::event::{EventKind, UnreachableCause};
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
@@ -22,25 +22,25 @@ impl FailureDetection<'_> {
     pub(crate) fn evaluate_due_nodes(&mut self) {
         let now = self.now.moment;
         while let Some(id) = self.cluster.pop_due_liveness_check(now) {
-            if self.evaluate_node(id) {
+            if self.convict_if_justified(id) {
                 self.schedule_silence_check(id);
             }
         }
         for id in self.detector.suspected.iter().copied().collect::<Vec<_>>() {
-            self.evaluate_node(id);
+            self.convict_if_justified(id);
         }
     }
 
     /// Marks the live node `id` as unreachable if its failed probes or missing heartbeats justify that.
     /// Returns whether the node is still live.
-    pub(super) fn evaluate_node(&mut self, id: NodeId) -> bool {
+    pub(super) fn convict_if_justified(&mut self, id: NodeId) -> bool {
         let Some(input) = self.rules().verdict_input(id) else { return false };
         if planted!(NeverConvictsSomeNodes) && id.0.is_multiple_of(3) {
             return true;
         }
         let verdict = input.verdict();
         if verdict == Verdict::RecentlyRecovered {
-            self.defer_verdict(id);
+            self.record_flap_damped_verdict(id);
         }
         let Verdict::Unreachable { displayed_phi: phi, cause, evidence_since } = verdict else {
             let persistence_threshold =
@@ -48,7 +48,7 @@ impl FailureDetection<'_> {
             if let Some(suspicion) =
                 self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
             {
-                suspicion.is_long_undecided = suspicion.has_failures_spanning(persistence_threshold);
+                suspicion.is_verdict_overdue = suspicion.has_failures_spanning(persistence_threshold);
             }
             return true;
         };
@@ -58,10 +58,10 @@ impl FailureDetection<'_> {
 
     /// Records that only flap damping keeps the node `id` from being marked as unreachable. If the node
     /// responds after this, that counts as another recovery.
-    fn defer_verdict(&mut self, id: NodeId) {
+    fn record_flap_damped_verdict(&mut self, id: NodeId) {
         if let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
         {
-            suspicion.is_verdict_deferred = true;
+            suspicion.is_verdict_flap_damped = true;
         }
     }
 
@@ -96,7 +96,7 @@ impl FailureDetection<'_> {
                 .endpoint(id)
                 .map_or(last_message_at, |endpoint| endpoint.heartbeat_history.last_contact_at);
             if self.rules().is_flap_damped(id, last_contact_at) {
-                self.defer_verdict(id);
+                self.record_flap_damped_verdict(id);
                 continue;
             }
             let phi = self.rules().silence_phi(id).max(self.config.threshold);

@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
-use crate::protocol::failure::detector::DetectorState;
-use crate::protocol::failure::rules::DetectionRules;
+use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;
 use crate::state::outbox::Outbox;
-use crate::state::phi::HeartbeatHistory;
+use crate::state::phi_accrual::HeartbeatHistory;
 use crate::types::config::Config;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::time::Time;
 use crate::wire::message::Body;

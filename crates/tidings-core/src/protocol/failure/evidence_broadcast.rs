@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::rules::DetectionRules;
+use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::state::suspicion::BroadcastStage;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::message::Evidence;
 use crate::wire::size;

@@ -9,15 +9,15 @@ use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crate::protocol::digest::unreachable_sums;
+use crate::protocol::digest::unreachable_xor_sums;
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::detector::DetectorState;
-use crate::protocol::failure::rules::{DetectionRules, HELPER_COUNT, MAX_FAST_PROBES};
+use crate::protocol::failure::detector_state::DetectorState;
+use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS, MAX_FAST_PROBES};
 use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
 use crate::state::outbox::AliveReport;
 use crate::state::suspicion::{MAX_REPORTERS, MIN_FAILURES_FOR_MAX_PHI, Suspicion};
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::wire::message::{Body, Evidence};
@@ -66,7 +66,7 @@ impl FailureDetection<'_> {
         let has_full_weight =
             |helper: &NodeId| full_weight_reports.iter().any(|(reporter, _)| reporter == helper);
         let mut new_helpers =
-            if should_add_helpers && can_add_helpers { rules.helpers_for(id) } else { Vec::new() };
+            if should_add_helpers && can_add_helpers { rules.indirect_probe_helpers(id) } else { Vec::new() };
         new_helpers.retain(|helper| !suspicion.asked_helpers.contains(helper));
         let Some(suspicion) = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut())
         else {
@@ -96,7 +96,7 @@ impl FailureDetection<'_> {
     /// Answers an indirect probe request from existing knowledge if possible: the suspect is already
     /// unreachable here, or this node had contact with it after the first failed probe. Returns whether the
     /// request needs no probe, which is also the case for an unknown suspect.
-    pub(crate) fn try_report_without_probing(&mut self, requester: NodeId, evidence: &Evidence) -> bool {
+    pub(crate) fn try_answer_without_probing(&mut self, requester: NodeId, evidence: &Evidence) -> bool {
         let now = self.now.moment;
         let resumed_at = self.detector.resumed_at;
         let id = evidence.head.id;
@@ -135,7 +135,7 @@ impl FailureDetection<'_> {
         let suspicion = history
             .suspicion
             .get_or_insert_with(|| Box::new(Suspicion::new(now - suspicion_age, retry_delay)));
-        let is_new_requester = suspicion.indirect_probe_requesters.len() < HELPER_COUNT
+        let is_new_requester = suspicion.indirect_probe_requesters.len() < INDIRECT_PROBE_HELPERS
             && suspicion.indirect_probe_requesters.insert(requester);
         let failed_probes = suspicion.own_failed_probes;
         let is_probe_scheduled = suspicion.next_probe_at.is_some();
@@ -148,13 +148,13 @@ impl FailureDetection<'_> {
             return false;
         }
         self.detector.probe_retries_left -= 1;
-        self.begin_probe(id)
+        self.clear_scheduled_probe(id)
     }
 
     /// Records that the node `reporter` has sent the result of probing the node `id`. Returns whether the
     /// result counts. It counts only if this node asked `reporter` to probe `id`, or if `reporter` asked this
     /// node to.
-    pub(crate) fn accept_probe_report_from(&mut self, reporter: NodeId, id: NodeId) -> bool {
+    pub(crate) fn record_probe_reporter(&mut self, reporter: NodeId, id: NodeId) -> bool {
         let suspicion = self.heartbeat_history_mut(id).and_then(|history| history.suspicion.as_mut());
         let Some(suspicion) = suspicion else { return false };
         suspicion.pending_helpers.remove(&reporter);
@@ -247,7 +247,7 @@ impl FailureDetection<'_> {
         // again.
         suspicion.first_failure_at = suspicion.first_failure_at.min(first_failure_at + transit_time);
         suspicion.latest_failure_at = suspicion.latest_failure_at.max(latest_failure_at);
-        let helpers = LazyCell::new(|| self.rules().helpers_for(id));
+        let helpers = LazyCell::new(|| self.rules().indirect_probe_helpers(id));
         for (reporter, failed_probes) in reports {
             let was_asked = suspicion.asked_helpers.contains(&reporter);
             suspicion.record_report(
@@ -263,7 +263,7 @@ impl FailureDetection<'_> {
         self.detector.suspected.insert(id);
         self.schedule_confirmation_probe(id);
         self.broadcast_if_evidence_escalated(id);
-        self.evaluate_node(id);
+        self.convict_if_justified(id);
     }
 
     /// Schedules this node's own probe of the node `id`, if other nodes report many failed probes of it. The
@@ -425,7 +425,7 @@ impl FailureDetection<'_> {
 
 impl DetectionRules<'_> {
     /// Returns the failed probes of the node `id` in the form in which they are sent to other nodes, or
-    /// `None` if there are none. Includes the counts of at most [`HELPER_COUNT`] probing nodes: helpers
+    /// `None` if there are none. Includes the counts of at most [`INDIRECT_PROBE_HELPERS`] probing nodes: helpers
     /// first, and then the nodes with the most failures.
     pub(super) fn evidence_against(&self, id: NodeId) -> Option<Evidence> {
         let endpoint = self.cluster.endpoint(id)?;
@@ -436,12 +436,12 @@ impl DetectionRules<'_> {
             reports.retain(|(reporter, _)| *reporter != local_id);
             reports.insert(0, (local_id, MAX_REPORTED_FAILURES));
         }
-        if reports.len() > HELPER_COUNT {
-            let helpers = suspicion.ring_helpers.get_or_init(|| self.helpers_for(id));
+        if reports.len() > INDIRECT_PROBE_HELPERS {
+            let helpers = suspicion.ring_helpers.get_or_init(|| self.indirect_probe_helpers(id));
             reports.sort_by_key(|(reporter, failed_probes)| {
                 (!helpers.contains(reporter), Reverse(*failed_probes))
             });
-            reports.truncate(HELPER_COUNT);
+            reports.truncate(INDIRECT_PROBE_HELPERS);
         }
         let since = self.now.since(suspicion.first_failure_at);
         let until = self.now.since(suspicion.latest_failure_at);
@@ -452,7 +452,7 @@ impl DetectionRules<'_> {
     /// still considers live. `peer_sums` encodes the sender's set of unreachable nodes. The sender may be
     /// new, or may have missed the broadcasts.
     pub(crate) fn evidence_missed_by_peer(&self, peer_sums: &[u32]) -> Vec<Evidence> {
-        let missed_ids = unreachable_sums::ids_missing_from_sums(
+        let missed_ids = unreachable_xor_sums::ids_missing_from_sums(
             self.cluster.members_in(MemberState::Unreachable),
             peer_sums,
         );

@@ -100,7 +100,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn late_answers_quarter_the_budget_and_timely_ones_double_it() {
+    fn budget_shrinks_on_late_answers_and_recovers_on_timely_answers() {
         let mut health = LocalHealth::default();
         let mut budget_after_round = |is_late: bool| {
             health.record_answer(is_late);

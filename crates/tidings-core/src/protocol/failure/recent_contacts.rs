@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 
 /// The maximum number of witnesses that are counted, since more would not affect failure detection. A witness
@@ -35,7 +35,7 @@ pub(crate) struct RecentContacts {
     unanswered_since: BTreeMap<NodeId, Moment>,
     /// For each unreachable node, the time at which a stale heartbeat of that node first arrived. A stale
     /// heartbeat is new to this node, but was produced too long ago to show that its node is still running.
-    first_old_heartbeat_at: BTreeMap<NodeId, Moment>,
+    first_stale_heartbeat_at: BTreeMap<NodeId, Moment>,
 }
 
 impl RecentContacts {
@@ -50,7 +50,7 @@ impl RecentContacts {
             current_sender: NodeId(0),
             recoveries: BTreeMap::new(),
             unanswered_since: BTreeMap::new(),
-            first_old_heartbeat_at: BTreeMap::new(),
+            first_stale_heartbeat_at: BTreeMap::new(),
         }
     }
 
@@ -129,13 +129,13 @@ impl RecentContacts {
 
     /// Records that a stale heartbeat of the unreachable node `id` arrived at `now`. Returns the arrival time
     /// of the first such heartbeat.
-    pub(crate) fn record_old_heartbeat(&mut self, id: NodeId, now: Moment) -> Moment {
-        *self.first_old_heartbeat_at.entry(id).or_insert(now)
+    pub(crate) fn record_stale_heartbeat(&mut self, id: NodeId, now: Moment) -> Moment {
+        *self.first_stale_heartbeat_at.entry(id).or_insert(now)
     }
 
     /// Records that the node `id` recovered at `now`, and that the current sender's message revealed this.
     pub(crate) fn record_recovery(&mut self, id: NodeId, now: Moment) {
-        self.first_old_heartbeat_at.remove(&id);
+        self.first_stale_heartbeat_at.remove(&id);
         self.unanswered_since.remove(&id);
         self.recoveries.insert(id, (now, self.current_sender));
     }
@@ -159,7 +159,7 @@ impl RecentContacts {
     /// Removes the verdict and recovery history of the node `id`, because it has restarted, left or been
     /// forgotten.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
-        self.first_old_heartbeat_at.remove(&id);
+        self.first_stale_heartbeat_at.remove(&id);
         self.unanswered_since.remove(&id);
         self.recoveries.remove(&id);
     }

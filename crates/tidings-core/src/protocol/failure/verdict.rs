@@ -6,10 +6,10 @@
 //! so that the rule can be read and tested by itself. The comments below cite rules D1 to D7 of the section
 //! "When a node is unreachable" in PROTOCOL.md.
 
-use crate::protocol::failure::rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
+use crate::protocol::failure::detection_rules::{DetectionRules, SILENCE_THRESHOLD_INTERVALS};
 use crate::state::event::UnreachableCause;
 use crate::state::suspicion::Suspicion;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
@@ -23,10 +23,10 @@ pub(crate) enum Verdict {
     BelowPhiThreshold,
     /// Probes have been failing for less than the configured `patience`, so a short stall could explain the
     /// failures.
-    FailuresTooBrief,
+    ProbeFailuresTooRecent,
     /// Other nodes report enough failed probes, but this node's own confirmation probe is pending and will
     /// decide (rule D6 in PROTOCOL.md).
-    AwaitsOwnProbe,
+    OwnProbePending,
     /// Other nodes report enough failed probes, but the fault may be theirs (rule D6 in PROTOCOL.md). At most
     /// half of the suspect's helpers (the nodes that probe it indirectly) report failures. None of this
     /// node's own probes of the suspect has failed, and most other suspects respond to this node too.
@@ -35,7 +35,7 @@ pub(crate) enum Verdict {
     /// cluster (rule D3, local pauses).
     VerdictsSuspended,
     /// No other node is known to have run recently either, so the fault may be local (rule D2, isolation).
-    PossiblyIsolated,
+    LocalNodePossiblyIsolated,
     /// The node recovered recently, so the evidence must last longer than usual (rule D7, flap damping).
     RecentlyRecovered,
 }
@@ -70,7 +70,7 @@ pub(crate) struct FailedProbes {
     /// that could confirm the failures.
     pub witness_window_start: Moment,
     /// Whether the first and the latest failed probe are at least the configured `patience` apart.
-    pub have_lasted_long_enough: bool,
+    pub have_outlasted_patience: bool,
     /// The phi values that the failed probes add up to.
     pub probe_phi: ProbePhi,
     /// Whether failed probes count from any node that reports them, rather than only from the suspect's
@@ -94,7 +94,7 @@ pub(crate) struct ProbePhi {
     /// The phi from the failed probes of this node and of the suspect's helpers (the nodes that probe it
     /// indirectly). If `from_all_reporters` is already too low to matter, this is a copy of it, which saves
     /// determining the helpers.
-    pub from_counted_reporters: f64,
+    pub from_self_and_helpers: f64,
     /// Whether at most half of the suspect's helpers (the nodes that probe it indirectly) report failed
     /// probes. Always `false` if the phi was too low to be worth determining the helpers.
     pub lacks_helper_majority: bool,
@@ -110,8 +110,8 @@ impl VerdictInput {
         };
         let conclusive_probes = self.failed_probes.filter(|_| reason_to_keep_live.is_none());
         let (phi, cause, evidence_since, witness_window_start) = match conclusive_probes {
-            Some(probes) if probes.probe_phi.from_counted_reporters > self.silence_phi => (
-                probes.probe_phi.from_counted_reporters,
+            Some(probes) if probes.probe_phi.from_self_and_helpers > self.silence_phi => (
+                probes.probe_phi.from_self_and_helpers,
                 UnreachableCause::Attempts,
                 probes.first_failure_at,
                 probes.witness_window_start,
@@ -126,7 +126,7 @@ impl VerdictInput {
             Verdict::VerdictsSuspended
         } else if self.last_third_node_contact_at.is_some_and(|contact_at| contact_at < witness_window_start)
         {
-            Verdict::PossiblyIsolated
+            Verdict::LocalNodePossiblyIsolated
         } else if self.is_flap_damped {
             Verdict::RecentlyRecovered
         } else {
@@ -139,20 +139,20 @@ impl FailedProbes {
     /// Returns the first reason why these failed probes do not justify marking the node as unreachable, or
     /// `None` if they do.
     pub(crate) fn reason_to_keep_live(&self, threshold: f64) -> Option<Verdict> {
-        if !self.have_lasted_long_enough {
-            Some(Verdict::FailuresTooBrief)
+        if !self.have_outlasted_patience {
+            Some(Verdict::ProbeFailuresTooRecent)
         } else if !reaches_threshold(self.probe_phi.from_all_reporters, threshold) {
             Some(Verdict::BelowPhiThreshold)
         } else if self.should_count_all_reporters {
             None
         } else if self.is_own_probe_pending {
-            Some(Verdict::AwaitsOwnProbe)
+            Some(Verdict::OwnProbePending)
         } else if !self.has_own_failures
             && self.are_most_suspects_responsive
             && self.probe_phi.lacks_helper_majority
         {
             Some(Verdict::UnconfirmedReports)
-        } else if !reaches_threshold(self.probe_phi.from_counted_reporters, threshold) {
+        } else if !reaches_threshold(self.probe_phi.from_self_and_helpers, threshold) {
             Some(Verdict::BelowPhiThreshold)
         } else {
             None
@@ -163,11 +163,11 @@ impl FailedProbes {
     /// the probes justify a verdict.
     pub(crate) fn displayed_phi(&self, threshold: f64) -> f64 {
         match self.reason_to_keep_live(threshold) {
-            Some(Verdict::FailuresTooBrief) => 0.0,
-            Some(Verdict::AwaitsOwnProbe | Verdict::UnconfirmedReports) => {
-                self.probe_phi.from_counted_reporters.min(threshold / 2.0)
+            Some(Verdict::ProbeFailuresTooRecent) => 0.0,
+            Some(Verdict::OwnProbePending | Verdict::UnconfirmedReports) => {
+                self.probe_phi.from_self_and_helpers.min(threshold / 2.0)
             }
-            Some(_) | None => self.probe_phi.from_counted_reporters,
+            Some(_) | None => self.probe_phi.from_self_and_helpers,
         }
     }
 }
@@ -188,7 +188,7 @@ impl DetectionRules<'_> {
     pub(super) fn verdict_input(&self, id: NodeId) -> Option<VerdictInput> {
         let endpoint = self.cluster.endpoint(id)?;
         let history = &endpoint.heartbeat_history;
-        if endpoint.list_position.member_state() != Some(MemberState::Live) {
+        if endpoint.member_list_position.member_state() != Some(MemberState::Live) {
             return None;
         }
         Some(VerdictInput {
@@ -216,7 +216,7 @@ impl DetectionRules<'_> {
         let probe_phi = if is_conviction_planted {
             ProbePhi {
                 from_all_reporters: f64::INFINITY,
-                from_counted_reporters: f64::INFINITY,
+                from_self_and_helpers: f64::INFINITY,
                 lacks_helper_majority: false,
             }
         } else if spans_patience {
@@ -229,7 +229,7 @@ impl DetectionRules<'_> {
         Some(FailedProbes {
             first_failure_at: suspicion.first_failure_at,
             witness_window_start: self.witness_window_start(suspicion.first_failure_at),
-            have_lasted_long_enough: spans_patience,
+            have_outlasted_patience: spans_patience,
             probe_phi,
             should_count_all_reporters: self.should_count_all_reporters(),
             has_own_failures,
@@ -259,18 +259,18 @@ impl DetectionRules<'_> {
         if !reaches_threshold(total_phi, min_relevant_phi) || self.should_count_all_reporters() {
             return ProbePhi {
                 from_all_reporters: total_phi,
-                from_counted_reporters: total_phi,
+                from_self_and_helpers: total_phi,
                 lacks_helper_majority: false,
             };
         }
-        let helpers = suspicion.ring_helpers.get_or_init(|| self.helpers_for(id));
+        let helpers = suspicion.ring_helpers.get_or_init(|| self.indirect_probe_helpers(id));
         let is_counted =
             |reporter| helpers.contains(&reporter) || suspicion.asked_helpers.contains(&reporter);
         let reporting_helper_count =
             suspicion.failure_reports(id).into_iter().filter(|(reporter, _)| is_counted(*reporter)).count();
         ProbePhi {
             from_all_reporters: total_phi,
-            from_counted_reporters: suspicion.total_phi(phi_per_failure, max_phi, is_counted),
+            from_self_and_helpers: suspicion.total_phi(phi_per_failure, max_phi, is_counted),
             lacks_helper_majority: 2 * reporting_helper_count <= helpers.len(),
         }
     }
@@ -306,7 +306,7 @@ impl DetectionRules<'_> {
     pub(super) fn has_strong_evidence(&self, id: NodeId) -> bool {
         let strong_phi = self.config.threshold / 2.0;
         self.suspicion(id).is_some_and(|suspicion| {
-            self.compute_probe_phi(id, suspicion, strong_phi).from_counted_reporters >= strong_phi
+            self.compute_probe_phi(id, suspicion, strong_phi).from_self_and_helpers >= strong_phi
         })
     }
 
@@ -315,7 +315,7 @@ impl DetectionRules<'_> {
         let threshold = self.config.threshold;
         let is_conclusive = |probes: FailedProbes| {
             probes.reason_to_keep_live(threshold).is_none()
-                && probes.probe_phi.from_counted_reporters >= threshold
+                && probes.probe_phi.from_self_and_helpers >= threshold
         };
         self.failed_probes(id).is_some_and(is_conclusive)
     }
@@ -329,7 +329,7 @@ impl DetectionRules<'_> {
     /// Returns the time of the last contact with any node other than `id`, or `None` if this node has no
     /// other live partner.
     fn last_third_node_contact_at(&self, id: NodeId) -> Option<Moment> {
-        let has_other_partners = self.live_partners().len() > 1;
+        let has_other_partners = self.live_gossip_partners().len() > 1;
         if !has_other_partners || planted!(ConvictsOnSingleReport) {
             return None;
         }
@@ -366,11 +366,11 @@ mod tests {
     /// node's own, and a third node was recently running.
     fn unreachable_node_input() -> VerdictInput {
         let probe_phi =
-            ProbePhi { from_all_reporters: 12.0, from_counted_reporters: 9.0, lacks_helper_majority: false };
+            ProbePhi { from_all_reporters: 12.0, from_self_and_helpers: 9.0, lacks_helper_majority: false };
         let probes = FailedProbes {
             first_failure_at: FIRST_FAILURE_AT,
             witness_window_start: FIRST_FAILURE_AT,
-            have_lasted_long_enough: true,
+            have_outlasted_patience: true,
             probe_phi,
             should_count_all_reporters: false,
             has_own_failures: true,
@@ -390,7 +390,7 @@ mod tests {
 
     /// Applies `modify` to [`unreachable_node_input`], and returns the verdict and the probe phi that users
     /// would see.
-    fn evaluate_with(modify: impl FnOnce(&mut VerdictInput, &mut FailedProbes)) -> (Verdict, f64) {
+    fn verdict_for_modified_input(modify: impl FnOnce(&mut VerdictInput, &mut FailedProbes)) -> (Verdict, f64) {
         let mut input = unreachable_node_input();
         let mut probes = input.failed_probes.unwrap();
         modify(&mut input, &mut probes);
@@ -405,8 +405,8 @@ mod tests {
             cause: UnreachableCause::Attempts,
             evidence_since: FIRST_FAILURE_AT,
         };
-        assert_eq!(evaluate_with(|_, _| {}), (verdict, 9.0));
-        assert_eq!(evaluate_with(|_, probes| probes.probe_phi.from_counted_reporters = 8.0 - 1e-12).0, {
+        assert_eq!(verdict_for_modified_input(|_, _| {}), (verdict, 9.0));
+        assert_eq!(verdict_for_modified_input(|_, probes| probes.probe_phi.from_self_and_helpers = 8.0 - 1e-12).0, {
             Verdict::Unreachable {
                 displayed_phi: 8.0 - 1e-12,
                 cause: UnreachableCause::Attempts,
@@ -416,18 +416,18 @@ mod tests {
     }
 
     #[test]
-    fn reports_why_failed_probes_are_insufficient() {
-        let too_few_helpers = evaluate_with(|_, probes| probes.probe_phi.from_counted_reporters = 7.0);
+    fn verdict_explains_why_failed_probes_are_insufficient() {
+        let too_few_helpers = verdict_for_modified_input(|_, probes| probes.probe_phi.from_self_and_helpers = 7.0);
         assert_eq!(too_few_helpers, (Verdict::BelowPhiThreshold, 7.0), "the others are no helpers");
-        let short_stall = evaluate_with(|_, probes| probes.have_lasted_long_enough = false);
-        assert_eq!(short_stall, (Verdict::FailuresTooBrief, 0.0));
-        let own_probe_pending = evaluate_with(|_, probes| {
+        let short_stall = verdict_for_modified_input(|_, probes| probes.have_outlasted_patience = false);
+        assert_eq!(short_stall, (Verdict::ProbeFailuresTooRecent, 0.0));
+        let own_probe_pending = verdict_for_modified_input(|_, probes| {
             probes.has_own_failures = false;
             probes.is_own_probe_pending = true;
         });
-        assert_eq!(own_probe_pending, (Verdict::AwaitsOwnProbe, 4.0));
+        assert_eq!(own_probe_pending, (Verdict::OwnProbePending, 4.0));
         let with_responsive_suspects = |lacks_helper_majority, has_own_failures| {
-            evaluate_with(|_, probes| {
+            verdict_for_modified_input(|_, probes| {
                 probes.are_most_suspects_responsive = true;
                 probes.has_own_failures = has_own_failures;
                 probes.probe_phi.lacks_helper_majority = lacks_helper_majority;
@@ -435,24 +435,24 @@ mod tests {
         };
         assert_eq!(with_responsive_suspects(true, false), (Verdict::UnconfirmedReports, 4.0));
         for outcome in [with_responsive_suspects(false, false), with_responsive_suspects(true, true)] {
-            assert_eq!(outcome, evaluate_with(|_, _| {}));
+            assert_eq!(outcome, verdict_for_modified_input(|_, _| {}));
         }
-        let with_neighbours = evaluate_with(|_, probes| {
+        let with_neighbours = verdict_for_modified_input(|_, probes| {
             probes.should_count_all_reporters = true;
             probes.is_own_probe_pending = true;
             probes.has_own_failures = false;
             probes.are_most_suspects_responsive = true;
         });
-        assert_eq!(with_neighbours, evaluate_with(|_, _| {}), "no neighbour is only a helper");
-        assert_eq!(evaluate_with(|input, _| input.failed_probes = None), (Verdict::BelowPhiThreshold, 0.0));
+        assert_eq!(with_neighbours, verdict_for_modified_input(|_, _| {}), "no neighbour is only a helper");
+        assert_eq!(verdict_for_modified_input(|input, _| input.failed_probes = None), (Verdict::BelowPhiThreshold, 0.0));
     }
 
     /// A node is marked as unreachable for missing heartbeats, even if its failed probes are disregarded.
     #[test]
-    fn silence_alone_makes_a_node_unreachable() {
-        let (silence_verdict, _) = evaluate_with(|input, probes| {
+    fn missing_heartbeats_alone_make_a_node_unreachable() {
+        let (silence_verdict, _) = verdict_for_modified_input(|input, probes| {
             input.silence_phi = 8.5;
-            probes.have_lasted_long_enough = false;
+            probes.have_outlasted_patience = false;
         });
         let last_contact_at = Moment::from_micros(5);
         assert_eq!(
@@ -463,7 +463,7 @@ mod tests {
                 evidence_since: last_contact_at
             }
         );
-        let combined_verdict = evaluate_with(|input, _| input.silence_phi = 8.5).0;
+        let combined_verdict = verdict_for_modified_input(|input, _| input.silence_phi = 8.5).0;
         assert_eq!(
             combined_verdict,
             Verdict::Unreachable {
@@ -475,26 +475,26 @@ mod tests {
     }
 
     #[test]
-    fn verdict_is_delayed_while_suspended_or_flap_damped_or_isolated() {
+    fn suspension_flap_damping_and_isolation_each_delay_the_verdict() {
         assert_eq!(
-            evaluate_with(|input, _| input.are_verdicts_suspended = true).0,
+            verdict_for_modified_input(|input, _| input.are_verdicts_suspended = true).0,
             Verdict::VerdictsSuspended
         );
-        assert_eq!(evaluate_with(|input, _| input.is_flap_damped = true).0, Verdict::RecentlyRecovered);
+        assert_eq!(verdict_for_modified_input(|input, _| input.is_flap_damped = true).0, Verdict::RecentlyRecovered);
         let with_witness_contact =
-            |contact_at| evaluate_with(|input, _| input.last_third_node_contact_at = contact_at).0;
-        assert_eq!(with_witness_contact(Some(Moment::from_micros(6))), Verdict::PossiblyIsolated);
+            |contact_at| verdict_for_modified_input(|input, _| input.last_third_node_contact_at = contact_at).0;
+        assert_eq!(with_witness_contact(Some(Moment::from_micros(6))), Verdict::LocalNodePossiblyIsolated);
         assert_eq!(
             [with_witness_contact(None), with_witness_contact(Some(FIRST_FAILURE_AT))],
-            [evaluate_with(|_, _| {}).0; 2],
+            [verdict_for_modified_input(|_, _| {}).0; 2],
             "there is no other one"
         );
         let expired_witness =
-            evaluate_with(|_, probes| probes.witness_window_start = Moment::from_micros(9)).0;
-        assert_eq!(expired_witness, Verdict::PossiblyIsolated, "the only witness has fallen silent");
-        let (weak_evidence, _) = evaluate_with(|input, probes| {
+            verdict_for_modified_input(|_, probes| probes.witness_window_start = Moment::from_micros(9)).0;
+        assert_eq!(expired_witness, Verdict::LocalNodePossiblyIsolated, "the only witness has fallen silent");
+        let (weak_evidence, _) = verdict_for_modified_input(|input, probes| {
             input.are_verdicts_suspended = true;
-            probes.probe_phi.from_counted_reporters = 7.0;
+            probes.probe_phi.from_self_and_helpers = 7.0;
         });
         assert_eq!(weak_evidence, Verdict::BelowPhiThreshold, "insufficient evidence is reported first");
     }

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 use crate::state::cluster::Cluster;
 use crate::types::config::AddressFamily;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::types::version::Generation;
@@ -27,7 +27,7 @@ pub(crate) struct AddressBook {
     seed_answered_at: BTreeMap<SocketAddr, Moment>,
     /// The addresses that turned out to lead back to this node, each with the time until which it is not
     /// contacted. Blocks expire because a load balancer's address may lead to a different node next time.
-    blocked_until: BTreeMap<SocketAddr, Moment>,
+    self_addresses_blocked_until: BTreeMap<SocketAddr, Moment>,
     /// The blocked addresses that are seeds, and have not been reported to the user yet.
     unreported_seeds_pointing_to_self: BTreeSet<SocketAddr>,
     /// The addresses of peers that were saved before this node restarted.
@@ -41,12 +41,12 @@ pub(crate) struct AddressBook {
     unroutable_nodes: BTreeSet<NodeId>,
     /// The nodes that have sent from an address other than their known one, or have not responded at their
     /// known one.
-    wrong_address_signs: BTreeMap<NodeId, WrongAddressSigns>,
+    wrong_address_hints: BTreeMap<NodeId, WrongAddressHints>,
 }
 
 /// The indications that the known address of a node may be wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct WrongAddressSigns {
+pub(crate) struct WrongAddressHints {
     /// The different source address from which the node last sent a message, and its generation at that time.
     /// `None` if there is no such address.
     pub observed_address: Option<(SocketAddr, Generation)>,
@@ -57,7 +57,7 @@ pub(crate) struct WrongAddressSigns {
 impl AddressBook {
     /// The maximum number of remembered addresses. The same limit applies to blocked addresses and to nodes
     /// on the same host.
-    const MAX_ADDRESSES: usize = 256;
+    const MAX_REMEMBERED_ADDRESSES: usize = 256;
 
     /// Returns the addresses through which to find the cluster: the seeds, or the neighbours if those are
     /// configured. Blocked addresses are omitted.
@@ -108,13 +108,13 @@ impl AddressBook {
     }
 
     /// Returns whether `address` is blocked because it recently led back to this node.
-    pub(crate) fn is_blocked(&self, address: SocketAddr) -> bool {
-        self.blocked_until.contains_key(&address)
+    pub(crate) fn is_blocked_self_address(&self, address: SocketAddr) -> bool {
+        self.self_addresses_blocked_until.contains_key(&address)
     }
 
     pub(crate) fn remember_addresses(&mut self, addresses: Vec<SocketAddr>) {
         for address in addresses {
-            if self.remembered_addresses.len() < Self::MAX_ADDRESSES
+            if self.remembered_addresses.len() < Self::MAX_REMEMBERED_ADDRESSES
                 && !self.remembered_addresses.contains(&address)
             {
                 self.remembered_addresses.push(address);
@@ -128,11 +128,11 @@ impl AddressBook {
         self.remembered_addresses.clear();
     }
 
-    pub(crate) fn block_address(&mut self, address: SocketAddr, blocked_until: Moment) {
-        if self.blocked_until.len() >= Self::MAX_ADDRESSES && !self.blocked_until.contains_key(&address) {
-            self.blocked_until.pop_first();
+    pub(crate) fn block_self_address(&mut self, address: SocketAddr, blocked_until: Moment) {
+        if self.self_addresses_blocked_until.len() >= Self::MAX_REMEMBERED_ADDRESSES && !self.self_addresses_blocked_until.contains_key(&address) {
+            self.self_addresses_blocked_until.pop_first();
         }
-        self.blocked_until.insert(address, blocked_until);
+        self.self_addresses_blocked_until.insert(address, blocked_until);
         if self.configured_seeds.contains(&address) {
             self.unreported_seeds_pointing_to_self.insert(address);
         }
@@ -146,22 +146,22 @@ impl AddressBook {
     }
 
     /// Allows contacting `address` again, although it previously led back to this node.
-    pub(crate) fn unblock_address(&mut self, address: SocketAddr, now: Moment) {
-        self.blocked_until.remove(&address);
+    pub(crate) fn unblock_self_address(&mut self, address: SocketAddr, now: Moment) {
+        self.self_addresses_blocked_until.remove(&address);
         self.refresh_usable_seeds(now);
     }
 
     /// Unblocks the addresses whose block has expired. Called once per round.
     pub(crate) fn expire_blocks(&mut self, now: Moment) {
-        if !self.blocked_until.is_empty() {
+        if !self.self_addresses_blocked_until.is_empty() {
             self.refresh_usable_seeds(now);
         }
     }
 
     /// Drops expired blocks, and recomputes `usable_seeds` from the neighbours or the configured seeds.
     fn refresh_usable_seeds(&mut self, now: Moment) {
-        self.blocked_until.retain(|_, blocked_until| *blocked_until > now);
-        let is_unblocked = |seed: &&SocketAddr| !self.blocked_until.contains_key(*seed);
+        self.self_addresses_blocked_until.retain(|_, blocked_until| *blocked_until > now);
+        let is_unblocked = |seed: &&SocketAddr| !self.self_addresses_blocked_until.contains_key(*seed);
         self.usable_seeds = match &self.neighbours {
             None => self.configured_seeds.iter().filter(is_unblocked).copied().collect(),
             Some(neighbours) => neighbours.keys().filter(is_unblocked).copied().collect(),
@@ -179,7 +179,7 @@ impl AddressBook {
 
     /// Records that the node `id` runs on this machine. Returns whether the node was newly added.
     pub(crate) fn record_same_host(&mut self, id: NodeId) -> bool {
-        self.same_host_nodes.len() < Self::MAX_ADDRESSES && self.same_host_nodes.insert(id)
+        self.same_host_nodes.len() < Self::MAX_REMEMBERED_ADDRESSES && self.same_host_nodes.insert(id)
     }
 
     /// Returns whether the node `id` is known to run on this machine, because it has sent from a loopback
@@ -199,20 +199,20 @@ impl AddressBook {
 
     /// Removes all address information about the forgotten node `id`.
     pub(crate) fn forget_node(&mut self, id: NodeId) {
-        self.set_wrong_address_signs(id, WrongAddressSigns::default());
+        self.set_wrong_address_hints(id, WrongAddressHints::default());
         self.set_unroutable(id, false);
         self.same_host_nodes.remove(&id);
     }
 
     /// Returns the indications that the known address of the node `id` is wrong, or the default value if
     /// there are none.
-    pub(crate) fn wrong_address_signs(&self, id: NodeId) -> WrongAddressSigns {
-        self.wrong_address_signs.get(&id).copied().unwrap_or_default()
+    pub(crate) fn wrong_address_hints(&self, id: NodeId) -> WrongAddressHints {
+        self.wrong_address_hints.get(&id).copied().unwrap_or_default()
     }
 
     /// Returns the nodes that have left at least `min_missed` consecutive probes unanswered.
     pub(crate) fn nodes_with_missed_answers(&self, min_missed: u8) -> impl Iterator<Item = NodeId> {
-        self.wrong_address_signs
+        self.wrong_address_hints
             .iter()
             .filter(move |(_, doubt)| doubt.missed_answers >= min_missed)
             .map(|(id, _)| *id)
@@ -220,11 +220,11 @@ impl AddressBook {
 
     /// Replaces the recorded signs that the known address of the node `id` is wrong. The default value clears
     /// them.
-    pub(crate) fn set_wrong_address_signs(&mut self, id: NodeId, doubt: WrongAddressSigns) {
-        if doubt != WrongAddressSigns::default() {
-            self.wrong_address_signs.insert(id, doubt);
-        } else if !self.wrong_address_signs.is_empty() {
-            self.wrong_address_signs.remove(&id);
+    pub(crate) fn set_wrong_address_hints(&mut self, id: NodeId, doubt: WrongAddressHints) {
+        if doubt != WrongAddressHints::default() {
+            self.wrong_address_hints.insert(id, doubt);
+        } else if !self.wrong_address_hints.is_empty() {
+            self.wrong_address_hints.remove(&id);
         }
     }
 

@@ -22,7 +22,7 @@ const VALIDATION_LIFETIME: Duration = Duration::from_secs(600);
 const MAX_AMPLIFICATION_FACTOR: usize = 3;
 /// The total cost of requests that one source address may send per rate limit window. An ordinary request
 /// costs 4. A cheap one, such as a request for pieces of a large delta, costs 1.
-const MAX_COST_PER_WINDOW: u32 = 4 * 64;
+const MAX_REQUEST_COST_PER_WINDOW: u32 = 4 * 64;
 
 /// The validated peer addresses, and the request cost that each source address has used in the current rate
 /// limit window.
@@ -31,7 +31,7 @@ pub(crate) struct AddressValidator {
     /// The random secret from which cookies are derived.
     cookie_secret: [u8; 32],
     validated_until: BTreeMap<PackedSocketAddr, Moment>,
-    cost_by_source: BTreeMap<PackedSocketAddr, u32>,
+    request_cost_by_source: BTreeMap<PackedSocketAddr, u32>,
     window_started_at: Moment,
     rate_limit_window: Duration,
     max_addresses: usize,
@@ -49,7 +49,7 @@ impl AddressValidator {
         Self {
             cookie_secret,
             validated_until: BTreeMap::new(),
-            cost_by_source: BTreeMap::new(),
+            request_cost_by_source: BTreeMap::new(),
             window_started_at: Moment::default(),
             rate_limit_window,
             max_addresses,
@@ -138,19 +138,19 @@ impl AddressValidator {
     /// Charges `cost` to the rate limit of `address`, where an ordinary request costs 4. Returns whether the
     /// request is within the limit. If the table of addresses is full, requests from untracked addresses are
     /// allowed.
-    pub(crate) fn try_spend_budget(&mut self, address: SocketAddr, cost: u32, now: Moment) -> bool {
+    pub(crate) fn try_charge_rate_limit(&mut self, address: SocketAddr, cost: u32, now: Moment) -> bool {
         if now.since(self.window_started_at) >= self.rate_limit_window {
-            self.cost_by_source.clear();
+            self.request_cost_by_source.clear();
             self.window_started_at = now;
         }
         let address_key = PackedSocketAddr::from_address(address);
-        if self.cost_by_source.len() >= self.max_addresses && !self.cost_by_source.contains_key(&address_key)
+        if self.request_cost_by_source.len() >= self.max_addresses && !self.request_cost_by_source.contains_key(&address_key)
         {
             return true;
         }
-        let total_cost = self.cost_by_source.entry(address_key).or_default();
+        let total_cost = self.request_cost_by_source.entry(address_key).or_default();
         *total_cost = total_cost.saturating_add(cost);
-        *total_cost <= MAX_COST_PER_WINDOW
+        *total_cost <= MAX_REQUEST_COST_PER_WINDOW
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn cookie_validates_only_its_own_address_and_expires() {
+    fn cookie_is_bound_to_one_address_and_expires() {
         let mut validator = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
         let cookie = validator.cookie(ADDRESS_A, at_seconds(599));
         validator.validate_with_cookie(ADDRESS_B, cookie, at_seconds(599));
@@ -209,10 +209,10 @@ mod tests {
     #[test]
     fn rate_limits_each_source_address_separately() {
         let mut validator = AddressValidator::new(&mut Rng::new(1), 10, Duration::from_secs(60));
-        assert!((0..64).all(|_| validator.try_spend_budget(ADDRESS_A, 4, at_seconds(7))));
-        assert!(!validator.try_spend_budget(ADDRESS_A, 4, at_seconds(7)));
-        assert!(validator.try_spend_budget(ADDRESS_B, 4, at_seconds(7)));
-        assert!(validator.try_spend_budget(ADDRESS_A, 4, at_seconds(8)));
+        assert!((0..64).all(|_| validator.try_charge_rate_limit(ADDRESS_A, 4, at_seconds(7))));
+        assert!(!validator.try_charge_rate_limit(ADDRESS_A, 4, at_seconds(7)));
+        assert!(validator.try_charge_rate_limit(ADDRESS_B, 4, at_seconds(7)));
+        assert!(validator.try_charge_rate_limit(ADDRESS_A, 4, at_seconds(8)));
     }
 
     #[test]
@@ -221,8 +221,8 @@ mod tests {
         for port in 1..1_000 {
             let address = SocketAddr::new(ADDRESS_A.ip(), port);
             validator.mark_validated(address, at_seconds(0));
-            validator.try_spend_budget(address, 1, at_seconds(0));
+            validator.try_charge_rate_limit(address, 1, at_seconds(0));
         }
-        assert_eq!((validator.validated_until.len(), validator.cost_by_source.len()), (10, 10));
+        assert_eq!((validator.validated_until.len(), validator.request_cost_by_source.len()), (10, 10));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::types::version::Version;
 use crate::wire::message::FetchPieces;
@@ -32,10 +32,10 @@ const MAX_TRACKED_PIECE_REQUESTS: usize = 4;
 
 /// The loss history and reduced datagram size for each peer that was sent deltas or pieces.
 #[derive(Debug, Default)]
-pub(crate) struct PathMtus(BTreeMap<NodeId, PathState>);
+pub(crate) struct PathMtus(BTreeMap<NodeId, PathMtuState>);
 
 #[derive(Debug, Default)]
-struct PathState {
+struct PathMtuState {
     /// The owner and base version of each delta in the last tracked message to the peer.
     last_sent_deltas: Vec<(NodeId, Version)>,
     /// The time at which the last tracked message was sent.
@@ -59,7 +59,7 @@ struct TrackedPieceRequest {
     repeat_count: u8,
 }
 
-impl PathState {
+impl PathMtuState {
     /// Falls back to a smaller datagram size if `consecutive_losses` of datagrams with `datagram_len` bytes
     /// justify that. Returns whether the size was reduced.
     fn reduce_mtu_if_lossy(&mut self, datagram_len: usize, consecutive_losses: u8, now: Moment) -> bool {
@@ -153,7 +153,7 @@ impl PathMtus {
         configured_size: usize,
         now: Moment,
     ) -> impl Iterator<Item = (NodeId, usize)> {
-        let active_mtu = move |(id, path): (&NodeId, &PathState)| {
+        let active_mtu = move |(id, path): (&NodeId, &PathMtuState)| {
             Some((*id, path.reduced_mtu.filter(|(_, expires_at)| *expires_at > now)?.0))
         };
         self.0.iter().filter_map(active_mtu).filter(move |(_, mtu)| *mtu < configured_size)

@@ -6,9 +6,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
-use crate::types::summary::Summary;
+use crate::types::digest_summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};
 
@@ -37,9 +37,9 @@ pub(crate) struct PendingExchange {
     /// The digest summary that the SYN carried.
     pub summary: Summary,
     /// The last of the recently changed owners that the SYN listed. `None` if it listed none.
-    pub last_listed_owner: Option<NodeId>,
+    pub last_owner_in_syn: Option<NodeId>,
     /// Whether this node is leaving, and the SYN listed all other nodes that departed recently.
-    pub includes_departures: bool,
+    pub lists_all_recent_departures: bool,
 }
 
 impl PendingExchanges {

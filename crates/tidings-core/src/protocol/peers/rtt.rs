@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::state::phi::MIN_PROBE_SPACING;
-use crate::types::name::NodeId;
+use crate::state::phi_accrual::MIN_PROBE_SPACING;
+use crate::types::node_name::NodeId;
 
 /// The estimated round-trip times of gossip exchanges, measured from SYN to ACK.
 #[derive(Debug, Default)]
@@ -79,7 +79,7 @@ mod tests {
 
     /// One peer pauses periodically, so that several of its responses in a row arrive very late.
     #[test]
-    fn late_answers_from_a_paused_peer_barely_raise_the_smoothed_rtt() {
+    fn paused_peer_barely_raises_the_smoothed_rtt() {
         let mut estimator = RttEstimator::default();
         for _ in 0..10 {
             for _ in 0..10 {

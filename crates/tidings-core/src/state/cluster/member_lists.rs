@@ -6,16 +6,16 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use crate::state::cluster::endpoint::ListPosition;
-use crate::state::cluster::endpoints::Endpoints;
-use crate::state::phi::HeartbeatHistory;
-use crate::types::name::NodeId;
+use crate::state::cluster::endpoint_state::MemberListPosition;
+use crate::state::cluster::endpoint_map::EndpointMap;
+use crate::state::phi_accrual::HeartbeatHistory;
+use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 
 /// The ids of all other nodes, grouped by member state, and the queue of their scheduled liveness checks.
 ///
-/// Invariants: each node's `list_position` gives the only list that contains the node, and its index there.
+/// Invariants: each node's `member_list_position` gives the only list that contains the node, and its index there.
 /// Each live node is in `scheduled_liveness_checks` at the `next_liveness_check_at` of its heartbeat history.
 /// All other entries of that queue are stale.
 #[derive(Debug, Default)]
@@ -52,18 +52,18 @@ impl MemberLists {
     /// in that list.
     pub(crate) fn set_member_state(
         &mut self,
-        endpoints: &mut Endpoints,
+        endpoints: &mut EndpointMap,
         id: NodeId,
         member_state: MemberState,
     ) -> bool {
         let Some(endpoint) = endpoints.get_mut(id) else { return false };
-        let old_position = endpoint.list_position;
+        let old_position = endpoint.member_list_position;
         if old_position.member_state == Some(member_state) {
             return false;
         }
         let list = self.members_in_mut(member_state);
-        endpoint.list_position =
-            ListPosition { member_state: Some(member_state), index: to_list_index(list.len()) };
+        endpoint.member_list_position =
+            MemberListPosition { member_state: Some(member_state), index: to_list_index(list.len()) };
         list.push(id);
         if let Some(old_state) = old_position.member_state {
             self.swap_remove_member(endpoints, old_state, old_position.index);
@@ -72,26 +72,26 @@ impl MemberLists {
     }
 
     /// Removes the node `id` from its list, and cancels its liveness check.
-    pub(crate) fn remove(&mut self, endpoints: &mut Endpoints, id: NodeId) {
-        let Some(ListPosition { member_state: Some(old_state), index }) =
-            endpoints.get(id).map(|endpoint| endpoint.list_position)
+    pub(crate) fn remove(&mut self, endpoints: &mut EndpointMap, id: NodeId) {
+        let Some(MemberListPosition { member_state: Some(old_state), index }) =
+            endpoints.get(id).map(|endpoint| endpoint.member_list_position)
         else {
             return;
         };
         self.swap_remove_member(endpoints, old_state, index);
         if let Some(endpoint) = endpoints.get_mut(id) {
-            endpoint.list_position = ListPosition::default();
+            endpoint.member_list_position = MemberListPosition::default();
             endpoint.heartbeat_history.next_liveness_check_at = Moment::NEVER;
         }
     }
 
     /// Removes the node at `index` from the list for `member_state`. The last node of the list takes its
     /// position.
-    fn swap_remove_member(&mut self, endpoints: &mut Endpoints, member_state: MemberState, index: u32) {
+    fn swap_remove_member(&mut self, endpoints: &mut EndpointMap, member_state: MemberState, index: u32) {
         let list = self.members_in_mut(member_state);
         list.swap_remove(index as usize);
         if let Some(moved) = list.get(index as usize).and_then(|moved| endpoints.get_mut(*moved)) {
-            moved.list_position.index = index;
+            moved.member_list_position.index = index;
         }
     }
 
@@ -103,9 +103,9 @@ impl MemberLists {
 
     /// Adds the new node `id` to the live list, and schedules its liveness check for `check_at`. Returns the
     /// node's list position.
-    pub(crate) fn push_live_member(&mut self, id: NodeId, check_at: Moment) -> ListPosition {
+    pub(crate) fn push_live_member(&mut self, id: NodeId, check_at: Moment) -> MemberListPosition {
         let list_position =
-            ListPosition { member_state: Some(MemberState::Live), index: to_list_index(self.live.len()) };
+            MemberListPosition { member_state: Some(MemberState::Live), index: to_list_index(self.live.len()) };
         self.live.push(id);
         self.scheduled_liveness_checks.push(Reverse((check_at, id)));
         list_position
@@ -116,7 +116,7 @@ impl MemberLists {
     /// cancel the check.
     pub(crate) fn schedule_liveness_check(
         &mut self,
-        endpoints: &mut Endpoints,
+        endpoints: &mut EndpointMap,
         id: NodeId,
         check_time: impl FnOnce(&HeartbeatHistory) -> Moment,
     ) {
@@ -142,7 +142,7 @@ impl MemberLists {
     /// the schedule.
     pub(crate) fn pop_due_liveness_check(
         &mut self,
-        endpoints: &mut Endpoints,
+        endpoints: &mut EndpointMap,
         now: Moment,
     ) -> Option<NodeId> {
         while self.scheduled_liveness_checks.peek().is_some_and(|Reverse((check_at, _))| *check_at <= now) {
@@ -168,12 +168,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::state::cluster::endpoint::{EndpointState, NodeRecord};
+    use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
     use crate::state::replica::Replica;
-    use crate::types::name::NodeName;
+    use crate::types::node_name::NodeName;
     use crate::types::version::{Generation, Heartbeat};
 
-    fn endpoints_with_peers(count: u64) -> Endpoints {
+    fn endpoints_with_peers(count: u64) -> EndpointMap {
         let new_endpoint = |id| {
             let name = NodeName::new("ann").unwrap();
             let address = ([10, 0, 0, 1], 1).into();
@@ -182,7 +182,7 @@ mod tests {
             (NodeId(id), EndpointState::new(record, Heartbeat(0), Moment::default(), heartbeat_history))
         };
         let (local_id, own_state) = new_endpoint(0);
-        let mut endpoints = Endpoints::new(local_id, own_state);
+        let mut endpoints = EndpointMap::new(local_id, own_state);
         for (id, state) in (1..=count).map(new_endpoint) {
             endpoints.insert(id, state);
         }
@@ -203,20 +203,20 @@ mod tests {
         assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(4)]);
         assert_eq!(lists.members_in(MemberState::Unreachable), [NodeId(2)]);
         assert_eq!(lists.members_in(MemberState::Departed), [NodeId(1)]);
-        assert_eq!(endpoints.get(NodeId(3)).unwrap().list_position.member_state(), Some(MemberState::Live));
+        assert_eq!(endpoints.get(NodeId(3)).unwrap().member_list_position.member_state(), Some(MemberState::Live));
         assert!(lists.set_member_state(&mut endpoints, NodeId(2), MemberState::Live));
         assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(4), NodeId(2)]);
     }
 
     #[test]
-    fn removing_a_node_unlists_it_and_cancels_its_liveness_check() {
+    fn removed_node_has_no_list_entry_or_liveness_check() {
         let mut lists = MemberLists::default();
         let mut endpoints = endpoints_with_peers(3);
         assert!((1..=3).all(|id| lists.set_member_state(&mut endpoints, NodeId(id), MemberState::Live)));
         lists.schedule_liveness_check(&mut endpoints, NodeId(1), |_| Moment::from_micros(5));
         lists.remove(&mut endpoints, NodeId(1));
         assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(2)]);
-        assert_eq!(endpoints.get(NodeId(3)).unwrap().list_position.index, 0);
+        assert_eq!(endpoints.get(NodeId(3)).unwrap().member_list_position.index, 0);
         assert_eq!(lists.pop_due_liveness_check(&mut endpoints, Moment::from_micros(9)), None);
     }
 

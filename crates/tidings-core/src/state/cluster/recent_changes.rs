@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::version::Version;
 
 /// The owners whose state changed recently at this node, ordered by their latest change.
@@ -94,7 +94,7 @@ impl RecentChanges {
 
     /// Iterates over the changes that are older than the last change of the owner `id`, newest first. Yields
     /// nothing if `id` is not listed.
-    pub(crate) fn older_than_owner(&self, id: NodeId) -> impl Iterator<Item = &RecentChange> {
+    pub(crate) fn changes_older_than(&self, id: NodeId) -> impl Iterator<Item = &RecentChange> {
         let sequence = self.sequence_by_owner.get(&id).copied().unwrap_or(0);
         self.by_sequence.range(..sequence).rev().map(|(_, change)| change)
     }
@@ -126,10 +126,10 @@ mod tests {
         };
         assert_eq!(ids_newest_first(&recent_changes), [1, 3, 2]);
         assert_eq!(
-            recent_changes.older_than_owner(NodeId(3)).map(|change| change.id.0).collect::<Vec<_>>(),
+            recent_changes.changes_older_than(NodeId(3)).map(|change| change.id.0).collect::<Vec<_>>(),
             [2]
         );
-        assert_eq!(recent_changes.older_than_owner(NodeId(4)).count(), 0);
+        assert_eq!(recent_changes.changes_older_than(NodeId(4)).count(), 0);
         recent_changes.expire(1 + retention_rounds(100), retention_rounds(100));
         assert_eq!(ids_newest_first(&recent_changes), [1, 3]);
     }

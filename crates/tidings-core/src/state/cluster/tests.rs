@@ -1,7 +1,7 @@
 //! Tests of [`Cluster`], and the fixtures that the tests of its submodules share.
 use super::*;
-use crate::types::entry::{Entry, Key};
-use crate::types::name::NodeName;
+use crate::types::key_value::{Entry, Key};
+use crate::types::node_name::NodeName;
 use crate::types::version::{Generation, Heartbeat};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ pub(super) fn death_certificate_delta(
 }
 
 /// Asserts that the incrementally updated summary and sketch equal ones computed from scratch.
-pub(super) fn assert_summary_and_sketch_match(cluster: &Cluster) {
+pub(super) fn assert_summary_and_sketch_current(cluster: &Cluster) {
     let mut summary = Summary::default();
     let mut sketch = Sketch::new(SKETCH_CELLS);
     for entry in cluster.digest_entries_from(NodeId(0)) {
@@ -106,7 +106,7 @@ pub(super) fn last_changed_owner(cluster: &Cluster) -> Option<NodeId> {
 }
 
 #[test]
-fn clusters_share_equal_records_and_copy_them_on_write() {
+fn interned_node_records_are_copied_on_write() {
     let interner = Interner::default();
     let mut ann = single_node_cluster("ann", 9);
     let mut bob = single_node_cluster("bob", 9);
@@ -150,7 +150,7 @@ fn summary_and_sketch_track_every_kind_of_change() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
     ann.enable_sketch(SKETCH_CELLS);
-    assert_summary_and_sketch_match(&ann);
+    assert_summary_and_sketch_current(&ann);
     let certificate = || DeathCertificate {
         name: NodeName::new("bob").unwrap(),
         head: heartbeat_state(2, 7),
@@ -176,14 +176,14 @@ fn summary_and_sketch_track_every_kind_of_change() {
     let mut summaries = BTreeSet::from([ann.summary()]);
     for (step_index, step) in steps.iter().enumerate() {
         step(&mut ann);
-        assert_summary_and_sketch_match(&ann);
+        assert_summary_and_sketch_current(&ann);
         assert!(summaries.insert(ann.summary()), "step {step_index} changes nothing");
     }
 }
 
 /// A delta or an update that changes nothing leaves the in-sync peers as they are.
 #[test]
-fn in_sync_peers_are_cleared_by_a_mismatch_or_a_local_change() {
+fn summary_mismatch_or_local_change_clears_in_sync_peers() {
     let mut ann = single_node_cluster("ann", 9);
     let bob = node_id("bob");
     ann.apply_delta(&delta_with_one_write("bob", 1), at_second(0), SECOND);
@@ -301,7 +301,7 @@ fn apply_delta_distinguishes_new_nodes_updates_and_restarts() {
 }
 
 #[test]
-fn adds_a_node_that_has_never_written() {
+fn delta_without_writes_adds_a_node() {
     let mut ann = single_node_cluster("ann", 9);
     let empty_delta = Delta {
         span: DeltaSpan::After(Version(0)),
@@ -317,7 +317,7 @@ fn adds_a_node_that_has_never_written() {
 }
 
 #[test]
-fn rejects_a_delta_whose_name_does_not_match_its_id() {
+fn delta_with_mismatched_name_and_id_is_rejected() {
     let mut ann = single_node_cluster("ann", 9);
     let eve = node_id("eve");
     let forged_introduction = Delta { owner: eve, ..delta_with_one_write("cid", 1) };
@@ -416,7 +416,7 @@ fn preloading_adds_only_unknown_nodes_up_to_the_limit() {
         heartbeat_history.next_liveness_check_at = at_second(20);
         ann.preload_members(&preloaded, at_second(10), &heartbeat_history);
         ann.enable_sketch(SKETCH_CELLS);
-        assert_summary_and_sketch_match(&ann);
+        assert_summary_and_sketch_current(&ann);
         assert_eq!(ann.live_members(), &new_ids[..added_count]);
         assert_eq!(ann.endpoints().len(), 2 + added_count);
         assert_eq!((ann.digest_entry(bob).max, ann.endpoint(cid).is_some()), (Version(1), false));

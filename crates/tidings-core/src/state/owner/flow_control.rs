@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::types::config::Config;
-use crate::types::name::NodeId;
+use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
 use crate::wire::message::WriteQuota;
 
@@ -41,7 +41,7 @@ const MAX_LAGGING_PEERS: usize = 64;
 #[derive(Debug)]
 pub(crate) struct FlowControl {
     is_enabled: bool,
-    interval: Duration,
+    gossip_interval: Duration,
     datagram_size: f64,
     /// The floor below which the rate limit is never lowered.
     min_rate: f64,
@@ -82,7 +82,7 @@ impl FlowControl {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             is_enabled: config.flow_control,
-            interval: config.interval,
+            gossip_interval: config.interval,
             datagram_size: config.datagram as f64,
             min_rate: 1.0,
             limit: None,
@@ -118,7 +118,7 @@ impl FlowControl {
     pub(crate) fn charge_write(&mut self, bytes: usize, now: Moment) {
         let bytes = bytes as f64;
         if let Some(limit) = &mut self.limit {
-            limit.refill(self.interval, self.datagram_size, now);
+            limit.refill(self.gossip_interval, self.datagram_size, now);
             limit.available_bytes =
                 (limit.available_bytes - bytes).max(-MAX_WRITE_DELAY_INTERVALS * limit.rate);
         }
@@ -127,12 +127,12 @@ impl FlowControl {
 
     fn admit_above_reserve(&mut self, reserve: f64, bytes: usize, now: Moment) -> Result<(), Duration> {
         if let Some(limit) = &mut self.limit {
-            limit.refill(self.interval, self.datagram_size, now);
+            limit.refill(self.gossip_interval, self.datagram_size, now);
             if limit.available_bytes <= reserve {
                 limit.is_throttled = true;
                 let intervals =
                     ((reserve - limit.available_bytes) / limit.rate).min(MAX_WRITE_DELAY_INTERVALS);
-                return Err(self.interval.mul_f64(intervals) + Duration::from_millis(1));
+                return Err(self.gossip_interval.mul_f64(intervals) + Duration::from_millis(1));
             }
         }
         self.charge_write(bytes, now);
@@ -149,7 +149,7 @@ impl FlowControl {
 
     /// Records that a stream delivered everything that a peer requested, and took `duration` to do so.
     pub(crate) fn on_stream_served(&mut self, duration: Duration) {
-        if duration <= self.interval {
+        if duration <= self.gossip_interval {
             self.ignore_lag_rounds_left = IGNORE_LAG_AFTER_STREAM_ROUNDS;
         }
     }
@@ -191,7 +191,7 @@ impl FlowControl {
                 limit.rate = (limit.rate + streaks * limit.rate_at_congestion_start / 16.0)
                     .min(f64::from(WriteQuota::MAX_RATE));
             }
-            limit.refill(self.interval, self.datagram_size, now);
+            limit.refill(self.gossip_interval, self.datagram_size, now);
             limit.is_throttled &= limit.available_bytes <= 0.0;
         }
     }
@@ -336,7 +336,7 @@ mod tests {
 
     /// Returns the flow control of a node that tried to write 800 bytes in each of `rounds` rounds, of which
     /// the last `congested_rounds` were congested.
-    fn after_rounds_of_writes(rounds: u64, congested_rounds: u64) -> FlowControl {
+    fn simulate_write_rounds(rounds: u64, congested_rounds: u64) -> FlowControl {
         let mut flow_control = FlowControl::new(&Config::new("test"));
         for round in 0..rounds {
             let _ = flow_control.admit_write(800, at_second(round));
@@ -348,17 +348,17 @@ mod tests {
 
     #[test]
     fn limits_writes_only_after_three_congested_rounds() {
-        assert_eq!(rate_limit(&after_rounds_of_writes(50, 0)), None);
-        assert_eq!(rate_limit(&after_rounds_of_writes(50, 2)), None);
-        let rate = rate_limit(&after_rounds_of_writes(50, 3)).unwrap();
+        assert_eq!(rate_limit(&simulate_write_rounds(50, 0)), None);
+        assert_eq!(rate_limit(&simulate_write_rounds(50, 2)), None);
+        let rate = rate_limit(&simulate_write_rounds(50, 3)).unwrap();
         assert!((590.0..=600.0).contains(&rate), "{rate}");
-        let lower_rate = rate_limit(&after_rounds_of_writes(50, 6)).unwrap();
+        let lower_rate = rate_limit(&simulate_write_rounds(50, 6)).unwrap();
         assert!((lower_rate - rate / 2.0).abs() < 10.0, "{lower_rate}");
     }
 
     #[test]
-    fn a_peer_that_catches_up_within_the_round_is_not_lagging() {
-        let mut flow_control = after_rounds_of_writes(50, 2);
+    fn catching_up_within_the_round_clears_peer_lag() {
+        let mut flow_control = simulate_write_rounds(50, 2);
         flow_control.record_delivery(NodeId(1), true);
         flow_control.record_delivery(NodeId(1), false);
         flow_control.begin_round(10, at_second(50));
@@ -367,7 +367,7 @@ mod tests {
 
     #[test]
     fn a_throttled_write_succeeds_after_the_returned_delay() {
-        let mut flow_control = after_rounds_of_writes(50, 3);
+        let mut flow_control = simulate_write_rounds(50, 3);
         let rate = rate_limit(&flow_control).unwrap();
         let now = at_second(50);
         let admitted = (0..100).take_while(|_| flow_control.admit_write(100, now).is_ok()).count();
@@ -384,7 +384,7 @@ mod tests {
 
     #[test]
     fn limit_rises_without_congestion_and_is_eventually_lifted() {
-        let mut flow_control = after_rounds_of_writes(50, 3);
+        let mut flow_control = simulate_write_rounds(50, 3);
         let initial_rate = rate_limit(&flow_control).unwrap();
         for round in 0..3 {
             flow_control.begin_round(10, at_second(51 + round));
@@ -397,8 +397,8 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_throttled_write_does_not_keep_the_limit_in_place() {
-        let mut flow_control = after_rounds_of_writes(50, 3);
+    fn rate_limit_is_lifted_despite_an_abandoned_throttled_write() {
+        let mut flow_control = simulate_write_rounds(50, 3);
         while flow_control.admit_write(1_000, at_second(50)).is_ok() {}
         assert!(flow_control.is_throttled());
         for round in 0..10 {
@@ -413,7 +413,7 @@ mod tests {
 
     #[test]
     fn rate_recovers_quickly_after_long_congestion() {
-        let mut flow_control = after_rounds_of_writes(80, 30);
+        let mut flow_control = simulate_write_rounds(80, 30);
         assert!(rate_limit(&flow_control).unwrap() < 100.0);
         let rounds = (0..60).find(|round| {
             flow_control.begin_round(10, at_second(80 + round));

@@ -3,7 +3,7 @@
 //! An expired value becomes a tombstone with the same version, so every node can expire it independently.
 
 use super::{KeyChange, Replica};
-use crate::types::entry::{Entry, Key, Value};
+use crate::types::key_value::{Entry, Key, Value};
 use crate::types::state_size::key_value_bytes;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};

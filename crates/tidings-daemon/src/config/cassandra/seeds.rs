@@ -8,8 +8,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::future::join_all;
-use tidings_api::address::add_missing_ipv6_brackets;
-use tidings_api::input::trim_and_unquote;
+use tidings_api::listen_address::add_missing_ipv6_brackets;
+use tidings_api::user_input::trim_and_unquote;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 

@@ -31,31 +31,31 @@ async fn count_writes(event_log: &EventLog) -> u32 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn key_that_was_just_written_has_a_receive_time() {
-    let (ann, event_log) = node_with_pending_write(CATCH_UP_TIMEOUT / 2).await;
+async fn freshly_written_key_has_a_receive_time() {
+    let (ann, event_log) = node_with_pending_write(PENDING_EVENTS_TIMEOUT / 2).await;
     let mut entry = KeyEntryBody::new("ann", "color", &ann.get("ann", "color").await.unwrap().unwrap());
     event_log.add_receive_times([&mut entry]).await;
     assert!(entry.at.is_some());
 }
 
 #[tokio::test(start_paused = true)]
-async fn accepts_a_snapshot_event_id_that_the_log_has_not_reached_yet() {
-    let (_ann, event_log) = node_with_pending_write(CATCH_UP_TIMEOUT / 2).await;
+async fn lagging_log_accepts_a_newer_snapshot_event_id() {
+    let (_ann, event_log) = node_with_pending_write(PENDING_EVENTS_TIMEOUT / 2).await;
     let seq = event_log.state_snapshot().await.unwrap().seq;
     assert_eq!(event_log.parse_event_id(&event_log.event_id(seq)).await, Some(seq));
     assert_eq!(event_log.parse_event_id(&event_log.event_id(seq + 1)).await, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeline_waits_for_a_pending_departure_event_and_counts_it() {
+async fn timeline_counts_a_pending_departure_event() {
     let network = Network::new();
-    let builder = |name| Node::builder(name).network(&network).interval(CATCH_UP_TIMEOUT / 20);
+    let builder = |name| Node::builder(name).network(&network).interval(PENDING_EVENTS_TIMEOUT / 20);
     let ann = builder("ann").start().await.unwrap();
     let bob = builder("bob").seeds(["ann"]).start().await.unwrap();
     ann.live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 2).await.unwrap();
     // A departure right after startup would count as part of the initial state.
     let settle_time = Duration::from_secs(10);
-    let event_log = delayed_event_log(&ann, settle_time + CATCH_UP_TIMEOUT / 2).await;
+    let event_log = delayed_event_log(&ann, settle_time + PENDING_EVENTS_TIMEOUT / 2).await;
     sleep(settle_time).await;
     bob.leave().await.unwrap();
     assert!(event_log.timeline.node_history("bob").is_empty(), "the task is late");
@@ -65,9 +65,9 @@ async fn timeline_waits_for_a_pending_departure_event_and_counts_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn returns_stale_data_after_the_catch_up_timeout() {
-    let (_ann, event_log) = node_with_pending_write(CATCH_UP_TIMEOUT * 3 / 2).await;
+async fn lagging_log_returns_stale_data_after_a_timeout() {
+    let (_ann, event_log) = node_with_pending_write(PENDING_EVENTS_TIMEOUT * 3 / 2).await;
     let started_at = Instant::now();
-    assert_eq!((count_writes(&event_log).await, started_at.elapsed()), (0, CATCH_UP_TIMEOUT));
+    assert_eq!((count_writes(&event_log).await, started_at.elapsed()), (0, PENDING_EVENTS_TIMEOUT));
     assert_eq!(count_writes(&event_log).await, 1);
 }

@@ -280,7 +280,7 @@ mod tests {
             stream.read_to_end(&mut Vec::new())
         });
         let error = run_http_check(request, Duration::from_secs(1)).await.expect_err("the status never ends");
-        assert!(error.is_agent_failure || error.reason == "no result within 1s", "{error}");
+        assert!(error.is_caused_by_agent || error.gossiped_reason == "no result within 1s", "{error}");
         server.await.expect("no panic").expect("the client closes the connection");
     }
 }

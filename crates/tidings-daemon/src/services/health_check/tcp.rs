@@ -60,12 +60,12 @@ mod tests {
     async fn reports_an_unresolvable_host_as_the_reason() {
         // The resolver rejects an empty label without asking a name server.
         let error = connect("no-such-host..invalid:1").await.expect_err("there is none");
-        assert_eq!(error.reason, "the host of its check is not found");
+        assert_eq!(error.gossiped_reason, "the host of its check is not found");
         assert!(error.to_string().contains("no-such-host..invalid"), "{error}");
     }
 
     #[tokio::test]
-    async fn prefers_a_refused_connection_over_a_local_error() {
+    async fn reports_connection_refused_rather_than_a_local_error() {
         let refused = Errno::CONNREFUSED;
         let unusable = Errno::ADDRNOTAVAIL;
         for (errors, expected) in

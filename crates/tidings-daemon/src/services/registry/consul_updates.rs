@@ -14,7 +14,7 @@ use crate::services::registry::ServiceRegistry;
 
 /// Whether a change to an instance has to be saved, and whether it has to be published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UpdateEffect {
+pub(crate) enum UpdatePersistence {
     /// The change is kept only in this agent's memory.
     MemoryOnly,
     /// The change is saved to disk, so that it survives a restart.
@@ -35,13 +35,13 @@ impl ServiceRegistry {
     }
 
     /// Applies `change` to the Consul state of an instance, and then saves and publishes the instance as the
-    /// returned [`UpdateEffect`] requires.
+    /// returned [`UpdatePersistence`] requires.
     ///
     /// Returns the output of `change`, or `None` if there is no such Consul instance.
     pub(crate) async fn update_consul_instance<T>(
         self: &Arc<Self>,
         instance_key: &(Label, Label),
-        change: impl FnOnce(&mut Instance) -> (UpdateEffect, T),
+        change: impl FnOnce(&mut Instance) -> (UpdatePersistence, T),
     ) -> Option<T> {
         let mut entries = self.entries.lock().await;
         let entry = entries.get_mut(instance_key)?;
@@ -56,10 +56,10 @@ impl ServiceRegistry {
             && entry.instance.drain_state.take().is_some();
         if has_ended || (is_passing && entry.instance.end_drain_if_restarted()) {
             entry.drained_since = None;
-            effect = UpdateEffect::SaveAndPublish;
+            effect = UpdatePersistence::SaveAndPublish;
         }
         // Also publish if an earlier attempt failed.
-        if effect == UpdateEffect::SaveAndPublish || entry.publish_error.is_some() {
+        if effect == UpdatePersistence::SaveAndPublish || entry.publish_error.is_some() {
             // Set an error first, because the calling task is aborted if its check is replaced. The next
             // result then retries the update.
             entry.publish_error = Some("the update was interrupted".to_owned());
@@ -76,7 +76,7 @@ impl ServiceRegistry {
                 tracing::warn!(service, id, %error, "the health of an instance can't be sent to other nodes");
             }
             entry.publish_error = publish_result.err().map(|error: Error| error.to_string());
-        } else if effect == UpdateEffect::MemoryOnly {
+        } else if effect == UpdatePersistence::MemoryOnly {
             return Some(output);
         }
         let pending_save = self.save_instance(&entries, instance_key);

@@ -11,21 +11,21 @@ use std::time::Duration;
 use tidings::diagnostics::DiskHealth;
 use tidings::services::{Health, Registration};
 use tidings::{Error, Lifetime, Node};
-use tidings_api::text::format_truncated_list;
-use tidings_api::time::unix_time_ms;
+use tidings_api::text_format::format_truncated_list;
+use tidings_api::timestamps::unix_time_ms;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::{InstanceKey, RegistryEntries, ServiceRegistry};
 use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached_tasks::DetachedTasks;
-use crate::services::remote_checks::serve_check_queries;
-use crate::services::saver::BackgroundSaver;
-use crate::services::startup::StartupInstances;
+use crate::services::remote_check_results::serve_check_queries;
+use crate::services::background_saver::BackgroundSaver;
+use crate::services::startup_instances::StartupInstances;
 
 /// How often to look up whether an instance is still published, after its health check definition was lost
 /// from disk.
-const LOST_CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MISSING_CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ServiceRegistry {
     /// Creates the registry, starts the health checks of the instances in `startup`, and deregisters the
@@ -39,7 +39,7 @@ impl ServiceRegistry {
             damage_reports,
             is_publishing_deferred,
         } = startup;
-        report_damage(&node, disk_health, &damage_reports).await?;
+        report_damaged_files(&node, disk_health, &damage_reports).await?;
         // If the node's own files are damaged too, its keys can't be used to correct the saved instances.
         if disk_health != DiskHealth::Well && node.status().await?.disk == DiskHealth::Well {
             instances = reconcile_with_published_registrations(&node, instances).await?;
@@ -53,7 +53,7 @@ impl ServiceRegistry {
             node,
             disk_health_at_start: disk_health,
             entries: Mutex::default(),
-            instances_with_lost_check: Mutex::default(),
+            instances_missing_check_definition: Mutex::default(),
             detached_tasks: DetachedTasks::default(),
             is_leaving: false.into(),
         });
@@ -61,7 +61,7 @@ impl ServiceRegistry {
         for instance in instances {
             registry.restore_instance(&mut entries, instance, is_publishing_deferred).await;
         }
-        registry.find_instances_with_lost_check(&entries).await?;
+        registry.record_missing_check_definitions(&entries).await?;
         let changes = entries
             .iter()
             .map(|(instance_key, entry)| (instance_key.clone(), Some(entry.instance.clone())))
@@ -104,14 +104,14 @@ impl ServiceRegistry {
             Some((ttl, heartbeat)) => heartbeat.remaining_ttl(ttl, unix_time_ms()),
             None => instance.next_check_delay(&health_state),
         };
-        self.install_entry(entries, instance, health_state, Some(delay)).publish_error =
+        self.insert_and_start_entry(entries, instance, health_state, Some(delay)).publish_error =
             publish_error.map(|error| error.to_string());
     }
 
     /// Records the instances whose health check definition was lost. Such an instance is published as having
     /// a health check, but has no entry in the registry. The node already marked these instances as failing
     /// when it started.
-    async fn find_instances_with_lost_check(
+    async fn record_missing_check_definitions(
         self: &Arc<Self>,
         entries: &RegistryEntries,
     ) -> Result<(), Error> {
@@ -134,14 +134,14 @@ impl ServiceRegistry {
             }
         }
         if !lost_checks.is_empty() {
-            *self.instances_with_lost_check.lock().await = lost_checks;
-            tokio::spawn(poll_lost_checks(Arc::downgrade(self)));
+            *self.instances_missing_check_definition.lock().await = lost_checks;
+            tokio::spawn(poll_instances_missing_checks(Arc::downgrade(self)));
         }
         Ok(())
     }
 }
 
-async fn report_damage(node: &Node, disk_health: DiskHealth, damage_reports: &[String]) -> Result<(), Error> {
+async fn report_damaged_files(node: &Node, disk_health: DiskHealth, damage_reports: &[String]) -> Result<(), Error> {
     if disk_health == DiskHealth::Recovered {
         tracing::warn!(
             "`services.journal` ends in the middle of a change. That is normal after a power cut; otherwise check the disk"
@@ -200,11 +200,11 @@ pub(super) async fn published_registration(
 /// Polls the instances whose health check definition was lost. Withdraws the warning about an instance once
 /// its gossiped key is deleted or overwritten outside the registry, for example by `tidings delete`. Ends
 /// when no such instances remain.
-async fn poll_lost_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> {
+async fn poll_instances_missing_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> {
     loop {
-        sleep(LOST_CHECK_POLL_INTERVAL).await;
+        sleep(MISSING_CHECK_POLL_INTERVAL).await;
         let Some(registry) = registry.upgrade() else { return Ok(()) };
-        let lost_checks = registry.instances_with_lost_check.lock().await.clone();
+        let lost_checks = registry.instances_missing_check_definition.lock().await.clone();
         if lost_checks.is_empty() {
             return Ok(());
         }
@@ -213,7 +213,7 @@ async fn poll_lost_checks(registry: Weak<ServiceRegistry>) -> Result<(), Error> 
             if published.is_none_or(|published| {
                 published.checked != Some(true) || published.health == Health::Passing
             }) {
-                registry.instances_with_lost_check.lock().await.remove(&instance_key);
+                registry.instances_missing_check_definition.lock().await.remove(&instance_key);
                 registry.update_warnings(&*registry.entries.lock().await).await;
             }
         }

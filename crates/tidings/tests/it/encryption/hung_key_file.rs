@@ -19,7 +19,7 @@ fn replace_with_fifo(path: &Path) {
 
 /// Returns the write end of the FIFO at `path` once a reader has opened it. The reader hangs until the write
 /// end is dropped.
-async fn wait_for_reader(path: &Path) -> File {
+async fn wait_for_fifo_reader(path: &Path) -> File {
     let path = path.to_owned();
     tokio::task::spawn_blocking(|| File::options().write(true).open(path).unwrap()).await.unwrap()
 }
@@ -32,11 +32,11 @@ async fn start_with_hung_reload(dir: &Path) -> (Node, JoinHandle<Result<bool, Er
     replace_with_fifo(&path);
     let reloading_node = node.clone();
     let reload_task = tokio::spawn(async move { reloading_node.reload_keys().await });
-    (node, reload_task, wait_for_reader(&path).await)
+    (node, reload_task, wait_for_fifo_reader(&path).await)
 }
 
 #[tokio::test]
-async fn a_node_gossips_and_leaves_while_its_key_file_hangs() {
+async fn a_hung_key_file_blocks_neither_gossip_nor_leaving() {
     let dir = tempfile::tempdir().unwrap();
     let (ann, reload_task, _writer) = start_with_hung_reload(dir.path()).await;
     let bob = node_builder("bob", &[ann.address()]).key_file(write_key_file(dir.path(), "bob", &[FIRST_KEY]));
@@ -47,7 +47,7 @@ async fn a_node_gossips_and_leaves_while_its_key_file_hangs() {
 }
 
 #[tokio::test]
-async fn a_hung_reload_times_out_and_the_next_one_succeeds() {
+async fn a_hung_reload_times_out_and_can_be_retried() {
     let dir = tempfile::tempdir().unwrap();
     let (ann, reload_task, _writer) = start_with_hung_reload(dir.path()).await;
     let error = reload_task.await.unwrap().unwrap_err();
@@ -58,7 +58,7 @@ async fn a_hung_reload_times_out_and_the_next_one_succeeds() {
 }
 
 #[tokio::test]
-async fn a_slow_reload_does_not_undo_a_key_change_made_meanwhile() {
+async fn a_slow_reload_preserves_a_concurrent_key_change() {
     let dir = tempfile::tempdir().unwrap();
     let (ann, reload_task, mut writer) = start_with_hung_reload(dir.path()).await;
     ann.install_keys(SECOND_KEY).await.unwrap();
@@ -73,13 +73,13 @@ async fn a_slow_reload_does_not_undo_a_key_change_made_meanwhile() {
 }
 
 #[test]
-fn a_start_that_hangs_on_the_key_file_can_be_cancelled() {
+fn startup_can_be_cancelled_while_the_key_file_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let path = write_key_file(dir.path(), "ann", &[FIRST_KEY]);
     replace_with_fifo(&path);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let start_task = runtime.spawn(node_builder("ann", &[]).key_file(&path).start());
-    let _writer = runtime.block_on(wait_for_reader(&path));
+    let _writer = runtime.block_on(wait_for_fifo_reader(&path));
     start_task.abort();
     assert!(runtime.block_on(start_task).unwrap_err().is_cancelled());
     drop(runtime);

@@ -1,0 +1,34 @@
+//! `tidings config`: shows an agent's configuration without starting the agent.
+//!
+//! Flags, environment variables and the file are resolved by the same code as in `tidings agent`.
+
+mod show;
+
+use clap::Subcommand;
+use tidings_api::error::CliError;
+use tidings_cli::output::OutputArgs;
+use tidings_daemon::config::precedence::{AgentFlags, ResolvedConfig};
+
+/// The subcommands of `tidings config`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Print each setting of an agent, and where it comes from
+    ///
+    /// Takes the flags of `agent`, and starts nothing. Exit code 2 if `agent` would refuse the configuration.
+    Show {
+        #[command(flatten)]
+        flags: AgentFlags,
+        #[command(flatten)]
+        output_args: OutputArgs,
+    },
+}
+
+/// Runs `tidings config show`. Prints the settings, and then returns an error if they are invalid.
+pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
+    let ConfigCommand::Show { flags, output_args: OutputArgs { output: format } } = command;
+    let resolved = ResolvedConfig::resolve(flags)?;
+    resolved.print_warnings();
+    show::print_settings(&resolved, *format)?;
+    // Validation comes last, so that the table is also shown for an invalid configuration.
+    resolved.config.validate().map(drop)
+}

@@ -1,0 +1,156 @@
+//! Tests publish/subscribe topics and queries, over HTTP and through the commands.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Child, ChildStdout, Stdio};
+
+use serde_json::{Value, json};
+
+use crate::event_stream::EventStream;
+use crate::harness::{Agent, tidings_command};
+
+fn publish(agent: &Agent, topic: &str, message: &[u8]) -> Value {
+    let response = agent.request("POST", &format!("/v1/topics/{topic}"), message);
+    assert_eq!(response.status, 200, "{}", response.body);
+    serde_json::from_str(&response.body).expect("JSON")
+}
+
+/// A running `tidings subscribe` process and its stdout. The process is killed on drop.
+struct Subscriber(Child, BufReader<ChildStdout>);
+
+impl Subscriber {
+    fn start(agent: &Agent, args: &[&str]) -> Self {
+        let mut command = tidings_command();
+        command.arg("subscribe").args(args).args(["--api", &agent.api_endpoint]).stdout(Stdio::piped());
+        let mut child = command.spawn().expect("it starts");
+        let stdout = BufReader::new(child.stdout.take().expect("it is piped"));
+        Self(child, stdout)
+    }
+
+    fn next_line(&mut self) -> String {
+        let mut line = String::new();
+        self.1.read_line(&mut line).expect("a line arrives");
+        line.trim_end().to_owned()
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn subscription_can_resume_at_another_agent() {
+    let ann = Agent::start("ann", &["--interval", "100ms"]);
+    let bob = Agent::start_with_seed("bob", &ann, &["--interval", "100ms"]);
+    let first_publication = publish(&ann, "a%2Fb%20c", "größer".as_bytes());
+    assert_eq!((&first_publication["topic"], &first_publication["node"]), (&json!("a/b c"), &json!("ann")));
+    let mut events = EventStream::open_route(bob.api_address, "/v1/topics/a%2Fb%20c?since=1m", None);
+    let message = events.next_event().expect("a message");
+    assert_eq!(message["value"], "größer");
+    assert_eq!(message["seq"], first_publication["seq"]);
+    assert!(message["at"].as_str().expect("text").starts_with("20"), "{message}");
+    publish(&bob, "a%2Fb%20c", &[0xff, 0]);
+    assert_eq!(events.next_event().expect("a message")["value_base64"], "/wA=");
+    let last_event_id = events.last_event_id.clone();
+    drop(events);
+    for index in 0..20 {
+        publish(&ann, "a%2Fb%20c", index.to_string().as_bytes());
+    }
+    let mut events = EventStream::open_route(ann.api_address, "/v1/topics/a%2Fb%20c", Some(&last_event_id));
+    for index in 0..20 {
+        assert_eq!(events.next_event().expect("a message")["value"], index.to_string());
+    }
+    assert_rejects_invalid_requests(&ann);
+}
+
+fn assert_rejects_invalid_requests(agent: &Agent) {
+    agent.request("POST", "/v1/topics/a", &vec![b'x'; 70_000]).assert_problem_json(413, "too-large");
+    agent
+        .request("POST", &format!("/v1/topics/{}", "t".repeat(129)), b"x")
+        .assert_problem_json(400, "bad-request");
+    agent.request("GET", "/v1/topics/a?since=soon", b"").assert_problem_json(400, "bad-request");
+}
+
+#[test]
+fn publish_and_subscribe_commands_exchange_messages() {
+    let ann = Agent::start("ann", &["--topic-keys", "5"]);
+    assert!(ann.run_cli_ok(&["publish", "news", "-5"]).starts_with("published on news\n"));
+    let mut jsonl_subscriber = Subscriber::start(&ann, &["news", "--since", "1m", "-o", "jsonl"]);
+    let mut table_subscriber = Subscriber::start(&ann, &["news", "--since", "1m"]);
+    let message: Value = serde_json::from_str(&jsonl_subscriber.next_line()).expect("JSON");
+    assert_eq!((&message["node"], &message["value"]), (&json!("ann"), &json!("-5")));
+    assert!(table_subscriber.next_line().ends_with("Z  ann  -5"));
+    let mut command = tidings_command();
+    command.args(["publish", "news", "--lines", "--api", &ann.api_endpoint]).stdin(Stdio::piped());
+    let mut child = command.stdout(Stdio::null()).spawn().expect("it starts");
+    child.stdin.take().expect("it is piped").write_all(b"a\r\n\nb").expect("it reads");
+    assert!(child.wait().expect("it ends").success());
+    for text in ["", "a", "", "b"].iter().skip(1) {
+        assert!(table_subscriber.next_line().ends_with(format!("  ann  {text}").trim_end()));
+    }
+    ann.run_cli(&["publish", "news", "more"]).assert_failed(1, "there is room again in");
+}
+
+#[test]
+fn topic_list_includes_publishers() {
+    let ann = Agent::start("ann", &[]);
+    let bob = Agent::start_with_seed("bob", &ann, &[]);
+    assert_eq!(ann.get_json("/v1/topics"), json!([]));
+    let first_publication = publish(&ann, "a%2Fb", b"1");
+    publish(&ann, "news", b"2");
+    let last_publication = publish(&bob, "news", b"3");
+    let topics = ann.poll_json_until("/v1/topics", |topics| topics[1]["publishers"][1].is_object());
+    assert_eq!(
+        (&topics[0]["topic"], &topics[1]["topic"], &topics[2]),
+        (&json!("a/b"), &json!("news"), &Value::Null)
+    );
+    assert_eq!(topics[0]["publishers"][0]["seq"], first_publication["seq"]);
+    let publishers = topics[1]["publishers"].as_array().expect("an array");
+    let bob_publisher =
+        publishers.iter().find(|publisher| publisher["node"] == "bob").expect("bob published");
+    assert_eq!((&bob_publisher["seq"], &bob_publisher["kept"]), (&last_publication["seq"], &json!(1)));
+    assert!(publishers[0]["at"].as_str() >= publishers[1]["at"].as_str(), "the last one is first: {topics}");
+    let table = ann.run_cli_ok(&["topics"]);
+    assert!(table.contains("s ago ") && table.ends_with("\n2 topics\n"), "{table}");
+}
+
+#[test]
+fn subscribers_answer_queries_via_cli_and_http() {
+    let ann = Agent::start("ann", &["--interval", "100ms"]);
+    let bob = Agent::start_with_seed("bob", &ann, &["--interval", "100ms"]);
+    let script = "read question; echo \"$question of $TIDINGS_TOPIC for $TIDINGS_NODE\"";
+    let mut command_subscriber = Subscriber::start(&bob, &["load", "--since", "1m", "--answer", script]);
+    let mut http_subscriber =
+        EventStream::open_route(bob.api_address, "/v1/topics/load?answer=true&since=1m", None);
+    // Receiving this message proves that both subscriptions are active.
+    ann.run_cli_ok(&["publish", "load", "ready?"]);
+    assert!(command_subscriber.next_line().ends_with("ready?"));
+    assert_eq!(http_subscriber.next_event().expect("a message")["value"], "ready?");
+    let client = std::thread::spawn(move || {
+        let query = http_subscriber.next_event().expect("a query");
+        assert_eq!((&query["node"], &query["value"]), (&json!("ann"), &json!("Last\nminute")));
+        let answer_path = format!("/v1/topics/load/answers/{}", query["query"].as_str().expect("text"));
+        assert_eq!(bob.request("POST", &answer_path, b"7").status, 200);
+        (bob, http_subscriber)
+    });
+    let query_result = ann.run_cli_json(&["query", "load", "Last\nminute", "--wait", "1m"]);
+    let mut answers: Vec<_> = query_result["answers"].as_array().expect("a list").clone();
+    answers.sort_by_key(ToString::to_string);
+    let expected_answers =
+        [json!({"node": "bob", "value": "7"}), json!({"node": "bob", "value": "Last of load for ann"})];
+    assert_eq!(answers, expected_answers);
+    assert_eq!(
+        (&query_result["missing"], &query_result["silent"], &query_result["older"]),
+        (&json!({}), &json!([]), &json!([]))
+    );
+    let (bob, _http_subscriber) = client.join().expect("it answered");
+
+    // The HTTP subscriber is still connected, but no longer answers queries.
+    let table = ann.run_cli_ok(&["query", "load", "again", "--wait", "2s"]);
+    assert!(table.contains("again of load for ann") && table.contains("did not answer: 1 at bob"), "{table}");
+    bob.request("POST", "/v1/topics/load/answers/0123456789abcdef-0", b"7").assert_problem_json(410, "query-over");
+    ann.request("POST", "/v1/topics/load/query?wait=2h", b"").assert_problem_json(400, "bad-request");
+}

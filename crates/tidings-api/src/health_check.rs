@@ -1,0 +1,76 @@
+//! The JSON bodies that report the most recent health check of a service instance.
+//!
+//! Check results are not gossiped, so the agent fetches them from the instance's node on request.
+
+use std::borrow::Cow;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Deserialize, Serialize};
+
+use crate::json_bodies::InstanceBody;
+
+/// The result of the most recent health check of a service instance.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "CheckBody")]
+pub struct HealthCheckResultBody {
+    /// The outcome of asking the instance's node for the result: `answered`; `none` if the instance has no
+    /// check; `silent` if the node did not reply; or `older` if the node does not support the request,
+    /// because it runs an earlier release or another program.
+    pub state: String,
+    /// When the check last ran. Absent before the first check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    /// Whether the check passed. Absent if the check was inconclusive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passed: Option<bool>,
+    /// How long the health check took, in milliseconds. Absent for TTL checks, where the application reports
+    /// its own health.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub took_ms: Option<u64>,
+    /// The number of consecutive failed checks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failures: Option<u32>,
+    /// The instance's response, or the reason why the check could not run, limited to 2 KiB. Absent if the
+    /// check passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<String>,
+    /// The definition of the check as it was registered, with passwords in URLs redacted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub what: Option<String>,
+    /// The interval between health checks in milliseconds. For a TTL check, this is the longest time allowed
+    /// between two reports from the application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub every_ms: Option<u64>,
+}
+
+/// A service instance, with the result of its most recent health check if the request asked for it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct InstanceWithHealthCheck {
+    #[serde(flatten)]
+    pub instance: InstanceBody,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<HealthCheckResultBody>,
+}
+
+impl JsonSchema for InstanceWithHealthCheck {
+    fn schema_name() -> Cow<'static, str> {
+        "InstanceWithCheck".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut schema = InstanceBody::json_schema(generator);
+        let check_schema = generator.subschema_for::<HealthCheckResultBody>();
+        if let Some(properties) = schema.get_mut("properties").and_then(serde_json::Value::as_object_mut) {
+            // Here `check` is the result, whereas in a plain `InstanceBody` it is the check's definition.
+            properties.insert("check".to_owned(), check_schema.to_value());
+        }
+        schema
+    }
+}
+
+impl HealthCheckResultBody {
+    /// Creates a result in which only `state` is set.
+    pub fn with_state(state: &str) -> Self {
+        Self { state: state.to_owned(), ..Self::default() }
+    }
+}

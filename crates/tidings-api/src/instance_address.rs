@@ -1,0 +1,171 @@
+//! Parses the address of a service instance, and explains errors in an instance's definition.
+//!
+//! The daemon and the client share this code, so that both report a mistake in the same words.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
+
+use tidings::services::{InvalidRegistration, LabelError};
+
+use crate::listen_address::add_missing_ipv6_brackets;
+
+/// An error in a user's definition of a service instance, with a suggested fix.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceDefinitionError {
+    pub message: String,
+    pub suggested_fix: String,
+}
+
+impl InstanceDefinitionError {
+    pub fn new(message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { message: message.into(), suggested_fix: fix.into() }
+    }
+}
+
+impl fmt::Display for InstanceDefinitionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.message, self.suggested_fix)
+    }
+}
+
+impl From<LabelError> for InstanceDefinitionError {
+    fn from(error: LabelError) -> Self {
+        let prefix = "the name of a service, or the ID of an instance, can't";
+        let message = match error {
+            LabelError::Empty => format!("{prefix} be empty"),
+            LabelError::TooLong(len) => format!("{prefix} have {len} characters"),
+            LabelError::Character(character) => format!("{prefix} have {character:?}"),
+        };
+        Self::new(message, "use 1 to 63 of a-z, 0-9 and -")
+    }
+}
+
+impl From<InvalidRegistration> for InstanceDefinitionError {
+    fn from(error: InvalidRegistration) -> Self {
+        match error {
+            InvalidRegistration::NoPort => Self::new("0 is no port", "give 1 to 65535"),
+            InvalidRegistration::Nowhere(ip) => Self::new(
+                format!("no client can reach {ip}"),
+                "give the instance's own address, or :PORT for that of its node",
+            ),
+            InvalidRegistration::NoWeight => {
+                Self::new("the weight is 0", "give 1 to 65535; maintenance takes an instance out of service")
+            }
+            InvalidRegistration::TooManyTags(count) => {
+                Self::new(format!("there are {count} tags"), "give 32 at most")
+            }
+            InvalidRegistration::Text(text) => Self::new(
+                format!("{text:?} can't be a tag or a zone"),
+                "give text without control characters, 128 bytes at most, or 63 for a zone",
+            ),
+        }
+    }
+}
+
+/// The host part of a service instance's address.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Host {
+    Ip(IpAddr),
+    Hostname(String),
+}
+
+/// Parses `HOST:PORT`, `HOST`, `:PORT`, `PORT` or an empty string. Missing parts are returned as `None`.
+pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), InstanceDefinitionError> {
+    let text = text.trim();
+    if let Some((_, after_scheme)) = text.split_once("://") {
+        let authority = after_scheme.split('/').next().unwrap_or_default();
+        let suggestion = if parse_host_and_port(authority).is_ok_and(|(_, port)| port.is_some()) {
+            authority
+        } else {
+            ADDRESS_EXAMPLES
+        };
+        return Err(InstanceDefinitionError::new(
+            format!("{text:?} is a URL, and an address has no scheme"),
+            format!("give {suggestion}"),
+        ));
+    }
+    if let Ok(ip) = text.parse::<Ipv6Addr>() {
+        return Ok((Some(Host::Ip(ip.into())), None));
+    }
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, port),
+        _ if !text.is_empty() && text.chars().all(|c| c.is_ascii_digit()) => ("", text),
+        _ => (text, ""),
+    };
+    if host.parse::<Ipv6Addr>().is_ok() {
+        return Err(InstanceDefinitionError::new(
+            format!("{text:?} has an IPv6 address without brackets"),
+            address_syntax_hint(text),
+        ));
+    }
+    let port = if port.is_empty() { None } else { Some(parse_port(port)?) };
+    if host.is_empty() {
+        return Ok((None, port));
+    }
+    let unbracketed_host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let is_hostname_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    match unbracketed_host.parse() {
+        Ok(ip) => Ok((Some(Host::Ip(ip)), port)),
+        // A host with only digits and dots is a mistyped IP address, not a host name.
+        Err(_)
+            if host.chars().all(is_hostname_char)
+                && host.contains(|c: char| !c.is_ascii_digit() && c != '.') =>
+        {
+            Ok((Some(Host::Hostname(host.to_owned())), port))
+        }
+        Err(_) => Err(InstanceDefinitionError::new(
+            format!("{host:?} is no host"),
+            format!("give {ADDRESS_EXAMPLES}"),
+        )),
+    }
+}
+
+/// Returns the port of `address`, or an error if it has none. The host is not resolved.
+pub fn parse_required_port(address: &str) -> Result<u16, InstanceDefinitionError> {
+    parse_host_and_port(address)?.1.ok_or_else(|| missing_port_error(address))
+}
+
+/// Builds the error for an `address` that has no port.
+pub fn missing_port_error(address: &str) -> InstanceDefinitionError {
+    let address = address.trim();
+    if address.is_empty() {
+        return InstanceDefinitionError::new("the port is missing", format!("give {ADDRESS_EXAMPLES}"));
+    }
+    InstanceDefinitionError::new(format!("the address {address} has no port"), address_syntax_hint(address))
+}
+
+/// Suggests how to correct an address that lacks a port, or lacks the brackets around an IPv6 address.
+fn address_syntax_hint(text: &str) -> String {
+    add_missing_ipv6_brackets(text).map_or_else(
+        || format!("give {ADDRESS_EXAMPLES}"),
+        |address| format!("give {address}, with brackets"),
+    )
+}
+
+/// Examples of valid addresses, for error messages.
+const ADDRESS_EXAMPLES: &str = "10.0.0.7:8080, [::1]:8080, or :8080 for the node's own address";
+
+pub fn parse_port(text: &str) -> Result<u16, InstanceDefinitionError> {
+    let port = text.parse().ok().filter(|port| *port != 0);
+    port.ok_or_else(|| InstanceDefinitionError::new(format!("{text:?} is no port"), "give 1 to 65535"))
+}
+
+impl Host {
+    /// Resolves the host to an IP address, blocking during the DNS lookup. Prefers IPv4, because more clients
+    /// can use it.
+    pub fn resolve(self) -> Result<IpAddr, InstanceDefinitionError> {
+        let name = match self {
+            Self::Ip(ip) => return Ok(ip),
+            Self::Hostname(name) => name,
+        };
+        let suggested_fix = "give a name that this machine finds, or an IP address";
+        let addresses = (name.as_str(), 0).to_socket_addrs();
+        let addresses = addresses.map_err(|error| {
+            InstanceDefinitionError::new(format!("the host {name} is not found ({error})"), suggested_fix)
+        })?;
+        let preferred_ip = addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
+        preferred_ip.ok_or_else(|| {
+            InstanceDefinitionError::new(format!("the host {name} has no address"), suggested_fix)
+        })
+    }
+}

@@ -1,0 +1,99 @@
+//! Implements `tidings service drain`, which takes instances out of service before they are stopped.
+//!
+//! The command waits until every live node confirms the change, so that lookups no longer return the
+//! instances.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use tidings_api::instance_drain::DrainResultBody;
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text_format::{format_count, format_truncated_list};
+use tidings_api::timestamps::saturating_millis;
+
+use crate::key_and_status_commands::{REQUEST_TIMEOUT, parse_wait_duration};
+use crate::output;
+use crate::service_commands::{InstanceSelector, instance_url_path, select_local_instances};
+
+/// The arguments of `tidings service drain`.
+#[derive(Debug, Args)]
+pub struct DrainArgs {
+    #[command(flatten)]
+    selector: InstanceSelector,
+    /// How long to wait after that for clients that cache DNS answers or keep connections
+    #[arg(long, value_name = "DURATION", value_parser = parse_wait_duration, default_value = "0s")]
+    linger: Duration,
+    /// How long the nodes have to answer
+    #[arg(long, value_name = "DURATION", value_parser = parse_wait_duration, default_value = "10s")]
+    timeout: Duration,
+}
+
+/// The number of nodes that an error message lists by name before it truncates the list.
+const MAX_LISTED_NODES: usize = 10;
+
+/// Runs `tidings service drain`. Fails if any live node has not confirmed the drain within the timeout.
+pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
+    let DrainArgs { selector, linger, timeout } = args;
+    let (client, ids) = select_local_instances(selector)?;
+    let client = client.with_timeout(REQUEST_TIMEOUT.saturating_add(*timeout));
+    let deadline = Instant::now() + *timeout;
+    let mut silent_nodes = BTreeSet::new();
+    let mut older_nodes = BTreeSet::new();
+    for id in ids {
+        let remaining = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+        let path = format!(
+            "{}/drain?wait={}ms",
+            instance_url_path(&selector.name, &id),
+            saturating_millis(remaining)
+        );
+        let body = client.post(&path)?;
+        let result: DrainResultBody = output::parse_response(&body)?;
+        output::print_object(selector.client_args.output_args.output, &body, |result| {
+            Ok(describe_drain_result(&result))
+        })?;
+        silent_nodes.extend(result.silent);
+        older_nodes.extend(result.older);
+    }
+    // Linger even if some nodes did not confirm, because it gives them more time to receive the update.
+    sleep(*linger);
+    let describe_problem = |nodes: BTreeSet<String>, problem: &str| {
+        if nodes.is_empty() {
+            return None;
+        }
+        let nodes = nodes.into_iter().collect::<Vec<_>>();
+        Some(format!(
+            "{} {problem}: {}",
+            format_count(nodes.len(), "node"),
+            format_truncated_list(&nodes, MAX_LISTED_NODES)
+        ))
+    };
+    let timeout_problem = format!("did not answer within {}", humantime::format_duration(*timeout));
+    let problems = [
+        describe_problem(silent_nodes, &timeout_problem),
+        describe_problem(older_nodes, "can't be asked, since the release is too old"),
+    ];
+    let problems: Vec<_> = problems.into_iter().flatten().collect();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let fix = format!(
+        "clients there may still get {}: look at these nodes, or wait before you stop it",
+        selector.name
+    );
+    Err(CliError::new(ExitKind::TimedOut, problems.join("; "), fix))
+}
+
+fn describe_drain_result(result: &DrainResultBody) -> String {
+    let DrainResultBody { service, id, node, known_by, silent, older, took_ms } = result;
+    let confirmation = match (known_by, silent.len() + older.len()) {
+        (0, 0) => return format!("{service} {id} of {node} is drained: no other node is live"),
+        (1, 0) => "the other live node knows".to_owned(),
+        (known_by, 0) => format!("all {known_by} other live nodes know"),
+        (known_by, unconfirmed) => {
+            format!("{known_by} of {} other live nodes say that they know", known_by + unconfirmed)
+        }
+    };
+    format!("{service} {id} of {node} is drained: {confirmation} it after {took_ms} ms")
+}

@@ -1,0 +1,516 @@
+//! Implements the commands `state`, `get`, `set`, `delete`, `status` and `leave`.
+//!
+//! This module also has helpers that the other commands share, for example to create the client and to read a
+//! value from stdin.
+
+use std::io::{self, IsTerminal as _, Read as _};
+use std::time::Duration;
+
+use clap::Args;
+use tidings::Value;
+use tidings::requests::ABSENT_REVISION;
+use tidings_api::json_bodies::{
+    KeyEntryBody, LeaveResponseBody, MemberStateBody, NodeStateBody, SeedBody, StatusBody, TrafficBody,
+    ValueBody, WriteReceiptBody, unhealthy_reasons,
+};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::etag::ETag;
+use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
+use tidings_api::timestamps::elapsed_since;
+use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+
+use crate::client::{AgentClient, ClientArgs, key_url_path, percent_encode};
+use crate::loopback_warning;
+use crate::member_commands::MemberCounts;
+use crate::output::{self, Column, OutputFormat};
+use crate::suspicion_table;
+
+/// The flags that `set` and `delete` share: the key's owner, a precondition and a timeout.
+#[derive(Debug, Args)]
+pub struct WriteArgs {
+    /// The node whose key to write. Another node is asked through gossip, and its --allow-requests must allow it
+    #[arg(long, value_name = "NODE", default_value = "@self")]
+    pub(crate) owner: String,
+    /// Only if the key is still at this version: the generation and version that `get -o json` prints
+    #[arg(long, value_name = "GENERATION:VERSION")]
+    pub(crate) if_version: Option<ETag>,
+    /// How long to wait for the answer of another node. Then the request is withdrawn
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_wait_duration)]
+    pub(crate) wait: Duration,
+}
+
+/// The flags of `set` that limit a key's lifetime. By default, a value stays until it is overwritten or
+/// deleted.
+#[derive(Debug, Default, Args)]
+pub struct KeyLifetimeArgs {
+    /// Expire the key on all nodes after this time: 1ms to ten years
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub(crate) ttl: Option<Duration>,
+    /// Keep the key only until the agent restarts or leaves
+    #[arg(long)]
+    pub(crate) ephemeral: bool,
+    /// Only if the key does not exist. With --ttl, this makes a lease that one node holds at a time
+    #[arg(long, conflicts_with = "if_version")]
+    pub(crate) if_absent: bool,
+}
+
+pub(crate) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
+    let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if wait > MAX_BLOCKING_WAIT {
+        return Err("give an hour at most".to_owned());
+    }
+    Ok(wait)
+}
+
+/// Runs `tidings state`, which lists the keys of one node or of all nodes.
+pub fn run_state(node: Option<&str>, live_only: bool, client_args: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
+    let format = client_args.output_args.output;
+    let path = format!("/v1/kv?live={live_only}");
+    let body = match node {
+        Some(node) => {
+            let (_, body) = client.request_resolving_short_name(node, |node| {
+                client.get(&format!("{path}&owner={}", percent_encode(node)))
+            })?;
+            body
+        }
+        None => client.get(&path)?,
+    };
+    output::print_list(format, &body, |nodes| {
+        let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
+        Ok(format_state_table(&nodes, &status.name, format == OutputFormat::Wide))
+    })
+}
+
+/// Runs `tidings get`, which prints the value of a key.
+///
+/// A terminal gets the value as an escaped line. A pipe or a file gets the raw bytes and nothing else.
+pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
+    let client = new_client(client_args)?;
+    let (_, body) = client.request_resolving_short_name(owner.unwrap_or("@self"), |owner| {
+        client.get(&key_url_path(owner, key))
+    })?;
+    if !client_args.output_args.output.is_human_readable() {
+        return output::print_line(&body);
+    }
+    let entry: KeyEntryBody = output::parse_response(&body)?;
+    if io::stdout().is_terminal() {
+        return output::print_line(&match &entry.value {
+            ValueBody::Text(text) => escape_for_terminal(text),
+            ValueBody::Base64(text) => format!("(base64) {text}"),
+        });
+    }
+    let invalid_base64_error = |error| {
+        let message = format!("the agent sent a value that is not base64: {error}");
+        CliError::new(ExitKind::Failed, message, "use an agent of the same version as this command")
+    };
+    output::print_bytes(&entry.value.to_bytes().map_err(invalid_base64_error)?)
+}
+
+/// Runs `tidings set`, which writes a key. A `value` of `-` is read from stdin.
+pub fn run_set(
+    key: &str,
+    value: String,
+    lifetime: &KeyLifetimeArgs,
+    write_args: &WriteArgs,
+    client_args: &ClientArgs,
+) -> Result<(), CliError> {
+    let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
+    let path = write_request_path(write_args, key, lifetime);
+    let expected_etag = if lifetime.if_absent { Some(ETag(ABSENT_REVISION)) } else { write_args.if_version };
+    let body = new_client_for_write(write_args, client_args)?.put(&path, &value, expected_etag)?;
+    output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
+        Ok(format_write_receipt(&receipt, "set"))
+    })
+}
+
+/// Runs `tidings delete`, which deletes a key.
+pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client_for_write(write_args, client_args)?
+        .delete(&write_request_path(write_args, key, &KeyLifetimeArgs::default()), write_args.if_version)?;
+    output::print_object(client_args.output_args.output, &body, |receipt: WriteReceiptBody| {
+        Ok(format_write_receipt(&receipt, "deleted"))
+    })
+}
+
+/// Runs `tidings status`, which prints the health of the agent's node. If `check` is true, any problem makes
+/// the command fail.
+pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.get("/v1/status")?;
+    let format = client_args.output_args.output;
+    output::print_object(format, &body, |status| {
+        Ok(format_status_table(&status, verbose || format == OutputFormat::Wide))
+    })?;
+    let problems = if check { status_problems(&output::parse_response(&body)?) } else { Vec::new() };
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::new(
+        ExitKind::Failed,
+        format!("{} found", format_count(problems.len(), "problem")),
+        problems.join("; "),
+    ))
+}
+
+/// Runs `tidings leave`, which makes the agent's node leave the cluster.
+pub fn run_leave(client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.post("/v1/leave")?;
+    output::print_object(client_args.output_args.output, &body, |response: LeaveResponseBody| {
+        Ok(format!("{} has left the cluster", response.name))
+    })
+}
+
+/// Creates a client with the default [`REQUEST_TIMEOUT`].
+pub(crate) fn new_client(client_args: &ClientArgs) -> Result<AgentClient, CliError> {
+    AgentClient::new(client_args, REQUEST_TIMEOUT)
+}
+
+/// Creates a client whose timeout covers both the wait for the key's owner (`--wait`) and the usual
+/// [`REQUEST_TIMEOUT`].
+fn new_client_for_write(write_args: &WriteArgs, client_args: &ClientArgs) -> Result<AgentClient, CliError> {
+    Ok(new_client(client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(write_args.wait)))
+}
+
+fn write_request_path(write_args: &WriteArgs, key: &str, lifetime: &KeyLifetimeArgs) -> String {
+    let encode_duration =
+        |duration| percent_encode(&humantime::format_duration(duration).to_string()).to_string();
+    let ttl = lifetime.ttl.map_or_else(String::new, |ttl| format!("&ttl={}", encode_duration(ttl)));
+    let ephemeral = if lifetime.ephemeral { "&ephemeral=true" } else { "" };
+    format!(
+        "{}?wait={}{ttl}{ephemeral}",
+        key_url_path(&write_args.owner, key),
+        encode_duration(write_args.wait)
+    )
+}
+
+/// Reads a value from stdin. Fails if the input is longer than [`Value::MAX_LEN`].
+pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
+    let mut value = Vec::new();
+    let max_bytes = u64::try_from(Value::MAX_LEN).unwrap_or(u64::MAX);
+    io::stdin().lock().take(max_bytes.saturating_add(1)).read_to_end(&mut value).map_err(|error| {
+        CliError::new(
+            ExitKind::Failed,
+            format!("stdin can't be read: {error}"),
+            "give the value as an argument",
+        )
+    })?;
+    if value.len() <= Value::MAX_LEN {
+        return Ok(value);
+    }
+    Err(CliError::new(
+        ExitKind::Failed,
+        format!("stdin has more than {max_bytes} bytes, the most that a value may have"),
+        "store the value elsewhere, and gossip where it is",
+    ))
+}
+
+/// Formats the table of keys, followed by the failure detector's suspicion levels for the nodes. A `wide`
+/// table adds each key's version and generation.
+fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> String {
+    let mut columns = ["OWNER", "KEY", "VALUE", "EXPIRES"].map(Column::LeftAligned).to_vec();
+    if wide {
+        columns.extend(["VERSION", "GENERATION"].map(Column::RightAligned));
+    }
+    // The last column has no title, and notes when the owner is not live.
+    columns.push(Column::LeftAligned(""));
+    let entries = nodes.iter().flat_map(|node| node.entries.iter().map(move |entry| (node.state, entry)));
+    let to_row = |(state, entry): (Option<MemberStateBody>, &KeyEntryBody)| {
+        let mut row = vec![
+            entry.owner.clone(),
+            escape_for_terminal(&entry.key),
+            format_value_preview(&entry.value),
+            format_expiry(entry),
+        ];
+        if wide {
+            row.extend([entry.version.to_string(), entry.generation.to_string()]);
+        }
+        let non_live_state = state.filter(|state| *state != MemberStateBody::Live);
+        row.push(non_live_state.map_or_else(String::new, |state| format!("(owner {})", state.as_str())));
+        row
+    };
+    let rows = entries.clone().map(to_row);
+    let key_count = format_count(entries.count(), "key");
+    let table = output::format_table(&columns, rows);
+    let table = table.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
+    let suspicion_table = suspicion_table::format_suspicion_table(nodes, wide)
+        .map_or_else(String::new, |table| format!("\n{table}\n\n"));
+    format!(
+        "{table}\n{suspicion_table}{key_count} of {}, as seen by {local_name}",
+        format_count(nodes.len(), "node")
+    )
+}
+
+/// Describes when a key expires: after its TTL, when its owner restarts, or never (`-`).
+fn format_expiry(entry: &KeyEntryBody) -> String {
+    let ttl = entry.ttl_ms.map(|ttl_ms| format!("in {}", format_duration(Duration::from_millis(ttl_ms))));
+    let restart_expiry = entry.ephemeral.then(|| "on restart".to_owned());
+    let expiries: Vec<_> = ttl.into_iter().chain(restart_expiry).collect();
+    if expiries.is_empty() { "-".to_owned() } else { expiries.join(" or ") }
+}
+
+/// Returns the list of problems in `status`. Older agents do not send this list, so it is then derived from
+/// the warnings and the number of unreachable nodes.
+pub fn status_problems(status: &StatusBody) -> Vec<String> {
+    if status.ok.is_some() {
+        return status.reasons.clone();
+    }
+    unhealthy_reasons(&status.warnings, status.unreachable, &[])
+}
+
+/// Formats the output of `tidings status`. A `verbose` table adds the protocol's counters and the seeds.
+fn format_status_table(status: &StatusBody, verbose: bool) -> String {
+    let mut lines =
+        loopback_warning::format_health_summary(&status_problems(status), &status.notes, status.loopback.as_ref());
+    if !status.unencrypted.is_empty() {
+        let unencrypted_nodes = format_truncated_list(&status.unencrypted, 5);
+        lines.push(format!("  - without encryption: {unencrypted_nodes}: give the key file to all nodes"));
+    }
+    for one_way_node in &status.unanswered {
+        let missed_reply_count = format_count(one_way_node.answers, "answer");
+        lines.push(format!(
+            "  - {missed_reply_count} in a row from {} did not arrive here; others reach it",
+            escape_for_terminal(&one_way_node.name)
+        ));
+    }
+    let encryption_suffix = if status.encrypted { ", encrypted" } else { "" };
+    let member_counts = MemberCounts {
+        live: status.live,
+        suspected: status.silent,
+        unreachable: status.unreachable,
+        departed: status.departed,
+    };
+    let mut rows = vec![
+        (
+            "node",
+            format!("{} in cluster {}{encryption_suffix}", status.name, escape_for_terminal(&status.cluster)),
+        ),
+        ("members", member_counts.to_string()),
+        ("gossip", loopback_warning::describe_gossip_address(status.gossip, status.loopback.as_ref())),
+        ("api", format_api_addresses(status)),
+        ("disk", escape_for_terminal(&status.disk)),
+        ("version", escape_for_terminal(&status.version)),
+    ];
+    if verbose {
+        rows.extend(protocol_counter_rows(status));
+        rows.extend(status.seeds.iter().map(|seed| ("seed", format_seed_contact(seed))));
+    }
+    lines.extend(rows.iter().map(|(label, text)| format!("{label:<10}  {text}")));
+    lines.join("\n")
+}
+
+/// Describes when a seed last replied, how many attempts have been made since, and where the seed was
+/// configured.
+fn format_seed_contact(seed: &SeedBody) -> String {
+    let since_last_reply = seed.answered_at.as_deref().and_then(elapsed_since);
+    let last_reply = since_last_reply
+        .map_or("never answered".to_owned(), |elapsed| format!("answered {} ago", format_duration(elapsed)));
+    let attempts = match seed.attempts {
+        0 => String::new(),
+        count => {
+            format!(", {} since", format_count(usize::try_from(count).unwrap_or(usize::MAX), "attempt"))
+        }
+    };
+    let source = seed
+        .source
+        .as_deref()
+        .map_or_else(String::new, |source| format!(" ({})", escape_for_terminal(source)));
+    format!("{}: {last_reply}{attempts}{source}", escape_for_terminal(&seed.address))
+}
+
+/// Returns the rows that `status --verbose` adds, which are mainly of interest when debugging the protocol.
+fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
+    let or_nothing = |text: String| if text.is_empty() { "nothing".to_owned() } else { text };
+    let blocked = status.blocked_streams.iter();
+    let blocked: Vec<_> = blocked
+        .map(|blocked| format!("{} ({})", blocked.address, escape_for_terminal(&blocked.end)))
+        .collect();
+    let dropped = status.dropped.iter().filter(|(_, count)| **count > 0);
+    let dropped: Vec<_> =
+        dropped.map(|(reason, count)| format!("{count} {}", escape_for_terminal(reason))).collect();
+    let write_limit = status
+        .write_limit
+        .map_or("not limited".to_owned(), |max_bytes| format!("{max_bytes} bytes an interval"));
+    [
+        ("generation", status.generation.to_string()),
+        ("converged", if status.converged { "yes" } else { "not yet" }.to_owned()),
+        ("digest", escape_for_terminal(&status.digest)),
+        ("rounds", format!("{}, by {}", status.rounds, escape_for_terminal(&status.mode))),
+        ("repairs", status.repairs.to_string()),
+        ("writes", write_limit),
+        ("sent", format_traffic(&status.sent)),
+        ("received", format_traffic(&status.received)),
+        ("blocked", or_nothing(blocked.join(" · "))),
+        ("dropped", or_nothing(dropped.join(" · "))),
+    ]
+}
+
+/// Lists the TCP address and the Unix socket on which the agent serves HTTP.
+fn format_api_addresses(status: &StatusBody) -> String {
+    let socket = status.api_socket.as_ref().filter(|socket| **socket != status.api);
+    let addresses = [Some(&status.api), socket].into_iter().flatten();
+    addresses.map(|address| escape_for_terminal(address)).collect::<Vec<_>>().join(" · ")
+}
+
+fn format_traffic(traffic: &TrafficBody) -> String {
+    let TrafficBody { datagrams, datagram_bytes, streams, stream_bytes } = traffic;
+    format!(
+        "{datagrams} datagrams, {datagram_bytes} bytes in all · {streams} streams, {stream_bytes} bytes in all"
+    )
+}
+
+fn format_write_receipt(receipt: &WriteReceiptBody, verb: &str) -> String {
+    format!("{verb} {} of {}: version {}", escape_for_terminal(&receipt.key), receipt.owner, receipt.version)
+}
+
+/// Formats a value for a table cell. Long text is truncated, and binary data is shown only by its length.
+pub(crate) fn format_value_preview(value: &ValueBody) -> String {
+    match value {
+        ValueBody::Text(text) => {
+            let mut preview: String =
+                escape_for_terminal(text).chars().take(VALUE_PREVIEW_CHARS + 1).collect();
+            if preview.chars().count() > VALUE_PREVIEW_CHARS {
+                preview.pop();
+                preview.push('…');
+            }
+            preview
+        }
+        ValueBody::Base64(_) => format!("({} bytes)", value.to_bytes().map_or(0, |bytes| bytes.len())),
+    }
+}
+
+/// The default timeout of an HTTP request to the agent. It is ample, because the agent serves reads from
+/// memory and needs one fsync for a write.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum number of characters of a value that a table shows.
+const VALUE_PREVIEW_CHARS: usize = 48;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use expect_test::expect;
+
+    use tidings_api::json_bodies::BlockedStreamBody;
+
+    use super::*;
+
+    #[test]
+    fn state_table_escapes_and_truncates_values() {
+        let new_entry = |key: &str, value| KeyEntryBody {
+            owner: "api-1".to_owned(),
+            key: key.to_owned(),
+            value,
+            version: 7,
+            generation: 1,
+            at: None,
+            ttl_ms: None,
+            ephemeral: false,
+        };
+        let entries = vec![
+            new_entry("a", ValueBody::Text("two\nlines".to_owned())),
+            KeyEntryBody { ttl_ms: Some(29_500), ..new_entry("b", ValueBody::Text("x".repeat(60))) },
+            KeyEntryBody { ephemeral: true, ..new_entry("c", ValueBody::Base64("/wA=".to_owned())) },
+        ];
+        let nodes = [NodeStateBody {
+            name: "api-1".to_owned(),
+            state: Some(MemberStateBody::Live),
+            generation: 1,
+            max_version: 7,
+            suspected: None,
+            entries,
+        }];
+        expect![[r#"
+            OWNER  KEY  VALUE                                              EXPIRES
+            api-1  a    two\nlines                                         -
+            api-1  b    xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…  in 29s
+            api-1  c    (2 bytes)                                          on restart
+            3 keys of 1 node, as seen by api-2"#]]
+        .assert_eq(&format_state_table(&nodes, "api-2", false));
+        let unreachable_nodes =
+            [NodeStateBody { state: Some(MemberStateBody::Unreachable), ..nodes[0].clone() }];
+        expect![[r#"
+            OWNER  KEY  VALUE                                              EXPIRES     VERSION  GENERATION
+            api-1  a    two\nlines                                         -                 7           1  (owner unreachable)
+            api-1  b    xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…  in 29s            7           1  (owner unreachable)
+            api-1  c    (2 bytes)                                          on restart        7           1  (owner unreachable)
+            3 keys of 1 node, as seen by api-2"#]].assert_eq(&format_state_table(&unreachable_nodes, "api-2", true));
+    }
+
+    #[test]
+    fn status_table_starts_with_the_health_summary() {
+        let traffic = TrafficBody { datagrams: 10, datagram_bytes: 1280, streams: 0, stream_bytes: 0 };
+        let mut status = StatusBody {
+            name: "api-1".to_owned(),
+            cluster: "tidings".to_owned(),
+            version: "0.1.0".to_owned(),
+            gossip: ([127, 0, 0, 1], 8434).into(),
+            api: "127.0.0.1:8435".to_owned(),
+            api_socket: None,
+            generation: 1,
+            live: 5,
+            silent: 0,
+            unreachable: 0,
+            departed: 0,
+            converged: true,
+            digest: "0123456789abcdef".to_owned(),
+            rounds: 7,
+            mode: "push-pull".to_owned(),
+            repairs: 2,
+            write_limit: Some(900),
+            disk: "well".to_owned(),
+            blocked_streams: vec![BlockedStreamBody {
+                address: ([127, 0, 0, 1], 9).into(),
+                end: "refused".to_owned(),
+            }],
+            sent: traffic.clone(),
+            received: traffic,
+            dropped: BTreeMap::from([("cluster".to_owned(), 3), ("checksum".to_owned(), 0)]),
+            warnings: vec![],
+            ok: None,
+            reasons: vec![],
+            encrypted: true,
+            unencrypted: vec!["api-2".to_owned()],
+            notes: vec![],
+            seeds: vec![],
+            unanswered: vec![],
+            loopback: None,
+        };
+        assert_eq!(format_status_table(&status, false).lines().next(), Some("all is well"));
+        status.warnings.push("something is odd: mend it".to_owned());
+        status.notes.push("something is worth a look".to_owned());
+        status.api_socket = Some("unix:/run/t.sock".to_owned());
+        status.unreachable = 1;
+        status.silent = 1;
+        expect![[r#"
+            2 problems:
+              ! something is odd: mend it
+              ! 1 node unreachable: see which with `tidings members`
+              - something is worth a look
+              - without encryption: api-2: give the key file to all nodes
+            node        api-1 in cluster tidings, encrypted
+            members     4 live · 1 suspected · 1 unreachable · 0 departed
+            gossip      127.0.0.1:8434
+            api         127.0.0.1:8435 · unix:/run/t.sock
+            disk        well
+            version     0.1.0"#]]
+        .assert_eq(&format_status_table(&status, false));
+        let verbose_table = format_status_table(&status, true);
+        let extra_rows = verbose_table
+            .strip_prefix(&format_status_table(&status, false))
+            .expect("the verbose table only adds rows");
+        expect![[r#"
+
+            generation  1
+            converged   yes
+            digest      0123456789abcdef
+            rounds      7, by push-pull
+            repairs     2
+            writes      900 bytes an interval
+            sent        10 datagrams, 1280 bytes in all · 0 streams, 0 bytes in all
+            received    10 datagrams, 1280 bytes in all · 0 streams, 0 bytes in all
+            blocked     127.0.0.1:9 (refused)
+            dropped     3 cluster"#]]
+        .assert_eq(extra_rows);
+    }
+}

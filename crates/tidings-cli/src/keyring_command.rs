@@ -1,0 +1,203 @@
+//! Implements `tidings keyring`, which generates gossip encryption keys and rotates them in a running
+//! cluster.
+//!
+//! As with `consul keyring`, a rotation has three steps: install, use and remove. Each step waits until all
+//! live nodes have applied and saved the change.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use tidings::config::random_key;
+use tidings_api::json_bodies::{KeyringBody, MemberStateBody};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text_format::format_count;
+
+use crate::client::{AgentClient, ClientArgs, percent_encode};
+use crate::key_and_status_commands::new_client;
+use crate::output::{self, Column, OutputFormat};
+
+/// The subcommands of `tidings keyring`, which manage the keys that encrypt gossip.
+#[derive(Debug, Subcommand)]
+pub enum KeyringCommand {
+    /// Print a new random encryption key
+    Generate,
+    /// List the encryption keys of each node
+    List {
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Send the encryption keys in a file to all nodes
+    Install {
+        /// The key file
+        file: std::path::PathBuf,
+        #[command(flatten)]
+        client_args: ClientArgs,
+    },
+    /// Make all nodes encrypt with a key that they have
+    Use(EncryptionKeySelector),
+    /// Remove an encryption key from all nodes
+    Remove(EncryptionKeySelector),
+}
+
+/// The arguments of `keyring use` and `keyring remove`, which select an installed encryption key.
+#[derive(Debug, Args)]
+pub struct EncryptionKeySelector {
+    /// The key: its fingerprint as `list` shows it, or a file that has it
+    key: String,
+    /// Do it even if that locks out nodes
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// How long to wait for all live nodes to apply a change of the keyring.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval at which to poll the agent while waiting for a change to propagate.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs a subcommand of `tidings keyring`.
+pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
+    match command {
+        KeyringCommand::Generate => output::print_line(&random_key().map_err(|error| {
+            CliError::new(ExitKind::Failed, error.to_string(), "look at this machine's limits")
+        })?),
+        KeyringCommand::List { client_args } => {
+            let body = new_client(client_args)?.get("/v1/keyring")?;
+            output::print_list(client_args.output_args.output, &body, |keyrings: Vec<KeyringBody>| {
+                Ok(format_keyring_table(&keyrings))
+            })
+        }
+        KeyringCommand::Install { file, client_args } => {
+            let key_file_text = read_key_file(file)?;
+            let client = new_client(client_args)?;
+            client.put("/v1/keyring", key_file_text.as_bytes(), None)?;
+            let fingerprints = tidings::config::fingerprints(&key_file_text)
+                .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
+            wait_for_propagation(&client, client_args.output_args.output, |keys| {
+                fingerprints.iter().all(|fingerprint| keys.contains(fingerprint))
+            })
+        }
+        KeyringCommand::Use(selector) => {
+            let client = new_client(&selector.client_args)?;
+            let fingerprint = selector.fingerprint()?;
+            client.put(&selector.request_path(&fingerprint), b"", None)?;
+            wait_for_propagation(&client, selector.client_args.output_args.output, |keys| {
+                keys.first() == Some(&fingerprint)
+            })
+        }
+        KeyringCommand::Remove(selector) => {
+            let client = new_client(&selector.client_args)?;
+            let fingerprint = selector.fingerprint()?;
+            client.delete(&selector.request_path(&fingerprint), None)?;
+            wait_for_propagation(&client, selector.client_args.output_args.output, |keys| {
+                !keys.contains(&fingerprint)
+            })
+        }
+    }
+}
+
+impl EncryptionKeySelector {
+    /// Returns the fingerprint of the selected key. The argument is either a fingerprint, or the path of a
+    /// file with exactly one key.
+    fn fingerprint(&self) -> Result<String, CliError> {
+        let text = self.key.trim();
+        if text.len() == 8 && text.chars().all(|c| c.is_ascii_hexdigit()) {
+            return Ok(text.to_ascii_lowercase());
+        }
+        let file = Path::new(text);
+        let fingerprints = tidings::config::fingerprints(&read_key_file(file)?)
+            .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
+        match fingerprints.as_slice() {
+            [fingerprint] => Ok(fingerprint.clone()),
+            fingerprints => {
+                let message = format!(
+                    "{text} has {}: {}",
+                    format_count(fingerprints.len(), "key"),
+                    fingerprints.join(", ")
+                );
+                Err(CliError::new(ExitKind::Usage, message, "give the fingerprint of one"))
+            }
+        }
+    }
+
+    fn request_path(&self, fingerprint: &str) -> String {
+        format!("/v1/keyring/{}?force={}", percent_encode(fingerprint), self.force)
+    }
+}
+
+fn read_key_file(file: &Path) -> Result<String, CliError> {
+    fs::read_to_string(file).map_err(|error| unusable_key_file_error(file, &error.to_string()))
+}
+
+fn unusable_key_file_error(file: &Path, reason: &str) -> CliError {
+    let fix = "give a fingerprint as `tidings keyring list` shows it, or a file with one key per line, as `tidings keyring generate` makes it";
+    CliError::new(ExitKind::Usage, format!("{} can't be used: {reason}", file.display()), fix)
+}
+
+/// Waits until a keyring change has reached every live node that has encryption keys, and then prints the
+/// keyrings.
+///
+/// A node is done once it has saved its keys and `is_applied` returns true for their fingerprints.
+fn wait_for_propagation(
+    client: &AgentClient,
+    format: OutputFormat,
+    is_applied: impl Fn(&[String]) -> bool,
+) -> Result<(), CliError> {
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+    loop {
+        let body = client.get("/v1/keyring")?;
+        let keyrings: Vec<KeyringBody> = output::parse_response(&body)?;
+        let is_pending = |keyring: &&KeyringBody| {
+            keyring.state == MemberStateBody::Live
+                && !keyring.keys.is_empty()
+                && !(is_applied(&keyring.keys) && keyring.saved)
+        };
+        let pending_keyrings: Vec<_> = keyrings.iter().filter(is_pending).collect();
+        if pending_keyrings.is_empty() {
+            return output::print_list(format, &body, |keyrings: Vec<KeyringBody>| {
+                Ok(format_keyring_table(&keyrings))
+            });
+        }
+        let pending_names =
+            pending_keyrings.iter().map(|keyring| keyring.node.as_str()).collect::<Vec<_>>().join(", ");
+        let all_applied = pending_keyrings.iter().all(|keyring| is_applied(&keyring.keys));
+        let all_saves_failed = pending_keyrings.iter().all(|keyring| keyring.save_failed);
+        if all_applied && (all_saves_failed || Instant::now() >= deadline) {
+            let problem = if all_saves_failed { "can't save them" } else { "have not saved them" };
+            let message = format!("the keys are changed, and these nodes {problem}: {pending_names}");
+            let fix =
+                "let their agents write the key file, or write the keys into it by hand before a restart";
+            return Err(CliError::new(ExitKind::Failed, message, fix));
+        }
+        if Instant::now() >= deadline {
+            let message = format!("these nodes have not applied the change yet: {pending_names}");
+            return Err(CliError::new(ExitKind::TimedOut, message, "look again with `tidings keyring list`"));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn format_keyring_table(keyrings: &[KeyringBody]) -> String {
+    let columns = [
+        Column::LeftAligned("NODE"),
+        Column::LeftAligned("STATE"),
+        Column::LeftAligned("ENCRYPTS WITH"),
+        Column::LeftAligned("ALSO OPENS"),
+    ];
+    let rows = keyrings.iter().map(|keyring| {
+        let (primary_key, secondary_keys) = keyring
+            .keys
+            .split_first()
+            .map_or(("-", &[][..]), |(primary_key, secondary_keys)| (primary_key, secondary_keys));
+        let secondary_keys =
+            if secondary_keys.is_empty() { "-".to_owned() } else { secondary_keys.join(", ") };
+        vec![keyring.node.clone(), keyring.state.as_str().to_owned(), primary_key.to_owned(), secondary_keys]
+    });
+    let table = output::format_table(&columns, rows);
+    let unsaved_nodes: Vec<_> =
+        keyrings.iter().filter(|keyring| !keyring.saved).map(|keyring| keyring.node.as_str()).collect();
+    if unsaved_nodes.is_empty() { table } else { format!("{table}\nnot saved: {}", unsaved_nodes.join(", ")) }
+}

@@ -1,0 +1,289 @@
+//! Implements the publish/subscribe commands `topics`, `publish`, `subscribe` and `query`.
+//!
+//! A query is a message that subscribers answer, as in Serf. `subscribe --answer` produces the answers with a
+//! shell command.
+
+use std::io::{self, BufRead as _, Write as _};
+use std::ops::ControlFlow;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+use tidings_api::json_bodies::ValueBody;
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
+use tidings_api::timestamps::elapsed_since;
+use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody};
+
+use crate::client::{AgentClient, ClientArgs, percent_encode};
+use crate::key_and_status_commands::{
+    REQUEST_TIMEOUT, format_value_preview, new_client, parse_wait_duration, read_value_from_stdin,
+};
+use crate::output::{self, Column, OutputFormat};
+use crate::watch_command::follow_events;
+
+/// The arguments of `tidings publish`.
+#[derive(Debug, Args)]
+pub struct PublishArgs {
+    /// The topic: 1 to 128 bytes
+    topic: String,
+    /// The message. Without it, or with `-`, it is read from stdin
+    #[arg(allow_negative_numbers = true)]
+    message: Option<String>,
+    /// Publish each line of stdin as a message
+    #[arg(long, conflicts_with = "message")]
+    lines: bool,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// The arguments of `tidings subscribe`.
+#[derive(Debug, Args)]
+pub struct SubscribeArgs {
+    /// The topic
+    topic: String,
+    /// Begin with messages that are at most this old, as 5m, if they are still kept
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    since: Option<Duration>,
+    /// Exit after this many messages
+    #[arg(short = 'n', long, value_name = "NUMBER", value_parser = value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Answer queries with the output of this shell command. It gets the question on stdin, and the name of the asking node
+    /// as TIDINGS_NODE
+    #[arg(long, value_name = "COMMAND")]
+    answer: Option<String>,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// The arguments of `tidings query`.
+#[derive(Debug, Args)]
+pub struct QueryArgs {
+    /// The topic
+    topic: String,
+    /// The question; `-` reads it from stdin
+    #[arg(allow_negative_numbers = true, default_value = "")]
+    message: String,
+    /// How long to wait for answers
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_wait_duration)]
+    wait: Duration,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// Runs `tidings topics`, which lists the topics on which nodes have published.
+pub fn run_topics(client_args: &ClientArgs) -> Result<(), CliError> {
+    let body = new_client(client_args)?.get("/v1/topics")?;
+    output::print_list(client_args.output_args.output, &body, |topics: Vec<TopicBody>| {
+        Ok(format_topics_table(&topics))
+    })
+}
+
+/// The number of publishers that a table row lists by name before it truncates the list.
+const MAX_LISTED_PUBLISHERS: usize = 3;
+
+fn format_topics_table(topics: &[TopicBody]) -> String {
+    let columns = [
+        Column::LeftAligned("TOPIC"),
+        Column::LeftAligned("LAST MESSAGE"),
+        Column::RightAligned("KEPT"),
+        Column::LeftAligned("PUBLISHED BY"),
+    ];
+    let to_row = |TopicBody { topic, publishers }: &TopicBody| {
+        let last_message_age =
+            publishers.first().and_then(|publisher| elapsed_since(publisher.at.as_deref()?));
+        let retained_message_count: usize = publishers.iter().map(|publisher| publisher.kept).sum();
+        let names: Vec<_> = publishers.iter().map(|publisher| &publisher.node).collect();
+        let last_message =
+            last_message_age.map_or_else(|| "-".to_owned(), |age| format!("{} ago", format_duration(age)));
+        vec![
+            escape_for_terminal(topic),
+            last_message,
+            retained_message_count.to_string(),
+            format_truncated_list(&names, MAX_LISTED_PUBLISHERS),
+        ]
+    };
+    format!(
+        "{}\n{}",
+        output::format_table(&columns, topics.iter().map(to_row)),
+        format_count(topics.len(), "topic")
+    )
+}
+
+/// Runs `tidings publish`, which publishes one message, or each line of stdin with `--lines`.
+pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
+    let PublishArgs { topic, message, lines, client_args } = args;
+    let client = new_client(&client_args)?;
+    if !lines {
+        let message = match message {
+            Some(message) if message != "-" => message.into_bytes(),
+            _ => read_value_from_stdin()?,
+        };
+        return publish_message(&client, &topic, &message, &client_args);
+    }
+    let mut stdin = io::stdin().lock();
+    loop {
+        let mut line = Vec::new();
+        let read_error = |error| {
+            CliError::new(
+                ExitKind::Failed,
+                format!("stdin can't be read: {error}"),
+                "give the message as an argument",
+            )
+        };
+        if stdin.read_until(b'\n', &mut line).map_err(read_error)? == 0 {
+            return Ok(());
+        }
+        let line = line.strip_suffix(b"\n").unwrap_or(&line);
+        publish_message(&client, &topic, line.strip_suffix(b"\r").unwrap_or(line), &client_args)?;
+    }
+}
+
+fn publish_message(
+    client: &AgentClient,
+    topic: &str,
+    message: &[u8],
+    client_args: &ClientArgs,
+) -> Result<(), CliError> {
+    let body = client.post_bytes(&topic_url_path(topic), message)?;
+    output::print_object(client_args.output_args.output, &body, |receipt: PublishReceiptBody| {
+        Ok(format!("published on {}", escape_for_terminal(&receipt.topic)))
+    })
+}
+
+/// Runs `tidings subscribe`. Prints messages until `--count` is reached, stdout is closed, or the agent stops
+/// and does not return soon.
+pub fn run_subscribe(args: &SubscribeArgs) -> Result<(), CliError> {
+    let since = args.since.map_or_else(String::new, |since| {
+        format!("&since={}", percent_encode(&humantime::format_duration(since).to_string()))
+    });
+    let path = format!("{}?answer={}{since}", topic_url_path(&args.topic), args.answer.is_some());
+    let client = Arc::new(new_client(&args.client_args)?);
+    let mut remaining_messages = args.count;
+    follow_events(&client, &path, |json| {
+        let delivery: DeliveryBody = output::parse_response(json)?;
+        if let (DeliveryBody::Query { .. }, Some(command)) = (&delivery, &args.answer) {
+            let client = Arc::clone(&client);
+            let command = command.clone();
+            // Answer on another thread, so that a slow command does not delay further queries.
+            thread::spawn(move || {
+                if let Err(error) = answer_query_with_command(&client, &delivery, &command) {
+                    error.report();
+                }
+            });
+            return Ok(ControlFlow::Continue(()));
+        }
+        match args.client_args.output_args.output {
+            OutputFormat::Table | OutputFormat::Wide => output::print_line(&format_delivery(&delivery))?,
+            OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
+        }
+        if let (DeliveryBody::Message { .. }, Some(remaining_messages)) = (delivery, &mut remaining_messages)
+        {
+            *remaining_messages -= 1;
+            if *remaining_messages == 0 {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    })
+}
+
+/// Runs the shell `command` with the query's payload on stdin, and sends its stdout as the answer.
+fn answer_query_with_command(
+    client: &AgentClient,
+    delivery: &DeliveryBody,
+    command: &str,
+) -> Result<(), CliError> {
+    let DeliveryBody::Query { topic, node, query: query_id, value, .. } = delivery else { return Ok(()) };
+    let command_error =
+        |message: String| CliError::new(ExitKind::Failed, message, "try the command of --answer by itself");
+    let run_error = |error: io::Error| command_error(format!("{command:?} can't be run: {error}"));
+    let mut child = Command::new("sh")
+        .args(["-c", command])
+        .env("TIDINGS_TOPIC", topic)
+        .env("TIDINGS_NODE", node)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .map_err(run_error)?;
+    let payload = value.to_bytes().unwrap_or_default();
+    let child_stdin = child.stdin.take();
+    // Write on another thread and ignore errors, because the command does not have to read its stdin.
+    let stdin_writer =
+        thread::spawn(move || child_stdin.map(|mut child_stdin| child_stdin.write_all(&payload)));
+    let child_output = child.wait_with_output().map_err(run_error)?;
+    drop(stdin_writer.join());
+    if !child_output.status.success() {
+        return Err(command_error(format!(
+            "{command:?} ended with {}, so {node} gets no answer",
+            child_output.status
+        )));
+    }
+    let answer = child_output.stdout.strip_suffix(b"\n").unwrap_or(&child_output.stdout);
+    client.post_bytes(&format!("{}/answers/{}", topic_url_path(topic), percent_encode(query_id)), answer)?;
+    Ok(())
+}
+
+/// Runs `tidings query`, which sends a query to the subscribers of a topic and prints their answers.
+pub fn run_query(args: QueryArgs) -> Result<(), CliError> {
+    let QueryArgs { topic, message, wait, client_args } = args;
+    let payload = if message == "-" { read_value_from_stdin()? } else { message.into_bytes() };
+    let client = new_client(&client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
+    let wait = humantime::format_duration(wait).to_string();
+    let body = client
+        .post_bytes(&format!("{}/query?wait={}", topic_url_path(&topic), percent_encode(&wait)), &payload)?;
+    output::print_object(client_args.output_args.output, &body, |result| Ok(format_answers_table(&result)))
+}
+
+fn format_answers_table(result: &QueryResultBody) -> String {
+    let to_row = |answer: &QueryAnswerBody| vec![answer.node.clone(), format_value_preview(&answer.value)];
+    let table = output::format_table(
+        &[Column::LeftAligned("NODE"), Column::LeftAligned("ANSWER")],
+        result.answers.iter().map(to_row),
+    );
+    let mut lines = vec![table, format_count(result.answers.len(), "answer")];
+    let missing = result.missing.iter().map(|(node, count)| format!("{count} at {node}"));
+    for (label, nodes) in [
+        ("subscribers that did not answer", missing.collect::<Vec<_>>()),
+        ("live nodes that did not answer", result.silent.clone()),
+        ("live nodes of a release without queries", result.older.clone()),
+    ] {
+        if !nodes.is_empty() {
+            lines.push(format!("{label}: {}", nodes.join(", ")));
+        }
+    }
+    lines.join("\n")
+}
+
+fn topic_url_path(topic: &str) -> String {
+    format!("/v1/topics/{}", percent_encode(topic))
+}
+
+/// Formats one item of a subscription as a human-readable line: a message, a topic query, or a notice of
+/// missed messages.
+fn format_delivery(delivery: &DeliveryBody) -> String {
+    let format_value = |value: &ValueBody| match value {
+        ValueBody::Text(text) => escape_for_terminal(text),
+        ValueBody::Base64(text) => format!("(base64) {}", escape_for_terminal(text)),
+    };
+    match delivery {
+        DeliveryBody::Message { node, at, value, .. } => {
+            format!("{at}  {}  {}", escape_for_terminal(node), format_value(value))
+        }
+        DeliveryBody::Query { node, value, .. } => {
+            format!("({} asks: {})", escape_for_terminal(node), format_value(value))
+        }
+        DeliveryBody::Gap { node, missed: Some(missed), .. } => {
+            format!(
+                "({} of {} missed)",
+                format_count(usize::try_from(*missed).unwrap_or(usize::MAX), "message"),
+                escape_for_terminal(node)
+            )
+        }
+        DeliveryBody::Gap { node, missed: None, .. } => {
+            format!("(messages of {} may be missing)", escape_for_terminal(node))
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Implements `tidings timeline`, which lists the recent changes of nodes and service instances.
+//!
+//! `tidings why` uses the same descriptions for the history of a single node.
+
+use std::time::Duration;
+
+use clap::Args;
+use tidings_api::error::CliError;
+use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
+use tidings_api::timestamps::elapsed_since;
+use tidings_api::timeline::{EvidenceBody, TimelineBody, TimelineChangeBody};
+
+use crate::client::{ClientArgs, percent_encode};
+use crate::key_and_status_commands::new_client;
+use crate::output::{self, Column};
+
+#[derive(Debug, Args)]
+pub struct TimelineArgs {
+    /// How far to look back: 24h at most
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+    since: Duration,
+    #[command(flatten)]
+    client_args: ClientArgs,
+}
+
+/// Runs `tidings timeline`.
+pub fn run(args: &TimelineArgs) -> Result<(), CliError> {
+    let since = humantime::format_duration(args.since).to_string();
+    let body =
+        new_client(&args.client_args)?.get(&format!("/v1/timeline?since={}", percent_encode(&since)))?;
+    output::print_object(args.client_args.output_args.output, &body, |timeline| {
+        Ok(format_timeline_table(&timeline, args.since))
+    })
+}
+
+fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
+    let columns = ["AT", "NODE", "INSTANCE", "CHANGE"].map(Column::LeftAligned);
+    let rows = timeline.changes.iter().map(|change| {
+        let instance =
+            change.service.iter().chain(&change.id).map(|name| escape_for_terminal(name)).collect::<Vec<_>>();
+        let instance = if instance.is_empty() { "-".to_owned() } else { instance.join(" ") };
+        vec![change.at.clone(), escape_for_terminal(&change.node), instance, describe_change(change)]
+    });
+    let mut lines = Vec::new();
+    if !timeline.changes.is_empty() {
+        lines.push(output::format_table(&columns, rows));
+    }
+    let writes = timeline.counts.values.iter().map(|bucket| bucket.writes as usize).sum();
+    // The timeline does not reach back beyond the start of the agent.
+    let covered_duration =
+        elapsed_since(&timeline.began).map_or(since, |agent_uptime| agent_uptime.min(since));
+    let omitted_suffix = if timeline.omitted == 0 {
+        String::new()
+    } else {
+        format!(", and {} more that are no longer kept", timeline.omitted)
+    };
+    let change_count = format_count(timeline.changes.len(), "change");
+    lines.push(format!(
+        "{change_count}{omitted_suffix}; {} in the last {}",
+        format_count(writes, "write"),
+        format_duration(covered_duration)
+    ));
+    lines.join("\n")
+}
+
+/// Describes a change of a node's state or of a service instance's health as text for the user.
+fn describe_change(change: &TimelineChangeBody) -> String {
+    let TimelineChangeBody { node, state, was, health, checked, reason, evidence, .. } = change;
+    if let Some(state) = state {
+        return describe_node_change(node, state, was.as_deref(), evidence, false);
+    }
+    let description = match health.as_deref() {
+        Some("passing") if *checked == Some(false) => "passing, without a check".to_owned(),
+        Some("maintenance") => "in maintenance".to_owned(),
+        health => escape_for_terminal(health.unwrap_or("-")),
+    };
+    match reason {
+        Some(reason) => format!("{description}: {}", escape_for_terminal(reason)),
+        None => description,
+    }
+}
+
+/// Describes the change of `node` from `previous_state` to `state`, with the failure detector's reasons for
+/// the change. If `verbose` is true, the cause and phi are always included.
+pub(crate) fn describe_node_change(
+    node: &str,
+    state: &str,
+    previous_state: Option<&str>,
+    evidence: &EvidenceBody,
+    verbose: bool,
+) -> String {
+    let description = match (state, previous_state) {
+        ("departed", _) => "left".to_owned(),
+        ("live", Some("suspected")) => "live, no longer suspected".to_owned(),
+        ("live", Some("unreachable" | "departed")) => "returned".to_owned(),
+        _ => escape_for_terminal(state),
+    };
+    let evidence = evidence.describe(node, verbose);
+    if evidence.is_empty() { description } else { format!("{description}: {}", evidence.join("; ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+    use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
+
+    #[test]
+    fn timeline_table_describes_each_change() {
+        let some_string = |text: &str| Some(text.to_owned());
+        let node_change = |second: u8, state: &str, previous_state: Option<&str>| TimelineChangeBody {
+            at: format!("2020-01-01T00:00:{second:02}.000Z"),
+            node: "api-3".to_owned(),
+            state: some_string(state),
+            was: previous_state.map(str::to_owned),
+            ..TimelineChangeBody::default()
+        };
+        let instance_change = |second: u8, health: &str, reason: Option<&str>| TimelineChangeBody {
+            service: some_string("pay"),
+            id: some_string("80"),
+            health: some_string(health),
+            state: None,
+            checked: Some(reason.is_some()),
+            reason: reason.map(str::to_owned),
+            ..node_change(second, "", None)
+        };
+        let bucket = CountBucketBody { at: String::new(), writes: 7, live: 2, suspected: 0, unreachable: 0 };
+        let timeline = TimelineBody {
+            at: String::new(),
+            began: "2019-01-01T00:00:00.000Z".to_owned(),
+            changes: vec![
+                node_change(1, "joined", None),
+                node_change(2, "unreachable", Some("joined")),
+                node_change(3, "live", Some("unreachable")),
+                instance_change(4, "passing", None),
+                instance_change(5, "failing", Some("it takes no connection")),
+                node_change(6, "departed", Some("live")),
+            ],
+            omitted: 3,
+            counts: CountSeriesBody { every_ms: 10_000, values: vec![bucket] },
+        };
+        expect![[r#"
+            AT                        NODE   INSTANCE  CHANGE
+            2020-01-01T00:00:01.000Z  api-3  -         joined
+            2020-01-01T00:00:02.000Z  api-3  -         unreachable
+            2020-01-01T00:00:03.000Z  api-3  -         returned
+            2020-01-01T00:00:04.000Z  api-3  pay 80    passing, without a check
+            2020-01-01T00:00:05.000Z  api-3  pay 80    failing: it takes no connection
+            2020-01-01T00:00:06.000Z  api-3  -         left
+            6 changes, and 3 more that are no longer kept; 7 writes in the last 1h"#]]
+        .assert_eq(&format_timeline_table(&timeline, Duration::from_secs(3_600)));
+    }
+}

@@ -1,0 +1,205 @@
+//! Implements `tidings watch`, which prints a snapshot of the cluster and then one line per event.
+//!
+//! The events arrive as server-sent events (SSE). After a disconnect, the client reconnects and resumes with
+//! `Last-Event-ID`. `tidings subscribe` uses the same reader.
+
+use std::collections::BTreeMap;
+use std::io::BufRead;
+use std::ops::ControlFlow;
+use std::thread::sleep;
+use std::time::Duration;
+
+use tidings_api::json_bodies::MemberBody;
+use tidings_api::error::CliError;
+use tidings_api::event::EventBody;
+use tidings_api::text_format::escape_for_terminal;
+
+use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_encode};
+use crate::key_and_status_commands::{REQUEST_TIMEOUT, format_value_preview};
+use crate::output::{self, OutputFormat};
+
+/// Runs `tidings watch`. Prints events until stdout is closed, or until the agent stops and does not return
+/// soon.
+pub fn run(prefix: &str, only_changes: bool, client_args: &ClientArgs) -> Result<(), CliError> {
+    let path = format!("/v1/events?prefix={}", percent_encode(prefix));
+    let client = AgentClient::new(client_args, REQUEST_TIMEOUT)?;
+    let mut phase = None;
+    follow_events(&client, &path, |json| {
+        let event: EventBody = output::parse_response(json)?;
+        match client_args.output_args.output {
+            // Setting a key to the value that it already had is not a change.
+            _ if only_changes && event.changed == Some(false) => {}
+            OutputFormat::Table | OutputFormat::Wide => print_event(&event, &client, &mut phase)?,
+            OutputFormat::Json | OutputFormat::Jsonl => output::print_line(json)?,
+        }
+        Ok(ControlFlow::Continue(()))
+    })
+}
+
+/// The part of the event stream that is being printed. A stream starts with a snapshot, and sends a new
+/// snapshot whenever the client has missed events.
+enum StreamPhase {
+    /// The snapshot of the current state is being printed. The map holds the time at which each node entered
+    /// its membership state, keyed by node name. Nodes for which the agent does not know that time are
+    /// absent.
+    Snapshot(BTreeMap<String, String>),
+    /// The changes that follow the snapshot.
+    Changes,
+}
+
+/// Prints an event in human-readable form, with headings that separate the snapshot from later changes.
+/// `phase` is `None` before the first event.
+fn print_event(
+    event: &EventBody,
+    client: &AgentClient,
+    phase: &mut Option<StreamPhase>,
+) -> Result<(), CliError> {
+    if phase.is_none() || event.kind == "gap" {
+        if event.kind == "gap" {
+            output::print_line(&format_event(event))?;
+        }
+        let members: Vec<MemberBody> = output::parse_response(&client.get("/v1/members")?)?;
+        let state_since = members.into_iter().filter_map(|member| Some((member.name, member.since?)));
+        *phase = Some(StreamPhase::Snapshot(state_since.collect()));
+        output::print_line("now:")?;
+    }
+    match phase {
+        _ if event.kind == "gap" => Ok(()),
+        _ if event.kind == "synced" => {
+            *phase = Some(StreamPhase::Changes);
+            output::print_line("changes:")
+        }
+        // Skip this event, because the next one has the node's current state.
+        Some(StreamPhase::Snapshot(_)) if event.kind == "joined" => Ok(()),
+        Some(StreamPhase::Snapshot(state_since)) => {
+            let is_key_event = event.key.is_some();
+            let timestamp =
+                state_since.get(&event.node).filter(|_| !is_key_event).cloned().unwrap_or_default();
+            let kind = if is_key_event { "key".to_owned() } else { event.kind.clone() };
+            let phi = None;
+            let cause = None;
+            output::print_line(&format_event(&EventBody { at: timestamp, kind, phi, cause, ..event.clone() }))
+        }
+        Some(StreamPhase::Changes) | None => output::print_line(&format_event(event)),
+    }
+}
+
+/// Passes the JSON of each server-sent event at `path` to `on_event`, until `on_event` returns `Break`.
+/// Reconnects whenever the stream ends.
+pub(crate) fn follow_events(
+    client: &AgentClient,
+    path: &str,
+    mut on_event: impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
+) -> Result<(), CliError> {
+    let mut last_event_id = String::new();
+    let mut stream = client.open_event_stream(path, None)?;
+    loop {
+        if read_sse_events(stream, &mut last_event_id, &mut on_event)?.is_break() {
+            return Ok(());
+        }
+        stream = reconnect(client, path, &last_event_id)?;
+    }
+}
+
+/// Passes the events in `stream` to `on_event` and updates `last_event_id`. Returns `Continue` when the
+/// stream ends, or `Break` if `on_event` does.
+///
+/// Events with an `event:` name carry information about the stream itself, so only their ID is used.
+fn read_sse_events(
+    stream: impl BufRead,
+    last_event_id: &mut String,
+    on_event: &mut impl FnMut(&str) -> Result<ControlFlow<()>, CliError>,
+) -> Result<ControlFlow<()>, CliError> {
+    let mut event_id = None;
+    let mut event_name = None;
+    let mut data = None;
+    for line in stream.lines() {
+        let Ok(line) = line else { return Ok(ControlFlow::Continue(())) };
+        if !line.is_empty() {
+            let (field, value) = line.split_once(':').unwrap_or((&line, ""));
+            let value = value.strip_prefix(' ').unwrap_or(value).to_owned();
+            match field {
+                "id" => event_id = Some(value),
+                "event" => event_name = Some(value),
+                "data" => data = Some(value),
+                _ => {}
+            }
+            continue;
+        }
+        // Only a blank line completes an event. The agent resends an incomplete event after the reconnect.
+        if let (None, Some(json)) = (event_name.take(), data.take())
+            && on_event(&json)?.is_break()
+        {
+            return Ok(ControlFlow::Break(()));
+        }
+        if let Some(id) = event_id.take() {
+            *last_event_id = id;
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+/// Reopens the event stream after `last_event_id`. Gives up after [`MAX_RECONNECT_ATTEMPTS`] retries.
+fn reconnect(client: &AgentClient, path: &str, last_event_id: &str) -> Result<EventStream, RequestError> {
+    let mut retries = 0;
+    loop {
+        // Wait before the first attempt too, because an agent that is shutting down would accept the request
+        // and close the stream at once.
+        sleep(RECONNECT_DELAY);
+        match client.open_event_stream(path, Some(last_event_id)) {
+            Ok(stream) => return Ok(stream),
+            Err(error) if retries == MAX_RECONNECT_ATTEMPTS => return Err(error),
+            Err(_) => retries += 1,
+        }
+    }
+}
+
+/// Formats an event as one human-readable line.
+fn format_event(event: &EventBody) -> String {
+    let mut parts = vec![
+        format!("{:<24}", event.at),
+        format!("{:<11}", escape_for_terminal(&event.kind)),
+        escape_for_terminal(&event.node),
+    ];
+    parts.extend(event.key.as_deref().map(escape_for_terminal));
+    parts.extend(event.value.as_ref().map(format_value_preview));
+    parts.extend(event.changed.filter(|changed| !changed).map(|_| "(as before)".to_owned()));
+    parts.extend(event.phi.map(|phi| format!("phi {phi:.1}")));
+    parts.extend(event.cause.as_deref().map(escape_for_terminal));
+    parts.extend(event.address.map(|address| address.to_string()));
+    parts.extend(event.end.as_deref().map(escape_for_terminal));
+    parts.extend(event.missed.map(|missed| format!("{missed} missed")));
+    parts.join("  ")
+}
+
+/// The maximum number of retries when the agent is unreachable. With [`RECONNECT_DELAY`] between them, the
+/// retries take ten seconds, which is enough for the agent to restart.
+pub(crate) const MAX_RECONNECT_ATTEMPTS: u32 = 40;
+/// The delay before each attempt to reconnect.
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_sse_events_only_update_the_last_event_id() {
+        let named_events = ": here\n\nevent: here\nid: 7\ndata:\n\nevent: later\nid: 8\ndata: {}\n\n";
+        let text = format!("{named_events}data: 1\n\nid: 9\ndata: 2");
+        let mut last_event_id = String::new();
+        let mut received = Vec::new();
+        let mut on_event = |json: &str| {
+            received.push(json.to_owned());
+            Ok(ControlFlow::Continue(()))
+        };
+        assert!(
+            read_sse_events(text.as_bytes(), &mut last_event_id, &mut on_event)
+                .is_ok_and(|flow| flow.is_continue())
+        );
+        assert_eq!(
+            (last_event_id.as_str(), received),
+            ("8", vec!["1".to_owned()]),
+            "the last event did not come whole"
+        );
+    }
+}

@@ -1,0 +1,499 @@
+//! The agent's catalog of all nodes' service instances, with the indexes that Consul's blocking queries wait
+//! on.
+//!
+//! Consul's indexes come from its Raft log. Here, an index is the time in milliseconds at which this agent
+//! noticed a change, raised if necessary so that it always increases. Indexes therefore need no storage, and
+//! keep increasing across a restart of the agent. Indexes from different agents cannot be compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::Deserialize;
+use serde_json::Value;
+use tidings_services::{Health, Registration};
+
+use crate::health_check::Status;
+use crate::service_instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
+use crate::name_conversion;
+
+/// A node in the Consul catalog. Every cluster member that has not left appears as such a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Host {
+    /// The node's IP address.
+    pub address: IpAddr,
+    /// Whether the node is running and reachable, which determines its `serfHealth` check.
+    pub is_up: bool,
+}
+
+/// A service instance on any node, as Consul clients see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CatalogInstance {
+    pub(crate) service: ConsulService,
+    /// Whether the instance has no address of its own, so that responses show its node's address instead.
+    pub(crate) uses_node_address: bool,
+    pub(crate) checks: Vec<GossipedHealthCheckResult>,
+}
+
+/// The gossiped result of one health check of an instance.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct GossipedHealthCheckResult {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) status: Status,
+    pub(crate) output: String,
+    #[serde(default)]
+    pub(crate) notes: String,
+}
+
+/// The identity of a service instance: its node's name, and the gossip state key that holds its registration.
+type NodeAndRegistrationKey = (String, String);
+
+/// Returns the lower-case form under which a service's name is looked up. Consul ignores case in lookups, but
+/// shows each instance with the spelling that it was registered with.
+pub(crate) fn lowercase_service_name(name: &str) -> String {
+    name.to_lowercase()
+}
+
+/// One service's instances and its blocking-query index. Service names that differ only in case share one
+/// entry.
+#[derive(Debug, Default)]
+struct IndexedService {
+    modify_index: u64,
+    /// The service's instances. A service stays listed after its last instance is gone, so that its
+    /// blocking-query index is remembered.
+    instance_keys: BTreeSet<NodeAndRegistrationKey>,
+}
+
+/// An agent's view of all nodes and their service instances, from which it answers Consul's read requests.
+#[derive(Debug)]
+pub struct Directory {
+    pub(crate) local_node: String,
+    pub(crate) datacenter: String,
+    pub(crate) hosts: BTreeMap<String, Host>,
+    /// Each instance, with the version of the write that it was parsed from.
+    instances: BTreeMap<NodeAndRegistrationKey, (u64, CatalogInstance)>,
+    /// The services, keyed by their names in lower case.
+    services: BTreeMap<String, IndexedService>,
+    /// The blocking-query index that is reported for a service with no entry in `services`.
+    unknown_service_index: u64,
+    /// The blocking-query index of the most recent change to any service or node.
+    latest_index: u64,
+    /// The services that have changed since the last call to [`Self::take_changes`].
+    changed_services: BTreeSet<String>,
+}
+
+/// Bounds the memory for services without instances, which are kept only to remember their blocking-query
+/// indexes. These services are dropped once the number of services exceeds the number of instances by this
+/// much.
+const MAX_EMPTY_SERVICES: usize = 10_000;
+
+/// The data that a blocking query watches, which determines the changes that wake it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum WatchScope {
+    /// One service. A parsed [`ReadRequest`](crate::ReadRequest) gives the name in lower case.
+    Service(String),
+    /// All services and nodes.
+    All,
+    /// Data that never changes, because Tidings does not have it. An example is Consul's key-value store.
+    Nothing,
+}
+
+impl Directory {
+    /// Creates an empty directory for the agent of `local_node`. `now_ms`, the time in milliseconds since the
+    /// Unix epoch, becomes the initial index.
+    #[must_use]
+    pub fn new(local_node: &str, datacenter: &str, now_ms: u64) -> Self {
+        Self {
+            local_node: local_node.to_owned(),
+            datacenter: datacenter.to_owned(),
+            hosts: BTreeMap::new(),
+            instances: BTreeMap::new(),
+            services: BTreeMap::new(),
+            unknown_service_index: now_ms.max(1),
+            latest_index: now_ms.max(1),
+            changed_services: BTreeSet::new(),
+        }
+    }
+
+    /// Replaces the set of nodes, and marks the services on any changed node as changed. `hosts` must not
+    /// include nodes that have left.
+    pub fn set_hosts(&mut self, hosts: BTreeMap<String, Host>, now_ms: u64) {
+        if hosts == self.hosts {
+            return;
+        }
+        let previous_hosts = std::mem::replace(&mut self.hosts, hosts);
+        let has_host_changed = |node: &String| previous_hosts.get(node) != self.hosts.get(node);
+        let affected_instances = self.instances.iter().filter(|((node, _), _)| has_host_changed(node));
+        let affected_services: BTreeSet<_> =
+            affected_instances.map(|(_, (_, instance))| instance.service.name.clone()).collect();
+        self.advance_index(now_ms);
+        for name in affected_services {
+            self.mark_service_changed(&name);
+        }
+    }
+
+    /// Applies a write to one of `node`'s keys. `value` is `None` if the key was deleted. Keys that are not
+    /// service registrations are ignored.
+    pub fn apply_key_update(
+        &mut self,
+        node: &str,
+        key: &str,
+        version: u64,
+        value: Option<&[u8]>,
+        now_ms: u64,
+    ) {
+        if Registration::parse_key(key).is_none() {
+            return;
+        }
+        let instance_key = (node.to_owned(), key.to_owned());
+        let instance = value.and_then(|value| CatalogInstance::from_key_value(key, value));
+        let previous = match &instance {
+            Some(instance) => self.instances.insert(instance_key.clone(), (version, instance.clone())),
+            None => self.instances.remove(&instance_key),
+        };
+        let previous = previous.map(|(_, instance)| instance);
+        if previous == instance {
+            return;
+        }
+        self.advance_index(now_ms);
+        if let Some(previous) = previous {
+            self.mark_service_changed(&previous.service.name).instance_keys.remove(&instance_key);
+        }
+        if let Some(instance) = instance {
+            self.mark_service_changed(&instance.service.name).instance_keys.insert(instance_key);
+        }
+        if self.services.len() > MAX_EMPTY_SERVICES + self.instances.len() {
+            // Unknown services get the latest index from now on, so that no dropped service's index
+            // decreases.
+            self.services.retain(|_, service_index| !service_index.instance_keys.is_empty());
+            self.unknown_service_index = self.latest_index;
+        }
+    }
+
+    /// Removes every instance whose node and key are not in `keys_to_keep`. Use this to resynchronise after
+    /// missing events.
+    pub fn retain_keys(&mut self, keys_to_keep: &BTreeSet<(String, String)>, now_ms: u64) {
+        let stale_keys: Vec<_> = self
+            .instances
+            .keys()
+            .filter(|instance_key| !keys_to_keep.contains(instance_key))
+            .cloned()
+            .collect();
+        for (node, key) in stale_keys {
+            self.apply_key_update(&node, &key, 0, None, now_ms);
+        }
+    }
+
+    /// Removes all instances of a node that the cluster has forgotten.
+    pub fn forget_node(&mut self, node: &str, now_ms: u64) {
+        let keys_to_keep = self.instances.keys().filter(|(owner, _)| owner != node).cloned().collect();
+        self.retain_keys(&keys_to_keep, now_ms);
+    }
+
+    fn advance_index(&mut self, now_ms: u64) {
+        self.latest_index = now_ms.max(self.latest_index + 1);
+    }
+
+    fn mark_service_changed(&mut self, name: &str) -> &mut IndexedService {
+        let name = lowercase_service_name(name);
+        self.changed_services.insert(name.clone());
+        let service_index = self.services.entry(name).or_default();
+        service_index.modify_index = self.latest_index;
+        service_index
+    }
+
+    /// Returns and clears the lower-case names of the services that have changed since the last call.
+    ///
+    /// A node can change without affecting any service. To watch [`WatchScope::All`], compare the
+    /// [index](Self::index) of that scope instead of using this list.
+    pub fn take_changes(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.changed_services)
+    }
+
+    /// Returns the index of the latest change within `scope`, which is the value of `X-Consul-Index`.
+    #[must_use]
+    pub fn index(&self, scope: &WatchScope) -> u64 {
+        match scope {
+            WatchScope::Service(name) => self
+                .services
+                .get(&lowercase_service_name(name))
+                .map_or(self.unknown_service_index, |service_index| service_index.modify_index),
+            WatchScope::All => self.latest_index,
+            WatchScope::Nothing => 1,
+        }
+    }
+
+    /// Returns the version of the latest write applied to `node`'s `key`, or `None` if that key holds no
+    /// instance.
+    #[must_use]
+    pub fn key_version(&self, node: &str, key: &str) -> Option<u64> {
+        self.instances.get(&(node.to_owned(), key.to_owned())).map(|(version, _)| *version)
+    }
+
+    /// Returns the key of the local node's instance with the Consul service ID `id`, or `None` if there is no
+    /// such instance.
+    #[must_use]
+    pub fn local_instance_key(&self, id: &str) -> Option<&str> {
+        let local_instances = self.instances.iter().filter(|((node, _), _)| *node == self.local_node);
+        local_instances
+            .filter(|(_, (_, instance))| instance.service.id == id)
+            .map(|((_, key), _)| key.as_str())
+            .next()
+    }
+
+    /// Finds a node by name, ignoring case. An exact match wins, because Tidings node names may differ only
+    /// in case.
+    pub(crate) fn find_host(&self, name: &str) -> Option<(&String, &Host)> {
+        let find_ignoring_case = || self.hosts.iter().find(|(node, _)| node.eq_ignore_ascii_case(name));
+        self.hosts.get_key_value(name).or_else(find_ignoring_case)
+    }
+
+    /// Returns the instances of the service `service_name`, or of all services if it is `None`. Each instance
+    /// comes with its node's name and [`Host`] record. Instances on nodes that have left are omitted.
+    pub(crate) fn instances_on_known_hosts<'a>(
+        &'a self,
+        service_name: Option<&str>,
+    ) -> Vec<(&'a str, &'a Host, &'a CatalogInstance)> {
+        let with_host =
+            |((node, _), (_, instance)): (&'a NodeAndRegistrationKey, &'a (u64, CatalogInstance))| {
+                Some((node.as_str(), self.hosts.get(node)?, instance))
+            };
+        match service_name {
+            None => self.instances.iter().filter_map(with_host).collect(),
+            Some(service_name) => {
+                let Some(service_index) = self.services.get(&lowercase_service_name(service_name)) else {
+                    return Vec::new();
+                };
+                let instance_keys = service_index.instance_keys.iter();
+                instance_keys
+                    .filter_map(|instance_key| with_host(self.instances.get_key_value(instance_key)?))
+                    .collect()
+            }
+        }
+    }
+}
+
+impl CatalogInstance {
+    /// Parses an instance from a gossiped key and value, or returns `None` if they are not a valid
+    /// registration.
+    ///
+    /// If a Consul client registered the instance, the registration's `consul` field reproduces it exactly.
+    /// Otherwise the native Tidings registration is translated to Consul's form.
+    fn from_key_value(key: &str, value: &[u8]) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct ConsulExtension {
+            #[serde(default)]
+            consul: Value,
+        }
+        let registration = Registration::from_value(&value.into())?;
+        let consul_field = serde_json::from_slice::<ConsulExtension>(value).ok()?.consul;
+        let mut instance = Self::from_consul_field(&consul_field)
+            .or_else(|| Self::from_native_registration(key, &registration))?;
+        if registration.health == Health::Maintenance {
+            instance.checks.push(GossipedHealthCheckResult {
+                id: format!("_service_maintenance:{}", instance.service.id),
+                name: "Service Maintenance Mode".to_owned(),
+                status: Status::Critical,
+                output: String::new(),
+                notes: maintenance_reason(&instance.service).to_owned(),
+            });
+        }
+        Some(instance)
+    }
+
+    /// Parses the `consul` field of a registration. Returns `None` if the field is malformed, or is absent
+    /// because no Consul client registered the instance.
+    fn from_consul_field(consul_field: &Value) -> Option<Self> {
+        let service = ConsulService::deserialize(consul_field).ok()?;
+        let checks = consul_field
+            .get("Checks")
+            .map_or(Ok(Vec::new()), Vec::<GossipedHealthCheckResult>::deserialize)
+            .ok()?;
+        Some(Self { service, uses_node_address: false, checks })
+    }
+
+    fn from_native_registration(key: &str, registration: &Registration) -> Option<Self> {
+        let (name, id) = Registration::parse_key(key)?;
+        let Registration { address, port, tags, weight, zone, health, doubtful, reason, .. } = registration;
+        let mut meta = tags.clone();
+        meta.extend(zone.iter().map(|zone| ("zone".to_owned(), zone.clone())));
+        let service = ConsulService {
+            id: format!("{name}:{id}"),
+            name: name.to_string(),
+            tags: name_conversion::to_consul_tags(tags),
+            meta,
+            address: address.map_or_else(String::new, |ip| ip.to_string()),
+            port: *port,
+            tagged_addresses: BTreeMap::<String, TaggedAddress>::new(),
+            weights: Weights { passing: *weight, warning: 1 },
+            reason: String::new(),
+        };
+        let status = match health {
+            Health::Failing => Status::Critical,
+            Health::Passing if *doubtful => Status::Warning,
+            // Maintenance is reported as a separate check.
+            Health::Passing | Health::Maintenance => Status::Passing,
+        };
+        let check = GossipedHealthCheckResult {
+            id: format!("service:{}", service.id),
+            name: format!("Service '{name}' check"),
+            status,
+            output: reason.clone().unwrap_or_default(),
+            notes: String::new(),
+        };
+        // Not all clients fall back to the node's address when a service has none, so responses fill it in.
+        Some(Self { service, uses_node_address: address.is_none(), checks: vec![check] })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::request::ApiRequest;
+
+    fn directory_with_two_hosts() -> Directory {
+        let mut directory = Directory::new("a", "dc1", 1_000);
+        let host = |last_octet| Host { address: [10, 0, 0, last_octet].into(), is_up: true };
+        directory.set_hosts([("a".to_owned(), host(1)), ("b".to_owned(), host(2))].into(), 1_000);
+        directory
+    }
+
+    fn response_json(directory: &Directory, path: &str) -> Value {
+        let path: Vec<_> = path.split('/').map(str::to_owned).collect();
+        match ApiRequest::parse("GET", &path, &[], b"", "dc1") {
+            Ok(ApiRequest::Question(request)) => directory.answer(&request).expect("an answer"),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    const NATIVE_WEB_REGISTRATION: &[u8] =
+        br#"{"port": 80, "tags": {"primary": "", "version": "2"}, "zone": "a", "weight": 3}"#;
+    const USER_SERVICE_CONSUL_REGISTRATION: &[u8] = br#"{"port": 90, "consul": {"ID": "u:1", "Service": "user.rpc", "Checks": [["ttl", "heartbeat", "warning", "slow"]]}}"#;
+
+    #[test]
+    fn lists_both_native_and_consul_registrations() {
+        let mut directory = directory_with_two_hosts();
+        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        directory.apply_key_update(
+            "b",
+            "service/user-rpc/u-1",
+            2,
+            Some(USER_SERVICE_CONSUL_REGISTRATION),
+            1_100,
+        );
+        directory.apply_key_update("b", "service/web/80/load", 3, Some(b"7"), 1_100);
+        assert_eq!(
+            response_json(&directory, "catalog/services"),
+            json!({"user.rpc": [], "web": ["primary", "version=2"]})
+        );
+        let web_entry = &response_json(&directory, "health/service/web")[0];
+        assert_eq!(web_entry["Service"]["Address"], "10.0.0.2", "the instance has its node's address");
+        assert_eq!(
+            (&web_entry["Service"]["ID"], &web_entry["Service"]["Meta"]["zone"]),
+            (&json!("web:80"), &json!("a"))
+        );
+        assert_eq!(
+            (&web_entry["Checks"][0]["CheckID"], &web_entry["Checks"][1]["Status"]),
+            (&json!("serfHealth"), &json!("passing"))
+        );
+        let user_entry = &response_json(&directory, "catalog/service/user.rpc")[0];
+        assert_eq!(
+            (&user_entry["ServiceID"], &user_entry["ServiceAddress"], &user_entry["ServicePort"]),
+            (&json!("u:1"), &json!(""), &json!(0))
+        );
+        assert_eq!(response_json(&directory, "health/checks/user.rpc")[0]["Output"], "slow");
+        assert_eq!(
+            response_json(&directory, "health/state/any").as_array().map(Vec::len),
+            Some(4),
+            "two node checks and two service checks"
+        );
+    }
+
+    #[test]
+    fn invalid_consul_field_falls_back_to_the_native_registration() {
+        let mut directory = directory_with_two_hosts();
+        directory.apply_key_update(
+            "b",
+            "service/web/80",
+            1,
+            Some(br#"{"port": 80, "consul": {"ID": 7}}"#),
+            1_100,
+        );
+        directory.apply_key_update("b", "service/web/81", 1, Some(br#"{"port": "a"}"#), 1_100);
+        assert_eq!(response_json(&directory, "health/service/web").as_array().map(Vec::len), Some(1));
+    }
+
+    #[test]
+    fn blocking_query_index_never_decreases() {
+        let mut directory = directory_with_two_hosts();
+        let web_scope = WatchScope::Service("web".to_owned());
+        let mut last_index = directory.index(&web_scope);
+        let mut has_index_advanced = |directory: &Directory| {
+            let previous_index = std::mem::replace(&mut last_index, directory.index(&web_scope));
+            last_index > previous_index
+        };
+        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 500);
+        assert!(has_index_advanced(&directory), "although the clock was put back");
+        directory.apply_key_update("b", "service/web/80", 2, Some(NATIVE_WEB_REGISTRATION), 2_000);
+        directory.apply_key_update(
+            "b",
+            "service/user-rpc/u-1",
+            3,
+            Some(USER_SERVICE_CONSUL_REGISTRATION),
+            2_000,
+        );
+        assert!(!has_index_advanced(&directory), "nothing has changed");
+        directory.apply_key_update("b", "service/web/80", 4, None, 3_000);
+        assert!(has_index_advanced(&directory) && response_json(&directory, "health/service/web") == json!([]));
+        for number in 0..=u64::try_from(MAX_EMPTY_SERVICES).expect("a small number") {
+            let key = format!("service/gone-{number}/1");
+            directory.apply_key_update("b", &key, 5, Some(br#"{"port": 80}"#), 4_000);
+            directory.apply_key_update("b", &key, 6, None, 4_000);
+        }
+        assert!(
+            has_index_advanced(&directory) && directory.services.len() < MAX_EMPTY_SERVICES,
+            "services without instances are dropped beyond the limit"
+        );
+    }
+
+    #[test]
+    fn crashed_node_is_critical_and_departed_node_is_omitted() {
+        let mut directory = directory_with_two_hosts();
+        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        directory.take_changes();
+        let mut hosts = directory.hosts.clone();
+        hosts.entry("b".to_owned()).and_modify(|host| host.is_up = false);
+        directory.set_hosts(hosts.clone(), 1_200);
+        assert_eq!(directory.take_changes(), ["web".to_owned()].into());
+        assert_eq!(response_json(&directory, "health/service/web")[0]["Checks"][0]["Status"], "critical");
+        hosts.remove("b");
+        directory.set_hosts(hosts, 1_300);
+        assert_eq!(response_json(&directory, "catalog/services"), json!({}));
+        directory.forget_node("b", 1_400);
+        assert!(directory.instances.is_empty());
+    }
+
+    #[test]
+    fn instance_with_uncertain_health_has_warning_status() {
+        let mut directory = directory_with_two_hosts();
+        let value = Registration::new(9042).doubtful("no answer").to_value();
+        directory.apply_key_update("b", "service/db/1", 1, Some(value.as_bytes()), 1_100);
+        let check = &response_json(&directory, "health/checks/db")[0];
+        assert_eq!((&check["Status"], &check["Output"]), (&json!("warning"), &json!("no answer")));
+    }
+
+    #[test]
+    fn maintenance_appears_as_an_additional_check() {
+        let mut directory = directory_with_two_hosts();
+        let value = br#"{"port": 80, "health": "maintenance", "consul": {"ID": "w", "Service": "web", "Reason": "upgrade"}}"#;
+        directory.apply_key_update("a", "service/web/w", 1, Some(value), 1_100);
+        let check = &response_json(&directory, "agent/checks")["_service_maintenance:w"];
+        assert_eq!(
+            (&check["Name"], &check["Notes"]),
+            (&json!("Service Maintenance Mode"), &json!("upgrade"))
+        );
+        assert_eq!(directory.local_instance_key("w"), Some("service/web/w"));
+    }
+}

@@ -1,0 +1,268 @@
+//! Tracks owners whose updates this node may have missed (PROTOCOL.md, "Outdated owners").
+//!
+//! An owner can be live while this node's copy of it is stale, for example just after a partition heals or
+//! over a one-way link. This module records such gaps, asks the owners directly, and reports the gaps to
+//! peers and to the user.
+
+use super::Gossiper;
+use super::over_limit_owners::{MAX_REPORTED_OWNERS, is_replica_behind};
+use crate::protocol::failure::detection_rules::DetectionRules;
+use crate::protocol::failure::unresponsive_nodes::ONE_WAY_LOSS_MIN_FAILED_PROBES;
+use crate::protocol::peers::address_book::AddressBook;
+use crate::protocol::transfer::rejected_owners::RejectedOwners;
+use crate::protocol::transfer::stale_owners::{ReplicaLag, StaleOwners};
+use crate::state::cluster::Cluster;
+use crate::state::outbox::Outbox;
+use crate::types::config::Config;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::{NodeId, NodeName};
+use crate::types::time::{Moment, Time};
+use crate::wire::message::Ack;
+use crate::wire::size;
+
+/// The number of intervals for which this node waits for gossip to deliver an owner's updates, or to reveal
+/// that some are missing.
+const UPDATE_WAIT_INTERVALS: u32 = 3;
+/// The maximum number of owners that are asked for missing updates in one round.
+const MAX_PROBES_PER_ROUND: usize = 4;
+
+impl Gossiper {
+    /// Returns the handler that records which updates this node has missed.
+    pub(super) fn staleness_tracker(&mut self) -> StalenessTracker<'_> {
+        StalenessTracker {
+            config: &self.config,
+            cluster: &self.cluster,
+            address_book: &self.address_book,
+            stale_owners: &mut self.stale_owners,
+            outbox: &mut self.outbox,
+        }
+    }
+
+    /// Returns a read-only view of the updates that this node is known to lack.
+    pub(super) fn missing_updates(&self) -> MissingUpdates<'_> {
+        MissingUpdates {
+            config: &self.config,
+            cluster: &self.cluster,
+            address_book: &self.address_book,
+            rejected_owners: &self.rejected_owners,
+            stale_owners: &self.stale_owners,
+            detection_rules: DetectionRules {
+                now: self.schedule.now,
+                config: &self.config,
+                cluster: &self.cluster,
+                contacts: &self.address_book,
+                detector: &self.detector,
+            },
+        }
+    }
+
+    /// Asks owners directly for updates that gossip has not delivered. Either the updates arrive, or the
+    /// failed probes show that the owner cannot be reached.
+    pub(super) fn probe_lagging_owners(&mut self, now: Time) {
+        self.stale_owners.expire(&self.cluster, self.has_joined(), now.moment);
+        let is_due = |&(id, lag): &(NodeId, ReplicaLag)| {
+            let is_overdue = match lag {
+                ReplicaLag::NotYetRequested { since, .. } => now.moment.since(since) >= self.config.interval,
+                ReplicaLag::ReportedByPeer { .. } => true,
+                ReplicaLag::PossiblyBehind { .. } | ReplicaLag::CatchingUp { .. } => false,
+            };
+            is_overdue && self.address_book.can_gossip_with(id) && !self.missing_updates().is_link_one_way(id)
+        };
+        let overdue_owners =
+            self.stale_owners.lagging_owners(&self.cluster, now.moment).filter(is_due).map(|(id, _)| id);
+        let probe_targets: Vec<_> = overdue_owners.take(MAX_PROBES_PER_ROUND).collect();
+        for id in probe_targets {
+            self.detection_handler(now).queue_extra_probe(id);
+        }
+    }
+
+    /// Records a response from owner `id`. Call it before the owner's count of missed responses is reset,
+    /// because that count decides whether this node's replica of the owner was outdated.
+    pub(super) fn on_lagging_owner_answer(&mut self, now: Time, id: NodeId) {
+        if self.stale_owners.is_tracked(id) {
+            let is_outdated = self
+                .missing_updates()
+                .outdated_replica_lags(now.moment)
+                .any(|(outdated_id, _)| outdated_id == id);
+            self.stale_owners.on_owner_response(id, is_outdated);
+        }
+    }
+
+    /// Compares this node's replica of a message's sender with `digest_entry`, which the sender gave for its
+    /// own state. Call it after the message has been handled.
+    pub(super) fn compare_replica_with_owner(&mut self, now: Time, digest_entry: DigestEntry) {
+        self.staleness_tracker().record_newer_peer_versions(now, digest_entry.id, [&digest_entry]);
+        if self.stale_owners.is_tracked(digest_entry.id)
+            && self.cluster.compare_digest_entry(&digest_entry).is_eq()
+            && !self.socket_backlog.may_hold_stale_datagrams(now.moment, &self.config)
+        {
+            self.stale_owners.confirm_up_to_date(digest_entry.id);
+        }
+    }
+}
+
+/// A read-only view of the updates that this node lacks because it rejects them or cannot request them.
+pub(super) struct MissingUpdates<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    address_book: &'a AddressBook,
+    rejected_owners: &'a RejectedOwners,
+    stale_owners: &'a StaleOwners,
+    detection_rules: DetectionRules<'a>,
+}
+
+impl MissingUpdates<'_> {
+    /// Returns the live owners whose replicas may be out of date at `now`, sorted by name.
+    pub(super) fn outdated_owners(&self, now: Moment) -> Vec<NodeName> {
+        self.detection_rules.sorted_names(self.outdated_replica_lags(now).map(|(id, _)| id))
+    }
+
+    fn outdated_replica_lags(&self, now: Moment) -> impl Iterator<Item = (NodeId, ReplicaLag)> {
+        self.stale_owners.lagging_owners(self.cluster, now).filter(move |&(id, lag)| match lag {
+            ReplicaLag::PossiblyBehind { .. }
+            | ReplicaLag::CatchingUp { .. }
+            | ReplicaLag::ReportedByPeer { .. } => true,
+            ReplicaLag::NotYetRequested { since, .. } => {
+                self.is_link_one_way(id) && now.since(since) >= UPDATE_WAIT_INTERVALS * self.config.interval
+            }
+        })
+    }
+
+    /// Returns the owner versions that this node lacks and should report in an ACK of at most `max_bytes`.
+    /// Also returns the number of bytes left.
+    ///
+    /// An owner that can send but not receive gossips only with the nodes that it already knows, so only
+    /// these nodes see its version. All other nodes, new ones in particular, get only its relayed heartbeats,
+    /// and depend on these reports.
+    pub(super) fn missing_versions_to_report(
+        &self,
+        now: Moment,
+        max_bytes: usize,
+    ) -> (Vec<DigestEntry>, usize) {
+        let missing_entries = self.outdated_replica_lags(now).filter_map(|(id, lag)| match lag {
+            ReplicaLag::NotYetRequested { missing, .. } | ReplicaLag::ReportedByPeer { missing } => {
+                Some(missing)
+            }
+            ReplicaLag::CatchingUp { missing } => {
+                (self.address_book.wrong_address_hints(id).missed_answers > 0).then_some(missing)
+            }
+            ReplicaLag::PossiblyBehind { .. } => None,
+        });
+        self.select_entries_to_report(missing_entries.collect(), max_bytes)
+    }
+
+    fn is_link_one_way(&self, id: NodeId) -> bool {
+        self.address_book.wrong_address_hints(id).missed_answers >= ONE_WAY_LOSS_MIN_FAILED_PROBES
+    }
+
+    /// Selects a few of `digest_entries` to report, a different few in each round. Returns the selection and
+    /// how many of `max_bytes` are left. Selects none if the entries would take more than a third of the
+    /// message.
+    pub(super) fn select_entries_to_report(
+        &self,
+        mut digest_entries: Vec<DigestEntry>,
+        max_bytes: usize,
+    ) -> (Vec<DigestEntry>, usize) {
+        let Some(rotation) = self.cluster.round().checked_rem(digest_entries.len() as u64) else {
+            return (digest_entries, max_bytes);
+        };
+        digest_entries.rotate_left(usize::try_from(rotation).unwrap_or_default());
+        digest_entries.truncate(MAX_REPORTED_OWNERS);
+        let section_len =
+            size::LIST_OVERHEAD + digest_entries.iter().map(size::digest_entry_len).sum::<usize>();
+        if section_len <= max_bytes / 3 {
+            (digest_entries, max_bytes - section_len)
+        } else {
+            (Vec::new(), max_bytes)
+        }
+    }
+
+    /// Returns the rejected updates to report in a SYN of at most `max_bytes`, and the number of bytes left.
+    ///
+    /// Nodes do not relay what they reject. Without these reports, a node would notice the problem only when
+    /// it happens to gossip with the owner, which takes minutes in a large cluster.
+    pub(super) fn rejections_to_report(&self, max_bytes: usize) -> (Vec<DigestEntry>, usize) {
+        let missing_entries = self
+            .rejected_owners
+            .active_rejections(self.cluster, self.detection_rules.now)
+            .map(|(_, missing)| missing);
+        self.select_entries_to_report(
+            missing_entries.filter(|digest_entry| self.cluster.endpoint(digest_entry.id).is_some()).collect(),
+            max_bytes,
+        )
+    }
+
+    /// Returns the owners to fetch over a stream after `ack`. These are the owners that are too large for a
+    /// datagram, and the owners that exceeded this node's limits and whose delta was truncated.
+    ///
+    /// Such an owner may fit the limits again only once all its updates are applied together. See
+    /// [`DeltaBacklog`](crate::protocol::transfer::backlog::DeltaBacklog).
+    pub(super) fn owners_to_stream(&self, ack: &Ack) -> Vec<DigestEntry> {
+        let is_rejected = |delta: &&Delta| {
+            delta.through < delta.max
+                && self.rejected_owners.is_rejected_locally(delta.owner)
+                && self.cluster.endpoint(delta.owner).is_some()
+                && ack.large.iter().all(|large_entry| large_entry.id != delta.owner)
+        };
+        let rejected_deltas = ack.deltas.iter().filter(is_rejected);
+        ack.large
+            .iter()
+            .copied()
+            .chain(rejected_deltas.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }))
+            .collect()
+    }
+}
+
+/// Records which updates this node has missed.
+pub(super) struct StalenessTracker<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    address_book: &'a AddressBook,
+    stale_owners: &'a mut StaleOwners,
+    outbox: &'a mut Outbox,
+}
+
+impl StalenessTracker<'_> {
+    /// Handles a peer's report of owner versions that the peer cannot get. Records the versions that this
+    /// node lacks too.
+    pub(super) fn on_reported_missing_versions(&mut self, now: Time, reported: &[DigestEntry]) {
+        self.mark_reconnected_replicas_stale(now);
+        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
+            if is_replica_behind(self.cluster, now, digest_entry) {
+                self.stale_owners.on_peer_cannot_fetch(self.cluster, *digest_entry);
+            }
+        }
+    }
+
+    /// Marks the replicas of nodes with which contact has just resumed as possibly out of date.
+    pub(super) fn mark_reconnected_replicas_stale(&mut self, now: Time) {
+        for id in std::mem::take(&mut self.outbox.reconnected_nodes) {
+            self.stale_owners.on_contact_resumed(id, now.moment + UPDATE_WAIT_INTERVALS * self.config.interval);
+        }
+    }
+
+    /// Records which of `peer`'s `digest_entries` are newer than this node's replicas. An entry is recorded
+    /// only if its updates might not arrive: the peer has missed a response, or the owner is already tracked
+    /// as possibly outdated.
+    pub(super) fn record_newer_peer_versions<'a>(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        digest_entries: impl IntoIterator<Item = &'a DigestEntry>,
+    ) {
+        self.mark_reconnected_replicas_stale(now);
+        let is_unanswered = self.address_book.wrong_address_hints(peer).missed_answers > 0;
+        if !is_unanswered && self.stale_owners.is_empty() {
+            return;
+        }
+        for digest_entry in digest_entries {
+            if (is_unanswered || self.stale_owners.is_tracked(digest_entry.id))
+                && self.cluster.endpoint(digest_entry.id).is_some()
+                && is_replica_behind(self.cluster, now, digest_entry)
+            {
+                self.stale_owners.on_missing_version(*digest_entry, now.moment);
+            }
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Tracks owners whose updates exceed this node's limits (PROTOCOL.md, "Rejected owners").
+//!
+//! This node's copy of such an owner stays out of date. This module records the cause for diagnostics, and
+//! follows up on the rejections that peers report in their SYNs.
+
+use super::Gossiper;
+use crate::protocol::peers::join_progress::JoinProgress;
+use crate::protocol::transfer::rejected_owners::{RejectedOwner, RejectedOwners, RejectionCause};
+use crate::state::cluster::Cluster;
+use crate::types::config::Config;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::NodeName;
+use crate::types::counter_plausibility;
+use crate::types::snapshot::MemberState;
+use crate::types::time::Time;
+
+/// The maximum number of owners that one message reports as rejected (over the sender's limits) or as
+/// outdated (the sender lacks their updates).
+pub(super) const MAX_REPORTED_OWNERS: usize = 4;
+/// The number of gossip intervals for which this node tries to fetch an update that a peer reports as over
+/// its limits. After that, this node considers its own copy of the owner out of date.
+const REJECTED_UPDATE_FETCH_INTERVALS: u32 = 10;
+
+impl Gossiper {
+    /// Returns the handler that records rejected updates.
+    pub(super) fn rejection_tracker(&mut self) -> RejectionTracker<'_> {
+        RejectionTracker {
+            config: &self.config,
+            cluster: &self.cluster,
+            rejected_owners: &mut self.rejected_owners,
+            join_progress: &mut self.join_progress,
+        }
+    }
+
+    /// Handles a peer's report of updates that exceed the peer's limits, by asking the owners of these
+    /// updates directly. This node then either receives the updates or rejects them too.
+    pub(super) fn on_reported_rejections(&mut self, now: Time, reported: &[DigestEntry]) {
+        for digest_entry in reported.iter().take(MAX_REPORTED_OWNERS) {
+            let is_live = self.cluster.member_state(digest_entry.id) == Some(MemberState::Live);
+            if !is_live
+                || self.rejected_owners.is_rejected_locally(digest_entry.id)
+                || !is_replica_behind(&self.cluster, now, digest_entry)
+            {
+                continue;
+            }
+            let Some(name) = self.cluster.endpoint(digest_entry.id).map(|owner| owner.name().clone()) else {
+                continue;
+            };
+            self.rejected_owners.record_peer_rejection(
+                name,
+                *digest_entry,
+                now.moment + REJECTED_UPDATE_FETCH_INTERVALS * self.config.interval,
+            );
+            self.schedule_pull_if_behind(digest_entry);
+            self.outbox.nodes_awaiting_writes.insert(digest_entry.id);
+        }
+    }
+}
+
+/// Returns whether `digest_entry` is a plausible state of another node that is newer than the replica in
+/// `cluster`. Death certificates do not count.
+pub(super) fn is_replica_behind(cluster: &Cluster, now: Time, digest_entry: &DigestEntry) -> bool {
+    digest_entry.id != cluster.local_id()
+        && digest_entry.certificate_heartbeat().is_none()
+        && counter_plausibility::is_plausible_digest_entry(now.wall, digest_entry)
+        && cluster.compare_digest_entry(digest_entry).is_lt()
+}
+
+/// Records the updates that exceed this node's limits.
+pub(super) struct RejectionTracker<'a> {
+    config: &'a Config,
+    cluster: &'a Cluster,
+    rejected_owners: &'a mut RejectedOwners,
+    join_progress: &'a mut JoinProgress,
+}
+
+impl RejectionTracker<'_> {
+    /// Records that `delta` was refused for `reason`. Returns whether that was because of this node's limits.
+    pub(super) fn on_refused_delta(&mut self, now: Time, delta: &Delta, reason: &str) -> bool {
+        self.join_progress.prune_reached_targets(|target| target.id == delta.owner);
+        let cause = match reason {
+            "full" if delta.digest_entry().certificate_heartbeat().is_none() => RejectionCause::Nodes,
+            "too_large" if self.key_count_after_delta(delta) > 2 * self.config.max_keys => RejectionCause::Keys,
+            "too_large" => RejectionCause::Bytes,
+            _ => return false,
+        };
+        let name = delta.introduction.as_ref().map(|introduction| introduction.name.clone());
+        self.record_rejection(now, DigestEntry { max: delta.max, ..delta.digest_entry() }, name, cause);
+        true
+    }
+
+    /// Returns how many keys the replica of `delta`'s owner would have after applying the delta.
+    fn key_count_after_delta(&self, delta: &Delta) -> usize {
+        let extended_endpoint = self.cluster.endpoint(delta.owner).filter(|_| delta.introduction.is_none());
+        let entries = delta.entries.iter().map(|(key, entry)| (key, entry.value.as_ref()));
+        extended_endpoint
+            .map_or(delta.entries.len(), |endpoint| endpoint.replica().size_after_writes(entries).keys)
+    }
+
+    /// Records that this node has rejected an owner's update. `missing` is the digest entry of the rejected
+    /// state. `introduced_name` is the owner's name, if the update included it.
+    pub(super) fn record_rejection(
+        &mut self,
+        now: Time,
+        missing: DigestEntry,
+        introduced_name: Option<NodeName>,
+        cause: RejectionCause,
+    ) {
+        let known_name = self.cluster.endpoint(missing.id).map(|endpoint| endpoint.name().clone());
+        let name = known_name.or(introduced_name).filter(|name| name.id() == missing.id);
+        if let Some(name) = name
+            && is_replica_behind(self.cluster, now, &missing)
+        {
+            self.rejected_owners.record_local_rejection(
+                self.cluster,
+                RejectedOwner { name, cause },
+                missing,
+                now.moment,
+            );
+        }
+    }
+}

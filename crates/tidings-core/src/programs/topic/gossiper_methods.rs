@@ -1,0 +1,97 @@
+//! The public methods that publish on topics and read them.
+//!
+//! The caller owns each [`TopicReader`], so the state machine keeps no state per subscriber.
+
+use std::time::Duration;
+
+use crate::gossiper::Gossiper;
+use crate::gossiper::program_kernel::ProgramContext;
+use crate::programs::topic::state::TopicsState;
+use crate::programs::topic::{Delivery, PublishError, PublisherSummary, Topic, TopicReader};
+use crate::types::key_value::Value;
+use crate::types::node_name::NodeId;
+use crate::types::time::Time;
+use crate::wire::WireError;
+
+/// # Topics
+///
+/// A topic broadcasts messages to all nodes. A reader gets each publisher's messages in order and at most
+/// once, and a [`Gap`](crate::Gap) in place of any that it missed.
+///
+/// To subscribe, create a [`topic_reader`](Self::topic_reader). Then call [`read_topic`](Self::read_topic)
+/// for each publisher that [`poll_topic_update`](Self::poll_topic_update) returns.
+impl Gossiper {
+    /// Publishes `value` on `topic`, and returns its sequence number. The message is visible immediately, is
+    /// saved with the next write, and is kept for the [retention](crate::Config::retention) time.
+    ///
+    /// # Errors
+    /// Returns a [`PublishError`], and publishes nothing, if the value is too long, if the node's space for
+    /// publications is full, or if the node may not write now.
+    pub fn publish(&mut self, now: Time, topic: &Topic, value: Value) -> Result<u64, PublishError> {
+        self.run_program::<TopicsState, _>(now, |kernel| {
+            kernel.check_writable()?;
+            let ProgramContext { config, own_replica, state: topics, .. } = kernel.context();
+            topics.ensure_capacity(config, own_replica, topic, &value, now)?;
+            kernel.check_publish_rate(value.as_bytes().len())?;
+            let ProgramContext { config, own_replica, state: topics, .. } = kernel.context();
+            let (write, seq) = topics.publish(config, own_replica, topic, value, now);
+            kernel.write_immediately(write);
+            Ok(seq)
+        })
+    }
+
+    /// Returns a summary of each known node's publications on each topic, sorted by topic and then by node.
+    #[must_use]
+    pub fn publisher_summaries(&self) -> Vec<PublisherSummary> {
+        let cluster = self.cluster();
+        let endpoints = cluster.endpoints().ids().iter().filter_map(|id| cluster.endpoint(*id));
+        let mut summaries: Vec<_> = endpoints
+            .flat_map(|endpoint| PublisherSummary::from_replica(endpoint.name(), endpoint.replica()))
+            .collect();
+        summaries.sort_unstable_by(|left, right| (&left.topic, &left.node).cmp(&(&right.topic, &right.node)));
+        summaries
+    }
+
+    /// Returns the next publisher that has something new to [read](Self::read_topic), together with the
+    /// topic.
+    ///
+    /// A topic of `None` means that readers of all topics should read this publisher, because it is in a new
+    /// incarnation and may have lost earlier messages. Forgotten publishers are returned too, because their
+    /// readers may get a gap.
+    pub fn poll_topic_update(&mut self) -> Option<(NodeId, Option<Topic>)> {
+        self.program_context::<TopicsState>().state.poll_update()
+    }
+
+    /// Creates a reader of `topic` that gets all future messages, and the retained messages from the last
+    /// `replay` before `now`.
+    #[must_use]
+    pub fn topic_reader(&self, now: Time, topic: Topic, replay: Duration) -> TopicReader {
+        let cluster = self.cluster();
+        let mut reader = TopicReader::new(topic, replay, self.config().retention, now);
+        for &id in cluster.endpoints().ids() {
+            if let Some(endpoint) = cluster.endpoint(id) {
+                reader.add_initial_publisher(id, endpoint.replica());
+            }
+        }
+        reader
+    }
+
+    /// Creates a reader of `topic` that continues from an earlier reader's
+    /// [`position`](TopicReader::position). That reader may have been on another node.
+    ///
+    /// # Errors
+    /// Returns a [`WireError`] if `position` is malformed.
+    pub fn resume_topic_reader(
+        &self,
+        now: Time,
+        topic: Topic,
+        position: &[u8],
+    ) -> Result<TopicReader, WireError> {
+        TopicReader::resume(topic, position, self.config().retention, now)
+    }
+
+    /// Returns the messages and gaps from `publisher` that `reader` has not had yet, and advances the reader.
+    pub fn read_topic(&self, now: Time, reader: &mut TopicReader, publisher: NodeId) -> Vec<Delivery> {
+        self.topics().read(self.cluster(), reader, publisher, now)
+    }
+}

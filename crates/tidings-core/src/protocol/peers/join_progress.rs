@@ -1,0 +1,234 @@
+//! Tracks a new node's progress in joining its cluster (PROTOCOL.md, "Joining").
+//!
+//! A node has *joined* once it has caught up with a peer that has already joined, up to the state that the
+//! peer held when it responded. The first node of a cluster has no such peer, and *founds* the cluster
+//! instead. A node does so if it has no seeds, or if it and other new nodes searched for a joined node and
+//! found none.
+
+use std::time::Duration;
+
+use crate::types::config::Config;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::NodeId;
+use crate::types::time::Moment;
+use crate::types::version::Generation;
+use crate::wire::message::JoinStatus;
+use crate::wire::transport::StreamId;
+
+/// The number of seeds that a new node contacts in each round of its search for a joined node.
+pub(crate) const SEEDS_PER_ROUND: usize = 8;
+/// The number of times that the search contacts each seed before it considers the seed down.
+const TRIES_PER_SEED: usize = 3;
+/// The maximum number of rounds that a new node spends on trying all its seeds. If there are too many seeds
+/// for this many rounds, it contacts only some of them.
+const MAX_SEARCH_ROUNDS: usize = 16;
+/// The minimum duration of the search for a joined node, regardless of the gossip interval.
+const MIN_SEARCH_DURATION: Duration = Duration::from_secs(2);
+/// After a member of an existing cluster has responded, new nodes do not start a cluster of their own for
+/// this many gossip intervals.
+const JOINED_CONTACT_TTL_INTERVALS: u32 = 60;
+/// The number of gossip intervals without a response from a joined node after which the seeds are contacted
+/// again.
+const SEED_RETRY_INTERVALS: u32 = 5;
+/// The number of gossip intervals after which a joining node stops relying on datagrams, and fetches the
+/// whole state on a stream.
+const STREAM_FALLBACK_INTERVALS: u32 = 3;
+
+/// The id and generation of a peer from which a joining node fetches the cluster state.
+pub(crate) type InitialSyncPeer = (NodeId, Generation);
+
+/// This node's progress in joining its cluster.
+#[derive(Debug, Default)]
+pub(crate) struct JoinProgress {
+    has_joined: bool,
+    /// Whether this node starts a new cluster by itself instead of joining one. `None` unless the driver has
+    /// specified this.
+    pub(crate) starts_new_cluster: Option<bool>,
+    /// The last time at which a joined node is known to have responded to this node or to another new node.
+    /// `None` if none has.
+    joined_peer_seen_at: Option<Moment>,
+    /// The last time at which a joined node responded directly to this node. `None` if none has.
+    joined_peer_answered_at: Option<Moment>,
+    search: JoinedPeerSearch,
+    initial_sync: Option<InitialSync>,
+}
+
+/// The state of the search for a joined node, which runs while only other new nodes respond.
+#[derive(Debug, Default)]
+struct JoinedPeerSearch {
+    started_at: Option<Moment>,
+    /// The number of rounds in which another new node responded. Rounds without a response do not count,
+    /// because this node may have been cut off.
+    answered_round_count: usize,
+    was_answered_this_round: bool,
+}
+
+/// The state of a joining node's first fetch of the cluster state. The node has joined as soon as a stream
+/// has delivered the whole state, or its replicas have caught up with `first_target` or `latest_target`.
+#[derive(Debug)]
+struct InitialSync {
+    started_at: Moment,
+    /// Whether the state comes from other new nodes, because the search found no joined node.
+    is_starting_new_cluster: bool,
+    /// The peer that the state is fetched from, which is the one that responded most recently.
+    source: InitialSyncPeer,
+    /// The stream that is fetching a source's whole state, with that source. `None` if no such stream was
+    /// opened.
+    full_state_stream: Option<(StreamId, InitialSyncPeer)>,
+    /// The versions that this node must reach to have joined, as first reported by a peer. They stay fixed,
+    /// because this node might never reach a target that moves with every write.
+    first_target: Option<TargetVersions>,
+    /// The versions that this node must reach to have joined, as most recently reported by a peer. This is a
+    /// fallback in case `first_target` cannot be reached.
+    latest_target: Option<TargetVersions>,
+}
+
+/// The versions that this node still has to fetch in order to join, as a peer's digest entries.
+type TargetVersions = Vec<DigestEntry>;
+
+impl JoinProgress {
+    pub(crate) fn has_joined(&self) -> bool {
+        self.has_joined
+    }
+
+    pub(crate) fn mark_joined(&mut self) {
+        *self = Self { has_joined: true, ..Self::default() };
+    }
+
+    /// Returns whether this node knows that a joined node exists, and has not finished fetching the cluster
+    /// state.
+    pub(crate) fn is_fetching_initial_state(&self) -> bool {
+        self.joined_peer_seen_at.is_some()
+    }
+
+    /// Returns the status to include in this node's ACKs, or `None` once it has joined.
+    pub(crate) fn join_status(&self, now: Moment, config: &Config) -> Option<JoinStatus> {
+        (!self.has_joined).then(|| JoinStatus { informed_ago: self.time_since_joined_peer(now, config) })
+    }
+
+    fn time_since_joined_peer(&self, now: Moment, config: &Config) -> Option<Duration> {
+        self.joined_peer_seen_at
+            .map(|seen_at| now.since(seen_at))
+            .filter(|elapsed| *elapsed < JOINED_CONTACT_TTL_INTERVALS * config.interval)
+    }
+
+    /// Records a response from a joined node, which becomes the source of the initial fetch.
+    pub(crate) fn on_joined_peer_answer(&mut self, source: InitialSyncPeer, now: Moment) {
+        self.joined_peer_answered_at = Some(now);
+        self.record_joined_peer_contact(now);
+        self.set_sync_source(source, now, false);
+    }
+
+    /// Records a response from a peer that has not joined either. Returns whether this node has finished
+    /// searching its `seed_count` seeds without finding a joined node. In that case, fetching this peer's
+    /// state is enough to join.
+    pub(crate) fn on_unjoined_peer_answer(
+        &mut self,
+        source: InitialSyncPeer,
+        peer_status: JoinStatus,
+        syn_sent_at: Moment,
+        now: Moment,
+        seed_count: usize,
+        config: &Config,
+    ) -> bool {
+        // Measuring from when the SYN was sent keeps the reported time from looking younger after each hop.
+        if let Some(elapsed) = peer_status
+            .informed_ago
+            .filter(|elapsed| *elapsed < JOINED_CONTACT_TTL_INTERVALS * config.interval)
+        {
+            self.record_joined_peer_contact(syn_sent_at - elapsed);
+        }
+        self.search.was_answered_this_round = true;
+        let search_started_at = *self.search.started_at.get_or_insert(now);
+        // The search must outlast the patience, because a joined node may be paused for that long.
+        let rounds_for_seeds = (TRIES_PER_SEED * seed_count).div_ceil(SEEDS_PER_ROUND).min(MAX_SEARCH_ROUNDS);
+        let required_rounds = rounds_for_seeds.max(config.patience as usize + TRIES_PER_SEED);
+        let is_search_over = self.search.answered_round_count >= required_rounds
+            && now.since(search_started_at) >= MIN_SEARCH_DURATION
+            && self.time_since_joined_peer(now, config).is_none();
+        if is_search_over {
+            self.set_sync_source(source, now, true);
+        }
+        is_search_over
+    }
+
+    fn record_joined_peer_contact(&mut self, contact_at: Moment) {
+        self.joined_peer_seen_at = self.joined_peer_seen_at.max(Some(contact_at));
+        self.initial_sync.take_if(|sync| sync.is_starting_new_cluster);
+    }
+
+    fn set_sync_source(&mut self, source: InitialSyncPeer, now: Moment, is_founding: bool) {
+        let new_sync = InitialSync {
+            started_at: now,
+            is_starting_new_cluster: is_founding,
+            source,
+            full_state_stream: None,
+            first_target: None,
+            latest_target: None,
+        };
+        let sync = self.initial_sync.get_or_insert(new_sync);
+        sync.source = source;
+        sync.is_starting_new_cluster = is_founding;
+    }
+
+    /// Begins a gossip round. If this round should search among the seeds for a joined node, returns the
+    /// number of earlier search rounds.
+    pub(crate) fn begin_round(&mut self, now: Moment, config: &Config) -> Option<usize> {
+        let was_answered = std::mem::take(&mut self.search.was_answered_this_round);
+        let has_source = self
+            .joined_peer_answered_at
+            .is_some_and(|answered_at| now.since(answered_at) < SEED_RETRY_INTERVALS * config.interval);
+        if !was_answered || has_source {
+            return None;
+        }
+        self.search.answered_round_count += 1;
+        Some(self.search.answered_round_count - 1)
+    }
+
+    /// Returns whether the initial fetch has taken so long by datagram that a stream should be used.
+    pub(crate) fn is_sync_overdue(&self, now: Moment, config: &Config) -> bool {
+        self.initial_sync
+            .as_ref()
+            .is_some_and(|sync| now.since(sync.started_at) >= STREAM_FALLBACK_INTERVALS * config.interval)
+    }
+
+    /// Records the versions that this node must reach to have joined. `target` holds all of a peer's digest
+    /// entries that are newer than the local ones.
+    pub(crate) fn add_sync_target(&mut self, target: TargetVersions) {
+        if let Some(sync) = &mut self.initial_sync {
+            let slot =
+                if sync.first_target.is_none() { &mut sync.first_target } else { &mut sync.latest_target };
+            *slot = Some(target);
+        }
+    }
+
+    /// Removes the digest entries that this node has caught up with from `first_target` and `latest_target`.
+    /// Marks this node as joined if either list becomes empty.
+    pub(crate) fn prune_reached_targets(&mut self, is_entry_reached: impl Fn(&DigestEntry) -> bool) {
+        let Some(sync) = &mut self.initial_sync else { return };
+        let mut is_any_target_reached = false;
+        for target in [&mut sync.first_target, &mut sync.latest_target].into_iter().flatten() {
+            target.retain(|digest_entry| !is_entry_reached(digest_entry));
+            is_any_target_reached |= target.is_empty();
+        }
+        if is_any_target_reached {
+            self.mark_joined();
+        }
+    }
+
+    /// Records that `stream` fetches the whole state of the node `id`, if that node is the source of the
+    /// initial fetch.
+    pub(crate) fn on_full_state_stream_opened(&mut self, stream: StreamId, id: NodeId) {
+        if let Some(sync) = self.initial_sync.as_mut().filter(|sync| sync.source.0 == id) {
+            sync.full_state_stream = Some((stream, sync.source));
+        }
+    }
+
+    /// Records that `sender` has finished sending on `stream`. Marks this node as joined if that stream was
+    /// the initial full fetch.
+    pub(crate) fn on_stream_complete(&mut self, stream: StreamId, sender: InitialSyncPeer) {
+        if self.initial_sync.as_ref().is_some_and(|sync| sync.full_state_stream == Some((stream, sender))) {
+            self.mark_joined();
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! The bookkeeping for TCP streams, which carry state that is too large for datagrams.
+//!
+//! A node fetches on outbound streams and serves on inbound ones. This module enforces their limits and
+//! deadlines, blocks addresses at which streams fail, and backs off fetches that bring nothing. The driver
+//! does the actual I/O.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::protocol::transfer::delta_backlog::DeltaBacklog;
+use crate::protocol::transfer::delta_pieces::{DeltaReassembler, EncodedDeltaCache};
+use crate::types::config::Config;
+use crate::types::digest_entry::DigestEntry;
+use crate::types::node_name::NodeId;
+use crate::types::time::Moment;
+use crate::wire::transport::{StreamEnd, StreamId};
+
+/// The open streams of a node, their failure history, and the transfers in pieces that replace streams where
+/// those fail.
+///
+/// Invariant: at most [`Self::MAX_OUTBOUND_STREAMS`] outbound and [`Self::MAX_INBOUND_STREAMS`] inbound
+/// streams are open.
+#[derive(Debug)]
+pub(crate) struct Streams {
+    last_stream_id: u64,
+    pub(crate) outbound: BTreeMap<StreamId, OutboundStream>,
+    pub(crate) inbound: BTreeMap<StreamId, InboundStream>,
+    failures_by_address: BTreeMap<SocketAddr, StreamFailures>,
+    /// The fetches that brought nothing usable and must not be repeated yet. Each value holds when the
+    /// backoff ends and how long it is.
+    fetch_backoffs: BTreeMap<(NodeId, FetchScope), (Moment, Duration)>,
+    pub(crate) reassembler: DeltaReassembler,
+    pub(crate) encoded_deltas: EncodedDeltaCache,
+    address_block_duration: Duration,
+}
+
+/// A stream that this node opened to fetch state from a peer.
+#[derive(Debug)]
+pub(crate) struct OutboundStream {
+    pub peer_address: SocketAddr,
+    pub peer_id: NodeId,
+    /// The owners whose state was explicitly requested on this stream.
+    pub requested_owners: BTreeSet<NodeId>,
+    /// Whether the stream also requests the state of all other owners.
+    pub is_full_fetch: bool,
+    /// The owners for which updates have arrived since the stream was opened.
+    pub updated_owners: BTreeSet<NodeId>,
+    pub bytes_received: usize,
+    /// The merged deltas of an owner that exceed the limits if applied one by one. `None` if no delta is held
+    /// back.
+    pub over_limit_deltas: Option<DeltaBacklog>,
+    opened_at: Moment,
+    /// The time at which the last complete message arrived or, before the first one, at which the stream was
+    /// opened.
+    last_message_at: Moment,
+    /// The time at which the stream counts as stalled, unless more bytes arrive first.
+    stall_deadline: Moment,
+}
+
+/// The amount of state that a fetch requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FetchScope {
+    /// The state of one owner.
+    SingleOwner,
+    /// The state of all owners that one peer knows.
+    AllOwners,
+}
+
+/// A stream that a peer opened to fetch state from this node.
+#[derive(Debug)]
+pub(crate) struct InboundStream {
+    /// The peer's digest entries for the owners that still have to be sent. `None` until the peer's request
+    /// arrives.
+    pub unsent_peer_entries: Option<VecDeque<DigestEntry>>,
+    /// The time at which the first response was sent. `None` before that.
+    pub first_response_at: Option<Moment>,
+    /// The time at which the stream is closed. Each response extends this by its transfer time at
+    /// [`MIN_BYTES_PER_SECOND`].
+    close_deadline: Moment,
+}
+
+/// The recent failures of streams to one address.
+#[derive(Debug)]
+struct StreamFailures {
+    blocked_until: Moment,
+    failure_score: u32,
+    last_failure: StreamEnd,
+}
+
+/// The time without incoming data after which a stream counts as stalled.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after which an outbound stream is closed at the next message boundary. The rest is fetched on a
+/// new stream, perhaps from a faster peer.
+const MAX_STREAM_DURATION: Duration = Duration::from_secs(60);
+/// The lowest read rate at which a peer is still served, in bytes per second.
+const MIN_BYTES_PER_SECOND: u64 = 1 << 10;
+
+impl OutboundStream {
+    /// Records that a complete message has arrived. If the message took longer than [`STALL_TIMEOUT`],
+    /// returns the time since the previous message. The heartbeats in such a slow message are older than
+    /// their stated age.
+    pub(crate) fn on_message(&mut self, now: Moment) -> Option<Duration> {
+        self.stall_deadline = now + STALL_TIMEOUT;
+        let transfer_time = now.since(self.last_message_at);
+        self.last_message_at = now;
+        (transfer_time > STALL_TIMEOUT).then_some(transfer_time)
+    }
+
+    /// Returns whether the stream has exceeded its byte limit or its time limit. The time limit does not
+    /// apply while deltas are held back in `backlog` to be merged.
+    pub(crate) fn is_budget_exhausted(&self, now: Moment) -> bool {
+        self.bytes_received > Streams::MAX_BYTES_PER_STREAM
+            || self.over_limit_deltas.is_none() && now.since(self.opened_at) >= MAX_STREAM_DURATION
+    }
+}
+
+impl InboundStream {
+    /// Records that a response of `len` bytes is being sent, and extends the stream's deadline accordingly.
+    pub(crate) fn on_response_sent(&mut self, len: usize, now: Moment) {
+        if self.first_response_at.is_none() {
+            self.first_response_at = Some(now);
+            self.close_deadline = now + MAX_STREAM_DURATION;
+        }
+        self.close_deadline = self.close_deadline + Duration::from_millis(len as u64 * 1_000 / MIN_BYTES_PER_SECOND);
+    }
+}
+
+impl Streams {
+    /// The maximum number of concurrent streams that this node opens.
+    const MAX_OUTBOUND_STREAMS: usize = 4;
+    /// The maximum number of concurrent streams that this node accepts.
+    const MAX_INBOUND_STREAMS: usize = 16;
+    /// The number of received bytes after which an outbound stream is closed. The next stream fetches the
+    /// rest.
+    pub(crate) const MAX_BYTES_PER_STREAM: usize = 64 << 20;
+    /// The maximum number of addresses whose stream failures are remembered. It also limits the number of
+    /// fetch backoffs.
+    const MAX_BLOCKED_ADDRESSES: usize = 1_024;
+    /// The failure score at which an address is blocked for streams. A broken stream scores 1, and a refused
+    /// or stalled stream blocks the address at once.
+    const FAILURE_SCORE_TO_BLOCK: u32 = 3;
+
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            last_stream_id: 0,
+            outbound: BTreeMap::new(),
+            inbound: BTreeMap::new(),
+            failures_by_address: BTreeMap::new(),
+            fetch_backoffs: BTreeMap::new(),
+            reassembler: DeltaReassembler::new(config.max_stream_message_len()),
+            encoded_deltas: EncodedDeltaCache::default(),
+            address_block_duration: 30 * config.interval,
+        }
+    }
+
+    /// Registers a new outbound stream to a peer, and returns its id. Returns `None` if too many outbound
+    /// streams are open.
+    pub(crate) fn open(
+        &mut self,
+        peer_address: SocketAddr,
+        peer_id: NodeId,
+        requested_owners: BTreeSet<NodeId>,
+        is_full_fetch: bool,
+        now: Moment,
+    ) -> Option<StreamId> {
+        if self.outbound.len() >= Self::MAX_OUTBOUND_STREAMS {
+            return None;
+        }
+        let id = self.allocate_stream_id();
+        let outbound_stream = OutboundStream {
+            peer_address,
+            peer_id,
+            requested_owners,
+            is_full_fetch,
+            updated_owners: BTreeSet::new(),
+            bytes_received: 0,
+            over_limit_deltas: None,
+            opened_at: now,
+            last_message_at: now,
+            stall_deadline: now + STALL_TIMEOUT,
+        };
+        self.outbound.insert(id, outbound_stream);
+        Some(id)
+    }
+
+    /// Registers a stream that a peer has opened, and returns its id. Returns `None` if too many inbound
+    /// streams are open.
+    pub(crate) fn accept(&mut self, now: Moment) -> Option<StreamId> {
+        if self.inbound.len() >= Self::MAX_INBOUND_STREAMS {
+            return None;
+        }
+        let id = self.allocate_stream_id();
+        self.inbound.insert(
+            id,
+            InboundStream {
+                unsent_peer_entries: None,
+                first_response_at: None,
+                close_deadline: now + STALL_TIMEOUT,
+            },
+        );
+        Some(id)
+    }
+
+    fn allocate_stream_id(&mut self) -> StreamId {
+        self.last_stream_id += 1;
+        StreamId(self.last_stream_id)
+    }
+
+    /// Records that bytes were transferred on `stream`, which postpones the stall deadline of an outbound
+    /// stream.
+    pub(crate) fn record_progress(&mut self, stream: StreamId, now: Moment) {
+        if let Some(outbound_stream) = self.outbound.get_mut(&stream) {
+            outbound_stream.stall_deadline = now + STALL_TIMEOUT;
+        }
+    }
+
+    /// Records that a fetch brought nothing, or only state that this node rejects. `fetch_target` is not
+    /// fetched again for ten seconds, and each further failure doubles that, up to ten minutes.
+    pub(crate) fn back_off_fetch(&mut self, fetch_target: (NodeId, FetchScope), now: Moment) {
+        const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+        const MAX_BACKOFF: Duration = Duration::from_secs(600);
+        if self.fetch_backoffs.len() >= Self::MAX_BLOCKED_ADDRESSES
+            && !self.fetch_backoffs.contains_key(&fetch_target)
+        {
+            self.fetch_backoffs.pop_first();
+        }
+        if self.is_fetch_backed_off(fetch_target, now) {
+            return; // Concurrent fetches count as one failure.
+        }
+        let backoff = self
+            .fetch_backoffs
+            .get(&fetch_target)
+            .map_or(INITIAL_BACKOFF, |(_, backoff)| (2 * *backoff).min(MAX_BACKOFF));
+        self.fetch_backoffs.insert(fetch_target, (now + backoff, backoff));
+    }
+
+    /// Records that an update of `owner` has arrived, which clears the fetch backoffs for that node.
+    pub(crate) fn on_owner_updated(&mut self, owner: NodeId) {
+        if !self.fetch_backoffs.is_empty() {
+            self.fetch_backoffs.remove(&(owner, FetchScope::SingleOwner));
+            self.fetch_backoffs.remove(&(owner, FetchScope::AllOwners));
+        }
+        // The update that a stream was opened for may arrive another way first, and that must not count as a
+        // fruitless fetch.
+        for outbound_stream in self
+            .outbound
+            .values_mut()
+            .filter(|outbound_stream| outbound_stream.requested_owners.contains(&owner))
+        {
+            outbound_stream.updated_owners.insert(owner);
+        }
+    }
+
+    /// Returns whether `fetch_target` must not be fetched at `now`, because an earlier fetch brought nothing.
+    pub(crate) fn is_fetch_backed_off(&self, fetch_target: (NodeId, FetchScope), now: Moment) -> bool {
+        self.fetch_backoffs.get(&fetch_target).is_some_and(|(backoff_end, _)| *backoff_end > now)
+    }
+
+    /// Returns whether the state of `owner` was explicitly requested in a running transfer, on a stream or in
+    /// pieces.
+    pub(crate) fn is_fetching(&self, owner: NodeId) -> bool {
+        self.reassembler.is_fetching(owner)
+            || self.outbound.values().any(|outbound_stream| outbound_stream.requested_owners.contains(&owner))
+    }
+
+    /// Returns whether no fetch is in progress, on a stream or in pieces.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.outbound.is_empty() && self.reassembler.is_empty()
+    }
+
+    /// Returns whether an outbound stream is fetching the state of all owners.
+    pub(crate) fn has_full_fetch(&self) -> bool {
+        self.outbound.values().any(|outbound_stream| outbound_stream.is_full_fetch)
+    }
+
+    /// Returns the outbound and inbound streams whose deadlines have passed at `now`.
+    pub(crate) fn timed_out_streams(&self, now: Moment) -> Vec<StreamId> {
+        let outbound = self.outbound.iter().map(|(&id, stream)| (id, stream.stall_deadline));
+        let inbound = self.inbound.iter().map(|(&id, stream)| (id, stream.close_deadline));
+        outbound.chain(inbound).filter(|(_, deadline)| *deadline <= now).map(|(id, _)| id).collect()
+    }
+
+    /// Returns the earliest time at which a stream times out or a request for pieces must be repeated.
+    pub(crate) fn next_deadline(&self) -> Option<Moment> {
+        let outbound = self.outbound.values().map(|stream| stream.stall_deadline);
+        let inbound = self.inbound.values().map(|stream| stream.close_deadline);
+        outbound.chain(inbound).chain(self.reassembler.next_retry_at()).min()
+    }
+
+    /// Records that a stream to `address` has failed. Returns whether the address is now blocked for streams.
+    pub(crate) fn record_failure(&mut self, address: SocketAddr, failure: StreamEnd, now: Moment) -> bool {
+        let blocked_until = now + self.address_block_duration;
+        self.failures_by_address.retain(|_, failures| failures.blocked_until > now);
+        if self.failures_by_address.len() >= Self::MAX_BLOCKED_ADDRESSES
+            && !self.failures_by_address.contains_key(&address)
+        {
+            self.failures_by_address.pop_first();
+        }
+        let failures = self.failures_by_address.entry(address).or_insert(StreamFailures {
+            blocked_until,
+            failure_score: 0,
+            last_failure: failure,
+        });
+        failures.blocked_until = blocked_until;
+        failures.last_failure = failure;
+        failures.failure_score += match failure {
+            StreamEnd::Refused | StreamEnd::Stalled => Self::FAILURE_SCORE_TO_BLOCK,
+            StreamEnd::Broken => 1,
+        };
+        failures.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
+    }
+
+    /// Records that a stream to `address` has succeeded, which clears the failures of that address.
+    pub(crate) fn record_success(&mut self, address: SocketAddr) {
+        self.failures_by_address.remove(&address);
+    }
+
+    /// Returns whether `address` is blocked for new streams because of recent failures.
+    pub(crate) fn is_blocked(&self, address: SocketAddr, now: Moment) -> bool {
+        self.failures_by_address.get(&address).is_some_and(|failures| {
+            failures.blocked_until > now && failures.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
+        })
+    }
+
+    /// Returns the addresses at which streams fail, each with its last failure. If streams to an address
+    /// stall, the address stays listed for a while after it is unblocked, because the next attempt takes that
+    /// long to fail.
+    pub(crate) fn blocked_addresses(&self, now: Moment) -> impl Iterator<Item = (SocketAddr, StreamEnd)> {
+        let is_listed = move |failures: &StreamFailures| {
+            let retry_grace =
+                if failures.last_failure == StreamEnd::Stalled { 2 * STALL_TIMEOUT } else { Duration::ZERO };
+            failures.failure_score >= Self::FAILURE_SCORE_TO_BLOCK
+                && failures.blocked_until + retry_grace > now
+        };
+        self.failures_by_address
+            .iter()
+            .filter(move |(_, failures)| is_listed(failures))
+            .map(|(&address, failures)| (address, failures.last_failure))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A fetch that brings nothing is not repeated for a growing delay. Several concurrent failures count as
+    /// one (rule T3 in PROTOCOL.md).
+    #[test]
+    fn empty_fetches_back_off_for_ten_then_twenty_seconds() {
+        let at_seconds = |seconds: i64| Moment::from_micros(seconds * 1_000_000);
+        let mut streams = Streams::new(&Config::new("test"));
+        let fetch_target = (NodeId(1), FetchScope::SingleOwner);
+        for _ in 0..4 {
+            streams.back_off_fetch(fetch_target, at_seconds(0));
+        }
+        assert!(
+            streams.is_fetch_backed_off(fetch_target, at_seconds(9))
+                && !streams.is_fetch_backed_off(fetch_target, at_seconds(10))
+        );
+        streams.back_off_fetch(fetch_target, at_seconds(10));
+        assert!(
+            streams.is_fetch_backed_off(fetch_target, at_seconds(29))
+                && !streams.is_fetch_backed_off(fetch_target, at_seconds(30))
+        );
+        streams.back_off_fetch(fetch_target, at_seconds(30));
+        streams.on_owner_updated(NodeId(1));
+        assert!(!streams.is_fetch_backed_off(fetch_target, at_seconds(31)), "news of it came");
+    }
+}

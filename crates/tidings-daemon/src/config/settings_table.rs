@@ -1,0 +1,978 @@
+//! The table of all agent settings.
+//!
+//! Each entry of [`SETTINGS`] defines a setting's key, its help text, how its value is parsed into
+//! [`AgentConfig`], and how it is displayed. The flag, the environment variable and the key in the file are
+//! derived from the entry.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tidings::NodeName;
+use tidings::config::Mode;
+use tidings_api::listen_address::ApiAddress;
+use tidings_api::user_input::{parse_list, parse_path};
+use tidings_core::Config;
+
+use crate::config::gossip_address::{AdvertiseAddress, parse_listen_address};
+use crate::config::token_scope::TokenScope;
+use crate::config::units::{format_size, parse_duration, parse_size};
+use crate::config::{AgentConfig, node_name_from_hostname};
+use crate::log::{LogFormat, parse_log_filter};
+use crate::services::{LocalInstance, parse_service_tables};
+
+/// The definition of one setting: its key, its help text, and the functions that parse and display its value.
+pub struct SettingSpec {
+    /// The setting's key, for example `data_dir`. The flag (`--data-dir`) and the environment variable
+    /// (`TIDINGS_DATA_DIR`) are derived from it.
+    pub key: &'static str,
+    /// The placeholder that `--help` shows after the flag, for example `FILE` or `ON|OFF`.
+    pub(super) value_name: &'static str,
+    /// The description that `--help` shows.
+    pub(super) help: &'static str,
+    /// A description of the valid values, for error messages.
+    pub(super) valid_values_hint: &'static str,
+    /// Whether the setting's flag may be given several times.
+    pub(super) is_repeatable: bool,
+    /// Parses a value and stores it in the configuration, or returns `None` if the value is invalid.
+    ///
+    /// Flags and environment variables supply strings, while the file can supply any type.
+    pub(super) parse_into: fn(&mut AgentConfig, &Value) -> Option<()>,
+    /// Returns the setting's value in a configuration as JSON, or null if the setting is unset.
+    pub to_json: fn(&AgentConfig) -> Value,
+}
+
+impl SettingSpec {
+    /// Returns the setting's path in the configuration file: its key, or `table.key` if it belongs to a
+    /// table.
+    pub(super) fn toml_path(&self) -> &'static str {
+        match self.key {
+            "allow_requests" => "requests.allow",
+            "cassandra_seed" => "cassandra.seed",
+            "cassandra_cluster" => "cassandra.cluster",
+            "cassandra_partitioner" => "cassandra.partitioner",
+            "cassandra_listen" => "cassandra.listen",
+            "cassandra_advertise" => "cassandra.advertise",
+            key => key,
+        }
+    }
+
+    /// Returns whether the setting can only be given in the file, because its value consists of tables.
+    pub(super) fn is_file_only(&self) -> bool {
+        self.key == "service"
+    }
+
+    /// Returns the name of the setting's flag, without the leading `--`.
+    pub(super) fn flag_name(&self) -> String {
+        self.key.replace('_', "-")
+    }
+
+    /// Returns the setting's keywords for shell completion, such as `on` and `off`. The list is empty if the
+    /// value is free-form.
+    pub(super) fn completion_keywords(&self) -> Vec<String> {
+        if !self.value_name.contains('|') {
+            return Vec::new();
+        }
+        self.value_name.split('|').map(str::to_lowercase).collect()
+    }
+
+    /// Returns the name of the setting's environment variable.
+    pub(super) fn env_var_name(&self) -> String {
+        format!("TIDINGS_{}", self.key.to_uppercase())
+    }
+}
+
+/// All settings of the agent, in the order in which `--help` lists them.
+pub const SETTINGS: &[SettingSpec] = &[
+    SettingSpec {
+        key: "name",
+        value_name: "NAME",
+        help: "The node's name, unique in the cluster, the same after a restart; the host's name by default",
+        valid_values_hint: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.name, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
+        },
+        to_json: |config| json!(config.name.clone().or_else(node_name_from_hostname)),
+    },
+    SettingSpec {
+        key: "listen",
+        value_name: "IP:PORT",
+        help: "The address for gossip. By default (auto), it is port 8434 of the address from which this machine reaches its \
+               first seed on another machine, or 127.0.0.1 without such a seed, where other machines cannot join. Port 0 takes \
+               a free one",
+        valid_values_hint: "an address as 10.0.0.7:8434 or [::1]:8434, or auto; port 0 takes a free one",
+        is_repeatable: false,
+        parse_into: |config, value| match value.as_str()? {
+            "auto" => store_parsed_value(&mut config.gossip_listen_address, None),
+            text => store_parsed_value(&mut config.gossip_listen_address, Some(parse_listen_address(text)?)),
+        },
+        to_json: |config| config.gossip_listen_address.map_or_else(|| json!("auto"), |listen| json!(listen)),
+    },
+    SettingSpec {
+        key: "advertise",
+        value_name: "HOST[:PORT]",
+        help: "The address at which others reach this node, if it differs from --listen: an address, a host, or a network \
+               interface",
+        valid_values_hint: "an address as 10.0.0.7:8434 or [::1]:8434, a host, or a network interface as eth0; port 0, or none, stands for \
+                  the port listened on",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.advertise_address, Some(AdvertiseAddress::parse(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.advertise_address.as_ref().map(ToString::to_string)),
+    },
+    SettingSpec {
+        key: "seed",
+        value_name: "HOST:PORT",
+        help: "The address of any live node of the cluster. May be given several times, or separated by commas in the variable",
+        valid_values_hint: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
+        is_repeatable: true,
+        parse_into: |config, value| store_parsed_value(&mut config.seeds, parse_seeds(value)?),
+        to_json: |config| json!(config.seeds),
+    },
+    SettingSpec {
+        key: "neighbour",
+        value_name: "HOST:PORT",
+        help: "A node to gossip with, instead of seeds, if not all nodes reach each other: this node gossips only with its \
+               neighbours. Given like a seed",
+        valid_values_hint: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
+        is_repeatable: true,
+        parse_into: |config, value| store_parsed_value(&mut config.neighbours, parse_seeds(value)?),
+        to_json: |config| json!(config.neighbours),
+    },
+    SettingSpec {
+        key: "api",
+        value_name: "IP:PORT",
+        help: "Where to serve HTTP: an address, a Unix socket as unix:PATH, or both, each with its own flag. Port 0 takes a free \
+               one. TIDINGS_API also says which agent other commands ask; TIDINGS_API_LISTEN takes precedence, and only says \
+               where to serve",
+        valid_values_hint: "an address as 127.0.0.1:8435 or http://127.0.0.1:8435 (https:// with api_cert), a Unix socket as unix:/run/tidings.sock, \
+                  or one address and one Unix socket; port 0 takes a free one",
+        is_repeatable: true,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.api_address, ApiAddress::parse(value, config.api_tls_cert_file.is_some())?)
+        },
+        to_json: |config| config.api_address.to_json(),
+    },
+    SettingSpec {
+        key: "api_host",
+        value_name: "NAME",
+        help: "A host name that HTTP requests may use, such as that of a service or a proxy; * for any. IP addresses and \
+               localhost always work. May be given several times",
+        valid_values_hint: "a list of host names without ports: the flag several times, commas in the variable, [\"a.example\"] in the \
+                  file",
+        is_repeatable: true,
+        parse_into: |config, value| store_parsed_value(&mut config.api_allowed_hosts, parse_hostnames(value)?),
+        to_json: |config| json!(config.api_allowed_hosts),
+    },
+    SettingSpec {
+        key: "api_token_file",
+        value_name: "FILE",
+        help: "A file with one or two tokens, one per line. Requests that write need one of them, except on the Unix socket",
+        valid_values_hint: "the path of a file",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.api_token_file, Some(parse_path(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.api_token_file),
+    },
+    SettingSpec {
+        key: "api_token_for",
+        value_name: "WRITES|ALL",
+        help: "Which requests need a token: writes, or all but /livez and /readyz",
+        valid_values_hint: "writes or all",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.api_token_scope, TokenScope::from_name(value.as_str()?)?)
+        },
+        to_json: |config| json!(config.api_token_scope.as_str()),
+    },
+    SettingSpec {
+        key: "api_cert",
+        value_name: "FILE",
+        help: "The certificate for HTTPS in PEM, and its intermediate certificates",
+        valid_values_hint: "the path of a file",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.api_tls_cert_file, Some(parse_path(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.api_tls_cert_file),
+    },
+    SettingSpec {
+        key: "api_key",
+        value_name: "FILE",
+        help: "The private key of the certificate, in PEM",
+        valid_values_hint: "the path of a file",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.api_tls_key_file, Some(parse_path(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.api_tls_key_file),
+    },
+    SettingSpec {
+        key: "ui",
+        value_name: "ON|OFF",
+        help: "Whether to serve the web page, at /: on or off",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| store_parsed_value(&mut config.is_ui_enabled, parse_on_off(value)?),
+        to_json: |config| json!(if config.is_ui_enabled { "on" } else { "off" }),
+    },
+    SettingSpec {
+        key: "cluster",
+        value_name: "NAME",
+        help: "The cluster's name: nodes of different clusters ignore each other",
+        valid_values_hint: "1 to 64 bytes of text without control characters",
+        is_repeatable: false,
+        parse_into: |config, value| store_parsed_value(&mut config.cluster_name, parse_cluster_name(value)?),
+        to_json: |config| json!(config.cluster_name),
+    },
+    SettingSpec {
+        key: "key_file",
+        value_name: "FILE",
+        help: "A file with the cluster's encryption keys, one per line, from `tidings keyring generate`. All traffic between nodes is encrypted",
+        valid_values_hint: "the path of a file",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.encryption_key_file, Some(parse_path(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.encryption_key_file),
+    },
+    SettingSpec {
+        key: "encryption",
+        value_name: "ON|ACCEPT|OFF",
+        help: "Whether to use the key file: on, off, or accept, which also takes unencrypted traffic until all nodes have keys",
+        valid_values_hint: "on, accept or off",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.encryption, value.as_str()?.parse().ok()?)
+        },
+        to_json: |config| json!(config.encryption.to_string()),
+    },
+    SettingSpec {
+        key: "data_dir",
+        value_name: "DIR",
+        help: "Where to save the keys of this node. Without it, they are lost when the agent stops",
+        valid_values_hint: "the path of a directory",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.data_dir, Some(parse_path(value.as_str()?)?))
+        },
+        to_json: |config| json!(config.data_dir),
+    },
+    SettingSpec {
+        key: "zone",
+        value_name: "NAME",
+        help: "The failure domain of this node: a rack, a site or a zone of a cloud. `tidings route` assigns nodes in different ones",
+        valid_values_hint: "1 to 63 bytes of text without control characters",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            let zone = value
+                .as_str()
+                .filter(|zone| (1..=63).contains(&zone.len()) && !zone.contains(char::is_control))?;
+            store_parsed_value(&mut config.zone, Some(zone.to_owned()))
+        },
+        to_json: |config| json!(config.zone),
+    },
+    SettingSpec {
+        key: "weight",
+        value_name: "NUMBER",
+        help: "How much `tidings route` assigns to this node, in proportion to the weights of the others; 0 for nothing",
+        valid_values_hint: "a number from 0 to 65535",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.rendezvous_weight, u16::try_from(parse_number(value)?).ok()?)
+        },
+        to_json: |config| json!(config.rendezvous_weight),
+    },
+    SettingSpec {
+        key: "dns",
+        value_name: "IP:PORT",
+        help: "Where to answer DNS for services and nodes, as 127.0.0.1:8600; or off",
+        valid_values_hint: "an address as 127.0.0.1:8600, or off; port 0 takes a free one",
+        is_repeatable: false,
+        parse_into: |config, value| match value.as_str()? {
+            "off" => store_parsed_value(&mut config.dns_address, None),
+            text => store_parsed_value(
+                &mut config.dns_address,
+                Some(tidings::config::parse_address(text, 8600)?),
+            ),
+        },
+        to_json: |config| config.dns_address.map_or_else(|| json!("off"), |dns| json!(dns)),
+    },
+    SettingSpec {
+        key: "service",
+        value_name: "TABLE",
+        help: "The instances of services that this node has, each in a table [[service]] of the file",
+        valid_values_hint: "each instance as a table [[service]] with `name` and `address`",
+        is_repeatable: true,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.services, parse_service_tables(value).ok()?)
+        },
+        to_json: |config| config.services.iter().map(LocalInstance::to_config_json).collect(),
+    },
+    #[cfg(feature = "cassandra")]
+    SettingSpec {
+        key: "cassandra_seed",
+        value_name: "HOST[:PORT]",
+        help: "A node of a Cassandra cluster to observe. Its nodes become instances of the service `cassandra`. Given like a seed; \
+               in the file as `seed` in the table [cassandra]",
+        valid_values_hint: "a list of HOST[:PORT], with IPv6 as [fd00::7]:7000; in the file as seed = [\"db-1\", \"db-2\"] below [cassandra]",
+        is_repeatable: true,
+        parse_into: |config, value| {
+            let seeds = parse_list(value)?
+                .into_iter()
+                .map(|seed| crate::config::cassandra::seeds::CassandraSeed::parse(seed).ok());
+            store_parsed_value(&mut config.cassandra.seeds, seeds.collect::<Option<_>>()?)
+        },
+        to_json: |config| config.cassandra.seeds.iter().map(ToString::to_string).collect(),
+    },
+    #[cfg(feature = "cassandra")]
+    SettingSpec {
+        key: "cassandra_cluster",
+        value_name: "NAME",
+        help: "The name of that cluster, as `nodetool describecluster` prints it",
+        valid_values_hint: "1 to 1024 bytes of text",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.cassandra.name,
+                crate::config::cassandra::parse_cluster_name(value.as_str()?).ok()?,
+            )
+        },
+        to_json: |config| json!(config.cassandra.name),
+    },
+    #[cfg(feature = "cassandra")]
+    SettingSpec {
+        key: "cassandra_partitioner",
+        value_name: "NAME",
+        help: "The partitioner of that cluster",
+        valid_values_hint: "the name of a class, as Murmur3Partitioner",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.cassandra.partitioner,
+                crate::config::cassandra::parse_partitioner(value.as_str()?).ok()?,
+            )
+        },
+        to_json: |config| json!(config.cassandra.partitioner.trim_start_matches("org.apache.cassandra.dht.")),
+    },
+    #[cfg(feature = "cassandra")]
+    SettingSpec {
+        key: "cassandra_listen",
+        value_name: "IP[:PORT]",
+        help: "Where the nodes of that cluster reach the agent: by default a free port of the address that leads to them",
+        valid_values_hint: "an IP address of this machine, as 10.0.0.9 or 10.0.0.9:7000",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.cassandra.listen,
+                Some(crate::config::cassandra::parse_listen_address(value.as_str()?).ok()?),
+            )
+        },
+        to_json: |config| json!(config.cassandra.listen),
+    },
+    #[cfg(feature = "cassandra")]
+    SettingSpec {
+        key: "cassandra_advertise",
+        value_name: "IP[:PORT]",
+        help: "The address that those nodes send their replies to, if NAT hides the listen address from them",
+        valid_values_hint: "an IP address that the nodes can reach, such as 10.0.0.9 or 10.0.0.9:7400",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            let address = crate::config::cassandra::parse_advertise_address(value.as_str()?).ok()?;
+            store_parsed_value(&mut config.cassandra.advertise, Some(address))
+        },
+        to_json: |config| json!(config.cassandra.advertise),
+    },
+    #[cfg(feature = "consul")]
+    SettingSpec {
+        key: "consul",
+        value_name: "IP:PORT",
+        help: "Where to serve the service half of Consul's API for its clients, as 127.0.0.1:8500; or off",
+        valid_values_hint: "an address as 127.0.0.1:8500, or off; port 0 takes a free one",
+        is_repeatable: false,
+        parse_into: |config, value| match value.as_str()? {
+            "off" => store_parsed_value(&mut config.consul_address, None),
+            text => store_parsed_value(
+                &mut config.consul_address,
+                Some(tidings::config::parse_address(text, 8500)?),
+            ),
+        },
+        to_json: |config| config.consul_address.map_or_else(|| json!("off"), |consul| json!(consul)),
+    },
+    #[cfg(feature = "consul")]
+    SettingSpec {
+        key: "consul_datacenter",
+        value_name: "NAME",
+        help: "The datacentre that Consul's clients ask for",
+        valid_values_hint: "a name of 1 to 63 of a-z A-Z 0-9 _ -",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            let is_valid_name = |name: &&str| {
+                (1..=63).contains(&name.len())
+                    && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+            };
+            store_parsed_value(
+                &mut config.consul_datacenter,
+                value.as_str().filter(is_valid_name)?.to_owned(),
+            )
+        },
+        to_json: |config| json!(config.consul_datacenter),
+    },
+    SettingSpec {
+        key: "renamed_from",
+        value_name: "NAME",
+        help: "The former name of this node: it keeps the data saved under that name",
+        valid_values_hint: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.previous_node_name,
+                Some(NodeName::new(value.as_str()?).ok()?.to_string()),
+            )
+        },
+        to_json: |config| json!(config.previous_node_name),
+    },
+    SettingSpec {
+        key: "wait_for_name",
+        value_name: "DURATION",
+        help: "How long to wait while another process still uses this node's name",
+        valid_values_hint: "a duration as 30s or 5m, from 0s to 1day",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            let day = Duration::from_secs(24 * 3_600);
+            store_parsed_value(
+                &mut config.name_conflict_timeout,
+                require_in_range(parse_duration(value)?, &(Duration::ZERO..=day))?,
+            )
+        },
+        to_json: |config| json!(humantime::format_duration(config.name_conflict_timeout).to_string()),
+    },
+    SettingSpec {
+        key: "interval",
+        value_name: "DURATION",
+        help: "How often a gossip round begins",
+        valid_values_hint: "a duration as 500ms, 1s or 2m, from 10ms to 1h",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.gossip_interval,
+                require_in_range(parse_duration(value)?, &Config::INTERVAL_RANGE)?,
+            )
+        },
+        to_json: |config| json!(humantime::format_duration(config.gossip_interval).to_string()),
+    },
+    SettingSpec {
+        key: "mode",
+        value_name: "PUSH|PULL|PUSH-PULL",
+        help: "In which direction this node exchanges updates in its rounds: push, pull or push-pull",
+        valid_values_hint: "push, pull or push-pull",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.gossip_mode, parse_gossip_mode(value)?)
+        },
+        to_json: |config| json!(config.gossip_mode.to_string()),
+    },
+    SettingSpec {
+        key: "fanout",
+        value_name: "NUMBER",
+        help: "With how many nodes to gossip in each interval",
+        valid_values_hint: "a number from 1 to 32",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.fanout,
+                require_in_range(parse_number(value)?, &Config::FANOUT_RANGE)?,
+            )
+        },
+        to_json: |config| json!(config.fanout),
+    },
+    SettingSpec {
+        key: "rumors",
+        value_name: "HOW",
+        help: "How updates are pushed at once, beside the rounds: ring (offered to a few nodes), ring+N (also sent to N of them without \
+               an offer), or off",
+        valid_values_hint: "off, ring, ring+EAGER, or (blind|feedback)-(counter|coin)-K, with xPARTNERS after it",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.rumor_spread, value.as_str()?.parse().ok()?)
+        },
+        to_json: |config| json!(config.rumor_spread.to_string()),
+    },
+    SettingSpec {
+        key: "hold",
+        value_name: "DURATION",
+        help: "How long to collect this node's writes before sending them",
+        valid_values_hint: "a duration as 20ms or 1s, up to 1h",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.write_batch_delay,
+                require_in_range(parse_duration(value)?, &Config::HOLD_RANGE)?,
+            )
+        },
+        to_json: |config| json!(humantime::format_duration(config.write_batch_delay).to_string()),
+    },
+    SettingSpec {
+        key: "rumor_datagrams",
+        value_name: "NUMBER",
+        help: "How many datagrams pushed updates may take in a second; the rest waits",
+        valid_values_hint: "a number from 1 to 100000",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.rumor_datagrams_per_second,
+                require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
+            )
+        },
+        to_json: |config| json!(config.rumor_datagrams_per_second),
+    },
+    SettingSpec {
+        key: "rumor_bytes",
+        value_name: "SIZE",
+        help: "How many bytes pushed updates may take in a second",
+        valid_values_hint: "a size as 64KiB, from 1KiB to 16MiB",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.rumor_bytes_per_second,
+                require_in_range(u32::try_from(parse_size(value)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
+            )
+        },
+        to_json: |config| json!(format_size(config.rumor_bytes_per_second as usize)),
+    },
+    SettingSpec {
+        key: "retention",
+        value_name: "DURATION",
+        help: "How long messages on topics are kept at least, for nodes that were away",
+        valid_values_hint: "a duration as 30s or 5m, from 100ms to 1h",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.topic_retention,
+                require_in_range(parse_duration(value)?, &Config::RETENTION_RANGE)?,
+            )
+        },
+        to_json: |config| json!(humantime::format_duration(config.topic_retention).to_string()),
+    },
+    SettingSpec {
+        key: "topic_keys",
+        value_name: "NUMBER",
+        help: "How many messages and topics of this node may be kept, beside its keys",
+        valid_values_hint: "a number from 1 to 16777216; more than half of max_keys counts as half",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.max_topic_keys,
+                require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?,
+            )
+        },
+        to_json: |config| json!(config.max_topic_keys),
+    },
+    SettingSpec {
+        key: "topic_bytes",
+        value_name: "SIZE",
+        help: "How many bytes the messages and topics of this node may have, beside its keys",
+        valid_values_hint: "a size as 2MiB, from 1B to 4GiB; more than half of max_bytes counts as half",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.max_topic_bytes,
+                require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?,
+            )
+        },
+        to_json: |config| json!(format_size(config.max_topic_bytes)),
+    },
+    SettingSpec {
+        key: "topic_datagrams",
+        value_name: "NUMBER",
+        help: "How many datagrams pushed messages may take in a second, beside other updates",
+        valid_values_hint: "a number from 1 to 100000",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.topic_datagrams_per_second,
+                require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::RUMOR_DATAGRAMS_RANGE)?,
+            )
+        },
+        to_json: |config| json!(config.topic_datagrams_per_second),
+    },
+    SettingSpec {
+        key: "topic_rate",
+        value_name: "SIZE",
+        help: "How many bytes pushed messages may take in a second",
+        valid_values_hint: "a size as 2MiB, from 1KiB to 16MiB",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.topic_bytes_per_second,
+                require_in_range(u32::try_from(parse_size(value)?).ok()?, &Config::RUMOR_BYTES_RANGE)?,
+            )
+        },
+        to_json: |config| json!(format_size(config.topic_bytes_per_second as usize)),
+    },
+    SettingSpec {
+        key: "flow_control",
+        value_name: "ON|OFF",
+        help: "Whether to limit this node's writes while the cluster is overloaded: on or off",
+        valid_values_hint: "on or off",
+        is_repeatable: false,
+        parse_into: |config, value| store_parsed_value(&mut config.is_flow_control_enabled, parse_on_off(value)?),
+        to_json: |config| json!(if config.is_flow_control_enabled { "on" } else { "off" }),
+    },
+    SettingSpec {
+        key: "patience",
+        value_name: "NUMBER",
+        help: "For how many intervals probes of a node have to fail before it is marked as unreachable",
+        valid_values_hint: "a number from 0 to 1000",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.patience_intervals,
+                require_in_range(u32::try_from(parse_number(value)?).ok()?, &Config::PATIENCE_RANGE)?,
+            )
+        },
+        to_json: |config| json!(config.patience_intervals),
+    },
+    SettingSpec {
+        key: "datagram",
+        value_name: "SIZE",
+        help: "How large a datagram may be",
+        valid_values_hint: "a size as 1200B or 8KiB, from 512B to 65507B",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.max_datagram_bytes,
+                require_in_range(parse_size(value)?, &Config::DATAGRAM_SIZE_RANGE)?,
+            )
+        },
+        to_json: |config| json!(format_size(config.max_datagram_bytes)),
+    },
+    SettingSpec {
+        key: "max_keys",
+        value_name: "NUMBER",
+        help: "How many keys a node may have, including deleted ones that are still remembered",
+        valid_values_hint: "a number from 1 to 16777216",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.max_keys_per_node,
+                require_in_range(parse_number(value)?, &Config::MAX_KEYS_RANGE)?,
+            )
+        },
+        to_json: |config| json!(config.max_keys_per_node),
+    },
+    SettingSpec {
+        key: "max_bytes",
+        value_name: "SIZE",
+        help: "How many bytes the keys and values of a node may take",
+        valid_values_hint: "a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.max_state_bytes_per_node,
+                require_in_range(parse_size(value)?, &Config::MAX_BYTES_RANGE)?,
+            )
+        },
+        to_json: |config| json!(format_size(config.max_state_bytes_per_node)),
+    },
+    SettingSpec {
+        key: "grace",
+        value_name: "DURATION",
+        help: "How long a deleted key is remembered; a node that was away for longer gets all keys of this node again",
+        valid_values_hint: "a duration as 10m or 1h, from 10ms to 365d",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.tombstone_grace,
+                require_in_range(parse_duration(value)?, &Config::GRACE_RANGE)?,
+            )
+        },
+        to_json: |config| json!(humantime::format_duration(config.tombstone_grace).to_string()),
+    },
+    SettingSpec {
+        key: "forget_after",
+        value_name: "DURATION",
+        help: "After how long all nodes forget one that is unreachable or has left; sixty intervals at least",
+        valid_values_hint: "a duration as 10m or 24h, from 10ms to 3650d",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(
+                &mut config.forget_node_after,
+                require_in_range(parse_duration(value)?, &Config::FORGET_AFTER_RANGE)?,
+            )
+        },
+        to_json: |config| json!(humantime::format_duration(config.forget_node_after).to_string()),
+    },
+    SettingSpec {
+        key: "ready_alone_after",
+        value_name: "DURATION",
+        help: "When /readyz reports ready even if no seed has answered: after this time, or never",
+        valid_values_hint: "a duration as 30s or 5m, or never",
+        is_repeatable: false,
+        parse_into: |config, value| match value.as_str()? {
+            "never" => store_parsed_value(&mut config.ready_without_join_after, None),
+            _ => store_parsed_value(&mut config.ready_without_join_after, Some(parse_duration(value)?)),
+        },
+        to_json: |config| match config.ready_without_join_after {
+            Some(delay) => json!(humantime::format_duration(delay).to_string()),
+            None => json!("never"),
+        },
+    },
+    SettingSpec {
+        key: "log_level",
+        value_name: "LEVEL",
+        help: "The log level: error, warn, info, debug or trace; also by module, as warn,tidings=debug. TIDINGS_LOG is a short name for its variable",
+        valid_values_hint: "a level (error, warn, info, debug, trace), or module=level",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            let level = value.as_str()?;
+            store_parsed_value(&mut config.log_level, parse_log_filter(level).map(|_| level.to_owned())?)
+        },
+        to_json: |config| json!(config.log_level),
+    },
+    SettingSpec {
+        key: "log_format",
+        value_name: "TEXT|JSON",
+        help: "The log format: text, or json with one object per line",
+        valid_values_hint: "text or json",
+        is_repeatable: false,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.log_format, LogFormat::from_name(value.as_str()?)?)
+        },
+        to_json: |config| json!(config.log_format.as_str()),
+    },
+    SettingSpec {
+        key: "allow_requests",
+        value_name: "PATTERN",
+        help: "Keys of this node that other nodes may change, as config/*; * stands for any text. None by default. Given like a \
+               seed; in the file as `allow` in the table [requests]",
+        valid_values_hint: "a list of patterns: the flag several times, commas in the variable, allow = [\"config/*\"] below [requests] \
+                  in the file",
+        is_repeatable: true,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.remote_write_patterns, parse_key_patterns(value)?)
+        },
+        to_json: |config| json!(config.remote_write_patterns),
+    },
+];
+
+/// Stores `value` in `field`. Always returns `Some`, so that each `parse_into` closure in [`SETTINGS`] can be
+/// a single expression.
+fn store_parsed_value<T>(field: &mut T, value: T) -> Option<()> {
+    *field = value;
+    Some(())
+}
+
+fn require_in_range<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Option<T> {
+    range.contains(&value).then_some(value)
+}
+
+/// Parses `on` or `off` in any letter case, or a TOML boolean.
+fn parse_on_off(value: &Value) -> Option<bool> {
+    if let Value::Bool(is_on) = value {
+        return Some(*is_on);
+    }
+    match value.as_str()?.to_ascii_lowercase().as_str() {
+        "on" => Some(true),
+        "off" => Some(false),
+        _ => None,
+    }
+}
+
+fn parse_number(value: &Value) -> Option<usize> {
+    match value.as_str() {
+        Some(text) => text.parse().ok(),
+        None => value.as_u64()?.try_into().ok(),
+    }
+}
+
+fn parse_hostnames(value: &Value) -> Option<Vec<String>> {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let is_valid_host = |name: &str| name == "*" || name.chars().all(is_name_char);
+    let parse_hostname = |name: &str| is_valid_host(name).then(|| name.trim_end_matches('.').to_owned());
+    parse_list(value)?.into_iter().map(parse_hostname).collect()
+}
+
+fn parse_cluster_name(value: &Value) -> Option<String> {
+    let name = value.as_str()?;
+    let is_valid = (1..=64).contains(&name.len()) && !name.chars().any(char::is_control);
+    is_valid.then(|| name.to_owned())
+}
+
+fn parse_gossip_mode(value: &Value) -> Option<Mode> {
+    value.as_str()?.parse().ok()
+}
+
+fn parse_key_patterns(value: &Value) -> Option<Vec<String>> {
+    parse_list(value)?.into_iter().map(|pattern| (!pattern.is_empty()).then(|| pattern.to_owned())).collect()
+}
+
+fn parse_seeds(value: &Value) -> Option<Vec<String>> {
+    parse_list(value)?.into_iter().map(|seed| is_valid_seed(seed).then(|| seed.to_owned())).collect()
+}
+
+fn is_valid_seed(text: &str) -> bool {
+    if let Some(address) = tidings::config::parse_address(text, 8434) {
+        return address.port() != 0;
+    }
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let (host, port) = text.rsplit_once(':').unwrap_or((text, "8434"));
+    !host.is_empty() && host.chars().all(is_name_char) && port.parse::<u16>().is_ok_and(|port| port != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings::{Builder, Error, Node};
+
+    use super::*;
+
+    fn parse_setting(key: &str, value: &Value) -> Option<AgentConfig> {
+        let mut config = AgentConfig { name: Some("a".to_owned()), ..AgentConfig::default() };
+        let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("a setting");
+        (setting.parse_into)(&mut config, value).map(|()| config)
+    }
+
+    /// Returns a builder for a node on loopback, after applying `configure` to it.
+    fn loopback_builder(configure: impl Fn(Builder) -> Builder) -> Builder {
+        configure(Node::builder("a").listen(([127, 0, 0, 1], 0)))
+    }
+
+    #[tokio::test]
+    async fn accepts_the_same_ranges_as_the_library() {
+        type FormatValue = fn(usize) -> Value;
+        type ApplyToBuilder = fn(Builder, usize) -> Builder;
+        let format_millis: FormatValue = |amount| json!(format!("{amount}ms"));
+        let format_number: FormatValue = |amount| json!(amount);
+        let format_bytes: FormatValue = |amount| json!(format!("{amount}B"));
+        let interval: ApplyToBuilder =
+            |builder, amount| builder.interval(Duration::from_millis(amount as u64));
+        let rumor_datagrams: ApplyToBuilder =
+            |builder, amount| builder.rumor_budget(u32::try_from(amount).unwrap(), 1 << 10);
+        let rumor_bytes: ApplyToBuilder =
+            |builder, amount| builder.rumor_budget(1, u32::try_from(amount).unwrap());
+        let set_tombstone_grace: ApplyToBuilder =
+            |builder, ms| builder.grace(Duration::from_millis(ms as u64));
+        let forget_after: ApplyToBuilder =
+            |builder, ms| builder.forget_after(Duration::from_millis(ms as u64));
+        let max_keys: ApplyToBuilder = |builder, amount| builder.state_limits(amount, 1);
+        let max_bytes: ApplyToBuilder = |builder, amount| builder.state_limits(1, amount);
+        for (key, min, max, format_value, apply) in [
+            ("interval", 10, 3_600_000, format_millis, interval),
+            ("fanout", 1, 32, format_number, Builder::fanout as ApplyToBuilder),
+            ("datagram", 512, 65_507, format_bytes, Builder::datagram as ApplyToBuilder),
+            ("rumor_datagrams", 1, 100_000, format_number, rumor_datagrams),
+            ("rumor_bytes", 1 << 10, 1 << 24, format_bytes, rumor_bytes),
+            ("max_keys", 1, 1 << 24, format_number, max_keys),
+            ("max_bytes", 1, 1 << 32, format_bytes, max_bytes),
+            ("grace", 10, 365 * 24 * 3_600_000, format_millis, set_tombstone_grace),
+            ("forget_after", 10, 3_650 * 24 * 3_600_000, format_millis, forget_after),
+        ] {
+            for (value, is_valid) in [(min - 1, false), (min, true), (max, true), (max + 1, false)] {
+                assert_eq!(parse_setting(key, &format_value(value)).is_some(), is_valid, "{key} = {value}");
+                let start_result = loopback_builder(|builder| apply(builder, value)).start().await;
+                assert_eq!(!matches!(start_result, Err(Error::Config(_))), is_valid, "{key} = {value}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn accepts_the_same_seeds_and_cluster_names_as_the_library() {
+        for seed in [
+            "a:1",
+            "[::1]:1",
+            "1.2.3.4:5",
+            "x.example.org:80",
+            "_a._udp.b",
+            "a",
+            "a:0",
+            ":1",
+            "a b:1",
+            "::1",
+            "[::1]:0",
+        ] {
+            let start_result = loopback_builder(|builder| builder.seeds([seed])).start().await;
+            assert_eq!(parse_setting("seed", &json!([seed])).is_some(), start_result.is_ok(), "{seed}");
+        }
+        for cluster in ["a", "é b", "", "a\nb", &"c".repeat(64), &"c".repeat(65)] {
+            let start_result = loopback_builder(|builder| builder.cluster(cluster)).start().await;
+            assert_eq!(
+                parse_setting("cluster", &json!(cluster)).is_some(),
+                start_result.is_ok(),
+                "{cluster:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn default_values_round_trip_through_json() {
+        let config = AgentConfig { name: Some("a".to_owned()), ..AgentConfig::default() };
+        for setting in SETTINGS {
+            let value = (setting.to_json)(&config);
+            if !value.is_null() {
+                assert_eq!(parse_setting(setting.key, &value).as_ref(), Some(&config), "{}", setting.key);
+            }
+        }
+    }
+
+    #[test]
+    fn rejects_values_of_the_wrong_toml_type() {
+        for (key, invalid) in [
+            ("name", json!(5)),
+            ("listen", json!(8434)),
+            ("seed", json!([1])),
+            ("data_dir", json!(true)),
+            ("interval", json!(1)),
+            ("fanout", json!(1.0)),
+            ("max_bytes", json!(1_024)),
+        ] {
+            assert_eq!(parse_setting(key, &invalid), None, "{key} = {invalid}");
+        }
+    }
+
+    #[test]
+    fn api_setting_accepts_an_http_url_with_an_ip_address() {
+        let parse_api = |text: &str| parse_setting("api", &json!(text)).map(|config| config.api_address.to_string());
+        for text in ["127.0.0.1:1", "http://127.0.0.1:1", "http://127.0.0.1:1/"] {
+            assert_eq!(parse_api(text).as_deref(), Some("127.0.0.1:1"));
+        }
+        assert_eq!(parse_api("http://localhost:1"), None);
+        assert_eq!(parse_api("https://127.0.0.1:1"), None);
+    }
+
+    #[test]
+    fn error_messages_quote_the_enforced_ranges() {
+        let format_duration = |duration: &Duration| humantime::format_duration(*duration).to_string();
+        let format_duration_range =
+            |range: &RangeInclusive<Duration>| (format_duration(range.start()), format_duration(range.end()));
+        let format_size_range =
+            |range: &RangeInclusive<usize>| (format_size(*range.start()), format_size(*range.end()));
+        let keys_range = Config::MAX_KEYS_RANGE;
+        let bytes_range = Config::RUMOR_BYTES_RANGE;
+        for (key, (min, max)) in [
+            ("interval", format_duration_range(&Config::INTERVAL_RANGE)),
+            ("fanout", (Config::FANOUT_RANGE.start().to_string(), Config::FANOUT_RANGE.end().to_string())),
+            (
+                "patience",
+                (Config::PATIENCE_RANGE.start().to_string(), Config::PATIENCE_RANGE.end().to_string()),
+            ),
+            ("datagram", format_size_range(&Config::DATAGRAM_SIZE_RANGE)),
+            ("max_keys", (keys_range.start().to_string(), keys_range.end().to_string())),
+            ("max_bytes", format_size_range(&Config::MAX_BYTES_RANGE)),
+            (
+                "rumor_bytes",
+                format_size_range(&(*bytes_range.start() as usize..=*bytes_range.end() as usize)),
+            ),
+        ] {
+            let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("there is one");
+            let expected_suffix = format!("from {min} to {max}");
+            assert!(
+                setting.valid_values_hint.ends_with(&expected_suffix),
+                "{key}: {:?} does not end with {expected_suffix:?}",
+                setting.valid_values_hint
+            );
+        }
+    }
+}

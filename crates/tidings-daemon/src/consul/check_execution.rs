@@ -1,0 +1,86 @@
+//! Runs one HTTP or TCP health check. Follows Consul's rules for building the request, following redirects
+//! and interpreting status codes.
+//!
+//! The output of a check is gossiped, so the output never includes the request's credentials, query string,
+//! headers or body.
+
+use std::error::Error;
+use std::time::Duration;
+
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use tidings_consul::{Check, CheckKind, HttpCheckRequest, Status};
+use url::{ParseError, Position, Url};
+
+use crate::services::{CheckError, http, tcp};
+
+const MAX_REDIRECTS: usize = 10;
+
+/// Runs a health check once, and returns its status and output.
+///
+/// Returns `None` for a TTL check. Also returns `None` if a fault in the agent made the check fail, because
+/// such a failure says nothing about the instance's health.
+pub(super) async fn run_check(check: &Check) -> Option<(Status, String)> {
+    let result = match &check.kind {
+        CheckKind::Ttl => return None,
+        CheckKind::Tcp(address) => {
+            let connect_result = tcp::run_tcp_check(address, check.limit).await;
+            connect_result.map(|()| (Status::Passing, format!("TCP connect {address}: Success")))
+        }
+        CheckKind::Http(definition) => check_http(definition, check.limit).await,
+    };
+    match result {
+        Ok(outcome) => Some(outcome),
+        Err(error) if error.is_caused_by_agent => {
+            tracing::debug!(check = check.id, fault = %error, "the agent could not make a check");
+            None
+        }
+        Err(error) => Some((Status::Critical, error.to_string())),
+    }
+}
+
+async fn check_http(
+    definition: &HttpCheckRequest,
+    timeout: Duration,
+) -> Result<(Status, String), CheckError> {
+    let url = parse_url(&definition.url).map_err(http::invalid_request_error)?;
+    let request = build_request(definition, &url).map_err(http::invalid_request_error)?;
+    let response = http::run_http_check(request, timeout).await?;
+    let status = match response.status {
+        status if status.is_success() => Status::Passing,
+        StatusCode::TOO_MANY_REQUESTS => Status::Warning,
+        _ => Status::Critical,
+    };
+    let target = format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterPath]);
+    let body = String::from_utf8_lossy(&response.body);
+    Ok((status, format!("HTTP {} {target}: {} Output: {}", definition.method, response.status, body.trim())))
+}
+
+/// Parses the URL of a check. As in Go, a URL with a port but no host, such as `http://:8080/`, means
+/// localhost.
+fn parse_url(text: &str) -> Result<Url, ParseError> {
+    match Url::parse(text) {
+        Err(ParseError::EmptyHost) if text.contains("@:") => {
+            Url::parse(&text.replacen("@:", "@localhost:", 1))
+        }
+        Err(ParseError::EmptyHost) => Url::parse(&text.replacen("://:", "://localhost:", 1)),
+        parsed => parsed,
+    }
+}
+
+fn build_request(definition: &HttpCheckRequest, url: &Url) -> Result<http::CheckRequest, Box<dyn Error>> {
+    let mut request = http::CheckRequest::from_url(url)?;
+    request.method = definition.method.parse()?;
+    request.body = definition.body.clone().into();
+    request.max_redirects = MAX_REDIRECTS;
+    request.skip_tls_verify = definition.is_any_certificate;
+    request.headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
+    request.headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
+    for (name, values) in &definition.headers {
+        let name: HeaderName = name.parse()?;
+        request.headers.remove(&name);
+        for value in values {
+            request.headers.try_append(&name, value.parse()?)?;
+        }
+    }
+    Ok(request)
+}

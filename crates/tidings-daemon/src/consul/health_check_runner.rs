@@ -1,0 +1,333 @@
+//! Runs the health checks of instances that were registered through the Consul API.
+//!
+//! Each check has its own task, which either probes the instance periodically or waits for a TTL to expire.
+//! An instance whose check stays critical for too long is deregistered, as with Consul's
+//! `DeregisterCriticalServiceAfter`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tidings::services::Label;
+use tidings_api::timestamps::unix_time_ms;
+use tidings_consul::{Check, Instance, Status};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::consul::{ConsulApi, check_execution};
+use crate::services::{DetachedTasks, LocalInstance, UpdatePersistence, sleep_for_unpaused_duration};
+use output_throttle::OutputThrottle;
+
+mod output_throttle;
+
+/// The running health checks that share one check ID, keyed by the Tidings service name and instance ID of
+/// their instance.
+type ChecksByInstance = BTreeMap<(Label, Label), RunningCheck>;
+
+/// The health checks that are running, and the tasks that apply the write requests of Consul clients.
+#[derive(Default)]
+pub(super) struct RunningChecks {
+    /// The running checks by check ID and then by instance, because clients may use one check ID for several
+    /// instances.
+    checks: Mutex<BTreeMap<String, ChecksByInstance>>,
+    pub(super) detached_tasks: DetachedTasks,
+}
+
+struct RunningCheck {
+    check: Check,
+    /// The time at which the check became critical, or `None` if it is not critical.
+    critical_since: Option<Instant>,
+    output_throttle: OutputThrottle,
+    task: JoinHandle<()>,
+}
+
+impl Drop for RunningCheck {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl RunningChecks {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, ChecksByInstance>> {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with_running_check<T>(
+        &self,
+        key: &(Label, Label),
+        check_id: &str,
+        action: impl FnOnce(&mut RunningCheck) -> T,
+    ) -> Option<T> {
+        self.lock().get_mut(check_id)?.get_mut(key).map(action)
+    }
+
+    /// Returns the instances that have a check with this ID, each with a flag that is true for a TTL check.
+    pub(super) fn instances_with_check(&self, check_id: &str) -> Vec<((Label, Label), bool)> {
+        let checks = self.lock();
+        checks
+            .get(check_id)
+            .into_iter()
+            .flatten()
+            .map(|(key, running)| (key.clone(), running.check.is_ttl()))
+            .collect()
+    }
+
+    pub(super) fn stop_check(&self, key: &(Label, Label), check_id: &str) {
+        self.stop_checks_where(key, |other_id| other_id == check_id);
+    }
+
+    pub(super) fn stop_instance_checks(&self, key: &(Label, Label)) {
+        self.stop_checks_where(key, |_| true);
+    }
+
+    fn stop_checks_where(&self, key: &(Label, Label), should_stop: impl Fn(&str) -> bool) {
+        self.lock().retain(|check_id, by_instance| {
+            if should_stop(check_id) {
+                by_instance.remove(key);
+            }
+            !by_instance.is_empty()
+        });
+    }
+
+    /// Returns how much longer a check may stay critical before its instance is deregistered. Returns `None`
+    /// if the check is not critical or has no such limit.
+    fn time_until_deregistration(&self, key: &(Label, Label), check_id: &str) -> Option<Duration> {
+        self.with_running_check(key, check_id, |running| {
+            Some(running.check.remove_after?.saturating_sub(running.critical_since?.elapsed()))
+        })?
+    }
+}
+
+impl RunningCheck {
+    /// Records a check's result, and returns whether it has to be published or saved.
+    fn record_result(
+        &mut self,
+        status: Status,
+        output: &str,
+        has_changed: bool,
+        now_ms: u64,
+    ) -> UpdatePersistence {
+        self.critical_since =
+            (status == Status::Critical).then(|| self.critical_since.unwrap_or_else(Instant::now));
+        self.check.heard = Some(now_ms);
+        if self.output_throttle.should_publish(status, has_changed, output) {
+            UpdatePersistence::SaveAndPublish
+        } else if self.check.is_ttl() {
+            UpdatePersistence::Save
+        } else {
+            UpdatePersistence::MemoryOnly
+        }
+    }
+}
+
+impl ConsulApi {
+    /// Starts the health checks of all instances that were restored from an earlier run of the agent. The
+    /// first runs of the checks are staggered over time.
+    pub(super) async fn start_restored_checks(self: &Arc<Self>) {
+        let instances = self.registry.consul_instances().await;
+        let stagger_step = STARTUP_STAGGER_STEP
+            .min(STARTUP_STAGGER_WINDOW / u32::try_from(instances.len()).unwrap_or(u32::MAX).max(1));
+        let mut seen_ids = BTreeSet::new();
+        for (index, local_instance) in (0..).zip(instances) {
+            let Some(instance) = local_instance.consul_instance else { continue };
+            let key = (local_instance.service, local_instance.id);
+            // A crash while an ID moved to another service leaves both instances. Either is a valid result of that request.
+            let is_duplicate = !seen_ids.insert(instance.id().to_owned());
+            if !is_duplicate || self.deregister(&key).await.is_err() {
+                self.start_checks(&key, &instance, stagger_step * index);
+            }
+        }
+    }
+
+    /// Starts the health checks of an instance, which first run after `initial_delay`. Unchanged checks keep
+    /// running. Checks that the instance no longer has are stopped.
+    pub(super) fn start_checks(
+        self: &Arc<Self>,
+        key: &(Label, Label),
+        instance: &Instance,
+        initial_delay: Duration,
+    ) {
+        self.running_checks
+            .stop_checks_where(key, |check_id| instance.checks().iter().all(|check| check.id != check_id));
+        let mut running_checks = self.running_checks.lock();
+        for check in instance.checks() {
+            let by_instance = running_checks.entry(check.id.clone()).or_default();
+            let previous = by_instance.get(key);
+            let is_unchanged = |running: &RunningCheck| {
+                running.check.has_same_definition(check)
+                    && (!check.is_ttl() || running.check.heard == check.heard)
+            };
+            if previous.is_some_and(is_unchanged) {
+                continue;
+            }
+            let critical_since = if check.status == Status::Critical {
+                Some(previous.and_then(|running| running.critical_since).unwrap_or_else(Instant::now))
+            } else {
+                None
+            };
+            let delay = if check.is_ttl() { check.remaining_ttl(unix_time_ms()) } else { initial_delay };
+            let task = self.spawn_check_task(key, check, delay);
+            let output_throttle =
+                OutputThrottle::new(if check.awaits_recheck() { "" } else { &check.output });
+            by_instance.insert(
+                key.clone(),
+                RunningCheck { check: check.clone(), critical_since, output_throttle, task },
+            );
+        }
+    }
+
+    /// Restarts the timer of a TTL check, so that the next heartbeat has the full TTL to arrive.
+    pub(super) fn reset_ttl_timer(self: &Arc<Self>, key: &(Label, Label), check_id: &str) {
+        self.running_checks.with_running_check(key, check_id, |running| {
+            let task = self.spawn_check_task(key, &running.check, running.check.every);
+            std::mem::replace(&mut running.task, task).abort();
+        });
+    }
+
+    /// Spawns the task of a health check. An HTTP or TCP check first runs after `delay`. A TTL check expires
+    /// after `delay` unless a heartbeat arrives.
+    fn spawn_check_task(
+        self: &Arc<Self>,
+        key: &(Label, Label),
+        check: &Check,
+        delay: Duration,
+    ) -> JoinHandle<()> {
+        let consul = Arc::downgrade(self);
+        let key = key.clone();
+        let check = check.clone();
+        if check.is_ttl() {
+            tokio::spawn(run_ttl_timer(consul, key, check, delay))
+        } else {
+            tokio::spawn(run_check_loop(consul, key, check, delay))
+        }
+    }
+
+    /// Records the result of a check, and schedules the instance's deregistration if the check has been
+    /// critical for too long. Returns whether the result was saved or published, or `None` if the instance
+    /// has no such check.
+    pub(super) async fn on_check_result(
+        self: &Arc<Self>,
+        key: &(Label, Label),
+        check_id: &str,
+        status: Status,
+        output: &str,
+    ) -> Option<UpdatePersistence> {
+        let update = self.registry.update_consul_instance(key, |instance| {
+            let now_ms = unix_time_ms();
+            let Some(has_changed) = instance.record_check_result(check_id, status, output, now_ms) else {
+                return (UpdatePersistence::MemoryOnly, None);
+            };
+            if has_changed {
+                let service = key.0.as_str();
+                let id = key.1.as_str();
+                let status = status.as_str();
+                tracing::info!(
+                    service,
+                    id,
+                    check = check_id,
+                    status,
+                    output,
+                    "a check of an instance has another status"
+                );
+            }
+            // The instance keeps only the beginning of a long output.
+            let stored_output =
+                instance.checks().iter().find(|check| check.id == check_id).map_or("", |check| &check.output);
+            let effect = self.running_checks.with_running_check(key, check_id, |running| {
+                running.record_result(status, stored_output, has_changed, now_ms)
+            });
+            let effect = effect.unwrap_or(UpdatePersistence::SaveAndPublish);
+            (effect, Some(effect))
+        });
+        let Some(effect) = update.await.flatten() else {
+            // The instance was deregistered through Tidings' own API.
+            self.running_checks.stop_check(key, check_id);
+            return None;
+        };
+        if self.running_checks.time_until_deregistration(key, check_id) == Some(Duration::ZERO) {
+            // Deregistration aborts the check task that may be calling this function, so it needs a task of
+            // its own.
+            tokio::spawn(Arc::clone(self).deregister_if_still_critical(key.clone()));
+        }
+        Some(effect)
+    }
+
+    async fn deregister_if_still_critical(self: Arc<Self>, key: (Label, Label)) {
+        let _change_guard = self.instance_change_lock.lock().await;
+        let found_instance = self.registry.find_instance(&key.0, &key.1).await;
+        // An instance in maintenance is kept, because the operator expects it back. The check may also have
+        // recovered in the meantime.
+        let is_critical =
+            |instance: &Instance| instance.checks().iter().any(|check| check.status == Status::Critical);
+        let should_deregister = |local_instance: &LocalInstance| {
+            !local_instance.is_in_maintenance()
+                && local_instance.consul_instance.as_deref().is_some_and(is_critical)
+        };
+        if !found_instance.is_some_and(|found| should_deregister(&found.instance)) {
+            return;
+        }
+        let service = key.0.as_str();
+        let id = key.1.as_str();
+        match self.deregister(&key).await {
+            Ok(()) => tracing::warn!(
+                service,
+                id,
+                "an instance is deregistered, since it was critical for as long as it may"
+            ),
+            Err(error) => tracing::warn!(service, id, %error, "an instance can't be deregistered"),
+        }
+    }
+}
+
+/// The delay between starting the health checks of one restored instance and those of the next. The delay is
+/// shortened if necessary, so that all checks start within [`STARTUP_STAGGER_WINDOW`].
+const STARTUP_STAGGER_STEP: Duration = Duration::from_millis(5);
+const STARTUP_STAGGER_WINDOW: Duration = Duration::from_secs(5);
+/// How often deregistration is retried for an instance that has been critical for too long but is still
+/// registered, for example because it is in maintenance.
+const DEREGISTRATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Marks a TTL check as critical after `timeout`. Records that result again when the instance is due for
+/// deregistration, which triggers the deregistration. Each TTL heartbeat replaces this task with a new one.
+async fn run_ttl_timer(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, mut timeout: Duration) {
+    loop {
+        sleep_for_unpaused_duration(timeout).await;
+        let Some(consul) = consul.upgrade() else { return };
+        if consul.on_check_result(&key, &check.id, Status::Critical, Check::TTL_EXPIRED).await.is_none() {
+            return;
+        }
+        let Some(remaining) = consul.running_checks.time_until_deregistration(&key, &check.id) else {
+            return;
+        };
+        timeout = if remaining.is_zero() { DEREGISTRATION_RETRY_INTERVAL } else { remaining };
+    }
+}
+
+/// Runs an HTTP or TCP health check at its interval. A status is recorded only after it has occurred a
+/// configured number of times in a row.
+async fn run_check_loop(consul: Weak<ConsulApi>, key: (Label, Label), check: Check, initial_delay: Duration) {
+    let mut streak_status = check.status;
+    let mut streak_len = u16::MAX;
+    // A check that passed before the agent restarted does not have to reach its threshold again.
+    let mut is_recheck = check.awaits_recheck();
+    sleep(initial_delay).await;
+    loop {
+        let result = check_execution::run_check(&check).await;
+        let Some(consul) = consul.upgrade() else { return };
+        if let Some((status, output)) = result {
+            streak_len = if streak_status == status { streak_len.saturating_add(1) } else { 1 };
+            streak_status = status;
+            let threshold = match status {
+                Status::Passing => check.needed.0,
+                Status::Warning => 1,
+                Status::Critical => check.needed.1,
+            };
+            let is_threshold_met = std::mem::take(&mut is_recheck) || streak_len >= threshold;
+            if is_threshold_met && consul.on_check_result(&key, &check.id, status, &output).await.is_none() {
+                return;
+            }
+        }
+        drop(consul);
+        sleep(check.every).await;
+    }
+}

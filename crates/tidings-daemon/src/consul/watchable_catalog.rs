@@ -1,0 +1,284 @@
+//! Maintains the instances of all nodes in Consul's data model, and implements blocking queries on them.
+//!
+//! [`run_sync_loop`] applies the node's events to a [`Directory`], which gives each change an index. A
+//! blocking query sleeps until the index of its scope changes, so it costs nothing while nothing changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde_json::Value;
+use tidings::services::{Label, Registration};
+use tidings::{Event, EventKind, MemberState, Node, Notice, Watch};
+use tidings_api::timestamps::unix_time_ms;
+use tidings_consul::{Directory, Host, ReadRequest, WatchScope};
+use tokio::sync::{OnceCell, oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
+
+use crate::consul::ConsulApi;
+
+/// The cluster's service instances as Consul clients see them, kept current by [`run_sync_loop`].
+pub(super) struct CatalogView {
+    node: Node,
+    state: Mutex<CatalogViewState>,
+    /// Signals every update of the directory, including those that changed nothing.
+    update_sender: watch::Sender<()>,
+    /// Set once the catalog has been reloaded after the node joined its cluster.
+    synced_after_join: OnceCell<()>,
+    /// The sequence number of the latest request for a full reload. Only [`run_sync_loop`] performs reloads.
+    /// If two tasks reloaded concurrently, an older state could overwrite a newer one.
+    resync_requested_seq: watch::Sender<u64>,
+    /// The sequence number of the latest reload request that [`run_sync_loop`] has completed.
+    resync_completed_seq: watch::Sender<u64>,
+}
+
+struct CatalogViewState {
+    directory: Directory,
+    /// The channels that wake blocking queries, by the scope that the queries watch.
+    waiters: BTreeMap<WatchScope, watch::Sender<()>>,
+}
+
+/// The subscription of one blocking query to changes in its scope (the part of the catalog that it reads).
+/// Dropping the last waiter of a scope removes the scope's channel, even if the query was cancelled because
+/// its client disconnected.
+struct BlockingQueryWaiter<'a> {
+    view: &'a CatalogView,
+    scope: &'a WatchScope,
+    change_receiver: Option<watch::Receiver<()>>,
+}
+
+impl BlockingQueryWaiter<'_> {
+    async fn wait_for_change(&mut self) -> Result<(), watch::error::RecvError> {
+        match &mut self.change_receiver {
+            Some(changes) => changes.changed().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Drop for BlockingQueryWaiter<'_> {
+    fn drop(&mut self) {
+        self.change_receiver = None;
+        let mut state = self.view.lock();
+        if state.waiters.get(self.scope).is_some_and(|sender| sender.receiver_count() == 0) {
+            state.waiters.remove(self.scope);
+        }
+    }
+}
+
+/// How often to poll for live nodes that have become unresponsive. Polling is needed because no event reports
+/// this change.
+const NODE_LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum wait for a blocking query whose index this agent never issued. Such an index may come from
+/// another agent, so this agent may already have the change that the client is waiting for.
+const UNKNOWN_INDEX_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum time to wait for a local write to appear in the [`CatalogView`]. It normally appears almost at
+/// once.
+const OWN_WRITE_VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl CatalogView {
+    pub(super) fn new(node: Node, datacenter: &str) -> Self {
+        let directory = Directory::new(node.name().as_str(), datacenter, unix_time_ms());
+        let state = Mutex::new(CatalogViewState { directory, waiters: BTreeMap::new() });
+        let resync_requested_seq = watch::Sender::new(0);
+        let resync_completed_seq = watch::Sender::new(0);
+        Self {
+            node,
+            state,
+            update_sender: watch::Sender::new(()),
+            synced_after_join: OnceCell::new(),
+            resync_requested_seq,
+            resync_completed_seq,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, CatalogViewState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies `update` to the directory, and wakes the blocking queries whose scope changed. `update` also
+    /// receives the Unix time in milliseconds.
+    fn update_directory(&self, update: impl FnOnce(&mut Directory, u64)) {
+        let mut state = self.lock();
+        let previous_index = state.directory.index(&WatchScope::All);
+        update(&mut state.directory, unix_time_ms());
+        if state.directory.index(&WatchScope::All) != previous_index {
+            let services = state.directory.take_changes().into_iter().map(WatchScope::Service);
+            for scope in services.chain([WatchScope::All]) {
+                if let Some(sender) = state.waiters.get(&scope) {
+                    sender.send_replace(());
+                }
+            }
+        }
+        drop(state);
+        self.update_sender.send_replace(());
+    }
+
+    /// Evaluates a read request. Returns the Consul index of the last change to the requested data, and the
+    /// response body (`None` means not found).
+    pub(super) fn evaluate_query(&self, read_request: &ReadRequest) -> (u64, Option<Value>) {
+        let state = self.lock();
+        let index = read_request.subject.as_ref().map_or(0, |scope| state.directory.index(scope));
+        (index, state.directory.answer(read_request))
+    }
+
+    /// Waits until the index of `scope` is greater than `index`, for at most `max_wait`.
+    pub(super) async fn wait_for_newer_index(&self, scope: &WatchScope, index: u64, max_wait: Duration) {
+        let mut deadline = Instant::now() + max_wait;
+        let mut waiter = {
+            let mut state = self.lock();
+            let current_index = state.directory.index(scope);
+            if current_index > index {
+                return;
+            }
+            if current_index < index {
+                deadline = deadline.min(Instant::now() + UNKNOWN_INDEX_QUERY_TIMEOUT);
+            }
+            let changes = state.waiters.entry(scope.clone()).or_default().subscribe();
+            BlockingQueryWaiter { view: self, scope, change_receiver: Some(changes) }
+        };
+        while let Ok(Ok(())) = timeout_at(deadline, waiter.wait_for_change()).await {
+            if self.lock().directory.index(scope) > index {
+                break;
+            }
+        }
+    }
+
+    /// Waits until this agent's latest write to one of its own instances appears in the view, so that a
+    /// client can read its own writes.
+    pub(super) async fn wait_for_own_write(&self, (service, id): &(Label, Label)) {
+        let local_name = self.node.name().as_str();
+        let key = Registration::key(service, id);
+        let mut updates = self.update_sender.subscribe();
+        let Ok(entry) = self.node.get(local_name, key.as_str()).await else { return };
+        let written_version = entry.map(|entry| entry.version.0);
+        let caught_up = async {
+            loop {
+                let version = self.lock().directory.key_version(local_name, key.as_str());
+                let is_caught_up =
+                    version >= written_version && version.is_some() == written_version.is_some();
+                if is_caught_up || updates.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        // The wait needs a timeout, because another change may replace the write before the view shows it.
+        let _ = timeout(OWN_WRITE_VISIBILITY_TIMEOUT, caught_up).await;
+    }
+
+    /// Returns the Tidings service name and instance ID of the local instance whose Consul service ID is
+    /// `id`.
+    pub(super) fn resolve_consul_service_id(&self, id: &str) -> Option<(Label, Label)> {
+        Registration::parse_key(self.lock().directory.local_instance_key(id)?)
+    }
+
+    /// Reloads all instances and hosts from the node, and returns a watch for later changes.
+    async fn resync(&self) -> Result<Watch, tidings::Error> {
+        let mut watch = self.node.watch(Registration::PREFIX).await?;
+        self.replace_state(watch.take_state());
+        self.refresh_node_liveness().await?;
+        Ok(watch)
+    }
+
+    /// Makes [`run_sync_loop`] reload the catalog once after the node has joined its cluster, because the
+    /// state from before the join may be incomplete. Returns `true` when the reload is done, and `false` if
+    /// the node has stopped.
+    pub(super) async fn resync_once_after_join(&self) -> bool {
+        let request_resync = || async {
+            let mut request_seq = 0;
+            self.resync_requested_seq.send_modify(|requested_seq| {
+                *requested_seq += 1;
+                request_seq = *requested_seq;
+            });
+            let mut completions = self.resync_completed_seq.subscribe();
+            tokio::select! {
+                result = completions.wait_for(|seq| *seq >= request_seq) => result.map(drop).map_err(drop),
+                () = self.node.stopped() => Err(()),
+            }
+        };
+        self.synced_after_join.get_or_try_init(request_resync).await.is_ok()
+    }
+
+    fn replace_state(&self, events: Vec<Event>) {
+        self.update_directory(|directory, now_ms| {
+            let mut present_keys = BTreeSet::new();
+            for event in events {
+                if let EventKind::Set { key, .. } = &event.kind {
+                    present_keys.insert((event.node.to_string(), key.to_string()));
+                }
+                apply_event(directory, &event, now_ms);
+            }
+            directory.retain_keys(&present_keys, now_ms);
+        });
+    }
+
+    /// Updates the directory's list of nodes, and whether each of them is up.
+    async fn refresh_node_liveness(&self) -> Result<(), tidings::Error> {
+        let members = self.node.members().await?;
+        let unresponsive = self.node.unresponsive_nodes().await?;
+        let current_members = members.into_iter().filter(|member| member.standing != MemberState::Departed);
+        let to_host = |member: tidings::Member| {
+            let is_silent = !member.is_self && unresponsive.excludes(&member.name);
+            let is_up =
+                member.standing == MemberState::Live && !is_silent && !unresponsive.is_stale(&member.name);
+            (member.name.to_string(), Host { address: member.address.ip(), is_up })
+        };
+        let hosts = current_members.map(to_host).collect();
+        self.update_directory(|directory, now_ms| directory.set_hosts(hosts, now_ms));
+        Ok(())
+    }
+}
+
+fn apply_event(directory: &mut Directory, event: &Event, now_ms: u64) {
+    let node = event.node.as_str();
+    match &event.kind {
+        EventKind::Set { key, value, version } => {
+            directory.apply_key_update(node, key.as_str(), version.0, Some(value.as_bytes()), now_ms);
+        }
+        EventKind::Deleted { key, version } => {
+            directory.apply_key_update(node, key.as_str(), version.0, None, now_ms);
+        }
+        EventKind::Forgotten { .. } => directory.forget_node(node, now_ms),
+        EventKind::Joined
+        | EventKind::Live
+        | EventKind::Unreachable { .. }
+        | EventKind::Departed
+        | EventKind::Restarted
+        | EventKind::StreamFailed { .. } => {}
+    }
+}
+
+/// Loads the [`CatalogView`] and signals `ready`. Then keeps the catalog current until the node stops.
+pub(super) async fn run_sync_loop(consul: Arc<ConsulApi>, ready: oneshot::Sender<()>) {
+    let view = &consul.catalog_view;
+    let mut ready = Some(ready);
+    let mut resync_requests = consul.catalog_view.resync_requested_seq.subscribe();
+    let mut host_refresh_timer = interval(NODE_LIVENESS_POLL_INTERVAL);
+    host_refresh_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let request_seq = *resync_requests.borrow_and_update();
+        let Ok(mut events) = view.resync().await else { return };
+        view.resync_completed_seq.send_replace(request_seq);
+        if let Some(ready) = ready.take() {
+            let _ = ready.send(());
+        }
+        loop {
+            let should_refresh_hosts = tokio::select! {
+                notice = events.next() => match notice {
+                    None => return,
+                    // Some events were missed, so the view must be reloaded.
+                    Some(Notice::Gap { .. }) => break,
+                    Some(Notice::Event(event)) => {
+                        view.update_directory(|directory, now_ms| apply_event(directory, &event, now_ms));
+                        !matches!(event.kind, EventKind::Set { .. } | EventKind::Deleted { .. } | EventKind::StreamFailed { .. })
+                    }
+                },
+                _ = host_refresh_timer.tick() => true,
+                Ok(()) = resync_requests.changed() => break,
+            };
+            if should_refresh_hosts && view.refresh_node_liveness().await.is_err() {
+                return;
+            }
+        }
+    }
+}

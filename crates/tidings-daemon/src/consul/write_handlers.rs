@@ -1,0 +1,213 @@
+//! Applies the write requests of Consul clients: registration, deregistration, maintenance, checks and TTL
+//! heartbeats.
+//!
+//! A write changes the service registry and the running checks. It then waits for the catalog view to catch
+//! up, so that the client can read its own write.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use tidings::Error;
+use tidings::services::Label;
+use tidings_api::timestamps::unix_time_ms;
+use tidings_consul::{Instance, RequestError, Status, WriteRequest, parse_check_service_id};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use crate::consul::ConsulApi;
+use crate::http::problem_details::Problem;
+use crate::services::{LocalInstance, RegistrationSource, UpdatePersistence};
+
+/// The timeout for resolving the hostname in a registration.
+const HOST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Converts a write error of the node to the status and message for a Consul client.
+fn node_error_to_request_error(error: Error) -> RequestError {
+    let (status, message) = Problem::from(error).into_status_and_message();
+    RequestError::new(status, message)
+}
+
+impl ConsulApi {
+    /// Applies a write request in a detached task, so that the write completes even if the client
+    /// disconnects.
+    pub(super) async fn apply_write_detached(
+        self: &Arc<Self>,
+        request: WriteRequest,
+        body: Bytes,
+    ) -> Result<(), RequestError> {
+        let consul = Arc::clone(self);
+        self.running_checks
+            .detached_tasks
+            .run_to_completion(async move { consul.apply_write(request, &body).await })
+            .await
+    }
+
+    async fn apply_write(self: &Arc<Self>, request: WriteRequest, body: &[u8]) -> Result<(), RequestError> {
+        match request {
+            WriteRequest::Register { replaces_checks } => self.register(body, replaces_checks).await,
+            WriteRequest::Deregister(id) => {
+                let _change_guard = self.instance_change_lock.lock().await;
+                let key = self.resolve_consul_service_id(&id)?;
+                self.deregister(&key).await
+            }
+            WriteRequest::Maintain { id, is_on, reason } => {
+                let _change_guard = self.instance_change_lock.lock().await;
+                let key = self.resolve_consul_service_id(&id)?;
+                self.registry
+                    .update_consul_instance(&key, |instance| {
+                        (UpdatePersistence::MemoryOnly, instance.set_maintenance_reason(&reason))
+                    })
+                    .await;
+                let updated = self
+                    .registry
+                    .set_maintenance(&key.0, &key.1, is_on)
+                    .await
+                    .map_err(node_error_to_request_error)?;
+                self.catalog_view.wait_for_own_write(&key).await;
+                updated.map(drop).ok_or_else(|| RequestError::unknown_service(&id))
+            }
+            WriteRequest::RegisterCheck => {
+                let id = parse_check_service_id(body)?;
+                self.update_instance(&id, |instance| instance.add_check(body)).await
+            }
+            WriteRequest::DeregisterCheck(check_id) => {
+                let mut was_found = false;
+                for (key, _) in self.running_checks.instances_with_check(&check_id) {
+                    let remove = |instance: &mut Instance| {
+                        (UpdatePersistence::SaveAndPublish, instance.remove_check(&check_id))
+                    };
+                    was_found |= self.registry.update_consul_instance(&key, remove).await.is_some();
+                    self.running_checks.stop_check(&key, &check_id);
+                    self.catalog_view.wait_for_own_write(&key).await;
+                }
+                if was_found { Ok(()) } else { Err(RequestError::unknown_check(&check_id)) }
+            }
+            WriteRequest::Hear { check: check_id, status, output } => {
+                self.on_ttl_heartbeat(&check_id, status, &output).await
+            }
+        }
+    }
+
+    async fn register(self: &Arc<Self>, body: &[u8], replaces_checks: bool) -> Result<(), RequestError> {
+        let mut instance = Instance::from_register_body(body)?;
+        let address = resolve_host(instance.host()).await;
+        let _change_guard = self.instance_change_lock.lock().await;
+        let key = instance.labels();
+        let previous_key = self.resolve_consul_service_id(instance.id()).ok();
+        let previous = match &previous_key {
+            Some((service, id)) => {
+                self.registry.find_instance(service, id).await.map(|updated| updated.instance)
+            }
+            None => None,
+        };
+        if let Some(previous_instance) =
+            previous.as_ref().and_then(|previous_instance| previous_instance.consul_instance.as_ref())
+        {
+            instance.inherit_state_from(previous_instance, replaces_checks);
+        }
+        instance.start_ttls(unix_time_ms());
+        let mut registration = instance.build_registration(address);
+        registration.zone = registration.zone.or_else(|| self.app_state.default_zone());
+        registration.check().map_err(|error| RequestError::bad_request(error.to_string()))?;
+        let mut local_instance = LocalInstance {
+            service: key.0.clone(),
+            id: key.1.clone(),
+            registration,
+            check_schedule: None,
+            last_ttl_heartbeat: None,
+            drain_state: None,
+            source: RegistrationSource::Api,
+            consul_instance: Some(Box::new(instance.clone())),
+        };
+        // The registry cannot carry the maintenance flag over if the service name has changed.
+        let is_renamed = previous_key.as_ref().is_some_and(|previous_key| *previous_key != key);
+        local_instance
+            .set_maintenance(is_renamed && previous.is_some_and(|previous| previous.is_in_maintenance()));
+        self.registry.register(local_instance).await.map_err(node_error_to_request_error)?;
+        self.start_checks(&key, &instance, Duration::ZERO);
+        // Consul identifies an instance by its ID alone, so the entry under the old service name must go.
+        if let Some(previous_key) = previous_key.filter(|_| is_renamed) {
+            self.deregister(&previous_key).await?;
+        }
+        self.catalog_view.wait_for_own_write(&key).await;
+        Ok(())
+    }
+
+    /// Applies `change` to an instance that was registered through the Consul API, and starts any checks that
+    /// are new or changed.
+    async fn update_instance(
+        self: &Arc<Self>,
+        id: &str,
+        change: impl FnOnce(&mut Instance) -> Result<(), RequestError>,
+    ) -> Result<(), RequestError> {
+        let _change_guard = self.instance_change_lock.lock().await;
+        let key = self.resolve_consul_service_id(id)?;
+        let update = self.registry.update_consul_instance(&key, |instance| {
+            if let Err(error) = change(instance) {
+                return (UpdatePersistence::MemoryOnly, Err(error));
+            }
+            instance.start_ttls(unix_time_ms());
+            (UpdatePersistence::SaveAndPublish, Ok(instance.clone()))
+        });
+        let instance = update.await.ok_or_else(|| RequestError::unknown_service(id))??;
+        self.start_checks(&key, &instance, Duration::ZERO);
+        self.catalog_view.wait_for_own_write(&key).await;
+        Ok(())
+    }
+
+    pub(super) async fn deregister(&self, key: &(Label, Label)) -> Result<(), RequestError> {
+        self.registry.deregister(&key.0, &key.1).await.map_err(node_error_to_request_error)?;
+        self.running_checks.stop_instance_checks(key);
+        self.catalog_view.wait_for_own_write(key).await;
+        Ok(())
+    }
+
+    /// Records a heartbeat for every instance that has a TTL check with the ID `check_id`.
+    async fn on_ttl_heartbeat(
+        self: &Arc<Self>,
+        check_id: &str,
+        status: Status,
+        output: &str,
+    ) -> Result<(), RequestError> {
+        let mut instances = self.running_checks.instances_with_check(check_id);
+        if !instances.is_empty() && instances.iter().all(|(_, is_ttl)| !is_ttl) {
+            return Err(RequestError::not_a_ttl_check(check_id));
+        }
+        instances.retain(|(_, is_ttl)| *is_ttl);
+        let mut was_found = false;
+        for (key, _) in instances {
+            // This comes first, so that the old timer cannot expire while the heartbeat is being saved.
+            self.reset_ttl_timer(&key, check_id);
+            let effect = self.on_check_result(&key, check_id, status, output).await;
+            was_found |= effect.is_some();
+            if effect == Some(UpdatePersistence::SaveAndPublish) {
+                self.catalog_view.wait_for_own_write(&key).await;
+            }
+        }
+        if was_found { Ok(()) } else { Err(RequestError::unknown_check(check_id)) }
+    }
+
+    /// Returns the Tidings service name and instance ID for a Consul service ID, whichever API registered the
+    /// instance.
+    fn resolve_consul_service_id(&self, id: &str) -> Result<(Label, Label), RequestError> {
+        self.catalog_view.resolve_consul_service_id(id).ok_or_else(|| RequestError::unknown_service(id))
+    }
+}
+
+/// Resolves the host of a registration to an IP address, preferring IPv4. Consul clients may register a
+/// hostname, because they resolve it themselves. Returns `Ok(None)` for an empty host.
+async fn resolve_host(host: &str) -> Result<Option<IpAddr>, String> {
+    let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
+    if host.is_empty() {
+        return Ok(None);
+    } else if let Ok(ip) = unbracketed.parse() {
+        return Ok(Some(ip));
+    }
+    let ip = match timeout(HOST_LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
+        Ok(Ok(addresses)) => addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6),
+        Ok(Err(_)) | Err(_) => None,
+    };
+    ip.map(Some).ok_or_else(|| format!("its host {host} is not found"))
+}

@@ -1,0 +1,291 @@
+//! Access control for the HTTP API: bearer tokens (RFC 6750) and the TLS certificate.
+//!
+//! Both are read from files at startup and again on SIGHUP. The `auth_middleware` module calls
+//! `AccessControl::authorize` for each request.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::digest::{Digest, SHA256, digest};
+use axum::http::{HeaderMap, Method, header};
+use rustls::ServerConfig;
+use tidings_api::listen_address::{ApiAddress, is_loopback};
+use tidings_api::certificates::{self, TlsIdentity};
+use tidings_api::error::CliError;
+use tidings_api::bearer_tokens;
+
+use crate::config::AgentConfig;
+use crate::config::token_scope::TokenScope;
+use crate::http::auth_exempt_paths;
+use crate::http::problem_details::{Problem, ProblemKind};
+
+/// The kind of connection on which a request arrived. The server attaches it to each request as an extension.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConnectionKind {
+    /// Plain HTTP from this machine.
+    PlaintextLoopback,
+    /// Plain HTTP from another machine.
+    PlaintextRemote,
+    /// HTTPS, from any machine.
+    Tls,
+    /// The Unix socket, which only the agent's user can open.
+    UnixSocket,
+}
+
+/// The API's tokens and TLS identity, as loaded from their files.
+pub struct AccessControl {
+    /// The SHA-256 hash of each token, or empty if no request needs a token. Hashes all have the same length,
+    /// so comparing them does not reveal a token's length.
+    token_hashes: Vec<Digest>,
+    token_scope: TokenScope,
+    /// The path of the certificate file and the TLS identity loaded from it. `None` if the agent serves plain
+    /// HTTP.
+    certificate: Option<(PathBuf, TlsIdentity)>,
+}
+
+/// The paths of the liveness and readiness probes. These paths need no token, because supervisors have no
+/// token and the responses reveal only whether the agent is healthy.
+const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
+
+impl ConnectionKind {
+    /// Classifies a connection without TLS by the address of its `peer`.
+    pub(super) fn from_plaintext_peer(peer: SocketAddr) -> Self {
+        if is_loopback(peer.ip()) { Self::PlaintextLoopback } else { Self::PlaintextRemote }
+    }
+}
+
+impl AccessControl {
+    /// Loads the token file, certificate and private key that `config` names.
+    pub fn load(config: &AgentConfig) -> Result<Self, CliError> {
+        let tokens = match &config.api_token_file {
+            Some(file) => bearer_tokens::read_token_file(file)?,
+            None => Vec::new(),
+        };
+        let certificate = match (&config.api_tls_cert_file, &config.api_tls_key_file) {
+            (Some(file), Some(key)) => Some((file.clone(), certificates::load_identity(file, key)?)),
+            _ => None,
+        };
+        for file in [&config.api_token_file, &config.api_tls_key_file].into_iter().flatten() {
+            warn_if_readable_by_others(file);
+        }
+        let token_hashes = tokens.iter().map(|token| digest(&SHA256, token.secret().as_bytes())).collect();
+        Ok(Self { token_hashes, token_scope: config.api_token_scope, certificate })
+    }
+
+    /// Checks that a request has a valid token if it needs one. Requests over the Unix socket never need a
+    /// token.
+    pub(super) fn authorize(
+        &self,
+        connection_kind: ConnectionKind,
+        method: &Method,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Result<(), Problem> {
+        let needs_token = match self.token_scope {
+            TokenScope::Writes => !method.is_safe(),
+            TokenScope::All => !is_token_exempt(path),
+        };
+        if self.token_hashes.is_empty() || connection_kind == ConnectionKind::UnixSocket || !needs_token {
+            return Ok(());
+        }
+        let fix = "send a token of this agent in the header Authorization: Bearer TOKEN; for the commands of `tidings`, name a file with \
+                   it by --api-token-file or TIDINGS_API_TOKEN_FILE";
+        match bearer_token(headers) {
+            Some(token) if self.is_valid_token(token) => Ok(()),
+            Some(_) => {
+                Err(Problem::new(ProblemKind::InvalidToken, "the token is not valid for this agent", fix))
+            }
+            None => Err(Problem::new(ProblemKind::MissingToken, "this agent requires a token", fix)),
+        }
+    }
+
+    /// Returns whether `token` is one of the configured tokens, comparing in constant time.
+    fn is_valid_token(&self, token: &str) -> bool {
+        let token_hash = digest(&SHA256, token.as_bytes());
+        let matches_token =
+            |known_hash: &Digest| verify_slices_are_equal(known_hash.as_ref(), token_hash.as_ref()).is_ok();
+        // All hashes are compared, so that the timing does not reveal which one matched.
+        self.token_hashes.iter().fold(false, |is_known, known_hash| is_known | matches_token(known_hash))
+    }
+
+    /// Returns the TLS configuration for new connections, or `None` if the agent serves plain HTTP.
+    pub(super) fn tls_config(&self) -> Option<Arc<ServerConfig>> {
+        self.certificate.as_ref().map(|(_, identity)| Arc::clone(&identity.server_config))
+    }
+
+    /// Returns the names of the settings whose file contents differ from those in `previous`.
+    pub(crate) fn changed_settings(&self, previous: &Self) -> Vec<&'static str> {
+        let token_hashes = |access: &Self| {
+            access.token_hashes.iter().map(|known_hash| known_hash.as_ref().to_vec()).collect::<Vec<_>>()
+        };
+        let certificate_chain =
+            |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
+        let mut changed = Vec::new();
+        if token_hashes(self) != token_hashes(previous) {
+            changed.push("api_token_file");
+        }
+        if certificate_chain(self) != certificate_chain(previous) {
+            changed.push("api_cert");
+        }
+        changed
+    }
+
+    /// Returns whether other machines can use an API that is served at `api_address` without a token.
+    pub(crate) fn is_exposed_without_token(&self, api_address: &ApiAddress) -> bool {
+        self.token_hashes.is_empty() && api_address.tcp_address.is_some_and(|address| !is_loopback(address.ip()))
+    }
+
+    /// Returns warnings for the operator if the API at `api_address` is exposed without a token, or the
+    /// certificate has expired.
+    pub(crate) fn warnings(&self, api_address: &ApiAddress) -> Vec<String> {
+        let exposure_warning = api_address.tcp_address.filter(|_| self.is_exposed_without_token(api_address)).map(|address| {
+            format!(
+                "whoever reaches {address} can read and write: ask for a token (api_token_file), or serve on loopback alone (api)"
+            )
+        });
+        let expiry_warning = self.certificate.as_ref().and_then(|(file, identity)| {
+            let expired_at = identity.expires_at.filter(|expired_at| *expired_at <= SystemTime::now())?;
+            let expired_at = humantime::format_rfc3339_seconds(expired_at);
+            Some(format!(
+                "the certificate {} has expired at {expired_at}: renew the file, and send the agent SIGHUP",
+                file.display()
+            ))
+        });
+        exposure_warning.into_iter().chain(expiry_warning).collect()
+    }
+}
+
+/// Returns whether `path` can always be read without a token. That applies to the health probes, the web UI
+/// (which holds no data and prompts for the token) and the OpenAPI document (which is the same on all
+/// agents).
+pub(crate) fn is_token_exempt(path: &str) -> bool {
+    HEALTH_PROBE_PATHS.contains(&path) || auth_exempt_paths::is_ui_path(path) || path == auth_exempt_paths::OPENAPI_PATH
+}
+
+/// Returns the bearer token from the `Authorization` header, if there is one.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let mut values =
+        headers.get_all(header::AUTHORIZATION).iter().filter_map(|header_value| header_value.to_str().ok());
+    values.find_map(|header_value| {
+        let (scheme, token) = header_value.split_once(' ')?;
+        scheme.eq_ignore_ascii_case("Bearer").then(|| token.trim())
+    })
+}
+
+/// Logs a warning if a file that holds a secret is accessible to users other than its owner.
+fn warn_if_readable_by_others(file: &Path) {
+    let Ok(metadata) = fs::metadata(file) else { return };
+    if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
+        let file = file.display();
+        tracing::warn!("other users of this machine may read {file}: forbid it by chmod 600 {file}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD_TOKEN: &str = "the token of old";
+    const NEW_TOKEN: &str = "the token of new";
+
+    fn access_with_scope(token_scope: TokenScope) -> AccessControl {
+        let token_hashes = [NEW_TOKEN, OLD_TOKEN].map(|token| digest(&SHA256, token.as_bytes())).to_vec();
+        AccessControl { token_hashes, token_scope, certificate: None }
+    }
+
+    fn rejection_kind(
+        access: &AccessControl,
+        connection_kind: ConnectionKind,
+        method: &Method,
+        path: &str,
+        authorization: Option<&str>,
+    ) -> Option<ProblemKind> {
+        let headers = authorization
+            .map(|header_value| (header::AUTHORIZATION, header_value.parse().expect("a header")))
+            .into_iter()
+            .collect();
+        access.authorize(connection_kind, method, path, &headers).err().map(|problem| problem.kind())
+    }
+
+    #[test]
+    fn write_requires_one_of_the_configured_bearer_tokens() {
+        let access = access_with_scope(TokenScope::Writes);
+        let put = |header_value: Option<&str>| {
+            rejection_kind(&access, ConnectionKind::Tls, &Method::PUT, "/v1/kv/@self/k", header_value)
+        };
+        for token in [OLD_TOKEN, NEW_TOKEN] {
+            assert_eq!(put(Some(&format!("Bearer {token}"))), None);
+            assert_eq!(put(Some(&format!("bearer  {token}"))), None);
+            assert_eq!(put(Some(&format!("Bearer {token}x"))), Some(ProblemKind::InvalidToken));
+            assert_eq!(put(Some(&format!("Basic {token}"))), Some(ProblemKind::MissingToken));
+        }
+        assert_eq!(put(Some("Bearer ")), Some(ProblemKind::InvalidToken));
+        assert_eq!(put(Some("Bearer")), Some(ProblemKind::MissingToken));
+        assert_eq!(put(None), Some(ProblemKind::MissingToken));
+    }
+
+    #[test]
+    fn reads_require_a_token_only_if_the_scope_is_all() {
+        let writes_protected = access_with_scope(TokenScope::Writes);
+        let all_protected = access_with_scope(TokenScope::All);
+        for (path, expected_rejection) in [
+            ("/v1/status", Some(ProblemKind::MissingToken)),
+            ("/metrics", Some(ProblemKind::MissingToken)),
+            ("/livez", None),
+            ("/readyz", None),
+            ("/", None),
+            ("/ui/0/main.js", None),
+            ("/openapi.json", None),
+        ] {
+            assert_eq!(
+                rejection_kind(
+                    &writes_protected,
+                    ConnectionKind::PlaintextRemote,
+                    &Method::GET,
+                    path,
+                    Some("Bearer wrong")
+                ),
+                None,
+                "{path}"
+            );
+            assert_eq!(
+                rejection_kind(&all_protected, ConnectionKind::PlaintextRemote, &Method::GET, path, None),
+                expected_rejection,
+                "{path}"
+            );
+        }
+        let without_tokens = AccessControl { token_hashes: Vec::new(), ..access_with_scope(TokenScope::All) };
+        assert_eq!(
+            rejection_kind(
+                &without_tokens,
+                ConnectionKind::PlaintextRemote,
+                &Method::PUT,
+                "/v1/kv/@self/k",
+                None
+            ),
+            None
+        );
+        assert_eq!(
+            rejection_kind(&all_protected, ConnectionKind::UnixSocket, &Method::PUT, "/v1/kv/@self/k", None),
+            None
+        );
+    }
+
+    #[test]
+    fn warns_if_the_api_is_exposed_without_a_token() {
+        let api_address = |address: &str| ApiAddress { tcp_address: address.parse().ok(), unix_socket: None };
+        let without_tokens =
+            AccessControl { token_hashes: Vec::new(), ..access_with_scope(TokenScope::Writes) };
+        assert!(
+            without_tokens.warnings(&api_address("0.0.0.0:8435"))[0]
+                .starts_with("whoever reaches 0.0.0.0:8435 can")
+        );
+        assert_eq!(without_tokens.warnings(&api_address("127.0.0.1:8435")), [""; 0]);
+        assert_eq!(access_with_scope(TokenScope::Writes).warnings(&api_address("0.0.0.0:8435")), [""; 0]);
+    }
+}

@@ -1,0 +1,121 @@
+//! Handlers for `/v1/keyring`, which list, install, activate and remove the keys that encrypt traffic between
+//! nodes.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Extension, Query, State};
+use axum::http::Uri;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tidings::Member;
+use tidings_api::json_bodies::{self, KeyringBody};
+
+use crate::http::access_control::ConnectionKind;
+use crate::http::extractors::{PathParams, expand_bare_query_flags};
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
+
+/// The maximum size of an encryption key file in a request body.
+const MAX_KEY_FILE_BYTES: usize = 64 << 10;
+
+/// The query parameters for activating or removing an encryption key.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct ForceParams {
+    /// Whether to make the change even if it would lock nodes out of the cluster.
+    #[serde(default)]
+    force: bool,
+}
+
+impl ForceParams {
+    fn parse_force_flag(uri: &Uri) -> Result<bool, Problem> {
+        let parsed =
+            Query::<Self>::try_from_uri(&expand_bare_query_flags(uri)).map(|Query(Self { force })| force);
+        parsed.map_err(|error| {
+            Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?force=true, or without")
+        })
+    }
+}
+
+/// Handles `GET /v1/keyring`: lists the encryption keys of each node.
+pub(super) async fn list_keyrings(
+    State(state): State<Arc<AppState>>,
+) -> Result<Json<Vec<KeyringBody>>, Problem> {
+    member_keyrings(&state).await.map(Json)
+}
+
+/// Handles `PUT /v1/keyring`: installs the keys from the key file in the body on all nodes.
+pub(super) async fn install_encryption_keys(
+    State(state): State<Arc<AppState>>,
+    Extension(connection_kind): Extension<ConnectionKind>,
+    body: Body,
+) -> Result<Json<Vec<KeyringBody>>, Problem> {
+    state.authorize_keyring_change(connection_kind)?;
+    let bytes = to_bytes(body, MAX_KEY_FILE_BYTES).await.map_err(|_| {
+        let detail = format!("the keys did not arrive whole, or have more than {MAX_KEY_FILE_BYTES} bytes");
+        Problem::new(ProblemKind::TooLarge, detail, "send the text of a key file")
+    })?;
+    state.node.install_keys(String::from_utf8_lossy(&bytes)).await?;
+    member_keyrings(&state).await.map(Json)
+}
+
+/// Handles `PUT /v1/keyring/{key}`: makes all nodes encrypt with this key.
+pub(super) async fn activate_encryption_key(
+    State(state): State<Arc<AppState>>,
+    Extension(connection_kind): Extension<ConnectionKind>,
+    PathParams(fingerprint): PathParams<String>,
+    uri: Uri,
+) -> Result<Json<Vec<KeyringBody>>, Problem> {
+    state.authorize_keyring_change(connection_kind)?;
+    state.node.use_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
+    member_keyrings(&state).await.map(Json)
+}
+
+/// Handles `DELETE /v1/keyring/{key}`: removes this key from all nodes.
+pub(super) async fn remove_encryption_key(
+    State(state): State<Arc<AppState>>,
+    Extension(connection_kind): Extension<ConnectionKind>,
+    PathParams(fingerprint): PathParams<String>,
+    uri: Uri,
+) -> Result<Json<Vec<KeyringBody>>, Problem> {
+    state.authorize_keyring_change(connection_kind)?;
+    state.node.remove_key(fingerprint, ForceParams::parse_force_flag(&uri)?).await?;
+    member_keyrings(&state).await.map(Json)
+}
+
+async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> {
+    let members = state.node.members().await?;
+    let mut node_descriptions = state.node.descriptions().await?;
+    let own_keys_since = node_descriptions.get(state.node.name()).map(|description| description.keys_since);
+    let to_body = |Member { name, standing: member_state, .. }: Member| {
+        let description = node_descriptions.remove(&name).unwrap_or_default();
+        KeyringBody {
+            node: name.to_string(),
+            state: json_bodies::MemberStateBody::from(member_state),
+            saved: !description.keys_unsaved,
+            // A failure to save an earlier keyring change says nothing about the latest one.
+            save_failed: description.keys_save_failed && Some(description.keys_since) == own_keys_since,
+            keys: description.keys,
+        }
+    };
+    Ok(members.into_iter().map(to_body).collect())
+}
+
+impl AppState {
+    /// Refuses a keyring change if a third party could have sent or read the request.
+    fn authorize_keyring_change(&self, connection_kind: ConnectionKind) -> Result<(), Problem> {
+        let access = self.access_control();
+        if connection_kind == ConnectionKind::PlaintextRemote {
+            let fix = "ask on the agent's own machine, over HTTPS, or over the Unix socket";
+            return Err(Problem::new(ProblemKind::WriteRefused, "keys don't travel over plain HTTP", fix));
+        }
+        if connection_kind != ConnectionKind::UnixSocket && access.is_exposed_without_token(&self.api_address)
+        {
+            let fix = "ask for a token (api_token_file), or use the Unix socket";
+            let detail = "other machines can use this API without a token, so it changes no keys";
+            return Err(Problem::new(ProblemKind::WriteRefused, detail, fix));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,90 @@
+//! Builds the error responses ([`Problem`]s) for a node, key, service or live instance that was not found.
+//!
+//! Where possible, a response suggests the closest existing name and the command that lists all names.
+
+use std::collections::BTreeSet;
+
+use tidings::services::{Directory, Label, ZonePreference};
+use tidings_api::text_format::{closest_match, format_truncated_list};
+
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
+use crate::services::InstanceFilter;
+
+/// The maximum number of availability zones that an error response lists.
+const MAX_LISTED_ZONES: usize = 5;
+
+impl AppState {
+    /// Builds the error response for an unknown node name.
+    pub(super) async fn node_not_found(&self, name: &str) -> Problem {
+        // An error is ignored, because the members are only needed for the suggestion.
+        let members = self.node.members().await.unwrap_or_default();
+        let fix = format_suggestion(
+            closest_match(name, members.iter().map(|member| member.name.as_str())),
+            "tidings members",
+        );
+        Problem::new(ProblemKind::NoSuchNode, format!("no node {name:?} is known"), fix)
+    }
+
+    /// Builds the error response for a key that the known node `owner` does not have.
+    pub(super) async fn key_not_found(&self, owner: &str, key: &str) -> Problem {
+        let entries =
+            self.node.state(owner).await.ok().flatten().map(|state| state.entries).unwrap_or_default();
+        let local_name = self.node.name().as_str();
+        let owner_qualifier =
+            if owner == local_name { String::new() } else { format!(", as far as {local_name} knows") };
+        let suggestion = closest_match(key, entries.keys().map(|key| key.as_str()));
+        let fix = format_suggestion(suggestion, &format!("tidings state {owner}"));
+        Problem::new(ProblemKind::NoSuchKey, format!("{owner} has no key {key:?}{owner_qualifier}"), fix)
+    }
+
+    /// Builds the error response for a service that no node has registered.
+    pub(super) async fn service_not_found(&self, name: &Label) -> Problem {
+        let instances = self.catalog.known_instances().await.unwrap_or_default();
+        let fix = format_suggestion(
+            closest_match(name.as_str(), instances.iter().map(|instance| instance.service.as_str())),
+            "tidings services",
+        );
+        Problem::new(ProblemKind::NoSuchService, format!("no service {name} is registered"), fix)
+    }
+}
+
+/// Builds the error response for a known service that has no live instance matching `filter`.
+pub(super) fn no_live_instance_problem(
+    service: &Label,
+    filter: &InstanceFilter,
+    directory: &Directory,
+) -> Problem {
+    let mut fix = format!("see why with `tidings services {service}`");
+    let filter_description = if let ZonePreference::Zone(requested_zone) = &filter.zone_preference {
+        let instances = directory.instances().iter().filter(|instance| instance.service == *service);
+        let zones: BTreeSet<_> = instances.filter_map(|instance| directory.instance_zone(instance)).collect();
+        if zones.is_empty() {
+            "leave the zone out: its instances have none".clone_into(&mut fix);
+        } else if !zones.contains(requested_zone.as_str()) {
+            fix = format!(
+                "its instances are in {}",
+                format_truncated_list(&Vec::from_iter(zones), MAX_LISTED_ZONES)
+            );
+        }
+        format!(" in the zone {requested_zone:?}")
+    } else if *filter == InstanceFilter::default() {
+        String::new()
+    } else {
+        " that was asked for".to_owned()
+    };
+    Problem::new(
+        ProblemKind::NoLiveInstance,
+        format!("no instance of {service}{filter_description} is live"),
+        fix,
+    )
+}
+
+/// Formats the suggested fix of an error response. The text offers the similar name `suggestion`, if there is
+/// one, and names the `command` that lists all valid names.
+fn format_suggestion(suggestion: Option<&str>, command: &str) -> String {
+    match suggestion {
+        Some(suggestion) => format!("did you mean {suggestion}? `{command}` lists all"),
+        None => format!("see what there is with `{command}`"),
+    }
+}

@@ -1,0 +1,382 @@
+//! The error responses of the HTTP API, in the format `application/problem+json` (RFC 9457).
+//!
+//! Handlers return a [`Problem`], and errors of the node convert into a `Problem`. In addition to the JSON
+//! fields that the RFC defines, every response has a `fix` field that tells the user what to do.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use clap::ValueEnum;
+use rustix::io::Errno;
+use tidings::membership::RemoveError;
+use tidings::requests::RequestError;
+use tidings::topics::PublishError;
+use tidings::{Error, WriteError};
+use tidings_api::json_bodies::ProblemBody;
+
+use crate::services::catalog::NotReadyError;
+
+/// An error response of the HTTP API: the kind of error, what went wrong, and how to fix it.
+#[derive(Debug)]
+pub struct Problem {
+    kind: ProblemKind,
+    detail: String,
+    suggested_fix: String,
+    /// The delay for the `Retry-After` header, or `None` if it is not known when a retry could succeed.
+    retry_after: Option<Duration>,
+}
+
+/// The category of a [`Problem`]. It determines the HTTP status and the JSON field `type`, which clients
+/// match on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ProblemKind {
+    BadRequest,
+    HostNotAllowed,
+    CrossOriginWrite,
+    MissingToken,
+    InvalidToken,
+    NoSuchRoute,
+    MethodNotAllowed,
+    NoSuchNode,
+    NoSuchKey,
+    InvalidKey,
+    InvalidService,
+    NoSuchService,
+    NoLiveInstance,
+    WriteRefused,
+    RevisionConflict,
+    OwnerTimeout,
+    QueryExpired,
+    NodeStillLive,
+    WouldLockOutNodes,
+    TooLarge,
+    RequestTimeout,
+    InsufficientStorage,
+    RateLimited,
+    NodeLeaving,
+    NotJoined,
+    NodeStopped,
+    AgentStarting,
+    Overloaded,
+    /// The action is not possible in the current state. Only `tidings demo` returns this kind.
+    InvalidState,
+}
+
+impl ProblemKind {
+    /// Returns the `WWW-Authenticate` header for a missing or invalid token (RFC 6750, section 3), or `None`
+    /// for other kinds.
+    fn www_authenticate_challenge(self) -> Option<HeaderValue> {
+        if self == Self::MissingToken {
+            Some(HeaderValue::from_static("Bearer realm=\"tidings\""))
+        } else if self == Self::InvalidToken {
+            Some(HeaderValue::from_static("Bearer realm=\"tidings\", error=\"invalid_token\""))
+        } else {
+            None
+        }
+    }
+
+    /// Returns all kinds of error response that an agent can return. This excludes
+    /// [`InvalidState`](Self::InvalidState), which only `tidings demo` uses.
+    pub(super) fn kinds_returned_by_agent() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied().filter(|kind| *kind != Self::InvalidState)
+    }
+
+    /// Returns the HTTP status, the machine-readable name (the last part of `type`) and the human-readable
+    /// title.
+    pub(super) fn status_name_and_title(self) -> (StatusCode, &'static str, &'static str) {
+        match self {
+            Self::BadRequest => (StatusCode::BAD_REQUEST, "bad-request", "Not understood"),
+            Self::HostNotAllowed => (StatusCode::MISDIRECTED_REQUEST, "foreign-host", "Not this host"),
+            Self::CrossOriginWrite => (StatusCode::FORBIDDEN, "foreign-site", "Asked from another site"),
+            Self::MissingToken => (StatusCode::UNAUTHORIZED, "no-token", "No token"),
+            Self::InvalidToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Not a token of this agent"),
+            Self::NoSuchRoute => (StatusCode::NOT_FOUND, "no-such-route", "No such route"),
+            Self::MethodNotAllowed => {
+                (StatusCode::METHOD_NOT_ALLOWED, "no-such-method", "No such method here")
+            }
+            Self::NoSuchNode => (StatusCode::NOT_FOUND, "no-such-node", "No such node"),
+            Self::NoSuchKey => (StatusCode::NOT_FOUND, "no-such-key", "No such key"),
+            Self::InvalidKey => (StatusCode::BAD_REQUEST, "bad-key", "Not a key that can be written"),
+            Self::InvalidService => {
+                (StatusCode::BAD_REQUEST, "bad-service", "Not a service that can be registered")
+            }
+            Self::NoSuchService => (StatusCode::NOT_FOUND, "no-such-service", "No such service"),
+            Self::NoLiveInstance => (StatusCode::SERVICE_UNAVAILABLE, "none-live", "No live instance"),
+            Self::WriteRefused => (StatusCode::FORBIDDEN, "refused", "Refused by the owner"),
+            Self::RevisionConflict => (StatusCode::PRECONDITION_FAILED, "conflict", "Another version"),
+            Self::OwnerTimeout => (StatusCode::GATEWAY_TIMEOUT, "no-answer", "No answer of the owner"),
+            Self::QueryExpired => (StatusCode::GONE, "query-over", "Too late"),
+            Self::NodeStillLive => (StatusCode::CONFLICT, "still-live", "Not gone"),
+            Self::WouldLockOutNodes => (StatusCode::CONFLICT, "locked-out", "Would lock nodes out"),
+            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
+            Self::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timed out"),
+            Self::InsufficientStorage => (StatusCode::INSUFFICIENT_STORAGE, "no-room", "No room"),
+            Self::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "too-fast", "Too many writes"),
+            Self::NodeLeaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Leaving"),
+            Self::NotJoined => (StatusCode::SERVICE_UNAVAILABLE, "alone", "Alone"),
+            Self::NodeStopped => (StatusCode::SERVICE_UNAVAILABLE, "stopped", "Stopped"),
+            Self::AgentStarting => (StatusCode::SERVICE_UNAVAILABLE, "starting", "Not started yet"),
+            Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Too many readers"),
+            Self::InvalidState => (StatusCode::CONFLICT, "not-now", "Not possible now"),
+        }
+    }
+}
+
+impl ProblemKind {
+    /// Builds the JSON body for a problem of this kind. `detail` says what went wrong, and `fix` what to do
+    /// about it.
+    pub(super) fn to_body(self, detail: String, fix: String) -> ProblemBody {
+        let (status, name, title) = self.status_name_and_title();
+        ProblemBody {
+            kind: format!("urn:tidings:problem:{name}"),
+            title: title.to_owned(),
+            status: status.as_u16(),
+            detail,
+            fix,
+        }
+    }
+}
+
+impl Problem {
+    /// Creates a problem. `detail` says what went wrong, and `fix` tells the user what to do about it.
+    pub fn new(kind: ProblemKind, detail: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { kind, detail: detail.into(), suggested_fix: fix.into(), retry_after: None }
+    }
+
+    /// Creates the error response for a request that cannot be served because the node is leaving the
+    /// cluster.
+    pub(crate) fn node_leaving() -> Self {
+        Self::new(ProblemKind::NodeLeaving, "the node is leaving the cluster", "ask another agent")
+    }
+
+    /// Creates the error response for a node that has not joined its cluster yet.
+    pub(crate) fn not_joined() -> Self {
+        let fix = "see why with `tidings status`";
+        Self::new(ProblemKind::NotJoined, "the node has not joined its cluster yet", fix)
+    }
+
+    /// Creates the error response for a client that would exceed the limit on event streams and blocking
+    /// queries.
+    pub(crate) fn too_many_watchers(max_readers: usize) -> Self {
+        let fix = "ask another agent, or allow this one more open files";
+        let detail = format!("{max_readers} clients read events here, and more can't");
+        Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(ProblemKind::Overloaded, detail, fix) }
+    }
+
+    /// Returns the problem's kind.
+    #[cfg(test)]
+    pub(crate) fn kind(&self) -> ProblemKind {
+        self.kind
+    }
+
+    pub(super) fn into_body(self) -> (StatusCode, ProblemBody) {
+        (self.kind.status_name_and_title().0, self.kind.to_body(self.detail, self.suggested_fix))
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let retry_after = self.retry_after;
+        let challenge = self.kind.www_authenticate_challenge();
+        let (status, body) = self.into_body();
+        let mut response = (status, Json(body)).into_response();
+        let content_type = HeaderValue::from_static("application/problem+json");
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+        if let Some(challenge) = challenge {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        if let Some(delay) = retry_after {
+            // The header holds whole seconds. One second is added so that the client does not retry too
+            // early.
+            response.headers_mut().insert(header::RETRY_AFTER, delay.as_secs().saturating_add(1).into());
+        }
+        response
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let kind = if let Error::Write(cause) | Error::Request(RequestError::Write(cause)) = &error {
+            classify_write_error(cause)
+        } else if let Error::Request(RequestError::UnknownOwner { .. }) = &error {
+            ProblemKind::NoSuchNode
+        } else if let Error::Request(RequestError::TooMany) = &error {
+            ProblemKind::RateLimited
+        } else if let Error::Remove(cause) = &error {
+            classify_node_removal_error(cause)
+        } else if let Error::Name(_) = &error {
+            ProblemKind::NoSuchNode
+        } else if let Error::Service(_) | Error::Registration(_) = &error {
+            ProblemKind::InvalidService
+        } else if let Error::Topic(_) | Error::Position = &error {
+            ProblemKind::BadRequest
+        } else if let Error::Publish(cause) = &error {
+            if matches!(cause, PublishError::TooLong { .. }) {
+                ProblemKind::TooLarge
+            } else {
+                ProblemKind::RateLimited
+            }
+        } else if let Error::LockedOut { .. } = &error {
+            ProblemKind::WouldLockOutNodes
+        } else if let Error::Keys { .. } | Error::NoKeys = &error {
+            ProblemKind::BadRequest
+        } else if let Error::UnknownKey { .. } = &error {
+            ProblemKind::NoSuchKey
+        } else if let Error::NoAnswer { .. } = &error {
+            ProblemKind::OwnerTimeout
+        } else if let Error::NoInstance(_) = &error {
+            ProblemKind::NoLiveInstance
+        } else if let Error::Disk(_) = &error {
+            // Clients recognise a disk failure by this kind, so it is used even if the disk is not full.
+            ProblemKind::InsufficientStorage
+        } else {
+            // The node has stopped. All other errors prevent a start, so a running node does not return them.
+            ProblemKind::NodeStopped
+        };
+        if let Error::Remove(cause) = &error
+            && let Some((detail, fix)) = explain_node_removal_error(cause)
+        {
+            return Self::new(kind, detail, fix);
+        }
+        let fix = suggested_command(&error).map(str::to_owned).or_else(|| error.suggested_fix());
+        let fix = fix.unwrap_or_else(|| INVALID_KEY_HINT.to_owned());
+        let retry_after = error.retry_after();
+        Self { retry_after, ..Self::new(kind, error.to_string(), fix) }
+    }
+}
+
+/// Returns a suggested fix that refers to the agent's settings and commands. This covers errors for which the
+/// `tidings` library cannot suggest a fix.
+fn suggested_command(error: &Error) -> Option<&'static str> {
+    if let Error::UnknownKey { .. } = error {
+        Some("see which there are with `tidings keyring list`")
+    } else if let Error::NoKeys = error {
+        Some("start the agent with --key-file FILE")
+    } else if let Error::Stopped = error {
+        Some("start the agent again")
+    } else if let Error::Disk(message) = error {
+        Some(if is_disk_full_error(message) {
+            "make room on the disk of the data directory, and write again"
+        } else {
+            "mend the disk of the data directory or its file system, and write again"
+        })
+    } else {
+        None
+    }
+}
+
+/// Returns whether the message of an I/O error reports a full disk, or an exceeded quota or file size limit.
+/// Such a message ends with the OS error code.
+fn is_disk_full_error(message: &str) -> bool {
+    let error_codes = [Errno::NOSPC, Errno::DQUOT, Errno::FBIG].map(Errno::raw_os_error);
+    error_codes.iter().any(|error_code| message.ends_with(&format!("(os error {error_code})")))
+}
+
+/// Returns the detail and the suggested fix for a node that cannot be removed, or `None` if the node is
+/// unknown.
+fn explain_node_removal_error(cause: &RemoveError) -> Option<(String, String)> {
+    match cause {
+        RemoveError::Unknown { .. } => None,
+        RemoveError::Myself { node } => {
+            Some((format!("{node} is the node that was asked"), "let it leave by `tidings leave`".to_owned()))
+        }
+        RemoveError::Live { node } => {
+            let fix = format!("stop its agent first, by `tidings leave` on the machine of {node}");
+            Some((format!("{node} is live, and would join again at once"), fix))
+        }
+    }
+}
+
+fn classify_node_removal_error(cause: &RemoveError) -> ProblemKind {
+    match cause {
+        RemoveError::Unknown { .. } => ProblemKind::NoSuchNode,
+        RemoveError::Myself { .. } | RemoveError::Live { .. } => ProblemKind::NodeStillLive,
+    }
+}
+
+fn classify_write_error(cause: &WriteError) -> ProblemKind {
+    match cause {
+        WriteError::Key(..) | WriteError::Reserved { .. } => ProblemKind::InvalidKey,
+        WriteError::Empty | WriteError::Repeated { .. } | WriteError::Lifetime { .. } => {
+            ProblemKind::BadRequest
+        }
+        WriteError::ValueTooLong { .. } => ProblemKind::TooLarge,
+        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => ProblemKind::InsufficientStorage,
+        WriteError::Absent { .. } => ProblemKind::NoSuchKey,
+        WriteError::Conflict { .. } => ProblemKind::RevisionConflict,
+        WriteError::TooManyWrites | WriteError::Busy { .. } => ProblemKind::RateLimited,
+        WriteError::Leaving => ProblemKind::NodeLeaving,
+    }
+}
+
+/// The suggested fix for an invalid key. It is also the fallback for errors that have no fix of their own.
+const INVALID_KEY_HINT: &str = "use a key of 1 to 256 bytes without control characters";
+
+impl From<NotReadyError> for Problem {
+    fn from(not_ready: NotReadyError) -> Self {
+        match not_ready {
+            // This is `AgentStarting`, so that a client that waits for the agent to start also waits for the join.
+            NotReadyError::NotJoined => Self::new(
+                ProblemKind::AgentStarting,
+                "the node has not joined its cluster yet, and can't know what the others have",
+                "see why with `tidings status`, or ask another agent",
+            ),
+            NotReadyError::ServiceDiscoveryPending(service) => Self::new(
+                ProblemKind::AgentStarting,
+                format!("the instances of {service} are not known yet"),
+                "see why with `tidings status` on the agent that observes the service",
+            ),
+            NotReadyError::NodeFailed(error) => error.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+
+    #[test]
+    fn body_contains_the_detail_and_the_suggested_fix() {
+        let (status, body) = Problem::node_leaving().into_body();
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        expect![[r#"
+            {
+              "type": "urn:tidings:problem:leaving",
+              "title": "Leaving",
+              "status": 503,
+              "detail": "the node is leaving the cluster",
+              "fix": "ask another agent"
+            }"#]]
+        .assert_eq(&serde_json::to_string_pretty(&body).expect("plain data"));
+    }
+
+    #[test]
+    fn rate_limited_write_gets_a_retry_after_header() {
+        let wait = Duration::from_millis(2_500);
+        let response = Problem::from(Error::Write(WriteError::Busy { wait })).into_response();
+        assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
+        assert_eq!(response.headers()[header::RETRY_AFTER], "3");
+    }
+
+    #[test]
+    fn suggests_freeing_space_only_if_the_disk_is_full() {
+        let status_and_hint = |error_code: i32| {
+            let error = std::io::Error::from_raw_os_error(error_code).to_string();
+            let (status, body) = Problem::from(Error::Disk(error)).into_body();
+            (status.as_u16(), body.fix.contains("make room"))
+        };
+        let [disk_full, read_only] = [Errno::NOSPC, Errno::ROFS].map(Errno::raw_os_error);
+        assert_eq!([status_and_hint(disk_full), status_and_hint(read_only)], [(507, true), (507, false)]);
+    }
+
+    #[test]
+    fn deleting_an_absent_key_returns_not_found() {
+        let key = tidings::Key::new("a").expect("a key");
+        let (status, body) = Problem::from(Error::Write(WriteError::Absent { key })).into_body();
+        assert_eq!((status, body.kind.as_str()), (StatusCode::NOT_FOUND, "urn:tidings:problem:no-such-key"));
+    }
+}

@@ -1,0 +1,172 @@
+//! Handles `GET /v1/sd/prometheus`, which lists scrape targets in the format of Prometheus's HTTP service
+//! discovery.
+//!
+//! By default every registered instance is a target, even while it is failing. Otherwise the instance's `up`
+//! metric could never be 0, and no alert could fire. After an error response, Prometheus keeps its previous
+//! list of targets, which is the best information available.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::Uri;
+use schemars::JsonSchema;
+use serde::Serialize;
+use tidings::services::{ClientKind, Health, Instance, Label, LookupError};
+use tidings::{Member, MemberState};
+
+use crate::http::extractors::expand_bare_query_flags;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
+use crate::services::NotReadyError;
+
+/// One Prometheus scrape target and its labels.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Group")]
+pub(super) struct TargetGroup {
+    targets: [String; 1],
+    labels: BTreeMap<String, String>,
+}
+
+/// The query parameters of a Prometheus service discovery request.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct DiscoveryParams {
+    /// The service whose instances to list, or `None` to list the agents themselves.
+    service: Option<Label>,
+    tags: Vec<(String, String)>,
+    /// Whether to omit targets that are not live.
+    live_only: bool,
+}
+
+impl DiscoveryParams {
+    fn from_uri(uri: &Uri) -> Result<Self, Problem> {
+        let bad_request = |detail: String| {
+            Problem::new(
+                ProblemKind::BadRequest,
+                detail,
+                "ask with ?service=NAME, and with &tag=KEY=VALUE or &live=true",
+            )
+        };
+        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&expand_bare_query_flags(uri))
+            .map_err(|error| bad_request(error.body_text()))?;
+        let mut params = Self::default();
+        for (name, value) in pairs {
+            let value = value.trim();
+            let invalid_value = || bad_request(format!("{name} can't be {value:?}"));
+            match name.as_str() {
+                _ if value.is_empty() => {}
+                "service" => params.service = Some(Label::new(value).map_err(|_| invalid_value())?),
+                "tag" => {
+                    let (key, value) = value.split_once('=').unwrap_or((value, ""));
+                    params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
+                }
+                "live" => params.live_only = value.parse().map_err(|_| invalid_value())?,
+                // Scrape configurations and proxies add parameters of their own.
+                _ => {}
+            }
+        }
+        Ok(params)
+    }
+}
+
+/// Handles `GET /v1/sd/prometheus`: lists the instances of a service, or the agents that other machines can
+/// reach. Nodes that have left are not targets.
+pub(super) async fn list_targets(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+) -> Result<Json<Vec<TargetGroup>>, Problem> {
+    let params = DiscoveryParams::from_uri(&uri)?;
+    state.wait_for_initial_join().await;
+    // A node that has not joined may know only some of the targets.
+    state.catalog.ensure_joined().await?;
+    let Some(service) = &params.service else {
+        return Ok(Json(agent_target_groups(&state, params.live_only).await?));
+    };
+    let directory = state.catalog.ready_directory().await?;
+    let client_kind = if params.live_only { ClientKind::Balancer } else { ClientKind::Monitor };
+    match directory.lookup(client_kind, Some(service), |instance| instance.has_tags(&params.tags)) {
+        Ok(instances) => Ok(Json(instances.into_iter().map(instance_target_group).collect())),
+        Err(LookupError::Unknown) => Err(NotReadyError::from_directory(&directory, Some(service)).into()),
+        Err(_) => Ok(Json(Vec::new())),
+    }
+}
+
+fn instance_target_group(instance: &Instance) -> TargetGroup {
+    let tag_to_label = |(key, value): (&String, &String)| {
+        (
+            format!("tag_{}", key.replace(|character: char| !character.is_ascii_alphanumeric(), "_")),
+            value.clone(),
+        )
+    };
+    let mut labels: BTreeMap<_, _> = instance.tags.iter().map(tag_to_label).collect();
+    let health = match instance.health {
+        Health::Passing => "passing",
+        Health::Failing => "failing",
+        Health::Maintenance => "maintenance",
+    };
+    labels.extend([
+        ("service".to_owned(), instance.service.to_string()),
+        ("id".to_owned(), instance.id.to_string()),
+        ("node".to_owned(), instance.node.to_string()),
+        ("health".to_owned(), health.to_owned()),
+        ("live".to_owned(), instance.is_live.to_string()),
+    ]);
+    labels.extend(instance.zone.clone().map(|zone| ("zone".to_owned(), zone)));
+    TargetGroup { targets: [instance.address.to_string()], labels: add_meta_label_prefix(labels) }
+}
+
+/// Returns a target for the agent of each node that advertises an API address and has not left. With
+/// `live_only`, only live nodes are included.
+async fn agent_target_groups(state: &AppState, live_only: bool) -> Result<Vec<TargetGroup>, tidings::Error> {
+    let members = state.node.members().await?;
+    let descriptions = state.node.descriptions().await?;
+    let members = members.iter().filter(|member| member.standing != MemberState::Departed);
+    let to_target_group = |member: &Member| {
+        let description = descriptions.get(&member.name)?;
+        let is_live = member.standing == MemberState::Live;
+        let mut labels = BTreeMap::from([
+            ("node".to_owned(), member.name.to_string()),
+            ("live".to_owned(), is_live.to_string()),
+        ]);
+        labels.extend(description.zone.clone().map(|zone| ("zone".to_owned(), zone)));
+        let group =
+            TargetGroup { targets: [description.api?.to_string()], labels: add_meta_label_prefix(labels) };
+        (is_live || !live_only).then_some(group)
+    };
+    Ok(members.filter_map(to_target_group).collect())
+}
+
+/// Prefixes each label with `__meta_tidings_`. Prometheus offers such labels for relabelling, and drops them
+/// afterwards.
+fn add_meta_label_prefix(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    labels.into_iter().map(|(name, value)| (format!("__meta_tidings_{name}"), value)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_query(query: &str) -> Result<DiscoveryParams, ProblemKind> {
+        let uri = format!("/v1/sd/prometheus{query}").parse().expect("it is one");
+        DiscoveryParams::from_uri(&uri).map_err(|problem| problem.kind())
+    }
+
+    #[test]
+    fn parses_valid_queries_and_rejects_invalid_ones() {
+        let web_service = || Some(Label::new("web").expect("a label"));
+        assert_eq!(parse_query("?service="), Ok(DiscoveryParams::default()));
+        assert_eq!(
+            parse_query("?service=Web&live"),
+            Ok(DiscoveryParams { service: web_service(), live_only: true, ..DiscoveryParams::default() })
+        );
+        let tags = vec![("a".to_owned(), "b=c".to_owned()), ("canary".to_owned(), String::new())];
+        assert_eq!(
+            parse_query("?tag=a=b=c&tag=canary"),
+            Ok(DiscoveryParams { tags, ..DiscoveryParams::default() })
+        );
+        for invalid_query in ["?service=a_b", "?service=web&live=perhaps"] {
+            assert_eq!(parse_query(invalid_query), Err(ProblemKind::BadRequest), "{invalid_query}");
+        }
+    }
+}

@@ -1,0 +1,342 @@
+//! The table of all HTTP routes, with each route's handler, parameters and responses.
+//!
+//! Both the router and `/openapi.json` are generated from this table, so a new route only needs an entry
+//! here.
+
+use std::sync::Arc;
+
+use axum::Router;
+use tidings_api::json_bodies::{
+    InstanceBody, InstanceName, KeyAssigneeBody, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
+    LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
+};
+use tidings_api::health_check::InstanceWithHealthCheck;
+use tidings_api::instance_drain::DrainResultBody;
+use tidings_api::event::EventBody;
+use tidings_api::timeline::{NodeChangeBody, TimelineBody};
+use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
+use tidings_api::write_trace::TraceBody;
+use tidings_api::cluster_views::ClusterViewsBody;
+
+use crate::http::agent_handlers::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
+use crate::http::gossip_exchanges::{self, ExchangeBody};
+use crate::http::problem_details::ProblemKind::{
+    self, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey, NoSuchNode,
+    NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, Overloaded, OwnerTimeout,
+    QueryExpired, RateLimited, RevisionConflict, WouldLockOutNodes, WriteRefused,
+};
+use crate::http::route_builder::{Route, delete, documentation_only_route, get, post, put};
+use crate::http::app_state::AppState;
+use crate::http::{
+    member_diagnostics_handlers, instance_drain_handler, event_stream_handler, auth_exempt_paths, keyring_handlers, kv_read, kv_write, member_handlers, metrics, openapi,
+    prometheus_discovery, propagation_trace, service_handlers, timeline_handler, topic_handlers, ui,
+};
+use crate::services::ServiceDefinition;
+
+/// The kinds of error response that any key write can return, whichever node owns the key.
+const WRITE_PROBLEMS: &[ProblemKind] =
+    &[InvalidKey, RevisionConflict, RateLimited, InsufficientStorage, NodeLeaving];
+/// The additional kinds of error response for a write to another node's key.
+const REMOTE_WRITE_PROBLEMS: &[ProblemKind] = &[NoSuchNode, WriteRefused, OwnerTimeout];
+/// The kinds of error response for a change to one of this node's service instances.
+const REGISTRATION_PROBLEMS: &[ProblemKind] =
+    &[InvalidService, NoSuchService, RateLimited, InsufficientStorage, NodeLeaving];
+/// The kinds of error response for a change to the encryption keys.
+const KEYRING_PROBLEMS: &[ProblemKind] = &[WriteRefused, NoSuchKey, WouldLockOutNodes];
+/// The maximum number of key listings that are built at once. A listing keeps one of the agent's two worker
+/// threads busy, and the other thread has to stay free for gossip.
+const MAX_CONCURRENT_KEY_LISTINGS: usize = 1;
+/// The maximum number of concurrent requests to each route whose handler holds a list of all nodes in memory.
+const MAX_CONCURRENT_NODE_LISTINGS: usize = 4;
+/// The query parameters of a request that lists the instances of all services.
+const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "tag", "node", "zone", "wait"];
+
+/// Returns all routes except the web UI's assets.
+pub(super) fn all_routes() -> Vec<Route> {
+    [
+        agent_routes(),
+        member_routes(),
+        kv_routes(),
+        topic_routes(),
+        service_routes(),
+        instance_routes(),
+        keyring_routes(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+fn agent_routes() -> Vec<Route> {
+    vec![
+        documentation_only_route("/", "Serves the web page, unless the setting `ui` is off")
+            .returns_text("text/html")
+            .may_fail_with(&[NoSuchRoute]),
+        get(auth_exempt_paths::OPENAPI_PATH, openapi::get_document, "Describes all routes")
+            .returns_json::<serde_json::Map<String, serde_json::Value>>(),
+        get("/v1/status", get_status, "Returns the health of the node")
+            .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
+            .returns_json::<StatusBody>(),
+        post("/v1/leave", leave_cluster, "Makes the node leave the cluster, and stops the agent")
+            .returns_json::<LeaveResponseBody>(),
+        get("/metrics", metrics::get_metrics, "Returns metrics for Prometheus")
+            .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
+            .returns_text("text/plain")
+            .returns_text("application/openmetrics-text"),
+        get("/livez", livez, "Returns 200 as long as the agent answers").returns_json::<OkBody>(),
+        get("/readyz", readyz, "Returns 200 once the node has joined its cluster")
+            .returns_json::<OkBody>()
+            .may_fail_with(&[NotJoined, NodeLeaving]),
+    ]
+}
+
+fn member_routes() -> Vec<Route> {
+    vec![
+        get("/v1/members", member_handlers::list_members, "Lists the nodes")
+            .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
+            .query_params::<member_handlers::MemberFilter>()
+            .returns_json::<Vec<KnownOrForgottenMember>>(),
+        get("/v1/members/{name}", member_handlers::get_member, "Returns one node")
+            .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
+            .returns_json::<MemberBody>()
+            .may_fail_with(&[NoSuchNode]),
+        delete("/v1/members/{name}", member_handlers::remove_member, "Makes all nodes forget a node that is gone")
+            .returns_json::<RemovedNodeBody>()
+            .may_fail_with(&[NoSuchNode, NodeStillLive]),
+        get(
+            "/v1/members/{name}/history",
+            member_diagnostics_handlers::get_member_history,
+            "Returns the changes of a node in the last day",
+        )
+        .returns_json::<Vec<NodeChangeBody>>()
+        .may_fail_with(&[NoSuchNode]),
+        get("/v1/views", member_diagnostics_handlers::get_cluster_views, "Asks all nodes how they see each other")
+            .returns_json::<ClusterViewsBody>(),
+        get(
+            "/v1/timeline",
+            timeline_handler::get_timeline,
+            "Returns the last changes of nodes and instances, and counts of writes",
+        )
+        .query_params::<timeline_handler::TimelineParams>()
+        .returns_json::<TimelineBody>(),
+        get(
+            "/v1/exchanges",
+            gossip_exchanges::list_recent_exchanges,
+            "Lists the exchanges that the node began lately",
+        )
+        .returns_json::<Vec<ExchangeBody>>(),
+    ]
+}
+
+fn kv_routes() -> Vec<Route> {
+    vec![
+        post(
+            "/v1/trace/{key}",
+            propagation_trace::trace_write_propagation,
+            "Sets a key of this node, and measures when each node has it",
+        )
+        .mounted_at(&["/v1/trace/", "/v1/trace/{*key}"])
+        .query_params::<propagation_trace::TraceParams>()
+        .with_preconditions()
+        .accepts_bytes()
+        .returns_json::<TraceBody>()
+        .may_fail_with(WRITE_PROBLEMS),
+        get("/v1/kv", list_keys, "Lists keys")
+            .with_concurrency_limit(MAX_CONCURRENT_KEY_LISTINGS)
+            .query_params::<KeyFilter>()
+            .returns_json::<Vec<NodeStateBody>>()
+            .may_fail_with(&[NoSuchNode]),
+        get("/v1/kv/{owner}/{key}", kv_read::get_key, "Returns a key, now or once it changes")
+            .mounted_at(&["/v1/kv/{*target}"])
+            .query_params::<kv_read::ReadParams>()
+            .with_preconditions()
+            .with_etag()
+            .returns_json::<KeyEntryBody>()
+            .returns_bytes()
+            .may_fail_with(&[InvalidKey, NoSuchNode, NoSuchKey, Overloaded, NodeLeaving]),
+        put("/v1/kv/{owner}/{key}", kv_write::put_key, "Sets a key to the body of the request")
+            .mounted_at(&["/v1/kv/{*target}"])
+            .query_params::<kv_write::WriteParams>()
+            .with_preconditions()
+            .with_etag()
+            .accepts_bytes()
+            .returns_json::<WriteReceiptBody>()
+            .may_fail_with(WRITE_PROBLEMS)
+            .may_fail_with(REMOTE_WRITE_PROBLEMS),
+        delete("/v1/kv/{owner}/{key}", kv_write::delete_key, "Deletes a key")
+            .mounted_at(&["/v1/kv/{*target}"])
+            .query_params::<kv_write::WriteParams>()
+            .restrict_query_params(&["wait"])
+            .with_preconditions()
+            .with_etag()
+            .returns_json::<WriteReceiptBody>()
+            .may_fail_with(WRITE_PROBLEMS)
+            .may_fail_with(REMOTE_WRITE_PROBLEMS)
+            .may_fail_with(&[NoSuchKey]),
+        get("/v1/events", event_stream_handler::stream_events, "Sends the present state, and then each change")
+            .query_params::<event_stream_handler::EventFilter>()
+            .returns_events::<EventBody>()
+            .may_fail_with(&[Overloaded]),
+    ]
+}
+
+fn topic_routes() -> Vec<Route> {
+    vec![
+        get("/v1/topics", topic_handlers::list_topics, "Lists the topics on which nodes have published")
+            .returns_json::<Vec<TopicBody>>(),
+        get("/v1/topics/{topic}", topic_handlers::subscribe, "Sends each message on a topic")
+            .query_params::<topic_handlers::SubscribeParams>()
+            .returns_events::<DeliveryBody>()
+            .may_fail_with(&[Overloaded]),
+        post("/v1/topics/{topic}", topic_handlers::publish, "Publishes the body of the request")
+            .accepts_bytes()
+            .returns_json::<PublishReceiptBody>()
+            .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
+        post("/v1/topics/{topic}/query", topic_handlers::send_query, "Asks all subscribers the question in the body")
+            .query_params::<topic_handlers::TopicQueryParams>()
+            .accepts_bytes()
+            .returns_json::<QueryResultBody>()
+            .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
+        post("/v1/topics/{topic}/answers/{query}", topic_handlers::answer_query, "Answers a query")
+            .accepts_bytes()
+            .returns_json::<OkBody>()
+            .may_fail_with(&[QueryExpired]),
+    ]
+}
+
+fn service_routes() -> Vec<Route> {
+    vec![
+        get("/v1/services", service_handlers::list_all_instances, "Lists the instances of all services")
+            .query_params::<service_handlers::ServiceParams>()
+            .restrict_query_params(INSTANCE_FILTER_PARAMS)
+            .with_preconditions()
+            .with_etag()
+            .returns_json::<Vec<InstanceBody>>()
+            .may_fail_with(&[InvalidService, Overloaded, NodeLeaving]),
+        get("/v1/services/{name}", service_handlers::list_service_instances, "Lists the instances of a service")
+            .query_params::<service_handlers::ServiceParams>()
+            .restrict_query_params(&["live", "tag", "node", "zone", "wait", "checks"])
+            .with_preconditions()
+            .with_etag()
+            .returns_json::<Vec<InstanceWithHealthCheck>>()
+            .may_fail_with(&[InvalidService, Overloaded, NodeLeaving, RateLimited, InsufficientStorage]),
+        get(
+            "/v1/route/{key}",
+            service_handlers::list_rendezvous_nodes,
+            "Lists the nodes that a text is assigned to, in order of preference",
+        )
+        .mounted_at(&["/v1/route/{*key}"])
+        .query_params::<service_handlers::ServiceParams>()
+        .restrict_query_params(&["n", "service", "live", "tag", "node", "zone"])
+        .returns_json::<Vec<KeyAssigneeBody>>()
+        .may_fail_with(&[InvalidService, NoSuchService]),
+        get("/v1/sd/prometheus", prometheus_discovery::list_targets, "Lists targets for Prometheus")
+            .query_params::<service_handlers::ServiceParams>()
+            .restrict_query_params(&["service", "tag", "live"])
+            .returns_json::<Vec<prometheus_discovery::TargetGroup>>(),
+        documentation_only_route("/v1/services/{name}/pick", "Chooses the instance to ask next")
+            .query_params::<service_handlers::ServiceParams>()
+            .restrict_query_params(&["by", "tag", "node", "zone"])
+            .returns_json::<InstanceBody>()
+            .may_fail_with(&[InvalidService, NoSuchService, NoLiveInstance]),
+    ]
+}
+
+fn instance_routes() -> Vec<Route> {
+    vec![
+        get("/v1/services/{name}/{id}", service_handlers::get_or_pick_instance, "Returns an instance of this node, with its check")
+            .returns_json::<InstanceBody>()
+            .may_fail_with(&[InvalidService, NoSuchService]),
+        put(
+            "/v1/services/{name}/{id}",
+            service_handlers::register_instance,
+            "Registers an instance at this node; an empty body is a heartbeat",
+        )
+        .accepts_json::<ServiceDefinition>()
+        .returns_json::<InstanceBody>()
+        .may_fail_with(REGISTRATION_PROBLEMS),
+        delete("/v1/services/{name}/{id}", service_handlers::deregister_instance, "Deregisters an instance")
+            .returns_json::<InstanceName>()
+            .may_fail_with(REGISTRATION_PROBLEMS),
+        put(
+            "/v1/services/{name}/{id}/maintenance",
+            service_handlers::set_maintenance,
+            "Switches the maintenance of an instance `on` or `off`",
+        )
+        .accepts_bytes()
+        .returns_json::<InstanceBody>()
+        .may_fail_with(REGISTRATION_PROBLEMS),
+        post(
+            "/v1/services/{name}/{id}/drain",
+            instance_drain_handler::drain_instance,
+            "Takes an instance out of service until it has ended and is back, and waits until all nodes know it",
+        )
+        .query_params::<instance_drain_handler::DrainParams>()
+        .returns_json::<DrainResultBody>()
+        .may_fail_with(REGISTRATION_PROBLEMS),
+        put(
+            "/v1/services/{name}/{id}/load",
+            service_handlers::report_load,
+            "Sets the number of open requests of an instance",
+        )
+        .accepts_bytes()
+        .returns_json::<InstanceName>()
+        .may_fail_with(REGISTRATION_PROBLEMS),
+    ]
+}
+
+fn keyring_routes() -> Vec<Route> {
+    vec![
+        get("/v1/keyring", keyring_handlers::list_keyrings, "Lists the encryption keys of each node")
+            .returns_json::<Vec<KeyringBody>>(),
+        put(
+            "/v1/keyring",
+            keyring_handlers::install_encryption_keys,
+            "Installs the keys of a key file, given as the body, on all nodes",
+        )
+        .accepts_bytes()
+        .returns_json::<Vec<KeyringBody>>()
+        .may_fail_with(KEYRING_PROBLEMS),
+        put(
+            "/v1/keyring/{key}",
+            keyring_handlers::activate_encryption_key,
+            "Makes all nodes encrypt with the key of this fingerprint",
+        )
+        .query_params::<keyring_handlers::ForceParams>()
+        .returns_json::<Vec<KeyringBody>>()
+        .may_fail_with(KEYRING_PROBLEMS),
+        delete(
+            "/v1/keyring/{key}",
+            keyring_handlers::remove_encryption_key,
+            "Removes the key of this fingerprint from all nodes",
+        )
+        .query_params::<keyring_handlers::ForceParams>()
+        .returns_json::<Vec<KeyringBody>>()
+        .may_fail_with(KEYRING_PROBLEMS),
+    ]
+}
+
+/// Builds the router from the route table, plus the web UI if it is enabled.
+pub(super) fn router(is_ui_enabled: bool) -> Router<Arc<AppState>> {
+    let ui_router = if is_ui_enabled { ui::routes() } else { Router::new() };
+    all_routes().into_iter().fold(ui_router, Route::add_to_router)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn router_paths_match_the_route_table() {
+        // A router exposes its paths only through `Debug`. The output includes axum's own fallback path.
+        let router_debug = format!("{:?}", router(true));
+        let paths =
+            router_debug.split('"').filter(|part| part.starts_with('/') && !part.ends_with("fallback}"));
+        let paths = paths.filter(|path| !path.starts_with("/ui/"));
+        let routes = all_routes();
+        let table_paths = routes.iter().flat_map(|route| route.axum_mount_paths.iter().copied()).chain(["/"]);
+        assert_eq!(paths.collect::<BTreeSet<_>>(), table_paths.collect::<BTreeSet<_>>());
+    }
+}

@@ -1,0 +1,543 @@
+//! Handlers for `/v1/services` and `/v1/route`.
+//!
+//! The handlers list the service instances of all nodes, register and update this node's instances, and pick
+//! an instance for load balancing. They also find the nodes that rendezvous hashing assigns to a key. Lookups
+//! are answered from the local catalog; only `?checks=true` contacts other nodes.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse as _, Response};
+use schemars::JsonSchema;
+use tidings::Error;
+use tidings::routing::Ring;
+use tidings::services::{
+    BalancingStrategy, ClientKind, Directory, Instance, Label, LookupError, ZonePreference,
+};
+use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
+use tidings_api::health_check::InstanceWithHealthCheck;
+use tidings_api::instance_address::InstanceDefinitionError;
+use tidings_api::text_format::redact_url_credentials;
+use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
+
+use crate::http::extractors::{PathParams, SELF_ALIAS, decode_path_suffix, expand_bare_query_flags};
+use crate::http::not_found_errors::no_live_instance_problem;
+use crate::http::etag_preconditions::matches_if_none_match;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
+use crate::services::{
+    CheckSchedule, HealthCheck, InstanceFilter, LocalInstanceStatus, NotReadyError, RegistrationSource,
+    ServiceDefinition,
+};
+
+/// The path segment that, in place of an instance ID, asks the agent to pick an instance.
+const PICK_PATH_SEGMENT: &str = "pick";
+/// The maximum size of a request body on the service routes.
+const MAX_BODY_BYTES: usize = 64 << 10;
+/// How long after the agent's start a lookup waits for the node to join its cluster. Most nodes join at once.
+const INITIAL_JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many nodes `GET /v1/route/{key}` returns by default, out of those that rendezvous hashing ranks
+/// highest for the key.
+const DEFAULT_RENDEZVOUS_NODE_COUNT: usize = 3;
+
+/// The query parameters of the service routes. Each route uses a subset.
+#[derive(Default, JsonSchema)]
+pub(super) struct ServiceParams {
+    /// Whether to return only the instances that can receive requests now.
+    #[schemars(with = "Option<bool>")]
+    live: bool,
+    /// Returns only instances that have this tag, given as `KEY=VALUE`. May be repeated.
+    #[schemars(rename = "tag", with = "Option<Vec<String>>")]
+    tags: Vec<(String, String)>,
+    /// Returns only the instances of the given node. Takes a node name or `@self`.
+    node: Option<String>,
+    /// Returns only instances in this zone; `any` allows all zones. By default, load balancing prefers the
+    /// instances in the same zone as the agent, as long as those instances have spare capacity.
+    #[schemars(with = "Option<String>")]
+    zone: ZonePreference,
+    /// How long to wait for the list to differ from the `ETag` in `If-None-Match`, for example `30s`. The
+    /// maximum is one hour.
+    #[schemars(with = "Option<String>")]
+    wait: Duration,
+    /// The load balancing strategy: `adaptive` (the default), `two-choices`, `least-load`, `round-robin` or
+    /// `random`.
+    #[schemars(with = "Option<String>")]
+    by: BalancingStrategy,
+    /// Considers only the instances of this service.
+    #[schemars(with = "Option<String>")]
+    service: Option<Label>,
+    /// Whether to fetch the latest health check result of each instance from its node.
+    #[schemars(with = "Option<bool>")]
+    checks: bool,
+    /// The maximum number of assigned nodes to return. The default is 3.
+    #[schemars(rename = "n")]
+    max_nodes: Option<usize>,
+}
+
+impl ServiceParams {
+    fn from_uri(uri: &Uri) -> Result<Self, Problem> {
+        let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
+        let pairs = Query::<Vec<(String, String)>>::try_from_uri(&expand_bare_query_flags(uri))
+            .map_err(|error| bad_request(error.body_text(), QUERY_USAGE_HINT))?;
+        let mut params = Self::default();
+        for (name, value) in pairs.0 {
+            let value = value.trim();
+            let invalid_value = || bad_request(format!("{name} can't be {value:?}"), QUERY_USAGE_HINT);
+            match name.as_str() {
+                _ if value.is_empty() => {}
+                "checks" => params.checks = value.parse().map_err(|_| invalid_value())?,
+                "live" => params.live = value.parse().map_err(|_| invalid_value())?,
+                "tag" => {
+                    let (key, value) = value.split_once('=').ok_or_else(invalid_value)?;
+                    params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
+                }
+                "node" => params.node = Some(value.to_owned()),
+                "zone" => params.zone = value.parse().map_err(|_| invalid_value())?,
+                "wait" => {
+                    let wait = humantime::parse_duration(value).ok().filter(|wait| *wait <= MAX_BLOCKING_WAIT);
+                    let invalid_wait = || {
+                        bad_request(
+                            format!("wait can't be {value:?}"),
+                            "give up to 1h, with the unit, as ?wait=30s",
+                        )
+                    };
+                    params.wait = wait.ok_or_else(invalid_wait)?;
+                }
+                "by" => params.by = value.parse().map_err(|_| invalid_value())?,
+                "service" => params.service = Some(parse_label(value)?),
+                "n" => {
+                    params.max_nodes =
+                        Some(value.parse().ok().filter(|count| *count > 0).ok_or_else(invalid_value)?);
+                }
+                _ => return Err(bad_request(format!("nothing is known of {name:?}"), QUERY_USAGE_HINT)),
+            }
+        }
+        Ok(params)
+    }
+
+    /// Returns the instances in `directory` that match the parameters, which may be none. `local_name` is the
+    /// node that `@self` stands for.
+    ///
+    /// # Errors
+    /// Fails if this node cannot know the instances yet.
+    fn select_instances<'a>(
+        &self,
+        directory: &'a Directory,
+        client_kind: ClientKind,
+        service: Option<&Label>,
+        local_name: &str,
+    ) -> Result<Vec<&'a Instance>, NotReadyError> {
+        let filter = self.instance_filter(local_name);
+        let is_selected =
+            |instance: &Instance| filter.matches(instance) && directory.matches_zone(instance, &self.zone);
+        match directory.lookup(client_kind, service, is_selected) {
+            Ok(instances) => Ok(instances),
+            Err(LookupError::Unknown) => Err(NotReadyError::from_directory(directory, service)),
+            Err(_) => Ok(Vec::new()),
+        }
+    }
+
+    /// Builds the filter for the tag, node and zone parameters, with `@self` resolved to `local_name`.
+    fn instance_filter(&self, local_name: &str) -> InstanceFilter {
+        let node = self.node.as_deref().map(|node| if node == SELF_ALIAS { local_name } else { node });
+        InstanceFilter {
+            tags: self.tags.clone(),
+            node: node.map(str::to_owned),
+            zone_preference: self.zone.clone(),
+        }
+    }
+}
+
+const QUERY_USAGE_HINT: &str = "ask with ?live=true, ?tag=KEY=VALUE, ?node=NAME, ?zone=NAME or ?wait=30s, with & between several; /pick takes ?by=, ?tag=, ?node= and ?zone=, \
+                   and /v1/route ?n= and ?service=";
+
+/// Handles `GET /v1/services`: lists the instances of all services.
+pub(super) async fn list_all_instances(
+    State(state): State<Arc<AppState>>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    list_instances(&state, &headers, &uri, None).await
+}
+
+/// Handles `GET /v1/services/{name}`: lists the instances of one service.
+pub(super) async fn list_service_instances(
+    State(state): State<Arc<AppState>>,
+    PathParams(service): PathParams<String>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    list_instances(&state, &headers, &uri, Some(&parse_label(&service)?)).await
+}
+
+/// Lists the instances of one service, or of all services. If the client sends the `ETag` of the list that it
+/// already has, the request blocks until the list differs or `wait` has elapsed.
+async fn list_instances(
+    state: &AppState,
+    headers: &HeaderMap,
+    uri: &Uri,
+    service: Option<&Label>,
+) -> Result<Response, Problem> {
+    let params = ServiceParams::from_uri(uri)?;
+    if params.checks && (service.is_none() || !params.wait.is_zero()) {
+        let detail = "the last checks are there for one service at a time, and can't be waited for";
+        return Err(Problem::new(
+            ProblemKind::BadRequest,
+            detail,
+            "ask for /v1/services/NAME?checks=true, without wait",
+        ));
+    }
+    let deadline = Instant::now() + params.wait;
+    let local_name = state.node.name().as_str();
+    // A node always knows its own instances.
+    let is_local_query = params.node.as_deref().is_some_and(|node| node == SELF_ALIAS || node == local_name);
+    let mut subscription = None;
+    loop {
+        let directory = if is_local_query {
+            state.catalog.current_directory().await?
+        } else {
+            state.service_directory().await?
+        };
+        let client_kind = if params.live { ClientKind::Balancer } else { ClientKind::Reader };
+        let instances = match params.select_instances(&directory, client_kind, service, local_name) {
+            Err(NotReadyError::NotJoined | NotReadyError::ServiceDiscoveryPending(_)) if is_local_query => Vec::new(),
+            instances => instances?,
+        };
+        let etag = compute_etag(&instances);
+        // Check results differ on every request, so the ETag does not apply to them.
+        if params.checks || !matches_if_none_match(headers, &etag)? {
+            let timeline = state.event_log.timeline().await;
+            let checks = match service.filter(|_| params.checks) {
+                Some(service) => {
+                    state
+                        .remote_check_cache
+                        .latest_check_results(&state.node, &state.registry, service, &instances)
+                        .await?
+                }
+                None => Vec::new(),
+            };
+            // The bodies are built after the last `await`, so concurrent requests do not hold a copy each.
+            let mut checks = checks.into_iter();
+            let to_body = |instance: &Instance| InstanceWithHealthCheck {
+                instance: InstanceBody {
+                    since: timeline.instance_health_since(instance),
+                    ..InstanceBody::from(instance)
+                },
+                check: checks.next(),
+            };
+            let bodies: Vec<_> = instances.into_iter().map(to_body).collect();
+            let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");
+            let response_headers =
+                [(header::ETAG, etag), (header::CONTENT_TYPE, "application/json".to_owned())];
+            return Ok((response_headers, json).into_response());
+        }
+        if Instant::now() >= deadline {
+            return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, etag)]).into_response());
+        }
+        // A request may wait for an hour, and must not keep an outdated directory alive that long.
+        drop(instances);
+        drop(directory);
+        if subscription.is_none() {
+            let permit = state
+                .watcher_permits
+                .try_acquire()
+                .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;
+            subscription = Some((permit, state.catalog.subscribe_to_changes()));
+            // The list may have changed before the subscription started, so it is read once more.
+            continue;
+        }
+        if let Some((_, changes)) = &mut subscription {
+            tokio::select! {
+                biased;
+                problem = state.wait_for_shutdown() => return Err(problem),
+                // After a change, and when the time is up, the list is read again.
+                _ = timeout_at(deadline, changes.changed()) => {}
+            }
+        }
+    }
+}
+
+/// Computes the `ETag` of a list of instances. Equal lists have the same ETag on all agents of a release. The
+/// field `since` is left out, because agents see a change at different times.
+fn compute_etag(instances: &[&Instance]) -> String {
+    let bodies: Vec<_> = instances.iter().copied().map(InstanceBody::from).collect();
+    let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");
+    let mut hasher = DefaultHasher::new();
+    json.hash(&mut hasher);
+    format!("\"{:016x}\"", hasher.finish())
+}
+
+/// Handles `GET /v1/services/{name}/{id}`: returns an instance of this node. If the ID is `pick`, the load
+/// balancer instead chooses the instance that should receive the next request, which may be on any node.
+pub(super) async fn get_or_pick_instance(
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
+    uri: Uri,
+) -> Result<Json<InstanceBody>, Problem> {
+    if id == PICK_PATH_SEGMENT {
+        return pick_instance(&state, &parse_label(&service)?, &ServiceParams::from_uri(&uri)?).await;
+    }
+    let service = parse_label(&service)?;
+    let id = parse_label(&id)?;
+    let Some(status) = state.registry.find_instance(&service, &id).await else {
+        return Err(instance_not_found(&state, &service, &id).await);
+    };
+    Ok(Json(state.local_instance_body(&status).await?))
+}
+
+async fn pick_instance(
+    state: &AppState,
+    service: &Label,
+    params: &ServiceParams,
+) -> Result<Json<InstanceBody>, Problem> {
+    let directory = state.service_directory().await?;
+    let filter = params.instance_filter(state.node.name().as_str());
+    match state.catalog.cached_balancer(service, params.by, filter.clone()).await?.choose().await {
+        Ok(picked) => {
+            let load = picked.load.map(|load| load.requests);
+            Ok(Json(InstanceBody { load, ..InstanceBody::from(&*picked) }))
+        }
+        Err(Error::NoInstance(LookupError::Unknown)) => {
+            Err(NotReadyError::from_directory(&directory, Some(service)).into())
+        }
+        Err(Error::NoInstance(LookupError::NoSuchService)) => Err(state.service_not_found(service).await),
+        Err(Error::NoInstance(_)) => Err(no_live_instance_problem(service, &filter, &directory)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Handles `PUT /v1/services/{name}/{id}`: registers an instance on this node. An empty body is a heartbeat
+/// for an instance that is already registered.
+pub(super) async fn register_instance(
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
+    body: Body,
+) -> Result<Json<InstanceBody>, Problem> {
+    let service = parse_label(&service)?;
+    let id = parse_label(&id)?;
+    if id.as_str() == PICK_PATH_SEGMENT {
+        let detail = format!("{PICK_PATH_SEGMENT:?} can't be the ID of an instance: it stands for a choice");
+        return Err(InstanceDefinitionError::new(detail, "give the instance another ID").into());
+    }
+    let text = read_text_body(body).await?;
+    let local_instance = if text.trim().is_empty() {
+        let Some(status) = state.registry.find_instance(&service, &id).await else {
+            let detail = format!("{} has not registered {service} with the ID {id}", state.node.name());
+            let fix =
+                "register it first, with a body as {\"address\": \":8080\"}: an empty one only renews it";
+            return Err(Problem::new(ProblemKind::NoSuchService, detail, fix));
+        };
+        status.instance
+    } else {
+        let definition = ServiceDefinition::from_json(text.trim_start_matches('\u{feff}'))?;
+        // A hostname in the address is resolved, which can block.
+        let parse_result =
+            spawn_blocking(|| definition.into_instance(Some((service, id)), RegistrationSource::Api)).await;
+        let on_task_failure = |error| {
+            Err(InstanceDefinitionError::new(format!("the instance was not read: {error}"), "ask again"))
+        };
+        let mut local_instance = parse_result.unwrap_or_else(on_task_failure)?;
+        local_instance.registration.zone =
+            local_instance.registration.zone.or_else(|| state.default_zone.clone());
+        // Responses show the node's IP address for an instance that has none of its own. If a client sends
+        // that back, the instance must keep following the node's address, even after the node has moved.
+        local_instance.registration.address =
+            local_instance.registration.address.filter(|ip| *ip != state.node.address().ip());
+        local_instance
+    };
+    let status = state.registry.register(local_instance).await?;
+    Ok(Json(state.local_instance_body(&status).await?))
+}
+
+/// Handles `DELETE /v1/services/{name}/{id}`: deregisters an instance of this node.
+pub(super) async fn deregister_instance(
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
+) -> Result<Json<InstanceName>, Problem> {
+    let service = parse_label(&service)?;
+    let id = parse_label(&id)?;
+    let was_registered = state.registry.deregister(&service, &id).await?;
+    if was_registered {
+        Ok(state.instance_name_body(&service, &id))
+    } else {
+        Err(instance_not_found(&state, &service, &id).await)
+    }
+}
+
+/// Handles `PUT /v1/services/{name}/{id}/maintenance`, whose body is `on` or `off`.
+pub(super) async fn set_maintenance(
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
+    body: Body,
+) -> Result<Json<InstanceBody>, Problem> {
+    let service = parse_label(&service)?;
+    let id = parse_label(&id)?;
+    let is_on = match read_text_body(body).await?.trim().to_ascii_lowercase().as_str() {
+        "on" | "true" => true,
+        "off" | "false" => false,
+        invalid => {
+            return Err(InstanceDefinitionError::new(
+                format!("maintenance can't be {invalid:?}"),
+                "send on or off",
+            )
+            .into());
+        }
+    };
+    let Some(status) = state.registry.set_maintenance(&service, &id, is_on).await? else {
+        return Err(instance_not_found(&state, &service, &id).await);
+    };
+    Ok(Json(state.local_instance_body(&status).await?))
+}
+
+/// Handles `PUT /v1/services/{name}/{id}/load`, whose body is the instance's number of requests in progress.
+pub(super) async fn report_load(
+    State(state): State<Arc<AppState>>,
+    PathParams((service, id)): PathParams<(String, String)>,
+    body: Body,
+) -> Result<Json<InstanceName>, Problem> {
+    let service = parse_label(&service)?;
+    let id = parse_label(&id)?;
+    let text = read_text_body(body).await?;
+    let active_requests = text.trim().parse().map_err(|_| {
+        let detail = format!("a load can't be {:?}", text.trim());
+        InstanceDefinitionError::new(detail, "send how many requests are under way, as 12")
+    })?;
+    if state.node.own_instance(service.as_str(), id.as_str()).await?.is_none() {
+        return Err(instance_not_found(&state, &service, &id).await);
+    }
+    state.node.report_load(service.as_str(), id.as_str(), active_requests).await?;
+    Ok(state.instance_name_body(&service, &id))
+}
+
+/// Handles `GET /v1/route/{key}`: lists the nodes that rendezvous hashing assigns to the key, in order of
+/// preference.
+pub(super) async fn list_rendezvous_nodes(
+    State(state): State<Arc<AppState>>,
+    uri: Uri,
+) -> Result<Json<Vec<KeyAssigneeBody>>, Problem> {
+    let key = decode_path_suffix(uri.path(), "/v1/route/")?;
+    let params = ServiceParams::from_uri(&uri)?;
+    let max_nodes = params.max_nodes.unwrap_or(DEFAULT_RENDEZVOUS_NODE_COUNT);
+    // This fails until the node is ready, because a node that has not joined would assign every key to
+    // itself.
+    let directory = state.service_directory().await?;
+    if let Some(service) = &params.service {
+        let instances = params.select_instances(
+            &directory,
+            ClientKind::Caller,
+            Some(service),
+            state.node.name().as_str(),
+        )?;
+        if !directory.instances().iter().any(|instance| instance.service == *service) {
+            return Err(state.service_not_found(service).await);
+        }
+        let ring = Ring::from_instances(instances);
+        return Ok(Json(ring.owners(&key, max_nodes).into_iter().map(KeyAssigneeBody::from).collect()));
+    }
+    let ring = state.node.ring().await?;
+    let members = state.node.members().await?;
+    let to_assigned_node = |name: &tidings::NodeName| {
+        let member = members.iter().find(|member| member.name == *name)?;
+        Some(KeyAssigneeBody { name: name.to_string(), id: None, address: member.address })
+    };
+    Ok(Json(ring.owners(&key, max_nodes).into_iter().filter_map(to_assigned_node).collect()))
+}
+
+impl AppState {
+    /// Returns the service directory, or an error response if the node is not ready for lookups. A node that
+    /// has just started is first given some time to join its cluster.
+    async fn service_directory(&self) -> Result<Arc<Directory>, Problem> {
+        self.wait_for_initial_join().await;
+        Ok(self.catalog.ready_directory().await?)
+    }
+
+    /// Waits until the node is ready, but no longer than [`INITIAL_JOIN_TIMEOUT`] after the agent's start.
+    pub(super) async fn wait_for_initial_join(&self) {
+        // If the node is still not ready, the lookup that follows reports that.
+        let _ = timeout_at((self.started_at + INITIAL_JOIN_TIMEOUT).into(), self.wait_until_ready()).await;
+    }
+
+    fn instance_name_body(&self, service: &Label, id: &Label) -> Json<InstanceName> {
+        let service = service.to_string();
+        let id = id.to_string();
+        let node = self.node.name().to_string();
+        Json(InstanceName { service, id, node })
+    }
+
+    /// Builds the JSON body of a local instance. The body combines the instance's gossiped registration with
+    /// the health check details that only this agent has.
+    async fn local_instance_body(&self, status: &LocalInstanceStatus) -> Result<InstanceBody, Problem> {
+        let local_instance = &status.instance;
+        let Some(published) =
+            self.node.own_instance(local_instance.service.as_str(), local_instance.id.as_str()).await?
+        else {
+            return Err(instance_not_found(self, &local_instance.service, &local_instance.id).await);
+        };
+        let mut body = InstanceBody::from(&published);
+        body.since = self.event_log.timeline().await.instance_health_since(&published);
+        body.load = published.load.map(|load| load.requests);
+        if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) = &local_instance.check_schedule
+        {
+            let format_duration =
+                |duration: &Duration| Some(humantime::format_duration(*duration).to_string());
+            body.check = Some(redact_url_credentials(&check.to_string()));
+            body.remove_after = remove_after.as_ref().and_then(format_duration);
+            if !matches!(check, HealthCheck::Ttl(_)) {
+                body.every = format_duration(interval);
+                body.timeout = format_duration(timeout);
+            }
+        }
+        body.error = status.check_error.as_deref().map(redact_url_credentials);
+        let node_ip = self.node.address().ip();
+        if published.address.ip().is_loopback() && !node_ip.is_loopback() {
+            let ip = published.address.ip();
+            let port = published.address.port();
+            body.warning = Some(format!(
+                "other machines look for it at {ip}, and find themselves: give the address as :{port}, which stands for {node_ip}"
+            ));
+        }
+        Ok(body)
+    }
+}
+
+async fn read_text_body(body: Body) -> Result<String, Problem> {
+    let bytes = to_bytes(body, MAX_BODY_BYTES).await;
+    let bytes = bytes.map_err(|_| {
+        let detail = format!("the body did not arrive whole, or has more than {MAX_BODY_BYTES} bytes");
+        Problem::new(ProblemKind::TooLarge, detail, "send what the instance is, and nothing else")
+    })?;
+    String::from_utf8(bytes.into())
+        .map_err(|_| InstanceDefinitionError::new("the body is not UTF-8", "send it as UTF-8").into())
+}
+
+pub(super) fn parse_label(text: &str) -> Result<Label, Problem> {
+    Label::new(text).map_err(|error| InstanceDefinitionError::from(error).into())
+}
+
+impl From<InstanceDefinitionError> for Problem {
+    fn from(error: InstanceDefinitionError) -> Self {
+        Self::new(ProblemKind::InvalidService, error.message, error.suggested_fix)
+    }
+}
+
+/// Builds the error response for an instance that this node has not registered. If another node has the
+/// instance, the suggested fix names that node.
+pub(super) async fn instance_not_found(state: &AppState, service: &Label, id: &Label) -> Problem {
+    let detail = format!("{} has not registered {service} with the ID {id}", state.node.name());
+    // An error is ignored, because the instances are only needed for the hint.
+    let instances = state.catalog.known_instances().await.unwrap_or_default();
+    let remote_instance =
+        instances.iter().find(|instance| (&instance.service, &instance.id) == (service, id));
+    let fix = match remote_instance {
+        Some(Instance { node, .. }) => format!("{node} has: run this command on its machine"),
+        None => format!("see what there is with `tidings services {service}`"),
+    };
+    Problem::new(ProblemKind::NoSuchService, detail, fix)
+}

@@ -1,0 +1,178 @@
+//! Handlers for `/v1/topics`: publishing messages, subscribing to them as server-sent events, and sending and
+//! answering queries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tidings::Node;
+use tidings::topics::{Delivery, Subscription};
+use tidings_api::timeouts::{KEEP_ALIVE_INTERVAL, MAX_BLOCKING_WAIT};
+use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::http::agent_handlers::OkBody;
+use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
+use crate::http::extractors::{PathParams, TopicPath};
+use crate::http::kv_write::{optional_duration_serde, read_body};
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::app_state::AppState;
+
+/// The query parameters for subscribing to a topic.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SubscribeParams {
+    /// How far back to start, for example `1m`. Earlier messages are delivered only if they are still
+    /// retained.
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
+    #[schemars(with = "Option<String>")]
+    since: Option<Duration>,
+    /// Whether this subscriber answers queries on the topic. A query is a message to which the sender expects
+    /// replies.
+    #[serde(default)]
+    answer: bool,
+}
+
+/// The query parameters for sending a query to a topic's subscribers.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TopicQueryParams {
+    /// How long to wait for the subscribers' answers, for example `500ms` or `1m`. The default is `3s`, and
+    /// the maximum is one hour.
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
+    #[schemars(with = "Option<String>")]
+    wait: Option<Duration>,
+}
+
+const DEFAULT_QUERY_WAIT: Duration = Duration::from_secs(3);
+
+/// Handles `GET /v1/topics`: lists the topics on which nodes have published.
+pub(super) async fn list_topics(State(state): State<Arc<AppState>>) -> Result<Json<Vec<TopicBody>>, Problem> {
+    Ok(Json(TopicBody::group_by_topic(&state.node.topics().await?)))
+}
+
+/// Handles `POST /v1/topics/{topic}`: publishes the request body as a message.
+pub(super) async fn publish(
+    State(state): State<Arc<AppState>>,
+    TopicPath(topic): TopicPath,
+    body: Body,
+) -> Result<Json<PublishReceiptBody>, Problem> {
+    let message = read_body(body).await?;
+    let seq = state.node.publish(&topic, message).await?;
+    Ok(Json(PublishReceiptBody { topic, node: state.node.name().to_string(), seq }))
+}
+
+/// Handles `GET /v1/topics/{topic}`: streams the topic's messages, resuming after `Last-Event-ID` if the
+/// client sends that header.
+pub(super) async fn subscribe(
+    State(state): State<Arc<AppState>>,
+    TopicPath(topic): TopicPath,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let Query(SubscribeParams { since, answer: answers_queries }) =
+        Query::try_from_uri(&uri).map_err(|error| {
+            let fix = "ask with ?since=1m (10s, 500ms) or ?answer=true, with & between both, or without";
+            Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
+        })?;
+    let permit = Arc::clone(&state.watcher_permits)
+        .try_acquire_owned()
+        .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;
+    let subscription = match headers.get("last-event-id").filter(|id| !id.is_empty()) {
+        Some(id) => {
+            let position = URL_SAFE_NO_PAD.decode(id).map_err(|_| tidings::Error::Position)?;
+            state.node.resume_subscription(&topic, position).await?
+        }
+        None => state.node.subscribe_since(&topic, since.unwrap_or_default()).await?,
+    };
+    if answers_queries {
+        subscription.answer_queries();
+    }
+    let node = state.node.clone();
+    Ok(sse_frame::sse_response(TopicStreamReader {
+        subscription,
+        node,
+        _watcher_permit: permit,
+        was_polled: false,
+    }))
+}
+
+/// Handles `POST /v1/topics/{topic}/query`: sends the request body as a query to all subscribers, and returns
+/// their answers.
+pub(super) async fn send_query(
+    State(state): State<Arc<AppState>>,
+    TopicPath(topic): TopicPath,
+    uri: Uri,
+    body: Body,
+) -> Result<Json<QueryResultBody>, Problem> {
+    let Query(TopicQueryParams { wait }) = Query::try_from_uri(&uri).map_err(|error| {
+        Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?wait=3s (500ms, 1m), or without")
+    })?;
+    let wait = wait.unwrap_or(DEFAULT_QUERY_WAIT);
+    if wait > MAX_BLOCKING_WAIT {
+        let detail = "answers are waited for no longer than an hour";
+        return Err(Problem::new(ProblemKind::BadRequest, detail, "ask with ?wait=1h or less"));
+    }
+    let answers = state.node.query(&topic, read_body(body).await?, wait).await?;
+    Ok(Json(QueryResultBody::new(topic, &answers)))
+}
+
+/// Handles `POST /v1/topics/{topic}/answers/{query}`: sends a subscriber's answer to a query.
+pub(super) async fn answer_query(
+    State(state): State<Arc<AppState>>,
+    PathParams((_, query_id)): PathParams<(String, String)>,
+    body: Body,
+) -> Result<Json<OkBody>, Problem> {
+    if state.node.answer_query(&query_id, read_body(body).await?).await? {
+        return Ok(Json(OkBody { ok: true }));
+    }
+    let fix = "answer within the wait_ms of the query";
+    Err(Problem::new(ProblemKind::QueryExpired, format!("the query {query_id} is over"), fix))
+}
+
+/// The state of one HTTP client's subscription to a topic.
+struct TopicStreamReader {
+    subscription: Subscription,
+    node: Node,
+    _watcher_permit: OwnedSemaphorePermit,
+    was_polled: bool,
+}
+
+impl TopicStreamReader {
+    fn delivery_frame(&self, delivery: &Delivery) -> SseFrame {
+        SseFrame::event(&self.event_id(), &DeliveryBody::new(self.subscription.topic(), delivery))
+    }
+
+    fn event_id(&self) -> String {
+        URL_SAFE_NO_PAD.encode(self.subscription.position())
+    }
+}
+
+impl FrameSource for TopicStreamReader {
+    async fn next_frame(&mut self) -> Option<SseFrame> {
+        let delivery = if std::mem::replace(&mut self.was_polled, true) {
+            tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.subscription.next()).await.ok()
+        } else {
+            // The node handles commands in order, so a retained message arrives before the reply to
+            // `generation`. If that reply comes first, there is no such message.
+            tokio::select! {
+                biased;
+                delivery = self.subscription.next() => Some(delivery),
+                _ = self.node.generation() => None,
+            }
+        };
+        match delivery {
+            Some(delivery) => Some(self.delivery_frame(&delivery?)),
+            // The marker tells the client where to resume. Its ID also encodes the time of that position.
+            None => Some(SseFrame::event_id_update(&self.event_id())),
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Tests of saving and loading service instances, including damaged files and those of earlier releases.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings::services::{Health, Registration};
+
+use super::*;
+use crate::services::definition::RegistrationSource;
+use crate::services::health_check::{CheckSchedule, HealthCheck};
+use crate::services::restart_detection::DrainedProcessState;
+use crate::services::disk_store::InstanceStore;
+use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
+
+fn instance_with_check(id: &str, check: &str) -> LocalInstance {
+    LocalInstance {
+        service: Label::new("web").expect("a label"),
+        id: Label::new(id).expect("a label"),
+        registration: Registration::new(8080),
+        check_schedule: Some(CheckSchedule {
+            check: HealthCheck::parse(check).expect("a check"),
+            interval: Duration::from_secs(7),
+            timeout: Duration::from_secs(1),
+            deregister_after_failing_for: Some(Duration::from_secs(600)),
+        }),
+        last_ttl_heartbeat: None,
+        drain_state: None,
+        source: RegistrationSource::Api,
+        consul_instance: None,
+    }
+}
+
+fn to_registration_changes(instances: &[LocalInstance]) -> BTreeMap<(Label, Label), Option<LocalInstance>> {
+    instances.iter().map(|instance| (instance.key(), Some(instance.clone()))).collect()
+}
+
+/// Saves two instances in `services`, and two more in the journal.
+fn save_four_instances(dir: &Path) -> (SavedServiceFiles, [LocalInstance; 4]) {
+    let files = SavedServiceFiles::in_data_dir(dir);
+    let instances = ["1", "2", "3", "4"].map(|id| instance_with_check(id, "tcp://:8080"));
+    let mut store = InstanceStore::new(files.clone(), false);
+    store.save(to_registration_changes(&instances[..2])).expect("the directory takes a file");
+    store.save(to_registration_changes(&instances[2..])).expect("the directory takes a file");
+    (files, instances)
+}
+
+fn find_backup(dir: &Path, prefix: &str) -> PathBuf {
+    let mut paths = fs::read_dir(dir).expect("a directory").flatten();
+    paths.find(|entry| entry.file_name().to_string_lossy().starts_with(prefix)).expect(prefix).path()
+}
+
+#[test]
+fn snapshot_round_trips_instances() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = SavedServiceFiles::in_data_dir(dir.path());
+    assert_eq!((files.load().disk_health(), files.load().instances), (DiskHealth::Well, vec![]));
+    let with_heartbeat = LocalInstance {
+        last_ttl_heartbeat: Some(TtlHeartbeat { at_ms: 7, state: TtlHeartbeatState::Passing }),
+        drain_state: Some(DrainedProcessState::capture(([127, 0, 0, 1], 9).into(), true)),
+        ..instance_with_check("2", "ttl:15s")
+    };
+    for instances in [vec![instance_with_check("1", "http://:8080/"), with_heartbeat], vec![]] {
+        files.write_snapshot(instances.iter()).expect("the directory takes a file");
+        assert_eq!((files.load().disk_health(), files.load().instances), (DiskHealth::Well, instances));
+    }
+}
+
+#[test]
+fn command_checks_are_never_restored() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = SavedServiceFiles::in_data_dir(dir.path());
+    let configured =
+        LocalInstance { source: RegistrationSource::File, ..instance_with_check("1", "cmd:true") };
+    files
+        .write_snapshot([configured.clone(), instance_with_check("2", "cmd:true")].iter())
+        .expect("the directory takes a file");
+    let loaded = files.load();
+    assert_eq!(
+        (loaded.disk_health(), loaded.instances),
+        (DiskHealth::Damaged, vec![LocalInstance { check_schedule: None, ..configured }])
+    );
+}
+
+#[test]
+fn flipped_bit_is_reported_and_loses_only_nearby_lines() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, instances) = save_four_instances(dir.path());
+    for path in [files.0.clone(), files.journal_path()] {
+        let intact = fs::read(&path).expect("it was written");
+        for (offset, byte) in intact.iter().enumerate() {
+            let mut damaged = intact.clone();
+            damaged[offset] ^= 1;
+            fs::write(&path, &damaged).expect("the directory takes a file");
+            let loaded = files.load();
+            let location = format!("byte {offset} of {}", path.display());
+            assert!(
+                loaded.instances.iter().all(|instance| instances.contains(instance)),
+                "{location} changed an instance"
+            );
+            let lost_count = instances.len() - loaded.instances.len();
+            // Damage to a newline joins two lines.
+            assert!(
+                lost_count <= if *byte == b'\n' { 2 } else { 1 },
+                "{location} cost {lost_count} instances"
+            );
+            assert!(lost_count == 0 || loaded.disk_health() != DiskHealth::Well, "{location} went unnoticed");
+        }
+        fs::write(&path, &intact).expect("the directory takes a file");
+    }
+}
+
+#[test]
+fn reports_an_empty_or_missing_snapshot_as_damaged() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, instances) = save_four_instances(dir.path());
+    fs::write(&files.0, "").expect("the directory takes a file");
+    assert_eq!(
+        (files.load().disk_health(), files.load().instances),
+        (DiskHealth::Damaged, instances[2..].to_vec())
+    );
+    fs::remove_file(&files.0).expect("it is there");
+    assert_eq!(
+        (files.load().disk_health(), files.load().instances),
+        (DiskHealth::Damaged, instances[2..].to_vec())
+    );
+}
+
+#[test]
+fn reports_a_truncated_journal_as_damaged() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, instances) = save_four_instances(dir.path());
+    let full_journal = fs::read(files.journal_path()).expect("it was written");
+    for len in 0..full_journal.len() {
+        fs::write(files.journal_path(), &full_journal[..len]).expect("the directory takes a file");
+        assert_eq!(
+            files.load().disk_health(),
+            DiskHealth::Damaged,
+            "after {len} of {} bytes",
+            full_journal.len()
+        );
+    }
+    fs::remove_file(files.journal_path()).expect("it is there");
+    assert_eq!(
+        (files.load().disk_health(), files.load().instances),
+        (DiskHealth::Damaged, instances[..2].to_vec())
+    );
+}
+
+#[test]
+fn ignores_a_damaged_journal_length_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, instances) = save_four_instances(dir.path());
+    let intact = fs::read(files.journal_len_path()).expect("it was written");
+    for offset in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 1;
+        fs::write(files.journal_len_path(), damaged).expect("the directory takes a file");
+        assert_eq!(
+            (files.load().disk_health(), files.load().instances),
+            (DiskHealth::Well, instances.to_vec())
+        );
+    }
+}
+
+#[test]
+fn unreadable_snapshot_is_backed_up_not_overwritten() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, instances) = save_four_instances(dir.path());
+    let journal = fs::read(files.journal_path()).expect("it was written");
+    // Reading a directory fails for every user.
+    fs::remove_file(&files.0).and_then(|()| fs::create_dir(&files.0)).expect("it is replaced");
+    let loaded = files.load();
+    assert!(loaded.damage_reports[0].starts_with("`services` can't be read"), "{:?}", loaded.damage_reports);
+    InstanceStore::new(files.clone(), true)
+        .save(to_registration_changes(&loaded.instances))
+        .expect("the directory takes a file");
+    assert!(find_backup(dir.path(), "services.damaged-").is_dir());
+    assert_eq!(fs::read(find_backup(dir.path(), "services.journal.damaged-")).ok(), Some(journal));
+    assert_eq!(
+        (files.load().disk_health(), files.load().instances),
+        (DiskHealth::Well, instances[2..].to_vec())
+    );
+}
+
+/// The `services` snapshot as written by releases that had no checksums. The earliest releases also omitted
+/// the `written` field.
+const LEGACY_SNAPSHOT: &str = r#"{
+  "format": 1,
+  "written": 1798278321118404,
+  "services": [
+    {
+      "service": "job",
+      "id": "7",
+      "port": 7,
+      "health": "passing",
+      "check": "cmd:true",
+      "every_ms": 5000,
+      "timeout_ms": 2000,
+      "from": "file"
+    },
+    {
+      "service": "old",
+      "id": "1",
+      "port": 1,
+      "health": "passing",
+      "every_ms": 0,
+      "timeout_ms": 0,
+      "from": "api"
+    },
+    {
+      "service": "web",
+      "id": "8080",
+      "port": 8080,
+      "tags": {
+        "version": "2"
+      },
+      "health": "maintenance",
+      "check": "http://:8080/health",
+      "every_ms": 7000,
+      "timeout_ms": 2000,
+      "from": "api"
+    }
+  ]
+}"#;
+
+const LEGACY_JOURNAL: &str = r#"1798278321118404
+{"registered":{"service":"worker","id":"9000","port":9000,"health":"passing","check":"ttl:1h","every_ms":5000,"timeout_ms":2000,"from":"api"}}
+{"deregistered":{"service":"old","id":"1"}}
+"#;
+
+fn load_from_text(snapshot: &str, journal: Option<&str>) -> LoadedInstances {
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = SavedServiceFiles::in_data_dir(dir.path());
+    fs::write(&files.0, snapshot).expect("the directory takes a file");
+    if let Some(journal) = journal {
+        fs::write(files.journal_path(), journal).expect("the directory takes a file");
+    }
+    files.load()
+}
+
+fn disk_health_and_service_names(loaded: &LoadedInstances) -> (DiskHealth, Vec<&str>) {
+    (loaded.disk_health(), loaded.instances.iter().map(|instance| instance.service.as_str()).collect())
+}
+
+#[test]
+fn loads_the_files_of_earlier_releases_without_loss() {
+    let loaded = load_from_text(LEGACY_SNAPSHOT, Some(LEGACY_JOURNAL));
+    assert_eq!(disk_health_and_service_names(&loaded), (DiskHealth::Well, vec!["job", "web", "worker"]));
+    let mut web = instance_with_check("8080", "http://:8080/health");
+    web.registration = web.registration.with_tag("version", "2");
+    web.registration.health = Health::Maintenance;
+    web.check_schedule = web.check_schedule.map(|schedule| CheckSchedule {
+        timeout: Duration::from_secs(2),
+        deregister_after_failing_for: None,
+        ..schedule
+    });
+    assert_eq!(loaded.instances[1], web);
+    assert_eq!(loaded.instances[2].ttl(), Some(Duration::from_secs(3_600)));
+
+    let snapshot_without_timestamp = LEGACY_SNAPSHOT.replace("  \"written\": 1798278321118404,\n", "");
+    assert_eq!(
+        disk_health_and_service_names(&load_from_text(&snapshot_without_timestamp, None)),
+        (DiskHealth::Well, vec!["job", "old", "web"])
+    );
+}
+
+#[test]
+fn reports_damage_in_a_legacy_journal() {
+    let loaded = load_from_text(LEGACY_SNAPSHOT, Some(&LEGACY_JOURNAL.replace("{\"registered", "#\"registered")));
+    assert_eq!(
+        disk_health_and_service_names(&loaded),
+        (DiskHealth::Damaged, vec!["job", "web"]),
+        "the next line still applies"
+    );
+    let loaded = load_from_text(LEGACY_SNAPSHOT, Some(&LEGACY_JOURNAL.replace("ttl:1h", "ttl:1#")));
+    assert_eq!(
+        disk_health_and_service_names(&loaded),
+        (DiskHealth::Damaged, vec!["job", "web"]),
+        "no instance without its check"
+    );
+}
+
+/// Earlier releases parse `services` as one JSON document, and each line of the journal as an object with one field.
+#[test]
+fn earlier_releases_can_still_parse_the_saved_files() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, _) = save_four_instances(dir.path());
+    let snapshot: serde_json::Value =
+        serde_json::from_slice(&fs::read(&files.0).expect("a file")).expect("JSON");
+    assert_eq!((&snapshot["format"], &snapshot["services"][1]["check"]), (&1.into(), &"tcp://:8080".into()));
+    let journal = fs::read_to_string(files.journal_path()).expect("a file");
+    let lines: Vec<_> = journal.lines().collect();
+    assert_eq!(lines[0], snapshot["written"].to_string());
+    let change: BTreeMap<String, serde_json::Value> = serde_json::from_str(lines[1]).expect("JSON");
+    assert_eq!((change.len(), &change["registered"]["id"]), (1, &"3".into()));
+}

@@ -1,0 +1,376 @@
+//! Turns a random seed into a cluster configuration and a schedule of faults.
+//!
+//! Planning is deterministic and does no I/O, so the same seed and duration always give the same faults.
+//! Faults may overlap unless they need the same resource, such as one host's agent. The `fault_injection`
+//! module carries them out.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use fastrand::Rng;
+
+use crate::run_history::{ElapsedSecs, HOSTS, Node};
+
+/// The host that, in some test runs, has a lower limit on state size than the others. The test never loads it
+/// with large filler keys, because they would exceed its own limit.
+pub(crate) const LOW_SIZE_LIMIT_HOST: Node = HOSTS[4];
+/// The host that may start on the previous release. Its first restart upgrades it.
+pub(crate) const PREVIOUS_RELEASE_HOST: Node = HOSTS[3];
+/// In a soak test, the agents on this host and on all hosts with a lower number are never restarted.
+const LAST_STABLE_SOAK_HOST: Node = HOSTS[1];
+
+/// The services that every host runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TestService {
+    /// A service that is registered through the native API, with an HTTP check.
+    NativeWithHttpCheck,
+    /// A service that is registered through the Consul API, with an HTTP check.
+    ConsulWithHttpCheck,
+    /// A service with a TTL check, which the test keeps passing by sending heartbeats.
+    NativeWithTtlCheck,
+}
+
+impl TestService {
+    pub(crate) const ALL: [Self; 3] = [Self::NativeWithHttpCheck, Self::ConsulWithHttpCheck, Self::NativeWithTtlCheck];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::NativeWithHttpCheck => "web",
+            Self::ConsulWithHttpCheck => "pay",
+            Self::NativeWithTtlCheck => "job",
+        }
+    }
+}
+
+/// A fault to inject, with its target and parameters.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Fault {
+    /// Kills the agent with SIGKILL, optionally during a burst of requests, and then `kills_during_startup`
+    /// more times while it restarts.
+    CrashAgent {
+        host: Node,
+        under_load: bool,
+        kills_during_startup: u32,
+    },
+    /// Stops the agent gracefully with SIGTERM, and restarts it later.
+    StopAgentGracefully {
+        host: Node,
+    },
+    /// Suspends the agent with SIGSTOP, and resumes it later.
+    PauseAgent {
+        host: Node,
+    },
+    /// Kills the agent with SIGKILL, and damages one file in its data directory before restarting it.
+    CorruptDataFile {
+        host: Node,
+    },
+    KillService {
+        host: Node,
+        service: TestService,
+    },
+    PauseService {
+        host: Node,
+        service: TestService,
+    },
+    /// Drains and restarts the host's `web` service. With `crashes_first`, the service's process is killed
+    /// before the drain.
+    DrainService {
+        host: Node,
+        crashes_first: bool,
+    },
+    ServiceMaintenance {
+        host: Node,
+    },
+    /// Runs successive groups of pods that start, register a service and stop.
+    PodChurn {
+        waves: u32,
+        pods_per_wave: usize,
+    },
+    /// Cuts `hosts` off from all other nodes. In a one-way partition, those hosts can only send or only
+    /// receive.
+    Partition {
+        hosts: Vec<Node>,
+        blocks_outgoing: bool,
+        blocks_incoming: bool,
+    },
+    PacketLoss {
+        percent: u32,
+    },
+    LowMtu {
+        host: Node,
+        max_packet_bytes: u32,
+    },
+    LowBandwidth {
+        host: Node,
+        kbit_per_sec: u32,
+    },
+    /// Makes the host own megabytes of filler keys (ballast), which exceed the size limit of
+    /// [`LOW_SIZE_LIMIT_HOST`].
+    OversizedState {
+        host: Node,
+    },
+    /// Opens `count` connections to the agent that each send a request and never read the response.
+    StalledReaders {
+        host: Node,
+        count: u32,
+    },
+}
+
+/// A part of the test cluster that only one fault can use at a time, such as a host's agent or link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ExclusiveResource {
+    Agent(Node),
+    TestService(Node, TestService),
+    Link(Node),
+    Pods,
+    Partition,
+    PacketLoss,
+    OversizedState,
+    StalledReaders(Node),
+}
+
+impl Fault {
+    const KIND_COUNT: usize = 15;
+
+    fn random(kind_index: usize, rng: &mut Rng) -> Self {
+        let host = HOSTS[rng.usize(..HOSTS.len())];
+        let service = TestService::ALL[rng.usize(..TestService::ALL.len())];
+        match kind_index {
+            0 => Self::CrashAgent {
+                host,
+                under_load: rng.bool(),
+                kills_during_startup: rng.u32(0..6).saturating_sub(2),
+            },
+            1 => Self::StopAgentGracefully { host },
+            2 => Self::PauseAgent { host },
+            3 => Self::CorruptDataFile { host },
+            4 => Self::KillService { host, service },
+            5 => Self::PauseService { host, service },
+            6 => Self::DrainService { host, crashes_first: rng.bool() },
+            7 => Self::ServiceMaintenance { host },
+            8 => Self::PodChurn { waves: rng.u32(1..=4), pods_per_wave: rng.usize(1..=10) },
+            9 => {
+                let mut hosts = HOSTS.to_vec();
+                rng.shuffle(&mut hosts);
+                hosts.truncate(rng.usize(1..=2));
+                let direction = rng.u32(0..4);
+                Self::Partition { hosts, blocks_outgoing: direction != 0, blocks_incoming: direction != 1 }
+            }
+            10 => Self::PacketLoss { percent: rng.u32(1..=20) },
+            11 => Self::LowMtu { host, max_packet_bytes: rng.u32(600..=1_400) },
+            12 => Self::LowBandwidth { host, kbit_per_sec: rng.u32(200..=2_000) },
+            13 => Self::OversizedState { host: HOSTS[rng.usize(..LOW_SIZE_LIMIT_HOST.0)] },
+            _ => Self::StalledReaders { host, count: rng.u32(20..=80) },
+        }
+    }
+
+    fn exclusive_resources(&self) -> Vec<ExclusiveResource> {
+        match *self {
+            Self::CrashAgent { host, .. } | Self::StopAgentGracefully { host } | Self::PauseAgent { host } => {
+                vec![ExclusiveResource::Agent(host)]
+            }
+            // Damage may undo a drain or maintenance, after which the expected health would be unknown.
+            Self::CorruptDataFile { host } => {
+                vec![
+                    ExclusiveResource::Agent(host),
+                    ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck),
+                ]
+            }
+            Self::KillService { host, service } | Self::PauseService { host, service } => {
+                vec![ExclusiveResource::TestService(host, service)]
+            }
+            Self::DrainService { host, .. } | Self::ServiceMaintenance { host } => {
+                vec![ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck)]
+            }
+            Self::PodChurn { .. } => vec![ExclusiveResource::Pods],
+            Self::Partition { .. } => vec![ExclusiveResource::Partition],
+            Self::PacketLoss { .. } => vec![ExclusiveResource::PacketLoss],
+            Self::LowMtu { host, .. } | Self::LowBandwidth { host, .. } => {
+                vec![ExclusiveResource::Link(host)]
+            }
+            Self::OversizedState { .. } => vec![ExclusiveResource::OversizedState],
+            Self::StalledReaders { host, .. } => vec![ExclusiveResource::StalledReaders(host)],
+        }
+    }
+
+    /// Returns the host that the fault is confined to, or `None` if it can affect every node.
+    pub(crate) fn affected_host(&self) -> Option<Node> {
+        match self.exclusive_resources()[0] {
+            ExclusiveResource::Agent(host)
+            | ExclusiveResource::TestService(host, _)
+            | ExclusiveResource::Link(host)
+            | ExclusiveResource::StalledReaders(host) => Some(host),
+            ExclusiveResource::Pods
+            | ExclusiveResource::Partition
+            | ExclusiveResource::PacketLoss
+            | ExclusiveResource::OversizedState => None,
+        }
+    }
+
+    fn restarts_stable_soak_host(&self) -> bool {
+        matches!(self, Self::CrashAgent { host, .. } | Self::StopAgentGracefully { host } | Self::CorruptDataFile { host } if *host <= LAST_STABLE_SOAK_HOST)
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CrashAgent { host, under_load, kills_during_startup } => {
+                let load_suffix = if *under_load { " under load" } else { "" };
+                write!(
+                    f,
+                    "{host} is killed{load_suffix}, and {kills_during_startup} more times while it starts"
+                )
+            }
+            Self::StopAgentGracefully { host } => write!(f, "{host} is stopped with SIGTERM"),
+            Self::PauseAgent { host } => write!(f, "{host} is paused"),
+            Self::CorruptDataFile { host } => write!(f, "{host} is killed, and one of its files is damaged"),
+            Self::KillService { host, service } => write!(f, "{} on {host} is killed", service.name()),
+            Self::PauseService { host, service } => write!(f, "{} on {host} is paused", service.name()),
+            Self::DrainService { host, crashes_first: false } => {
+                write!(f, "web on {host} is drained, and then restarted")
+            }
+            Self::DrainService { host, crashes_first: true } => {
+                write!(f, "web on {host} is killed, drained, and then restarted")
+            }
+            Self::ServiceMaintenance { host } => write!(f, "web on {host} is in maintenance"),
+            Self::PodChurn { waves, pods_per_wave } => {
+                write!(f, "{waves} waves of {pods_per_wave} pods come and go")
+            }
+            Self::Partition { hosts, blocks_outgoing, blocks_incoming } => {
+                let host_names: Vec<_> = hosts.iter().map(Node::to_string).collect();
+                let verb = match (blocks_outgoing, blocks_incoming) {
+                    (true, true) => "send to or receive from",
+                    (true, false) => "send to",
+                    (false, _) => "receive from",
+                };
+                write!(f, "{} cannot {verb} the other nodes", host_names.join(" and "))
+            }
+            Self::PacketLoss { percent } => write!(f, "{percent}% of all packets are lost"),
+            Self::LowMtu { host, max_packet_bytes } => {
+                write!(f, "{host}'s link drops packets over {max_packet_bytes} bytes")
+            }
+            Self::LowBandwidth { host, kbit_per_sec } => {
+                write!(f, "{host}'s link carries {kbit_per_sec} kbit/s")
+            }
+            Self::OversizedState { host } => write!(f, "{host} owns megabytes of extra keys"),
+            Self::StalledReaders { host, count } => write!(f, "{count} clients of {host} never read"),
+        }
+    }
+}
+
+/// A fault together with its start time and duration, in seconds.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct PlannedFault {
+    pub(crate) start_at: ElapsedSecs,
+    pub(crate) duration_secs: f64,
+    pub(crate) fault: Fault,
+    /// The random seed for the choices made during injection, such as which file to damage.
+    pub(crate) seed: u64,
+}
+
+/// The cluster configuration and the faults of one run.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct FaultPlan {
+    /// Whether tombstones, dead members and messages expire during the run.
+    pub(crate) has_short_retention: bool,
+    /// Whether [`LOW_SIZE_LIMIT_HOST`] has a lower limit on state size than the other hosts.
+    pub(crate) has_unequal_size_limits: bool,
+    /// Whether [`PREVIOUS_RELEASE_HOST`] starts on the previous release, provided that `--previous` was
+    /// given.
+    pub(crate) has_mixed_releases: bool,
+    pub(crate) planned_faults: Vec<PlannedFault>,
+}
+
+impl FaultPlan {
+    /// Generates the plan for `seed`, with faults that end within `duration_secs`. A soak test uses every
+    /// kind of fault, and keeps two agents running throughout.
+    pub(crate) fn generate(seed: u64, duration_secs: f64, is_soak: bool) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let mut plan = Self {
+            has_short_retention: rng.bool() || is_soak,
+            has_unequal_size_limits: rng.bool(),
+            has_mixed_releases: rng.bool(),
+            planned_faults: Vec::new(),
+        };
+        // Each seed uses only some kinds of fault, so that particular combinations occur often enough.
+        let mut fault_kinds: Vec<_> = (0..Fault::KIND_COUNT).collect();
+        rng.shuffle(&mut fault_kinds);
+        if !is_soak {
+            fault_kinds.truncate(rng.usize(5..=10));
+        }
+        let mut busy_until = BTreeMap::new();
+        let mut start_at = 0.0;
+        while start_at < duration_secs {
+            let fault = Fault::random(fault_kinds[rng.usize(..fault_kinds.len())], &mut rng);
+            let fault_secs = random_duration_secs(&mut rng).min(duration_secs - start_at);
+            let resources = fault.exclusive_resources();
+            let are_resources_free = resources.iter().all(|resource| {
+                busy_until.get(resource).is_none_or(|&busy_until_secs| busy_until_secs < start_at)
+            });
+            if are_resources_free && !(is_soak && fault.restarts_stable_soak_host()) {
+                // The margin keeps two short pauses from adding up to a long one.
+                busy_until
+                    .extend(resources.into_iter().map(|resource| (resource, start_at + fault_secs + 3.0)));
+                plan.planned_faults.push(PlannedFault {
+                    start_at,
+                    duration_secs: fault_secs,
+                    fault,
+                    seed: rng.u64(..),
+                });
+            }
+            start_at += rng.f64() * 6.0;
+        }
+        plan
+    }
+}
+
+/// Returns a random duration for a fault, in seconds.
+fn random_duration_secs(rng: &mut Rng) -> f64 {
+    let (min_secs, max_secs) = match rng.u32(0..10) {
+        // Too short for the failure detector.
+        0..3 => (0.05, 1.2),
+        // Ends while the cluster is reacting.
+        3..6 => (2.0, 10.0),
+        // Outlasts the time that the checker allows for a reaction.
+        6..9 => (22.0, 40.0),
+        // Outlasts `forget_after` in a run with short retention.
+        _ => (65.0, 90.0),
+    };
+    min_secs + rng.f64() * (max_secs - min_secs)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::mem::discriminant;
+
+    use super::*;
+
+    #[test]
+    fn same_random_seed_gives_the_same_plan() {
+        assert_eq!(FaultPlan::generate(7, 180.0, false), FaultPlan::generate(7, 180.0, false));
+        assert_ne!(FaultPlan::generate(7, 180.0, false), FaultPlan::generate(8, 180.0, false));
+    }
+
+    #[test]
+    fn random_plans_cover_every_fault_kind_within_the_duration() {
+        let steps: Vec<_> =
+            (0..20).flat_map(|seed| FaultPlan::generate(seed, 180.0, false).planned_faults).collect();
+        let fault_kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.fault)).collect();
+        assert_eq!(fault_kinds.len(), Fault::KIND_COUNT);
+        assert!(steps.iter().all(|step| step.start_at + step.duration_secs < 180.001));
+    }
+
+    #[test]
+    fn a_soak_test_never_restarts_the_stable_hosts() {
+        let restarts_stable_host = |is_soak| {
+            FaultPlan::generate(1, 3_600.0, is_soak)
+                .planned_faults
+                .iter()
+                .any(|step| step.fault.restarts_stable_soak_host())
+        };
+        assert!(restarts_stable_host(false));
+        assert!(!restarts_stable_host(true));
+    }
+}

@@ -1,0 +1,92 @@
+//! The test network: one namespace per machine, each linked to a router that injects the network faults.
+//!
+//! The router is the test's own network namespace, which has no link to the outside.
+
+use std::fs::{self, File};
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd as _;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::run_history::Node;
+
+/// A simulated machine: a network namespace with one IP address. Each permanent node (host) has its own
+/// machine. Short-lived nodes (pods) take turns on the remaining machines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Machine(pub(crate) u8);
+
+impl Machine {
+    pub(crate) const COUNT: u8 = 17;
+
+    pub(crate) fn from_host(host: Node) -> Self {
+        Self(u8::try_from(host.0).expect("there are few hosts"))
+    }
+
+    pub(crate) fn address(self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 0, self.0, 2)
+    }
+
+    /// Moves the calling thread into this machine's network namespace. Sockets, threads and processes that
+    /// the thread creates afterwards inherit the namespace.
+    pub(crate) fn enter_namespace(self) -> Result<()> {
+        let namespace = File::open(format!("/run/netns/m{}", self.0))?;
+        Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+    }
+
+    /// Limits the machine's bandwidth in both directions to `kbit_per_sec`, or removes the limit for `None`.
+    pub(crate) fn limit_bandwidth(self, kbit_per_sec: Option<u32>) -> Result<()> {
+        let (action, qdisc) = match kbit_per_sec {
+            Some(kbit_per_sec) => ("add", format!("tbf rate {kbit_per_sec}kbit burst 16k latency 200ms")),
+            None => ("del", String::new()),
+        };
+        let index = self.0;
+        run_shell(&format!(
+            "tc qdisc {action} dev port{index} root {qdisc}; tc -n m{index} qdisc {action} dev eth0 root {qdisc}"
+        ))
+    }
+}
+
+/// Creates the network namespace of every machine, and links it to the router. The caller must be in private
+/// network and mount namespaces.
+pub(crate) fn create_namespaces() -> Result<()> {
+    run_shell("mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns")?;
+    fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
+    for index in 0..Machine::COUNT {
+        run_shell(&format!(
+            "ip netns add m{index}
+             ip link add port{index} type veth peer name eth0 netns m{index}
+             ip addr add 10.0.{index}.1/24 dev port{index}
+             ip link set port{index} up
+             ip -n m{index} addr add 10.0.{index}.2/24 dev eth0
+             ip -n m{index} link set lo up
+             ip -n m{index} link set eth0 up
+             ip -n m{index} route add default via 10.0.{index}.1"
+        ))?;
+    }
+    Ok(())
+}
+
+/// Makes the router drop packets that match any of the nftables `expressions` while `action` runs.
+///
+/// `filter_id` names the nftables table, so it must differ from that of every other active filter.
+pub(crate) fn with_packets_dropped(
+    filter_id: u64,
+    expressions: &[String],
+    action: impl FnOnce(),
+) -> Result<()> {
+    let rules: String = expressions.iter().map(|expression| format!("{expression} drop; ")).collect();
+    run_shell(&format!(
+        "nft 'table ip f{filter_id} {{ chain c {{ type filter hook forward priority 0; {rules}}}; }}'"
+    ))?;
+    action();
+    run_shell(&format!("nft delete table ip f{filter_id}"))
+}
+
+fn run_shell(script: &str) -> Result<()> {
+    let output = Command::new("sh").args(["-ec", script]).output().context("could not run sh")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`{script}` failed (are iproute2 and nftables installed?): {stderr}");
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! Checks promise S13: announcements and ephemeral values become visible promptly, even if the node's disk
+//! fails or hangs.
+//!
+//! An announcement is a write that describes a node's current condition, such as the health of a service.
+//! Such writes must not wait until they are saved.
+
+use std::time::Duration;
+
+use tidings_core::{Key, Lifetime, Moment, Value};
+
+use super::ground_truth::IncarnationHistory;
+use super::{Checker, Promise, WriteBatch};
+use crate::sim_node::NodeIndex;
+
+/// The longest time that may pass before an announcement (a write that does not wait for a slow disk) becomes
+/// visible. It is the time after which the disk counts as slow, plus a margin for clock drift.
+const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(300);
+
+impl IncarnationHistory {
+    /// Returns whether a write may become visible before it is saved.
+    ///
+    /// That is allowed if `is_announced` is set, or if every key that the write changes is ephemeral both
+    /// before and after the write. The write must still wait if an earlier write to one of its keys is
+    /// waiting for the disk.
+    pub(super) fn can_bypass_disk(&self, (changes, lifetime): &WriteBatch, is_announced: bool) -> bool {
+        let has_write_waiting_for_disk = |key: &Key| {
+            self.staged_writes.iter().any(|staged| {
+                !staged.bypasses_disk && staged.write.0.iter().any(|(staged_key, _)| staged_key == key)
+            })
+        };
+        changes.iter().all(|(key, value)| {
+            !has_write_waiting_for_disk(key)
+                && (is_announced || self.is_ephemeral_change(key, value.as_ref(), *lifetime))
+        })
+    }
+
+    fn is_ephemeral_change(&self, key: &Key, value: Option<&Value>, lifetime: Lifetime) -> bool {
+        let previous_write = self.latest_writes.get(key).filter(|(_, value)| value.is_some());
+        let was_ephemeral = previous_write.map(|(version, _)| self.is_ephemeral(*version, key));
+        if value.is_some() {
+            lifetime.is_ephemeral && was_ephemeral.unwrap_or(true)
+        } else {
+            was_ephemeral.unwrap_or(false)
+        }
+    }
+}
+
+impl Checker {
+    /// Checks S13: a write that does not have to wait for the disk becomes visible within
+    /// [`MAX_ANNOUNCEMENT_DELAY`].
+    pub(super) fn check_announcement_delay(&mut self, now: Moment, node_index: NodeIndex) {
+        let record = self.node_observations_mut(node_index);
+        let (Some(own_id), Some(own_heartbeat), last_stalled_at) =
+            (record.node_id, record.last_checked_heartbeat, record.last_stalled_at)
+        else {
+            return;
+        };
+        let Some(incarnation) = self
+            .owner_history(own_id)
+            .and_then(|history| history.incarnations.get(&own_heartbeat.generation))
+        else {
+            return;
+        };
+        let is_late = |accepted_at: Moment| {
+            now.since(accepted_at) > MAX_ANNOUNCEMENT_DELAY
+                && last_stalled_at.is_none_or(|stalled_at| now.since(stalled_at) > MAX_ANNOUNCEMENT_DELAY)
+        };
+        let overdue_write = incarnation
+            .staged_writes
+            .iter()
+            .find(|staged| staged.bypasses_disk && is_late(staged.accepted_at));
+        if let Some((version, accepted_at)) = overdue_write.map(|staged| (staged.version, staged.accepted_at))
+        {
+            let description = format_args!(
+                "does not show version {} of its present after {:?}",
+                version.0,
+                now.since(accepted_at)
+            );
+            self.record_violation(Promise::S13, now, node_index, description);
+        }
+    }
+}

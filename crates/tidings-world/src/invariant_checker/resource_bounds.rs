@@ -1,0 +1,394 @@
+//! Checks the bounds on what nodes send and store: memory (B1), message size (B2), send rate (B3) and queue
+//! length (B5).
+//!
+//! Because this module inspects every outgoing message, it also checks that a generation is saved before it
+//! is sent (S9).
+
+use std::time::Duration;
+
+use tidings_core::{Body, Config, Generation, Gossiper, Message, Moment, Rumor, Version};
+
+use super::{Checker, Promise};
+use crate::sim_node::{NodeIndex, SimNode};
+
+/// Counters of the messages that one node has sent recently, for checking the limits on its send rate
+/// (promise B3).
+#[derive(Debug, Default)]
+pub(super) struct SendRateCounters {
+    /// Counts the gossip exchanges that the node has started in the current interval.
+    exchanges_started: WindowedCounter,
+    /// The number of exchanges started since the cluster converged and its membership last changed.
+    pub exchanges_since_convergence: u32,
+    /// When the node's memory and queue bounds were last checked.
+    bounds_checked_at: Moment,
+    /// Counts the RUMOR messages sent in the current second, except those flagged as topic (pub/sub) traffic.
+    rumors_sent: WindowedCounter,
+    /// Counts the RUMOR messages sent in the current second that are flagged as topic (pub/sub) traffic.
+    topic_rumors_sent: WindowedCounter,
+    /// Counts the ASK messages sent in the current second. An ASK requests the updates that a RUMOR
+    /// advertised.
+    update_requests_sent: WindowedCounter,
+    /// The number of RUMOR messages that carried only topic messages, but counted against the general rate
+    /// limit instead of the one for topics.
+    topic_rumors_on_general_budget: u32,
+    /// Counts the datagrams sent in the current interval to broadcast failed probes to other nodes.
+    failure_reports_sent: WindowedCounter,
+}
+
+/// How many RUMOR messages that carry only topic messages may count against the general rate limit, instead
+/// of the one for topics.
+///
+/// A few are legitimate. An owner that recently had other updates stays under the general limit for a while.
+/// The same happens if an owner's first topic message was overwritten before it arrived, because the receiver
+/// cannot tell what kind of write it was.
+const MAX_TOPIC_RUMORS_ON_GENERAL_BUDGET: u32 = 8;
+
+impl SendRateCounters {
+    /// Counts a RUMOR that carried only topic messages but used the general rate limit. Returns whether the
+    /// node has now sent too many of those.
+    fn record_topic_rumor_on_general_budget(&mut self) -> bool {
+        self.topic_rumors_on_general_budget += 1;
+        self.topic_rumors_on_general_budget > MAX_TOPIC_RUMORS_ON_GENERAL_BUDGET
+    }
+}
+
+/// A counter that resets at the start of each fixed-length time window.
+#[derive(Debug, Default)]
+struct WindowedCounter {
+    window_start: Moment,
+    count: u32,
+}
+
+impl WindowedCounter {
+    /// Counts one occurrence at `now` and returns the total for the current window. Starts a new window if
+    /// the current one is at least `window_length` old.
+    fn increment(&mut self, now: Moment, window_length: Duration) -> u32 {
+        if now.since(self.window_start) >= window_length {
+            *self = Self { window_start: now, count: 0 };
+        }
+        self.count += 1;
+        self.count
+    }
+}
+
+/// The maximum number of times per gossip interval that a node may broadcast its failed probes to other
+/// nodes.
+const MAX_FAILURE_BROADCASTS_PER_INTERVAL: u32 = 10;
+
+/// The limits on how many gossip exchanges a node may start (promise B3).
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ExchangeLimits {
+    /// The maximum number of exchanges that one gossip round starts.
+    max_per_round: u32,
+    /// The maximum number of extra exchanges between two rounds: retries, repeated exchanges and repairs.
+    max_extra_between_rounds: u32,
+}
+
+impl ExchangeLimits {
+    /// Returns the limits for a node with `config` that knows `known_nodes` nodes.
+    pub(super) fn from_config(config: &Config, known_nodes: usize) -> Self {
+        let fanout = u32::try_from(config.fanout).unwrap_or(u32::MAX);
+        // A node retries its suspects. If several peers are silent, it sends as many probes again to find out
+        // which peers are still reachable.
+        let max_retries = u32::try_from(known_nodes.clamp(8, 64)).unwrap_or(u32::MAX);
+        // A round contacts `fanout` peers, one unreachable node and one seed.
+        Self { max_per_round: fanout.saturating_add(2), max_extra_between_rounds: 2 * max_retries + 4 + 4 }
+    }
+
+    /// Returns the maximum number of exchanges in one simulated interval, which may contain two rounds.
+    fn max_per_interval(self) -> u32 {
+        2 * (self.max_per_round + self.max_extra_between_rounds)
+    }
+
+    /// Returns the maximum number of exchanges in `intervals` intervals after convergence, allowing for a
+    /// slightly fast clock.
+    pub(super) fn max_after_convergence(self, intervals: u32) -> u32 {
+        self.max_per_round * (intervals + 2) + self.max_extra_between_rounds
+    }
+}
+
+/// The maximum number of extra messages that a leaving node may send until a peer confirms its departure.
+const MAX_LEAVE_MESSAGES: u32 = 48;
+/// The maximum number of exchanges that a node may have in progress.
+const MAX_PENDING_EXCHANGES: usize = 256;
+/// The number of RUMOR messages by which one burst may exceed the rate limit. A node sends a rumor to several
+/// peers at once: to both sides of the ring of members, or to all its configured neighbours.
+const RUMOR_BURST_ALLOWANCE: u32 = 64;
+/// The maximum number of outgoing streams that a node may have open at once.
+const MAX_OUTGOING_STREAMS: usize = 4;
+/// The maximum number of incoming streams that a node may serve at once.
+const MAX_INCOMING_STREAMS: usize = 16;
+
+impl Checker {
+    /// Checks the size, content and rate of a datagram of `len` bytes that a node sends.
+    pub(crate) fn on_datagram_sent(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        node: &SimNode,
+        message: &Message,
+        len: usize,
+    ) {
+        if len > node.config.datagram {
+            let description =
+                format_args!("sends a datagram of {len} bytes: {} are allowed", node.config.datagram);
+            self.record_violation(Promise::B2, now, node_index, description);
+        }
+        self.check_sent_heartbeats(now, node_index, message);
+        self.check_generation_saved(now, node_index, node, message);
+        if matches!(&message.body, Body::Rumor(rumor) if !rumor.evidence.is_empty()) {
+            self.check_failure_broadcast_rate(now, node_index, node);
+        } else if matches!(message.body, Body::Rumor(_) | Body::Ask(_)) {
+            self.check_rumor_rate_limits(now, node_index, node, message);
+        }
+        if matches!(message.body, Body::Syn(_) | Body::Push(_)) {
+            let interval = node.config.interval;
+            let leave_allowance =
+                if self.node_observations_mut(node_index).is_leaving { MAX_LEAVE_MESSAGES } else { 0 };
+            let max_exchanges = ExchangeLimits::from_config(&node.config, self.node_observations.len())
+                .max_per_interval()
+                + leave_allowance;
+            let rates = &mut self.node_observations_mut(node_index).send_rates;
+            rates.exchanges_since_convergence += 1;
+            let started_exchanges = rates.exchanges_started.increment(now, interval);
+            if started_exchanges > max_exchanges {
+                let description = format_args!(
+                    "begins {started_exchanges} exchanges in an interval: {max_exchanges} are allowed"
+                );
+                self.record_violation(Promise::B3, now, node_index, description);
+            }
+        }
+    }
+
+    /// Checks that a node broadcasts its failed probes at most ten times per interval (promise B3). Each
+    /// broadcast goes to eight nodes, or to the sender's peers on both sides of the ring of members.
+    fn check_failure_broadcast_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
+        let interval = node.config.interval;
+        let recipients_per_broadcast = (usize::BITS - self.node_observations.len().leading_zeros()).max(8);
+        let max_datagrams = (2 * MAX_FAILURE_BROADCASTS_PER_INTERVAL + 1) * recipients_per_broadcast;
+        let sent_count =
+            self.node_observations_mut(node_index).send_rates.failure_reports_sent.increment(now, interval);
+        if sent_count > max_datagrams {
+            let description =
+                format_args!("gives alarms {sent_count} times in an interval: {max_datagrams} are allowed");
+            self.record_violation(Promise::B3, now, node_index, description);
+        }
+    }
+
+    /// Checks that a node's RUMOR and ASK messages stay within their per-second rate limits (promise B3).
+    ///
+    /// The check tolerates a node that sends a quarter of a second's allowance in advance, and RUMORs that
+    /// are replies. Updates that consist only of topic messages have a separate limit.
+    fn check_rumor_rate_limits(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode, message: &Message) {
+        let rumor_budget = node.config.rumor_datagrams;
+        let topic_budget = node.config.topic_datagrams;
+        let rates = &mut self.node_observations_mut(node_index).send_rates;
+        let (counter, budget) = if let Body::Rumor(rumor) = &message.body {
+            if rumor.is_of_topics {
+                (&mut rates.topic_rumors_sent, 2 * topic_budget)
+            } else {
+                (&mut rates.rumors_sent, 2 * rumor_budget)
+            }
+        } else {
+            (&mut rates.update_requests_sent, rumor_budget + topic_budget)
+        };
+        let sent_count = counter.increment(now, Duration::from_secs(1));
+        let max_datagrams = budget * 5 / 4 + RUMOR_BURST_ALLOWANCE;
+        if sent_count > max_datagrams {
+            let description = format_args!(
+                "tells or asks for {sent_count} rumors in a second: {max_datagrams} are allowed"
+            );
+            self.record_violation(Promise::B3, now, node_index, description);
+        } else if let Body::Rumor(rumor) = &message.body
+            && !rumor.is_of_topics
+            && message.exchange != 0
+            && self.carries_only_publications(now, node_index, rumor)
+            && self.node_observations_mut(node_index).send_rates.record_topic_rumor_on_general_budget()
+        {
+            let description = format_args!("tells of publications at the cost of other news");
+            self.record_violation(Promise::B3, now, node_index, description);
+        }
+    }
+
+    /// Records the time at which a node updated its own state, if its generation or version differs from
+    /// `previous_revision`. Topic messages and other updates are recorded separately, because their rumors
+    /// have different rate limits.
+    pub(super) fn record_own_update_time(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        previous_revision: (Option<Generation>, Version),
+    ) {
+        let record = self.node_observations_mut(node_index);
+        let (previous_generation, previous_version) = previous_revision;
+        let generation = record.last_checked_heartbeat.map(|heartbeat| heartbeat.generation);
+        let version = record.own_max_version;
+        let Some(own_id) = record.node_id else { return };
+        if (generation, version) == previous_revision {
+            return;
+        }
+        let incarnation =
+            generation.and_then(|generation| self.owner_history(own_id)?.incarnations.get(&generation));
+        let only_published = incarnation
+            .is_some_and(|incarnation| incarnation.has_only_publications_between(previous_version, version));
+        let is_other_update = generation != previous_generation || !only_published;
+        let observed = self.node_observations_mut(node_index).observed_members.entry(own_id).or_default();
+        let last_update_at = if is_other_update {
+            &mut observed.last_non_topic_write_at
+        } else {
+            &mut observed.last_publication_at
+        };
+        *last_update_at = Some(now);
+    }
+
+    /// Returns whether `rumor` spreads only topic messages. That is the case if, for every owner in `rumor`,
+    /// the sender has recently learned of no other kind of update. "Recently" covers the time for which a
+    /// node keeps spreading an update.
+    fn carries_only_publications(&mut self, now: Moment, node_index: NodeIndex, rumor: &Rumor) -> bool {
+        // A digest entry for a forgotten node is a death certificate, not a publication.
+        if rumor.lines.iter().any(|digest_entry| digest_entry.max.0 >= 1 << 63) {
+            return false;
+        }
+        let record = self.node_observations_mut(node_index);
+        let offered_owners = rumor.lines.iter().map(|digest_entry| digest_entry.id);
+        let mut owners: Vec<_> = offered_owners.chain(rumor.deltas.iter().map(|delta| delta.owner)).collect();
+        if owners.is_empty() {
+            owners.extend(record.node_id);
+        }
+        // An update is spread as a rumor for four intervals, and longer if the node is paused meanwhile.
+        let hot_duration = (10 * record.gossip_interval).max(Duration::from_secs(3));
+        if record.last_stalled_at.is_some_and(|stalled_at| now.since(stalled_at) <= hot_duration) {
+            return false;
+        }
+        owners.iter().all(|id| {
+            let Some(observed) = record.observed_members.get(id) else { return false };
+            let is_hot = |updated_at: Moment| now.since(updated_at) <= hot_duration;
+            observed.last_publication_at.is_some_and(is_hot)
+                && observed.last_non_topic_write_at.is_some_and(|updated_at| !is_hot(updated_at))
+        })
+    }
+
+    /// Checks the size and generation of a message of `len` bytes that a node sends on a stream.
+    pub(crate) fn on_stream_frame_sent(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        node: &SimNode,
+        message: &Message,
+        len: usize,
+    ) {
+        let max_len = node.config.max_stream_message_len();
+        if len > max_len {
+            let description = format_args!("sends {len} bytes in a frame: {max_len} are allowed");
+            self.record_violation(Promise::B2, now, node_index, description);
+        }
+        self.check_generation_saved(now, node_index, node, message);
+    }
+
+    /// Checks S9 (a durable generation): a node with a disk saves its generation before sending it.
+    fn check_generation_saved(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        node: &SimNode,
+        message: &Message,
+    ) {
+        if !node.config.durable {
+            return;
+        }
+        let generation = message.sender.head.generation;
+        let highest_sent = &mut self.node_observations_mut(node_index).highest_sent_generation;
+        *highest_sent = (*highest_sent).max(generation);
+        let saved_generation = node.state_on_disk.as_ref().map(|disk| disk.generation).unwrap_or_default();
+        if generation > saved_generation {
+            let description =
+                format_args!("tells generation {generation}, and {saved_generation} is on its disk");
+            self.record_violation(Promise::S9, now, node_index, description);
+        }
+    }
+
+    /// Checks that a node's tables (B1) and queues (B5) are within their limits. Runs at most twice per
+    /// interval for each node.
+    pub(super) fn check_memory_bounds(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        node: &SimNode,
+        core: &Gossiper,
+    ) {
+        let record = self.node_observations_mut(node_index);
+        let interval = record.gossip_interval;
+        if now.since(record.send_rates.bounds_checked_at) < interval / 2 {
+            return;
+        }
+        record.send_rates.bounds_checked_at = now;
+        self.check_propagation_deadlines(now);
+        let record = self.node_observations_mut(node_index);
+        let max_exchange_age = 12 * interval.max(Duration::from_millis(100));
+        let was_undisturbed = record.paused_at.is_none()
+            && record.last_stalled_at.is_none_or(|stalled_at| now.since(stalled_at) > 2 * max_exchange_age);
+        let stats = core.bookkeeping_stats(node.local_monotonic_time(now));
+        let known_nodes = core.node_ids().len();
+        let max_nodes = node.config.max_nodes;
+        if known_nodes > max_nodes {
+            self.record_violation(
+                Promise::B1,
+                now,
+                node_index,
+                format_args!("knows {known_nodes} nodes: {max_nodes} are allowed"),
+            );
+        }
+        if stats.certificates > max_nodes {
+            let description =
+                format_args!("keeps {} certificates: {max_nodes} are allowed", stats.certificates);
+            self.record_violation(Promise::B1, now, node_index, description);
+        }
+        if stats.recent > known_nodes + stats.certificates {
+            let description = format_args!("keeps {} changes of {known_nodes} nodes", stats.recent);
+            self.record_violation(Promise::B1, now, node_index, description);
+        }
+        let has_stale_exchange = was_undisturbed && stats.oldest_exchange > max_exchange_age;
+        if stats.exchanges > MAX_PENDING_EXCHANGES || has_stale_exchange {
+            let description = format_args!(
+                "keeps {} exchanges, one of them for {:?}",
+                stats.exchanges, stats.oldest_exchange
+            );
+            self.record_violation(Promise::B5, now, node_index, description);
+        }
+        if stats.fetching > MAX_OUTGOING_STREAMS || stats.serving > MAX_INCOMING_STREAMS || stats.queued > 0 {
+            self.record_violation(Promise::B5, now, node_index, format_args!("keeps {stats:?}"));
+        }
+        if stats.accused > known_nodes || stats.acquitted > known_nodes {
+            self.record_violation(
+                Promise::B5,
+                now,
+                node_index,
+                format_args!("keeps {stats:?} of {known_nodes} nodes"),
+            );
+        }
+    }
+
+    /// Resets every node's count of exchanges since convergence. From this point on, only gossip rounds
+    /// should start exchanges.
+    pub(super) fn reset_exchange_counts(&mut self) {
+        for record in &mut self.node_observations {
+            record.send_rates.exchanges_since_convergence = 0;
+        }
+    }
+
+    /// Checks B3 (rate) in an idle cluster: the node has started at most `max_exchanges` exchanges since
+    /// convergence.
+    pub(super) fn check_idle_exchange_rate(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        max_exchanges: u32,
+    ) {
+        let started_exchanges = self.node_observations_mut(node_index).send_rates.exchanges_since_convergence;
+        if started_exchanges > max_exchanges {
+            let description =
+                format_args!("begins {started_exchanges} exchanges in the calm: {max_exchanges} are allowed");
+            self.record_violation(Promise::B3, now, node_index, description);
+        }
+    }
+}

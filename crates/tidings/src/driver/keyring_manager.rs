@@ -1,0 +1,331 @@
+//! The driver's management of encryption keys: reloading the key file, changing the cluster's keyring and
+//! saving it.
+//!
+//! A key change spreads by gossip. The changing node publishes the new keyring, encrypted, in its node
+//! description, and the other nodes adopt it if it is newer than their own. The same descriptions also
+//! announce address changes, so those are applied here too.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use tidings_core::{Member, MemberState, Moment, NodeName};
+use tidings_services::NodeDescription;
+
+use super::Driver;
+use crate::clock::Clock;
+use crate::encryption::{Encryptor, KeyReload, ReloadedKeys};
+use crate::error::{Error, format_node_names};
+use crate::key_file::KeyChange;
+use crate::status_builder::DriverStats;
+use crate::status_builder::DriverStateView;
+use crate::peer_streams::PeerStreams;
+use std::sync::Arc;
+use tidings_core::Event;
+use tidings_core::Gossiper;
+use tidings_core::Time;
+use tokio::sync::broadcast;
+use tokio::task::JoinHandle;
+
+impl Driver {
+    /// Returns a [`KeyringManager`] that borrows the driver fields that key management needs.
+    pub(super) fn keyring_manager(&mut self) -> KeyringManager<'_> {
+        KeyringManager {
+            events: &self.events,
+            core: &mut self.core,
+            clock: &mut self.clock,
+            encryptor: &mut self.encryptor,
+            own_description: &mut self.own_description,
+            keyring_save_task: &mut self.keyring_save_task,
+            saved_fingerprints_by_node: &mut self.saved_fingerprints_by_node,
+            streams: &mut self.streams,
+            stats: &mut self.stats,
+        }
+    }
+}
+
+/// Returns the current time for encrypting or decrypting a datagram. If the clock has jumped, the machine may
+/// have been cloned or restored from a snapshot, so the encryption session is renewed first.
+pub(super) fn read_clock_and_renew_session_if_jumped(
+    clock: &mut Clock,
+    encryption: &mut Option<Encryptor>,
+) -> Moment {
+    let now = clock.now().moment;
+    let has_clock_jumped = clock.take_clock_jump_flag();
+    if has_clock_jumped && let Some(encryption) = encryption {
+        tracing::debug!("this machine slept, or its clock was set: what others sealed before is refused");
+        encryption.renew_session();
+    }
+    now
+}
+
+/// Publishes this node's description (metadata such as its API address and key fingerprints) to the cluster,
+/// and logs a warning if that fails.
+pub(super) fn publish_own_description(core: &mut Gossiper, now: Time, description: &NodeDescription) {
+    if let Err(error) = core.describe(now, description.to_value()) {
+        tracing::warn!(%error, "the other nodes can't be informed of this node's encryption keys or address");
+    }
+}
+
+/// The part of the driver that reloads, changes and saves the encryption keys. It also adopts the keyrings
+/// and address changes that other nodes publish in their metadata.
+pub(super) struct KeyringManager<'a> {
+    events: &'a broadcast::Sender<Arc<Event>>,
+    core: &'a mut Gossiper,
+    clock: &'a mut Clock,
+    encryptor: &'a mut Option<Encryptor>,
+    own_description: &'a mut NodeDescription,
+    keyring_save_task: &'a mut Option<JoinHandle<io::Result<()>>>,
+    saved_fingerprints_by_node: &'a mut BTreeMap<NodeName, Vec<String>>,
+    streams: &'a mut PeerStreams,
+    stats: &'a mut DriverStats,
+}
+
+impl KeyringManager<'_> {
+    pub(super) fn set_accept_plaintext(&mut self, accepts_plaintext: bool) {
+        if let Some(encryption) = &mut self.encryptor {
+            encryption.set_accept_plaintext(accepts_plaintext);
+            self.stats.accepts_plaintext = accepts_plaintext;
+        }
+    }
+
+    /// Sets whether all nodes must use encryption. Returns the live nodes that this would lock out; if there
+    /// are any, the setting is left unchanged.
+    pub(super) fn require_encryption(&mut self, is_required: bool) -> Vec<NodeName> {
+        let now = self.clock.now();
+        let view = DriverStateView { core: self.core, now, stats: self.stats, events: self.events };
+        let locked_out = if is_required { view.nodes_without_primary_key() } else { Vec::new() };
+        if locked_out.is_empty() {
+            self.set_accept_plaintext(!is_required);
+        }
+        locked_out
+    }
+
+    pub(super) fn begin_key_file_reload(&self) -> Option<KeyReload> {
+        self.encryptor.as_ref().map(Encryptor::begin_reload)
+    }
+
+    /// Applies the keys that a reload read from the key file. Returns whether the keys changed.
+    pub(super) fn finish_key_file_reload(&mut self, keys: ReloadedKeys) -> bool {
+        let has_changed = self.encryptor.as_mut().is_some_and(|encryption| encryption.finish_reload(keys));
+        if has_changed {
+            self.apply_current_keys();
+        }
+        has_changed
+    }
+
+    /// Makes new streams use the current encryption keys. Also updates the key fingerprints in the status and
+    /// in this node's published metadata.
+    pub(super) fn apply_current_keys(&mut self) {
+        if let Some(encryption) = &self.encryptor {
+            self.streams.set_cipher_factory(encryption.cipher_factory());
+            self.stats.key_fingerprints = encryption.fingerprints();
+            self.stats.unknown_peer_key_fingerprint =
+                encryption.unknown_peer_key_fingerprint(self.clock.now().moment);
+            self.own_description.keys.clone_from(&self.stats.key_fingerprints);
+            let (encrypted_keyring, changed_at_ms) = encryption.encrypted_keyring();
+            self.own_description.keyring = encrypted_keyring;
+            self.own_description.keys_since = changed_at_ms;
+            publish_own_description(self.core, self.clock.now(), self.own_description);
+        }
+    }
+
+    /// Changes the cluster's keys, saves them and publishes them to all nodes. Fails if the change would lock
+    /// out a node, unless `is_forced` is true.
+    pub(super) fn change_keys(&mut self, change: &KeyChange, is_forced: bool) -> Result<(), Error> {
+        let now = self.clock.now();
+        let descriptions: BTreeMap<_, _> = self
+            .core
+            .descriptions()
+            .into_iter()
+            .map(|(name, value)| (name, NodeDescription::from_value(&value)))
+            .collect();
+        let locked_out = self.nodes_locked_out_by(change, &descriptions, now.moment);
+        let Some(encryption) = &mut self.encryptor else { return Err(Error::NoKeys) };
+        if !is_forced && !locked_out.is_empty() {
+            return Err(Error::LockedOut { nodes: locked_out });
+        }
+        let latest_change_ms =
+            descriptions.values().map(|description| description.keys_since).max().unwrap_or_default();
+        encryption.change_keys(change, now.wall.0, latest_change_ms)?;
+        tracing::info!("the encryption keys of the cluster were changed");
+        if !locked_out.is_empty() {
+            tracing::warn!(
+                "the key change was forced: copy the key file to {} before they rejoin",
+                format_node_names(&locked_out)
+            );
+        }
+        self.save_keys();
+        self.apply_current_keys();
+        Ok(())
+    }
+
+    /// Returns the known nodes that could no longer communicate with the cluster after `change`. Departed
+    /// nodes are included, because a node also leaves when it reboots.
+    fn nodes_locked_out_by(
+        &self,
+        change: &KeyChange,
+        descriptions: &BTreeMap<NodeName, NodeDescription>,
+        now: Moment,
+    ) -> Vec<NodeName> {
+        let is_locked_out = |member: &Member| {
+            if member.standing != MemberState::Departed {
+                return descriptions
+                    .get(&member.name)
+                    .is_some_and(|description| change.would_lock_out_node(&description.keys));
+            }
+            match self.saved_fingerprints_by_node.get(&member.name) {
+                Some(fingerprints) => change.would_lock_out_node(fingerprints),
+                None => change.may_lock_out_unknown_node(&self.stats.key_fingerprints),
+            }
+        };
+        self.core.members(now).into_iter().filter(is_locked_out).map(|member| member.name).collect()
+    }
+
+    /// Applies changes in the metadata that other nodes publish about themselves: the new address of a node
+    /// that moved, or a newer keyring.
+    pub(super) fn apply_peer_descriptions(&mut self) {
+        while let Some((node, description)) = self.core.poll_description() {
+            if node == *self.core.name() {
+                continue;
+            }
+            let NodeDescription { keyring, moved_to, keys, keys_unsaved, .. } =
+                NodeDescription::from_value(&description);
+            if let Some(address) = moved_to {
+                self.core.handle_address_changed(self.clock.now(), &node, address);
+            }
+            let Some(encryption) = &mut self.encryptor else { continue };
+            if !keys_unsaved {
+                self.saved_fingerprints_by_node.insert(node.clone(), keys);
+            }
+            if keyring.is_some_and(|keyring| encryption.adopt_keyring_if_newer(&keyring)) {
+                tracing::info!(by = %node, "the keys of the cluster were changed");
+                self.save_keys();
+                self.apply_current_keys();
+            }
+        }
+    }
+
+    /// Starts saving the keys to the key file in the background. If a save is already running, another one
+    /// follows it.
+    fn save_keys(&mut self) {
+        self.stats.keys_changed_during_save = true;
+        self.own_description.keys_unsaved = true;
+        self.own_description.keys_save_failed = false;
+        if let (Some(encryption), None) = (&self.encryptor, &self.keyring_save_task) {
+            self.stats.keys_changed_during_save = false;
+            *self.keyring_save_task = Some(tokio::task::spawn_blocking(encryption.save_keys_job()));
+        }
+    }
+
+    pub(super) fn on_keys_saved(&mut self, result: io::Result<()>) {
+        if let Err(error) = &result {
+            tracing::error!(%error, "the key file can't be written: after a restart, this node has its former keys");
+        }
+        self.stats.keyring_save_error = result.err().map(|error| error.to_string());
+        if self.stats.keys_changed_during_save {
+            self.save_keys();
+            return;
+        }
+        let has_failed = self.stats.keyring_save_error.is_some();
+        if self.own_description.keys_unsaved != has_failed || self.own_description.keys_save_failed != has_failed {
+            self.own_description.keys_unsaved = has_failed;
+            self.own_description.keys_save_failed = has_failed;
+            publish_own_description(self.core, self.clock.now(), self.own_description);
+        }
+    }
+}
+
+#[cfg(all(test, feature = "encryption"))]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+    use std::sync::Arc;
+
+    use tidings_core::{Config, Gossiper, Identity, MessageCodec};
+    use tidings_encryption::{DatagramCipher, Key, Keyring};
+    use tokio::net::TcpListener;
+    use tokio::sync::{broadcast, mpsc, oneshot};
+
+    use super::*;
+    use crate::driver::DriverParams;
+    use crate::encryption;
+    use crate::seeds::{ContactPoints, IsolationFlag};
+    use crate::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
+
+    async fn driver_with_keys(keys: &Keyring) -> Driver {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("keys");
+        let mut config = Config::new("test");
+        std::fs::write(&path, keys.to_key_file(0)).expect("it is written");
+        let encryptor = encryption::load_encryptor(Some(&path), &mut config).await.expect("a key");
+        let listen_address = (Ipv4Addr::LOCALHOST, 0);
+        let socket = Udp::bind(listen_address).await.expect("a port");
+        let listener = TcpListener::bind(listen_address).await.expect("a port");
+        let name = NodeName::new("ann").expect("a name");
+        let identity = Identity { name, address: socket.local_addr().expect("an address"), saved: None };
+        let (command_sender, commands) = mpsc::channel(1);
+        let mut clock = Clock::start();
+        let core = Gossiper::new(config, identity, 1, clock.now()).expect("it works");
+        Driver::new(DriverParams {
+            core,
+            codec: MessageCodec::new("test"),
+            sockets: (DatagramSocket::Udp(socket), StreamListener::Tcp(listener), StreamConnector::Tcp),
+            clock,
+            commands,
+            command_sender: command_sender.downgrade(),
+            events: broadcast::channel(1).0,
+            disk: None,
+            contact_points: ContactPoints {
+                are_neighbours: false,
+                resolved: None,
+                is_node_isolated: IsolationFlag::default(),
+            },
+            startup_result_sender: oneshot::channel().0,
+            name_conflict: Arc::default(),
+        })
+        .with_encryption(encryptor, false, NodeDescription::default())
+    }
+
+    /// Sends `content` from `peer` to `driver`, including any handshake. Returns the reasons for which the
+    /// driver dropped datagrams.
+    fn send_and_collect_drop_reasons(
+        peer: &mut DatagramCipher,
+        driver: &mut Driver,
+        content: &[u8],
+    ) -> Vec<&'static str> {
+        let driver_address = driver.core.address();
+        let peer_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let now = read_clock_and_renew_session_if_jumped(&mut driver.clock, &mut driver.encryptor);
+        peer.send(now, driver_address, content.to_vec());
+        while let Some((_, bytes)) = peer.poll_datagram() {
+            driver.receive_datagram(&bytes, peer_address);
+            while let Some((_, bytes)) = driver.encryptor.as_mut().and_then(Encryptor::poll_datagram) {
+                peer.receive(now, driver_address, &bytes).expect("the peer accepts the driver's datagram");
+            }
+        }
+        std::mem::take(&mut driver.stats.drop_counts).into_keys().collect()
+    }
+
+    /// Bytes that are not a valid message, so a node that decrypts them drops them with a decoding error.
+    const INVALID_MESSAGE: &[u8] = &[0xff; 40];
+
+    #[tokio::test]
+    async fn system_suspend_renews_the_encryption_session() {
+        let keys = Keyring::new([Key::new([7; 32])]).expect("a key");
+        let mut driver = driver_with_keys(&keys).await;
+        let mut peer = DatagramCipher::new("test", &keys, [1; 32], 10);
+        let decode_errors = send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE);
+        assert!(decode_errors.len() == 1 && decode_errors != ["unauthentic"]);
+        assert_eq!(send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE), decode_errors);
+        driver.clock.simulate_suspend();
+        assert_eq!(
+            send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE),
+            ["unauthentic"],
+            "it was sealed before"
+        );
+        assert_eq!(
+            send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE),
+            decode_errors,
+            "after one greeting"
+        );
+    }
+}

@@ -1,0 +1,92 @@
+//! The driver's replies to callers that wait for a write to become visible or for a change request to finish.
+//!
+//! This module also passes change requests from other nodes to the application's request handler.
+
+use std::time::Duration;
+
+use tidings_core::{Request, RequestId, Time, UnansweredReason, Version, WriteError};
+use tokio::sync::oneshot;
+
+use super::{Driver, WriteReplyReceiver, WriteReplySender};
+use crate::error::Error;
+use crate::cluster_queries::QueryReplyReceiver;
+
+impl Driver {
+    /// Queues `reply` until the write is visible (can be read and gossiped), or replies at once if the core
+    /// refused the write.
+    pub(super) fn reply_when_write_visible(
+        &mut self,
+        write_result: Result<Version, WriteError>,
+        reply: WriteReplySender,
+    ) {
+        match write_result {
+            Ok(version) => self.pending_writes.push((version, reply)),
+            Err(error) => {
+                // The caller may have gone.
+                let _ = reply.send(Err(error.into()));
+            }
+        }
+    }
+
+    /// Performs the write in `request`, and starts a query that asks all nodes how the write reached them.
+    pub(super) fn start_write_trace(
+        &mut self,
+        now: Time,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<(QueryReplyReceiver, WriteReplyReceiver), Error> {
+        let (query_replies, version) =
+            self.pending_queries.start_write_trace(&mut self.core, now, request, timeout)?;
+        let (reply, write_receiver) = oneshot::channel();
+        self.pending_writes.push((version, reply));
+        Ok((query_replies, write_receiver))
+    }
+
+    /// Replies to the callers whose writes have become visible (can be read and gossiped).
+    pub(super) fn complete_pending_writes(&mut self) {
+        let generation = self.core.generation();
+        let visible_version = self.core.own_version();
+        for (version, reply) in self.pending_writes.extract_if(.., |(version, _)| *version <= visible_version)
+        {
+            let _ = reply.send(Ok((generation, version)));
+        }
+    }
+
+    /// Passes the next change request from another node to the application's handler, unless the handler is
+    /// still busy.
+    pub(super) fn decide_next_change_request(&mut self) {
+        let (Some(handler), None) = (&self.change_request_handler, &self.change_request_decision_task) else {
+            return;
+        };
+        self.change_request_decision_task =
+            self.core.poll_incoming_request().map(|request| handler.spawn_decision(request));
+    }
+
+    /// Replies to the callers whose change requests have finished, and withdraws the requests of callers that
+    /// have gone.
+    pub(super) fn complete_pending_change_requests(&mut self) {
+        let abandoned_requests: Vec<RequestId> = self
+            .pending_change_requests
+            .iter()
+            .filter(|(_, (.., reply))| reply.is_closed())
+            .map(|(request_id, _)| *request_id)
+            .collect();
+        for request_id in abandoned_requests {
+            self.pending_change_requests.remove(&request_id);
+            self.core.withdraw_request(self.clock.now(), request_id);
+        }
+        while let Some((request_id, outcome)) = self.core.poll_request_outcome() {
+            let Some((owner, timeout, reply)) = self.pending_change_requests.remove(&request_id) else {
+                continue;
+            };
+            let outcome = outcome.map_err(|reason| match reason {
+                UnansweredReason::Late => Error::NoAnswer { owner, wait: timeout },
+                UnansweredReason::Left => Error::Stopped,
+                UnansweredReason::Unsaved => Error::Disk(
+                    self.stats.state_save_error.clone().unwrap_or_else(|| "the disk failed".into()),
+                ),
+            });
+            let _ = reply.send(outcome);
+        }
+    }
+}

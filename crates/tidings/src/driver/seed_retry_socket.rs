@@ -1,0 +1,56 @@
+//! A second UDP socket, for contacting seeds that are behind a load balancer.
+//!
+//! A load balancer picks its backend by the datagram's source port, and may pick the sender itself. When a
+//! seed leads back to this node, the driver therefore contacts that seed again from a new ephemeral port.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+
+use crate::socket::DatagramSocket;
+
+/// The maximum number of immediate retries for a seed whose address turned out to reach this node itself.
+/// After that, the core retries the seed on its normal schedule.
+const MAX_IMMEDIATE_RETRIES: u8 = 8;
+
+/// An extra UDP socket on an ephemeral port, for contacting seeds behind a load balancer. Also counts how
+/// often each seed's address has reached this node itself.
+#[derive(Debug, Default)]
+pub(super) struct SeedRetrySocket {
+    socket: Option<DatagramSocket>,
+    self_contact_counts_by_seed: BTreeMap<SocketAddr, u8>,
+}
+
+impl SeedRetrySocket {
+    /// Returns the seed socket if datagrams to `to` must be sent from it, or `None` if the main socket
+    /// applies.
+    pub(super) fn socket_for(&self, to: SocketAddr) -> Option<&DatagramSocket> {
+        let socket = self.socket.as_ref()?;
+        self.self_contact_counts_by_seed.contains_key(&to).then_some(socket)
+    }
+
+    pub(super) fn socket(&self) -> Option<&DatagramSocket> {
+        self.socket.as_ref()
+    }
+
+    /// Waits until the seed socket is readable. Never completes if no seed socket is bound.
+    pub(super) async fn readable(&self) -> io::Result<()> {
+        match &self.socket {
+            Some(socket) => socket.readable().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Binds a new ephemeral port on the IP of `main_socket`, because a datagram to `seed` reached this node
+    /// itself. Returns whether the seed should be retried immediately.
+    pub(super) async fn rebind(
+        &mut self,
+        main_socket: &DatagramSocket,
+        seed: SocketAddr,
+    ) -> io::Result<bool> {
+        self.socket = Some(main_socket.bind_ephemeral_port().await?);
+        let loopback_count = self.self_contact_counts_by_seed.entry(seed).or_default();
+        *loopback_count = loopback_count.saturating_add(1);
+        Ok(*loopback_count <= MAX_IMMEDIATE_RETRIES)
+    }
+}

@@ -1,0 +1,196 @@
+//! The methods of [`Node`] for monitoring and troubleshooting.
+//!
+//! Most read local state. `query_views` and `trace` query every node in the cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_core::{NodeName, Request};
+
+use super::{Node, WRITE_RETRY_TIMEOUT};
+use crate::driver::Command;
+use crate::error::Error;
+use crate::gossip_exchange_log::Exchange;
+use crate::cluster_queries::{self, ClusterViews, Trace};
+use crate::status::{Contact, Counters, SeedContact, Status};
+
+/// # Diagnostics
+///
+/// Inspect the health of this node, and find out how gossip spreads through the cluster.
+impl Node {
+    /// Returns this node's [`Status`], which includes a warning for each problem that the node has detected.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn status(&self) -> Result<Status, Error> {
+        self.inspect_state(|view| view.status()).await
+    }
+
+    /// Adds the application's own `warnings` to the [status](Self::status), so that operators find all
+    /// problems in one place.
+    ///
+    /// They replace any earlier warnings with the same `subject`, so an empty list clears them.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// node.set_warnings("cache", vec!["the cache is cold: expect slow responses".to_owned()]).await?;
+    /// assert_eq!(node.status().await?.warnings.len(), 1);
+    /// node.set_warnings("cache", Vec::new()).await?;
+    /// assert!(node.status().await?.warnings.is_empty());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped before it completes, the warnings are unchanged.
+    pub async fn set_warnings(&self, subject: impl Into<String>, warnings: Vec<String>) -> Result<(), Error> {
+        let subject = subject.into();
+        self.send_command(Command::SetWarnings(subject, warnings)).await
+    }
+
+    /// Returns the counters of sent traffic and dropped messages. This is cheaper than
+    /// [`status`](Self::status), whose cost grows with the number of nodes.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn counters(&self) -> Result<Counters, Error> {
+        self.inspect_state(|view| Counters {
+            sent: view.stats.sent,
+            dropped: view.stats.total_drop_counts(view.core),
+        })
+        .await
+    }
+
+    /// Returns, for each other node, how long ago it last showed that it is running and how long it has been
+    /// suspected.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn contacts(&self) -> Result<BTreeMap<NodeName, Contact>, Error> {
+        self.inspect_state(|view| view.contacts()).await
+    }
+
+    /// Returns this node's seeds, or its [neighbours](crate::Builder::neighbours), and when each last
+    /// responded.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn seeds(&self) -> Result<Vec<SeedContact>, Error> {
+        self.inspect_state(|view| view.seed_contacts()).await
+    }
+
+    /// Returns the gossip exchanges that this node initiated recently, oldest first.
+    ///
+    /// Exchanges are recorded only on demand: from the first call until ten seconds after the last one. The
+    /// first call therefore returns an empty list.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. A cancelled call may still start the recording.
+    pub async fn exchanges(&self) -> Result<Vec<Exchange>, Error> {
+        self.call_driver(Command::ListExchanges).await
+    }
+
+    /// Returns which node's report showed that the node `name` was reachable again, after it had been
+    /// unreachable.
+    ///
+    /// The result is `name` itself if that node responded directly, and `None` if it has not recovered
+    /// recently.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn recovery_reporter(&self, name: &str) -> Result<Option<NodeName>, Error> {
+        let Ok(name) = NodeName::new(name) else { return Ok(None) };
+        self.inspect_state(move |view| view.core.recovery_reporter(&name)).await
+    }
+
+    /// Asks every node for its view of the cluster: which updates it lacks, and which nodes it does not
+    /// consider live. Returns when all nodes have answered, or after `timeout`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Write`] or [`Error::Publish`] if this node cannot send a query at the moment, and
+    /// [`Error::Stopped`] if it has stopped.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the query may still be sent, and its answers are discarded. It is safe to
+    /// ask again.
+    pub async fn query_views(&self, timeout: Duration) -> Result<ClusterViews, Error> {
+        let replies = self
+            .retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::QueryViews(timeout, reply))
+            .await?;
+        let views = replies.collect_membership_views().await;
+        let responders = views.iter().map(|view| view.node.clone()).collect();
+        let (silent, older) = self
+            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .await?;
+        Ok(ClusterViews { views, silent, older })
+    }
+
+    /// Changes one of this node's keys, and asks every node when and by which path the write reached it.
+    ///
+    /// The method returns when all nodes have answered, which is about a second after the write has spread,
+    /// or after `timeout`.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use tidings::diagnostics::ArrivalPath;
+    /// use tidings::requests::Request;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// let trace = node.trace(Request::set("color", "green")?, Duration::from_secs(5)).await?;
+    /// assert_eq!(trace.arrivals[0].way, ArrivalPath::Own);
+    /// for arrival in trace.arrivals {
+    ///     println!("reached {} after {:?}, by {:?}", arrival.node, arrival.after, arrival.way);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Publish`] if too many queries are pending. Otherwise fails like [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. If the future is dropped, the write may still take effect, and its
+    /// trace is lost.
+    pub async fn trace(&self, request: Request, timeout: Duration) -> Result<Trace, Error> {
+        let build_command = |reply| Command::Trace(request.clone(), timeout, reply);
+        let (replies, write_result) =
+            self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+        let revision = write_result.await.map_err(|_| Error::Stopped)??;
+        let (arrivals, not_understood) = replies.collect_trace_arrivals().await;
+        let responders =
+            arrivals.iter().map(|arrival| arrival.node.clone()).chain(not_understood.clone()).collect();
+        let (silent, mut older) = self
+            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .await?;
+        older.extend(not_understood);
+        older.sort_unstable();
+        Ok(Trace { revision, arrivals, silent, older })
+    }
+}

@@ -1,0 +1,189 @@
+//! The methods of [`Node`] for publishing, subscribing and querying.
+//!
+//! The crate's `topics` and `queries` modules deliver the messages and collect the answers.
+
+use std::time::Duration;
+
+use tidings_core::{PublisherSummary, Topic, Value};
+
+use super::{Node, WRITE_RETRY_TIMEOUT};
+use crate::driver::Command;
+use crate::error::Error;
+use crate::cluster_queries::{self, Answers};
+use crate::topics::{StartPosition, Subscription};
+
+/// # Topics and queries
+///
+/// Publish messages to all subscribers of a topic, or ask the subscribers a question.
+impl Node {
+    /// Publishes a message to all subscribers of `topic` in the cluster, and returns its sequence number.
+    ///
+    /// Subscribers receive this node's messages in the order of publication. Sequence numbers on a topic
+    /// increase by one per message, and jump when this node restarts. The message is visible at once. With a
+    /// data directory, it is saved together with the next write.
+    ///
+    /// Messages are retained for nodes that are temporarily unreachable, by default for a minute: see
+    /// [`Builder::retention`](crate::Builder::retention). If the retained messages are at their limit, this
+    /// method waits up to three seconds for space.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::topics::Delivery;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// let mut releases = node.subscribe("releases").await?;
+    /// node.publish("releases", "api 7").await?;
+    /// let Some(Delivery::Message(message)) = releases.next().await else { panic!("expected a message") };
+    /// assert_eq!((message.node.as_str(), message.value.as_str()), ("api-1", Some("api 7")));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// - [`Error::Topic`] if the topic is not 1 to 128 bytes of text.
+    /// - [`Error::Publish`] if the message is too long, or no space would become free in time.
+    /// - [`Error::Write`] if this node cannot write at the moment, as for [`set`](Self::set).
+    /// - [`Error::Stopped`] if the node has stopped. The message may have been published just before.
+    ///
+    /// # Cancel safety
+    /// The message may still be published if the future is dropped, so a retry can publish it twice.
+    pub async fn publish(&self, topic: impl AsRef<str>, message: impl Into<Value>) -> Result<u64, Error> {
+        let topic = Topic::new(topic.as_ref())?;
+        let value = message.into();
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
+            Command::Publish(topic.clone(), value.clone(), reply)
+        })
+        .await
+    }
+
+    /// Subscribes to the messages that any node publishes on `topic` from now on.
+    ///
+    /// The subscription delivers each message once, in its publisher's order, and a [`Gap`](crate::topics::Gap) in
+    /// place of messages that were lost. See [`Subscription`] for an example.
+    ///
+    /// # Errors
+    /// Returns [`Error::Topic`] if the topic is invalid, and [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, no subscription remains.
+    pub async fn subscribe(&self, topic: impl AsRef<str>) -> Result<Subscription, Error> {
+        self.subscribe_since(topic, Duration::ZERO).await
+    }
+
+    /// Subscribes like [`subscribe`](Self::subscribe), but first replays the retained messages that are at
+    /// most `max_age` old.
+    ///
+    /// # Errors
+    /// Fails like [`subscribe`](Self::subscribe).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, no subscription remains.
+    pub async fn subscribe_since(
+        &self,
+        topic: impl AsRef<str>,
+        max_age: Duration,
+    ) -> Result<Subscription, Error> {
+        let topic = Topic::new(topic.as_ref())?;
+        Subscription::new(self.commands.downgrade(), topic, StartPosition::MaxAge(max_age)).await
+    }
+
+    /// Subscribes to `topic`, starting at the [position](Subscription::position) of an earlier subscription
+    /// to the same topic. The earlier subscription may have been on another node.
+    ///
+    /// # Errors
+    /// Returns [`Error::Position`] if `position` cannot be decoded. Otherwise fails like
+    /// [`subscribe`](Self::subscribe).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, no subscription remains.
+    pub async fn resume_subscription(
+        &self,
+        topic: impl AsRef<str>,
+        position: impl Into<Vec<u8>>,
+    ) -> Result<Subscription, Error> {
+        let topic = Topic::new(topic.as_ref())?;
+        Subscription::new(self.commands.downgrade(), topic, StartPosition::ResumeFrom(position.into())).await
+    }
+
+    /// Returns a summary of the known messages for each topic and publisher, sorted by topic and then by
+    /// publisher.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn topics(&self) -> Result<Vec<PublisherSummary>, Error> {
+        self.inspect_state(|view| view.core.publisher_summaries()).await
+    }
+
+    /// Sends a question to every subscriber of `topic` that [answers queries](Subscription::answer_queries),
+    /// on all nodes, and collects the answers.
+    ///
+    /// The method returns when all of them have answered, or after `timeout`. A timeout is not an error:
+    /// [`Answers`] lists who did not answer. Answers are sent directly to this node, and are not gossiped.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use tidings::topics::Delivery;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// let mut subscription = node.subscribe("version").await?;
+    /// subscription.answer_queries();
+    /// tokio::spawn(async move {
+    ///     while let Some(delivery) = subscription.next().await {
+    ///         if let Delivery::Query(query) = delivery {
+    ///             query.answer("1.7.2").await?;
+    ///         }
+    ///     }
+    ///     Ok::<_, tidings::Error>(())
+    /// });
+    /// let result = node.query("version", "which one do you run?", Duration::from_secs(3)).await?;
+    /// assert_eq!(result.answers[0].value.as_str(), Some("1.7.2"));
+    /// assert!(result.missing.is_empty() && result.silent.is_empty());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails like [`publish`](Self::publish).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. If the future is dropped, subscribers may still receive the question
+    /// and act on it, and their answers are discarded.
+    pub async fn query(
+        &self,
+        topic: impl AsRef<str>,
+        question: impl Into<Value>,
+        timeout: Duration,
+    ) -> Result<Answers, Error> {
+        let topic = Topic::new(topic.as_ref())?;
+        let value = question.into();
+        let build_command = |reply| Command::Query(topic.clone(), value.clone(), timeout, reply);
+        let replies = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+        let (answers, responders) = replies.collect_answers().await;
+        let (silent, older) = self
+            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .await?;
+        Ok(Answers { silent, older, ..answers })
+    }
+
+    /// Answers the query with this [id](crate::topics::Query::id), for callers that no longer have the
+    /// [`Query`](crate::topics::Query) itself.
+    ///
+    /// Returns whether the querying node is still waiting, and `false` if `id` is malformed.
+    ///
+    /// # Errors
+    /// Fails like [`Query::answer`](crate::topics::Query::answer).
+    ///
+    /// # Cancel safety
+    /// The answer may still be sent if the future is dropped.
+    pub async fn answer_query(&self, id: &str, answer: impl Into<Value>) -> Result<bool, Error> {
+        cluster_queries::send_answer(&self.commands, id, answer.into()).await
+    }
+}

@@ -1,0 +1,351 @@
+//! The methods of [`Node`] for service discovery, load balancing and rate limits.
+//!
+//! An instance is a key under `service/` in its node's state, so registering is a write and a lookup is a
+//! local read. The readers that these methods return have their own modules.
+
+use std::time::Duration;
+
+use tidings_core::{Key, Lifetime, NodeName, UnresponsiveNodes, Value, WriteError};
+use tidings_services::{
+    BalancingStrategy, Instance, Label, Registration, Ring, collect_instances, load_key, mark_drained,
+};
+
+use super::{Node, WRITE_RETRY_TIMEOUT};
+use crate::balancer::Balancer;
+use crate::service_drain::DrainReport;
+use crate::driver::Command;
+use crate::error::Error;
+use crate::live_service::LiveService;
+use crate::rate_limit::RateLimit;
+use crate::services::Services;
+
+/// # Services
+///
+/// Register and discover service instances, balance requests over them, and share rate limits.
+impl Node {
+    /// Registers a service instance on this node, or updates its registration. Gossip carries it to all
+    /// nodes.
+    ///
+    /// `id` distinguishes several instances of one service on the same node. With a data directory, the
+    /// registration survives a restart. Repeating an unchanged registration writes nothing.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::services::Registration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// node.register("web", "1", &Registration::new(8080)).await?;
+    /// let mut services = node.services().await?;
+    /// for instance in services.current().await?.iter().filter(|instance| instance.is_live) {
+    ///     println!("{} at {}", instance.service, instance.address);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name or the ID is invalid, and [`Error::Registration`] if no
+    /// client could use the instance. Otherwise fails like [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn register(&self, service: &str, id: &str, registration: &Registration) -> Result<(), Error> {
+        let service = Label::new(service)?;
+        let id = Label::new(id)?;
+        registration.check()?;
+        let key = Registration::key(&service, &id);
+        let value = registration.to_value();
+        let existing = self.get(self.name().as_str(), key.as_str()).await?;
+        let is_unchanged =
+            existing.is_some_and(|record| record.value == value && record.lifetime == Lifetime::default());
+        if is_unchanged {
+            return Ok(());
+        }
+        self.write_and_gossip_before_saving(vec![(key, Some(value))]).await
+    }
+
+    /// Removes a service instance from this node, and returns whether it was registered. Gossip carries the
+    /// removal to all nodes.
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name or the ID is invalid. Otherwise fails like
+    /// [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn deregister(&self, service: &str, id: &str) -> Result<bool, Error> {
+        let service = Label::new(service)?;
+        let id = Label::new(id)?;
+        let load_report_key = load_key(&service, &id);
+        let key = Registration::key(&service, &id);
+        self.load_reports().remove(&load_report_key);
+        let was_registered = self.get(self.name().as_str(), key.as_str()).await?.is_some();
+        match self.write_and_gossip_before_saving(vec![(load_report_key, None), (key, None)]).await {
+            Ok(()) => Ok(was_registered),
+            Err(Error::Write(WriteError::Absent { .. })) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Takes one of this node's instances out of service, and waits until all live nodes have confirmed that,
+    /// or until `timeout`.
+    ///
+    /// Lookups on the nodes in [`known_by`](DrainReport::known_by) then return other instances, so this one
+    /// can shut down without failing requests. It returns to service when it is [registered](Self::register)
+    /// again or, with a data directory, when this node restarts.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use tidings::services::Registration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// node.register("web", "1", &Registration::new(8080)).await?;
+    /// let report = node.drain("web", "1", Duration::from_secs(10)).await?;
+    /// if !report.silent.is_empty() {
+    ///     println!("these nodes may still use the instance: {:?}", report.silent);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Write`] if the instance is not registered. Otherwise fails like
+    /// [`register`](Self::register) and [`query`](Self::query).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the instance may stay out of service without any confirmation. Call this
+    /// method again to wait for one.
+    pub async fn drain(&self, service: &str, id: &str, timeout: Duration) -> Result<DrainReport, Error> {
+        let key = Registration::key(&Label::new(service)?, &Label::new(id)?);
+        let record = self.get(self.name().as_str(), key.as_str()).await?;
+        let instance = record.and_then(|record| {
+            Some((Registration::from_value(&record.value)?, mark_drained(&record.value)?, record.lifetime))
+        });
+        let (registration, drained_value, lifetime) =
+            instance.ok_or_else(|| WriteError::Absent { key: key.clone() })?;
+        if !registration.is_drained() {
+            self.write_drained_registrations(vec![(key, drained_value, lifetime)]).await?;
+        }
+        let report = self.wait_for_write_propagation(timeout).await?;
+        // Wait for the disk last, so that a slow disk does not delay the gossip.
+        self.call_driver(Command::WaitUntilSaved).await?;
+        Ok(report)
+    }
+
+    /// Returns one of this node's instances as it is published to the cluster, or `None` if it is not
+    /// registered. Unlike [`services`](Self::services), this does not build a list of all instances.
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name or the ID is invalid, and [`Error::Stopped`] if the
+    /// node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn own_instance(&self, service: &str, id: &str) -> Result<Option<Instance>, Error> {
+        let service = Label::new(service)?;
+        let id = Label::new(id)?;
+        let name = self.name().clone();
+        let key = Registration::key(&service, &id);
+        // The registration's key is a prefix of the instance's load key, so this reads both.
+        let state = self
+            .inspect_state(move |view| view.core.state_with_prefix(&name, key.as_str(), view.now.moment))
+            .await?;
+        let own_instances = collect_instances(state.as_slice(), &UnresponsiveNodes::default());
+        Ok(own_instances.into_iter().find(|instance| (&instance.service, &instance.id) == (&service, &id)))
+    }
+
+    /// Returns an always up-to-date list of the live instances of `service`. Create one per service and keep
+    /// it, because each has a background task.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::services::Registration;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// node.register("web", "1", &Registration::new(8080)).await?;
+    /// let web = node.live_service("web").await?;
+    /// for instance in &*web.instances() {
+    ///     println!("web runs at {}", instance.address);
+    /// }
+    /// # assert_eq!(web.instances().len(), 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name is invalid, and [`Error::Stopped`] if the node has
+    /// stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn live_service(&self, service: &str) -> Result<LiveService, Error> {
+        LiveService::new(self, Label::new(service)?).await
+    }
+
+    /// Returns a reader of the instances of all services. Keep the reader, because it caches them. See
+    /// [`Services`] for an example.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn services(&self) -> Result<Services, Error> {
+        Services::new(self).await
+    }
+
+    /// Returns a load balancer over the live instances of `service`. Create one per service and keep it,
+    /// because it adapts to the requests that it has seen. See [`Balancer`] for more.
+    ///
+    /// If nodes and instances have zones, requests stay in this node's zone as long as its instances get no
+    /// more than their share of the traffic. [`Balancer::with_zone_preference`] changes that. If no instance
+    /// is live, the balancer falls back to a [doubtful](Instance::is_doubtful) one, whose node is
+    /// unreachable.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::services::{BalancingStrategy, Registration};
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// node.register("web", "1", &Registration::new(8080)).await?;
+    /// let balancer = node.balancer("web", BalancingStrategy::default()).await?;
+    /// if let Some(instance) = balancer.pick().await? {
+    ///     println!("sending the request to {}", instance.address);
+    ///     // The request counts as finished when `instance` is dropped.
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name is invalid, and [`Error::Stopped`] if the node has
+    /// stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn balancer(&self, service: &str, strategy: BalancingStrategy) -> Result<Balancer, Error> {
+        self.balancer_with_filter(service, strategy, |_| true).await
+    }
+
+    /// Returns a [`balancer`](Self::balancer) over only those live instances of `service` that `filter`
+    /// accepts, for example those with a certain tag.
+    ///
+    /// # Examples
+    /// ```
+    /// use tidings::services::{BalancingStrategy, Instance};
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// let is_version_2 = |web: &Instance| web.tags.get("version").is_some_and(|version| version == "2");
+    /// let balancer = node.balancer_with_filter("web", BalancingStrategy::default(), is_version_2).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails like [`balancer`](Self::balancer).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn balancer_with_filter(
+        &self,
+        service: &str,
+        strategy: BalancingStrategy,
+        filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
+    ) -> Result<Balancer, Error> {
+        Balancer::new(self, Label::new(service)?, strategy, Box::new(filter)).await
+    }
+
+    /// Reports the number of requests that one of this node's instances is handling, for the
+    /// [balancers](crate::services::Balancer) on all nodes.
+    ///
+    /// Call this as often as you like, but at least once a minute, because a load is deleted after a minute
+    /// without a report. The load is published at most once a second, and only when it has changed by at
+    /// least a quarter and by at least one request.
+    ///
+    /// # Errors
+    /// Returns [`Error::Service`] if the service name or the instance ID is invalid. Otherwise fails like
+    /// [`set`](Self::set).
+    pub async fn report_load(&self, service: &str, instance_id: &str, requests: u32) -> Result<(), Error> {
+        self.record_load(load_key(&Label::new(service)?, &Label::new(instance_id)?), requests).await
+    }
+
+    /// Returns a rendezvous hashing ring of the currently live nodes, which assigns any key to one or more of
+    /// them.
+    ///
+    /// The ring uses each node's [`Builder::weight`](crate::Builder::weight) and
+    /// [`Builder::zone`](crate::Builder::zone). It is a snapshot, and does not follow later membership
+    /// changes.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub async fn ring(&self) -> Result<Ring<NodeName>, Error> {
+        let descriptions = self.descriptions().await?;
+        let (members, unresponsive) = self
+            .inspect_state(|view| {
+                (view.core.members(view.now.moment), view.core.unresponsive_nodes(view.now.moment))
+            })
+            .await?;
+        Ok(Ring::from_nodes(&members, &descriptions, &unresponsive))
+    }
+
+    /// Returns a limit of `per_second` requests per second, shared by all nodes that use the same `name`. See
+    /// [`RateLimit`] for more.
+    ///
+    /// In any one second, the cluster exceeds the limit by at most 5 % plus one request per node.
+    ///
+    /// A new limit works at once, because each node starts with an equal share of the rate. About a third of
+    /// a second later, a node also gets the shares of the nodes that do not use the limit.
+    ///
+    /// Calling this again with the same name returns the same limit, and updates its rate. If nodes disagree
+    /// on the rate, the lowest applies to all, and their [status](Self::status) has a warning.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), tidings::Error> {
+    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+    /// let limit = node.rate_limit("api", 500.0).await?;
+    /// if let Err(delay) = limit.try_acquire(1) {
+    ///     println!("too many requests: retry after {delay:?}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Limit`] if the name or the rate is invalid, and [`Error::Stopped`] if a new limit is
+    /// requested from a node that has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped before it completes, no limit is created or
+    /// changed.
+    pub async fn rate_limit(&self, name: &str, per_second: f64) -> Result<RateLimit, Error> {
+        RateLimit::get_or_create(self, name, per_second).await
+    }
+
+    /// Sets or deletes keys, and gossips the change before it is saved. A failing disk therefore cannot hide
+    /// a change in an instance's health.
+    ///
+    /// Returns once the write is saved, or once the disk turns out to be failing or slow.
+    async fn write_and_gossip_before_saving(&self, pairs: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
+            Command::Announce(pairs.clone(), reply)
+        })
+        .await?;
+        self.call_driver(Command::WaitUntilSaved).await
+    }
+}

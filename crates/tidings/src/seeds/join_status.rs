@@ -1,0 +1,208 @@
+//! Decides whether the node has joined a cluster or is the first node of a new one. Also builds the warnings
+//! that explain why seeds do not answer.
+//!
+//! The warnings appear in the status and, at most once an hour, in the log.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::ResolvedSeeds;
+use crate::driver::local_address::is_local_ip;
+use crate::net::address_argument;
+use crate::status_builder::{DriverStateView, ISOLATION_WARNING};
+
+/// The base number of gossip rounds that a seed may go without answering before the status warns. Ten rounds
+/// are added per known node, because gossip is then spread over more peers.
+const SEED_ANSWER_TIMEOUT_ROUNDS: u32 = 60;
+/// The number of gossip rounds that a seed may go without answering before the status warns, while this node
+/// knows no other live node. The limit is lower then, because the node contacts only its seeds.
+const SEED_ANSWER_TIMEOUT_ROUNDS_WHEN_ALONE: u32 = 10;
+/// The interval at which the log repeats that seeds do not answer.
+const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// The time at which a warning about silent seeds was last logged. `None` while the seeds answer.
+#[derive(Debug, Default)]
+pub(crate) struct SeedWarningLogThrottle(Option<Instant>);
+
+impl SeedWarningLogThrottle {
+    /// Logs `warning` when it first appears, and then once an hour. Also logs when the warning has ended.
+    pub(crate) fn log_if_due(&mut self, warning: Option<&str>) {
+        match (warning, self.0) {
+            (Some(warning), logged_at)
+                if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) =>
+            {
+                tracing::warn!("{warning}");
+                self.0 = Some(Instant::now());
+            }
+            (None, Some(_)) => {
+                tracing::info!("the seeds answer");
+                self.0 = None;
+            }
+            _ => {}
+        }
+    }
+}
+
+impl DriverStateView<'_> {
+    /// Returns whether this node has joined its cluster. See [`Status::joined`](crate::diagnostics::Status::joined).
+    pub(crate) fn has_joined(&self) -> bool {
+        self.stats.seeds.is_none() || self.core.has_joined() || self.is_first_node_of_cluster()
+    }
+
+    /// Returns whether this node is the first node of a new cluster, so that joining nodes may treat its
+    /// state as complete.
+    ///
+    /// This is false for a node that remembers other members from before a restart, even if it has no seeds.
+    /// Such a node lacks those members' state until it meets them again.
+    pub(crate) fn is_first_node_of_cluster(&self) -> bool {
+        let is_first_node =
+            |seeds: &ResolvedSeeds| !self.stats.expects_other_nodes && self.is_the_only_seed(seeds);
+        self.stats.missing_previous_members.is_empty()
+            && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
+    }
+
+    /// Returns whether every seed has resolved, and only to this node's own addresses.
+    fn is_the_only_seed(&self, seeds: &ResolvedSeeds) -> bool {
+        let mut address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
+        seeds.has_looked_up_all
+            && address_lists.all(|addresses| {
+                !addresses.is_empty() && addresses.iter().all(|address| self.is_own_address(*address))
+            })
+    }
+
+    /// Returns whether `address` is the advertised address of this node, or another local address that leads
+    /// to it.
+    fn is_own_address(&self, address: SocketAddr) -> bool {
+        let own_address = self.core.address();
+        if address == own_address {
+            return true;
+        }
+        address.port() == own_address.port()
+            && self.core.is_self_seed(address)
+            && is_local_ip(address.ip()) != Some(false)
+    }
+
+    /// Returns a warning if all other nodes are unreachable, or else if seeds do not answer.
+    pub(crate) fn isolation_warning(&self) -> Option<String> {
+        let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
+        if live_count <= 1 && unreachable_count > 0 {
+            Some(ISOLATION_WARNING.into())
+        } else {
+            self.silent_seeds_warning()
+        }
+    }
+
+    /// Returns a warning if some seeds have never answered, or have not answered for a long time.
+    pub(crate) fn silent_seeds_warning(&self) -> Option<String> {
+        let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
+        let seeds = self.stats.seeds.as_ref()?.borrow().clone();
+        let grace_rounds =
+            if live_count > 1 { u64::from(SEED_ANSWER_TIMEOUT_ROUNDS) + 10 * live_count as u64 } else { 3 };
+        if self.core.heartbeat().0 <= grace_rounds {
+            return None;
+        }
+        if live_count <= 1 && self.is_the_only_seed(&seeds) {
+            let warning = "the seeds have only this node's own address: start the other nodes, or check what the name of the seeds resolves to";
+            return (!self.has_joined()).then(|| warning.into());
+        }
+        let node_count = u32::try_from(live_count + unreachable_count).unwrap_or(u32::MAX);
+        let rounds = if live_count > 1 {
+            SEED_ANSWER_TIMEOUT_ROUNDS.saturating_add(node_count.saturating_mul(10))
+        } else {
+            SEED_ANSWER_TIMEOUT_ROUNDS_WHEN_ALONE
+        };
+        let rounds =
+            rounds.saturating_add(u32::try_from(seeds.seeds.len()).unwrap_or(u32::MAX).saturating_mul(4));
+        let reasons = self.silent_seed_reasons(&seeds, self.core.config().interval.saturating_mul(rounds));
+        let summary = match live_count {
+            0 | 1 if self.core.has_joined() => "no other node answers, and none of the seeds",
+            0 | 1 => "no seed has answered",
+            _ => "not all seeds are there",
+        };
+        (!reasons.is_empty()).then(|| format!("{summary}: {}", reasons.join("; ")))
+    }
+
+    /// Returns the reasons why seeds do not answer, each with the affected seeds. A seed counts as silent if
+    /// it has not answered within `silence_threshold`, even if it answered earlier.
+    fn silent_seed_reasons(&self, seeds: &ResolvedSeeds, silence_threshold: Duration) -> Vec<String> {
+        let seeds_where = |predicate: &dyn Fn(&[SocketAddr]) -> bool| {
+            let names = seeds.seeds.iter().filter(|(_, addresses)| predicate(addresses));
+            names.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
+        };
+        let family = self.core.config().reach;
+        let now = self.now.moment;
+        // Seeds that are known members are left out, because other warnings cover them.
+        let member_addresses: BTreeSet<_> =
+            self.core.members(now).into_iter().map(|member| member.address).collect();
+        let contactable_addresses = |addresses: &[SocketAddr]| -> Vec<SocketAddr> {
+            let usable = addresses
+                .iter()
+                .filter(|usable| family.covers(**usable) && !self.core.is_self_seed(**usable));
+            usable.copied().collect()
+        };
+        let time_since_answer = |to: &SocketAddr| self.core.time_since_seed_answered(*to, now);
+        let is_silent = |to: &SocketAddr| {
+            !member_addresses.contains(to)
+                && time_since_answer(to).is_none_or(|elapsed| elapsed >= silence_threshold)
+        };
+        let are_all_silent = |addresses: &[SocketAddr]| {
+            !contactable_addresses(addresses).is_empty()
+                && contactable_addresses(addresses).iter().all(is_silent)
+        };
+        let has_answered = |addresses: &[SocketAddr]| {
+            contactable_addresses(addresses).iter().any(|to| time_since_answer(to).is_some())
+        };
+        let hint = |answered_before: bool| {
+            let address_lists = seeds.seeds.iter().map(|(_, address_lists)| address_lists);
+            let affected = address_lists
+                .filter(|addresses| are_all_silent(addresses) && has_answered(addresses) == answered_before);
+            loopback_hint(affected.flat_map(|addresses| contactable_addresses(addresses)))
+        };
+        let never_answered = seeds_where(&|addresses| are_all_silent(addresses) && !has_answered(addresses));
+        let stopped_answering =
+            seeds_where(&|addresses| are_all_silent(addresses) && has_answered(addresses));
+        let cluster = &self.core.config().cluster;
+        [
+            (seeds_where(&|addresses| addresses.is_empty()), "has no address: check the name".to_owned()),
+            (
+                seeds_where(&|addresses| !addresses.is_empty() && !addresses.iter().any(|to| family.covers(*to))),
+                "has only addresses of the other IP version: listen on [::]".to_owned(),
+            ),
+            (
+                seeds_where(&|addresses| addresses.iter().any(|to| self.core.is_self_seed(*to) && !self.is_own_address(*to))),
+                "is this node itself: give the address of another one".to_owned(),
+            ),
+            (
+                never_answered,
+                format!(
+                    "never answered: check that it runs, that its UDP port is open, and that its cluster is {cluster:?}{}",
+                    hint(false)
+                ),
+            ),
+            (stopped_answering, format!("no longer answers: start it again, or give another seed{}", hint(true))),
+        ]
+        .into_iter()
+        .filter(|(names, _)| !names.is_empty())
+        .map(|(names, reason)| format!("{names} {reason}"))
+        .collect()
+    }
+}
+
+/// Returns a hint that a seed on another machine may be listening on loopback only, which is the most common
+/// reason why a running seed does not answer. The hint is empty if all `silent_addresses` are loopback
+/// addresses.
+fn loopback_hint(silent_addresses: impl Iterator<Item = SocketAddr>) -> String {
+    let remote_addresses: Vec<_> = silent_addresses.filter(|address| !address.ip().is_loopback()).collect();
+    let argument = match remote_addresses[..] {
+        [] => return String::new(),
+        [address] => address_argument(address),
+        _ => "and its own address".to_owned(),
+    };
+    format!(
+        ". If an agent there was started without a seed, it listens on loopback only; restart it on that machine \
+         with --listen {argument}"
+    )
+}

@@ -1,0 +1,103 @@
+//! Draining: taking service instances out of service, and waiting until the cluster knows.
+//!
+//! A drained instance stays registered, but lookups no longer return it. To learn which nodes have applied
+//! that write, the node sends a query after it, as a barrier: nodes apply an owner's writes in order, so a
+//! node that responds to the query also has the write.
+
+use std::time::Duration;
+
+use tidings_core::{Key, Lifetime, NodeName, Topic, Value};
+use tidings_services::{Health, Registration, mark_drained};
+
+use crate::driver::Command;
+use crate::error::Error;
+use crate::node::{Node, WRITE_RETRY_TIMEOUT};
+use crate::cluster_queries;
+
+/// Which nodes have confirmed that an instance is out of service. Returned by [`Node::drain`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", serde(rename = "Drained"))]
+#[non_exhaustive]
+pub struct DrainReport {
+    /// The other nodes that confirmed that the instance is out of service.
+    pub known_by: Vec<NodeName>,
+    /// The live nodes that did not respond in time. They may still send requests to the instance.
+    pub silent: Vec<NodeName>,
+    /// The live nodes that cannot confirm, because their release does not support queries.
+    pub older: Vec<NodeName>,
+}
+
+/// The topic of the query that confirms that a drain has reached all nodes. The topic needs no subscribers: a
+/// node's response proves that it has received the query, and therefore every earlier write of the querying
+/// node.
+const DRAIN_CONFIRMATION_TOPIC: &str = "tidings/known";
+/// How long a leaving node waits for the others to confirm that its instances are out of service.
+const DRAIN_ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Takes all of this node's healthy service instances out of service before the node leaves. Returns once
+    /// all live nodes have confirmed the change, or after [`DRAIN_ON_LEAVE_TIMEOUT`].
+    pub(crate) async fn drain_all_instances(&self) -> Result<(), Error> {
+        let name = self.name().clone();
+        let own_state = self.inspect_state(move |view| view.core.state(&name, view.now.moment)).await?;
+        let mut to_drain = Vec::new();
+        let mut has_drained_instances = false;
+        for (key, entry) in own_state.into_iter().flat_map(|own_state| own_state.entries) {
+            let registration =
+                Registration::parse_key(key.as_str()).and_then(|_| Registration::from_value(&entry.value));
+            let Some(registration) = registration else { continue };
+            has_drained_instances |= registration.is_drained();
+            if registration.health == Health::Passing
+                && let Some(drained_value) = mark_drained(&entry.value)
+            {
+                to_drain.push((key, drained_value, entry.lifetime));
+            }
+        }
+        if to_drain.is_empty() && !has_drained_instances {
+            return Ok(());
+        }
+        self.write_drained_registrations(to_drain).await?;
+        self.wait_for_write_propagation(DRAIN_ON_LEAVE_TIMEOUT).await.map(drop)
+    }
+
+    /// Writes the registrations of drained instances, each with the remaining lifetime of the registration
+    /// that it replaces.
+    pub(crate) async fn write_drained_registrations(
+        &self,
+        instances: Vec<(Key, Value, Lifetime)>,
+    ) -> Result<(), Error> {
+        let (permanent, expiring): (Vec<_>, Vec<_>) =
+            instances.into_iter().partition(|(.., lifetime)| *lifetime == Lifetime::default());
+        for (key, drained_value, lifetime) in expiring {
+            // The remaining time to live may have dropped below the minimum that a write accepts.
+            let ttl = lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL));
+            self.set_with_lifetime([(key.as_str(), drained_value)], Lifetime { ttl, ..lifetime }).await?;
+        }
+        if permanent.is_empty() {
+            return Ok(());
+        }
+        let pairs: Vec<_> =
+            permanent.into_iter().map(|(key, drained_value, _)| (key, Some(drained_value))).collect();
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply))
+            .await
+            .map(drop)
+    }
+
+    /// Waits up to `timeout` until all live nodes have received this node's earlier writes, and reports which
+    /// ones have.
+    pub(crate) async fn wait_for_write_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
+        let topic = Topic::new(DRAIN_CONFIRMATION_TOPIC)?;
+        let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
+        let (_, responders) = self
+            .retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command)
+            .await?
+            .collect_answers()
+            .await;
+        let known_by = responders.iter().filter(|name| *name != self.name()).cloned().collect();
+        let (silent, older) = self
+            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .await?;
+        Ok(DrainReport { known_by, silent, older })
+    }
+}

@@ -1,0 +1,205 @@
+//! [`Watch`], a reader that yields a node's current state and then every change.
+//!
+//! The driver takes the snapshot and subscribes to the event channel in one step, so the two fit together
+//! exactly. The snapshot is converted into synthetic events, which lets a caller handle state and changes
+//! with the same code.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tidings_core::{Event, EventKind, Member, MemberState, NodeState, UnreachableCause, VersionedValue};
+use tokio::sync::{broadcast, mpsc, oneshot};
+
+use crate::driver::Command;
+use crate::error::Error;
+use crate::event_reader::Notice;
+use crate::status_builder::DriverStateView;
+
+/// A reader that yields the current state of the cluster as events, and then every change. Created by
+/// [`Node::watch`](crate::Node::watch).
+///
+/// It covers the membership of all nodes, and the keys with one prefix. It does not keep the node running, so
+/// keep a [`Node`](crate::Node) as well.
+///
+/// # Examples
+/// ```
+/// use tidings::{EventKind, Notice};
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), tidings::Error> {
+/// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
+/// node.set("config/color", "green").await?;
+/// let mut watch = node.watch("config/").await?;
+///
+/// // The current state comes first.
+/// let state = watch.take_state();
+/// assert!(state.iter().any(|event| matches!(event.kind, EventKind::Set { .. })));
+///
+/// // Changes follow.
+/// node.delete("config/color").await?;
+/// let Some(Notice::Event(event)) = watch.next().await else { panic!("expected an event") };
+/// assert!(matches!(event.kind, EventKind::Deleted { .. }));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+/// Reading never returns an error. A watch that falls more than 4,096 events behind gets a [`Notice::Gap`],
+/// followed by the whole state again, so discard what you derived from earlier events. The watch ends when
+/// the node stops.
+///
+/// # Cancel safety
+/// [`next`](Self::next) is cancel safe.
+#[derive(Debug)]
+pub struct Watch {
+    prefix: String,
+    /// The unread events that describe the state at the time of the last snapshot.
+    initial_events: VecDeque<Event>,
+    changes: broadcast::Receiver<Arc<Event>>,
+    event_position: u64,
+    /// Whether the watch has just reported that it missed events, so that it must fetch a new snapshot next.
+    needs_resync: bool,
+    commands: mpsc::WeakSender<Command>,
+}
+
+/// The state at one moment as events, and a receiver of all later changes.
+pub(crate) struct InitialWatchState {
+    initial_events: VecDeque<Event>,
+    changes: broadcast::Receiver<Arc<Event>>,
+    event_position: u64,
+}
+
+impl Watch {
+    /// Creates a watch of the keys with `prefix`, on the node whose driver receives `commands`.
+    pub(crate) async fn new(commands: mpsc::WeakSender<Command>, prefix: String) -> Result<Self, Error> {
+        let InitialWatchState { initial_events, changes, event_position: position } =
+            fetch_snapshot(&commands, prefix.clone()).await?;
+        Ok(Self { prefix, initial_events, changes, event_position: position, needs_resync: false, commands })
+    }
+
+    /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
+    ///
+    /// A watch that falls more than 4,096 events behind gets a [`Notice::Gap`], followed by the whole state
+    /// again.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. No event is lost if the future is dropped.
+    pub async fn next(&mut self) -> Option<Notice> {
+        loop {
+            if self.needs_resync {
+                let snapshot = fetch_snapshot(&self.commands, self.prefix.clone()).await.ok()?;
+                self.initial_events = snapshot.initial_events;
+                self.changes = snapshot.changes;
+                self.event_position = snapshot.event_position;
+                self.needs_resync = false;
+            }
+            if let Some(event) = self.initial_events.pop_front() {
+                return Some(Notice::Event(event));
+            }
+            match self.changes.recv().await {
+                Ok(event) => {
+                    self.event_position += 1;
+                    if matches_prefix(&event, &self.prefix) {
+                        return Some(Notice::Event(Arc::unwrap_or_clone(event)));
+                    }
+                }
+                Err(broadcast::error::RecvError::Lagged(missed)) => {
+                    self.needs_resync = true;
+                    return Some(Notice::Gap { missed });
+                }
+                Err(broadcast::error::RecvError::Closed) => return None,
+            }
+        }
+    }
+
+    /// Returns all unread events that describe the initial state, without waiting. After that,
+    /// [`next`](Self::next) returns only changes, unless there is a gap.
+    pub fn take_state(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.initial_events).into()
+    }
+
+    /// Returns how many of the node's events this watch has passed, including those that its prefix filtered
+    /// out.
+    ///
+    /// Positions are comparable between all watches of a node, and with
+    /// [`Node::event_position`](crate::Node::event_position). The events of the initial state all have the
+    /// position of the last change that the state includes.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.event_position
+    }
+}
+
+/// Fetches the current state, and subscribes to later changes. The driver emits no event between these two
+/// steps, so no change is missed or repeated.
+async fn fetch_snapshot(
+    weak_commands: &mpsc::WeakSender<Command>,
+    prefix: String,
+) -> Result<InitialWatchState, Error> {
+    let (reply, response) = oneshot::channel();
+    let command = Command::Inspect(Box::new(move |view| {
+        // The caller may have been cancelled.
+        let _ = reply.send(view.initial_watch_state(&prefix));
+    }));
+    let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
+    commands.send(command).await.map_err(|_| Error::Stopped)?;
+    drop(commands);
+    response.await.map_err(|_| Error::Stopped)
+}
+
+impl DriverStateView<'_> {
+    fn initial_watch_state(&self, prefix: &str) -> InitialWatchState {
+        let nodes = self.core.snapshot(self.now.moment).nodes;
+        let initial_events =
+            nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
+        InitialWatchState {
+            initial_events,
+            changes: self.events.subscribe(),
+            event_position: self.stats.emitted_event_count,
+        }
+    }
+
+    /// Returns the synthetic events that describe `node` and its keys with `prefix` to a new watch.
+    fn initial_events_for(&self, node: NodeState, prefix: &str) -> Vec<Event> {
+        let NodeState { member, entries, .. } = node;
+        let mut kinds = vec![EventKind::Joined, member_state_event(&member)];
+        let matching_entries = entries.into_iter().filter(|(key, _)| key.as_str().starts_with(prefix));
+        kinds.extend(matching_entries.map(|(key, VersionedValue { value, version, .. })| EventKind::Set {
+            key,
+            value,
+            version,
+        }));
+        let to_event = |kind| {
+            let node = member.name.clone();
+            let generation = member.generation;
+            Event { at: self.now.wall, node, generation, kind }
+        };
+        kinds.into_iter().map(to_event).collect()
+    }
+}
+
+/// Returns the event that reports `member`'s current membership state.
+fn member_state_event(member: &Member) -> EventKind {
+    match member.standing {
+        MemberState::Live => EventKind::Live,
+        // The original cause is not stored, and by now the node is silent in any case.
+        MemberState::Unreachable => {
+            EventKind::Unreachable { phi: member.phi, cause: UnreachableCause::Silence }
+        }
+        MemberState::Departed => EventKind::Departed,
+    }
+}
+
+/// Returns whether a watch of `prefix` delivers `event`. Events that are not about a key always match.
+fn matches_prefix(event: &Event, prefix: &str) -> bool {
+    match &event.kind {
+        EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => key.as_str().starts_with(prefix),
+        EventKind::Joined
+        | EventKind::Live
+        | EventKind::Unreachable { .. }
+        | EventKind::Departed
+        | EventKind::Forgotten { .. }
+        | EventKind::Restarted
+        | EventKind::StreamFailed { .. } => true,
+    }
+}

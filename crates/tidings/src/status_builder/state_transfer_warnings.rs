@@ -1,0 +1,128 @@
+//! Status warnings and log messages for when the state of other nodes does not arrive.
+//!
+//! The causes are updates that exceed a node's limits, a join that does not finish, and blocked streams.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidings_core::{Config, Gossiper, NodeName, RejectionCause, StreamEnd};
+
+use super::{DriverStateView, MAX_LISTED_NAMES, format_count_of_others};
+use crate::status::BlockedStream;
+
+/// The number of gossip rounds after which the status warns that the node has not joined. Most nodes join in
+/// their first round.
+const ROUNDS_BEFORE_JOIN_WARNING: u64 = 3;
+
+/// The nodes whose updates this node currently rejects. The set is kept so that the start and the end of each
+/// rejection are logged only once.
+#[derive(Debug, Default)]
+pub(crate) struct RejectedUpdateLog(BTreeSet<NodeName>);
+
+impl RejectedUpdateLog {
+    pub(super) fn log_rejection_changes(&mut self, core: &Gossiper) {
+        let mut previously_rejected = std::mem::take(&mut self.0);
+        for owner in core.rejected_owners() {
+            if !previously_rejected.remove(&owner.name) {
+                let warning = rejected_update_warning(owner.name.as_str(), owner.cause, core.config());
+                tracing::warn!(node = %owner.name, "{warning}");
+            }
+            self.0.insert(owner.name);
+        }
+        for name in previously_rejected {
+            tracing::info!(node = %name, "updates of the node are no longer rejected");
+        }
+    }
+}
+
+/// Returns one warning for each reason why this node rejects updates. Each warning lists the nodes whose
+/// updates are affected.
+pub(super) fn rejected_update_warnings(core: &Gossiper) -> Vec<String> {
+    let mut by_cause: BTreeMap<RejectionCause, Vec<String>> = BTreeMap::new();
+    for owner in core.rejected_owners() {
+        by_cause.entry(owner.cause).or_default().push(owner.name.to_string());
+    }
+    by_cause
+        .into_iter()
+        .map(|(cause, names)| rejected_update_warning(&format_name_list(&names), cause, core.config()))
+        .collect()
+}
+
+fn rejected_update_warning(names: &str, cause: RejectionCause, config: &Config) -> String {
+    let limit_warning = |setting: &str, limit: usize| {
+        format!(
+            "updates from {names} are rejected, because the state exceeds twice this node's `{setting}` ({limit}), so its \
+             keys here are out of date and its instances doubtful: give all nodes the same `{setting}`, or delete keys there"
+        )
+    };
+    match cause {
+        RejectionCause::Bytes => limit_warning("max_bytes", config.max_bytes),
+        RejectionCause::Keys => limit_warning("max_keys", config.max_keys),
+        RejectionCause::Nodes => format!(
+            "updates from {names} are rejected, because this node already knows its maximum of {} nodes: remove nodes \
+             that are gone",
+            config.max_nodes
+        ),
+        RejectionCause::Peers | _ => format!(
+            "updates from {names} do not arrive, because other nodes reject them, so its keys here are out of date and \
+             its instances doubtful: give all nodes the same `max_bytes` and `max_keys`"
+        ),
+    }
+}
+
+/// Formats the first few `names`, followed by a count of the rest, as in "a, b and 3 others".
+fn format_name_list(names: &[String]) -> String {
+    let (listed, unlisted) = names.split_at(names.len().min(MAX_LISTED_NAMES));
+    if unlisted.is_empty() {
+        listed.join(", ")
+    } else {
+        format!("{} and {}", listed.join(", "), format_count_of_others(unlisted.len()))
+    }
+}
+
+impl DriverStateView<'_> {
+    /// Returns a warning if this node has not joined after several rounds, although other nodes respond.
+    pub(super) fn slow_join_warning(&self) -> Option<String> {
+        let [(_, live_count), ..] = self.core.member_counts();
+        if self.has_joined() || self.core.heartbeat().0 <= ROUNDS_BEFORE_JOIN_WARNING {
+            None
+        } else if self.core.is_joining() {
+            Some("this node is still fetching the state of its cluster: if this lasts, check the link to the seeds".into())
+        } else {
+            (live_count > 1).then(|| {
+                "only nodes that have not joined either answer: if this lasts, check the seeds".into()
+            })
+        }
+    }
+
+    /// Returns a warning about the addresses to which streams fail, if there are any.
+    pub(super) fn blocked_streams_warning(&self, blocked_streams: &[BlockedStream]) -> Option<String> {
+        let [BlockedStream { address, end }, other_streams @ ..] = blocked_streams else { return None };
+        let members = self.core.members(self.now.moment);
+        let member = members.iter().find(|member| member.address == *address);
+        let mut peers =
+            member.map_or_else(|| address.to_string(), |member| format!("{address} ({})", member.name));
+        if !other_streams.is_empty() {
+            peers = format!("{peers} and {}", format_count_of_others(other_streams.len()));
+        }
+        let (problem, advice) = match end {
+            StreamEnd::Refused => (
+                format!("no stream to {peers} could be opened ({end})"),
+                "if this stays, open the TCP port with the same number as the UDP port",
+            ),
+            StreamEnd::Stalled => (
+                format!("a stream to {peers} stalled"),
+                "if this stays, check that the path carries full-sized TCP packets (its MTU), and that no firewall drops them",
+            ),
+            StreamEnd::Broken => (
+                format!("streams to {peers} broke off"),
+                "if this stays, check whether that node is overloaded, and what closes TCP connections on the way",
+            ),
+        };
+        let advice = if self.stats.has_custom_transport {
+            "see whether the transport opens streams both ways"
+        } else {
+            advice
+        };
+        Some(format!("{problem}: {advice}"))
+    }
+}

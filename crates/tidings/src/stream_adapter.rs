@@ -1,0 +1,64 @@
+//! Adapts the library's readers, such as `Events`, `Watch` and `Subscription`, to the `Stream` trait, for use
+//! with stream combinators.
+//!
+//! A reader's `next` future borrows the reader, so a stream cannot store both. The adapter moves the reader
+//! into the future instead, and gets it back with each item.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
+
+use crate::event_reader::{Events, Notice};
+use crate::topics::{Delivery, Subscription};
+use crate::state_watch::Watch;
+
+/// A future that owns a reader, and returns the next item together with the reader, or `None` at the end.
+type NextItemFuture<R, T> = Pin<Box<dyn Future<Output = Option<(T, R)>> + Send>>;
+
+/// A `Stream` of the items `T` of a reader `R`.
+pub(crate) struct ReaderStream<R, T> {
+    read_next: fn(R) -> NextItemFuture<R, T>,
+    /// The read in progress, which owns the reader. `None` once the reader has ended.
+    pending_read: Option<NextItemFuture<R, T>>,
+}
+
+impl<R, T> ReaderStream<R, T> {
+    pub(crate) fn new(reader: R, read_next: fn(R) -> NextItemFuture<R, T>) -> Self {
+        Self { read_next, pending_read: Some(read_next(reader)) }
+    }
+}
+
+impl<R, T> Stream for ReaderStream<R, T> {
+    type Item = T;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+        let Some(pending_read) = &mut self.pending_read else { return Poll::Ready(None) };
+        let output = ready!(pending_read.as_mut().poll(context));
+        let (item, reader) = output.unzip();
+        self.pending_read = reader.map(self.read_next);
+        Poll::Ready(item)
+    }
+}
+
+impl<R, T> fmt::Debug for ReaderStream<R, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Items").finish_non_exhaustive()
+    }
+}
+
+macro_rules! impl_into_stream {
+    ($($reader:ty: $item:ty),+) => {$(
+        impl $reader {
+            /// Converts this reader into a `Stream` from `futures-core`. The stream ends when
+            /// [`next`](Self::next) would return `None`.
+            pub fn into_stream(self) -> impl Stream<Item = $item> + fmt::Debug + Send + Unpin + 'static {
+                ReaderStream::new(self, |mut reader| {
+                    Box::pin(async move { reader.next().await.map(|item| (item, reader)) })
+                })
+            }
+        }
+    )+};
+}
+impl_into_stream!(Events: Notice, Watch: Notice, Subscription: Delivery);

@@ -1,0 +1,101 @@
+//! Tests of the readers of service instances, including detached readers, which do not keep their node
+//! running.
+
+use std::thread;
+
+use tidings::service_discovery::{BalancingStrategy, Instance, Registration};
+use tidings::testing::Network;
+use tidings::{Builder, Error, Lifetime, Node};
+
+fn web_node_builder(network: &Network, name: &str) -> Builder {
+    Node::builder(name).network(network).seeds(["ann"]).register("web", "1", Registration::new(80))
+}
+
+fn node_names(instances: &[Instance]) -> Vec<&str> {
+    instances.iter().map(|instance| instance.node.as_str()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_service_tracks_the_live_instances_of_one_service() {
+    let network = Network::new();
+    let ann = web_node_builder(&network, "ann").start().await.unwrap();
+    let mut live_service = ann.live_service("Web").await.unwrap();
+    assert_eq!(node_names(&live_service.changed().await.unwrap()), ["ann"], "at once");
+    let bob = web_node_builder(&network, "bob").start().await.unwrap();
+    assert_eq!(node_names(&live_service.changed().await.unwrap()), ["ann", "bob"]);
+    let reader = live_service.clone();
+    assert_eq!(node_names(&thread::spawn(move || reader.instances()).join().unwrap()), ["ann", "bob"]);
+
+    // Neither an instance of another service nor a failing instance counts as a change.
+    bob.register("db", "1", &Registration::new(81)).await.unwrap();
+    bob.register("web", "2", &Registration::new(82).failing("no database")).await.unwrap();
+    bob.register("web", "1", &Registration::new(83).with_address([10, 0, 0, 7])).await.unwrap();
+    let instances = live_service.changed().await.unwrap();
+    assert_eq!(
+        (node_names(&instances), instances[1].address.to_string()),
+        (vec!["ann", "bob"], "10.0.0.7:83".to_owned())
+    );
+
+    bob.stop().await;
+    assert_eq!(node_names(&live_service.wait_for(|instances| instances.len() < 2).await.unwrap()), ["ann"]);
+    let ended = ann.ended();
+    drop(ann);
+    ended.await;
+    assert!(matches!(live_service.wait_for(|instances| instances.len() > 1).await, Err(Error::Stopped)));
+    assert!(live_service.instances().is_empty());
+    assert!(matches!(bob.live_service("web").await, Err(Error::Stopped)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn services_reader_first_returns_the_current_instances() {
+    let network = Network::new();
+    let ann = web_node_builder(&network, "ann").start().await.unwrap();
+    let mut services = ann.services().await.unwrap();
+    assert_eq!(services.next().await.unwrap().len(), 1);
+    let _bob = web_node_builder(&network, "bob").start().await.unwrap();
+    assert_eq!(services.next().await.unwrap().len(), 2);
+    ann.deregister("web", "1").await.unwrap();
+    while node_names(&services.changed().await.unwrap()) != ["bob"] {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn service_readers_keep_the_node_running_unless_detached() {
+    let network = Network::new();
+    let node = web_node_builder(&network, "ann").start().await.unwrap();
+    let attached_balancer = node.balancer("web", BalancingStrategy::default()).await.unwrap();
+    let detached_balancer = attached_balancer.clone().detached();
+    let mut services = node.services().await.unwrap().detached();
+    let ended = node.ended();
+    drop(node);
+    assert!(detached_balancer.pick().await.unwrap().is_some() && services.next().await.is_ok());
+    drop(attached_balancer);
+    ended.await;
+    assert!(matches!(detached_balancer.pick().await, Err(Error::Stopped)));
+    assert!(matches!(services.changed().await, Err(Error::Stopped)));
+}
+
+/// Builder methods never fail, so that they can be chained. `start` reports the error instead.
+#[tokio::test(start_paused = true)]
+async fn start_reports_the_first_invalid_builder_setting() {
+    let network = Network::new();
+    let start_error = async |builder: Builder| builder.weight(3).start().await.unwrap_err();
+    let new_builder = || web_node_builder(&network, "ann");
+    assert!(matches!(
+        start_error(new_builder().register("a b", "1", Registration::new(1))).await,
+        Error::Service(_)
+    ));
+    assert!(matches!(
+        start_error(new_builder().register("a", "1", Registration::new(0))).await,
+        Error::Registration(_)
+    ));
+    assert!(matches!(start_error(new_builder().set("", "green")).await, Error::Write(_)));
+    let twice_invalid = new_builder().set("", "green").register("a b", "1", Registration::new(1));
+    assert!(matches!(start_error(twice_invalid).await, Error::Write(_)), "the first thing that is wrong");
+    let node = new_builder()
+        .set("a", "1")
+        .set_with_lifetime([("b", "2")], Lifetime::ephemeral())
+        .start()
+        .await
+        .unwrap();
+    assert_eq!(node.live_nodes().await.unwrap().nodes().get("ann").unwrap().keys_with_prefix("b").count(), 1);
+}

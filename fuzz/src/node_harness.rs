@@ -1,0 +1,316 @@
+//! The node that the datagram and stream targets feed their input to.
+//!
+//! The harness starts a node with some keys and members, and checks that everything the node sends is
+//! decodable and within the size limits.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tidings_core::{
+    Ack, Body, Config, DeathCertificate, Delta, DeltaSpan, DigestEntry, Generation, Gossiper, Heartbeat,
+    HeartbeatState, Identity, Introduction, Key, Lifetime, Message, MessageCodec, MessageSource, Mode,
+    Moment, NameHolder, NodeName, Request, RequestPolicy, Sender, StreamId, Summary, Time, Transmit, Value,
+    Version, WallClock,
+};
+
+/// The cluster name used in the golden messages (reference encodings of the wire format), which form the
+/// fuzzer's seed corpus.
+pub(crate) const CLUSTER_NAME: &str = "golden";
+/// The node's wall clock at the start. It is close to the generation timestamps in the seed corpus, so that
+/// the node accepts them as plausible.
+const START_WALL_CLOCK: WallClock = WallClock(1_799_999_100_000);
+/// The generation of every node except the one under test.
+const PEER_GENERATION: Generation = Generation(1_799_999_000_000);
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The lifetime of the values that are written with a TTL.
+const SHORT_KEY_LIFETIME: Lifetime = Lifetime { ttl: Some(Duration::from_secs(30)), is_ephemeral: false };
+
+/// The address of the node under test.
+pub(crate) const LOCAL_ADDRESS: SocketAddr = ipv4_address(1);
+/// The address of the peer "carl", which is the node's seed and responds to its exchanges.
+pub(crate) const PEER_ADDRESS: SocketAddr = ipv4_address(3);
+/// An address that the node has never had contact with.
+pub(crate) const UNKNOWN_ADDRESS: SocketAddr = ipv4_address(99);
+
+pub(crate) const fn ipv4_address(last_octet: u8) -> SocketAddr {
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, last_octet)), 8_434)
+}
+
+/// The node under test, with its virtual clock and the exchanges and streams that it has started.
+pub(crate) struct NodeHarness {
+    pub(crate) node: Gossiper,
+    pub(crate) now: Time,
+    codec: MessageCodec,
+    /// The ID of the latest gossip exchange that the node started with each address.
+    latest_exchange_ids: BTreeMap<SocketAddr, u32>,
+    /// The latest stream that the node opened. `None` if it has opened none.
+    pub(crate) opened_stream: Option<StreamId>,
+}
+
+/// A summary of what the node sent in one step.
+#[derive(Debug, Default)]
+pub(crate) struct NodeOutput {
+    /// The total bytes of datagrams sent to each address.
+    pub(crate) datagram_bytes: BTreeMap<SocketAddr, usize>,
+    /// The streams on which the node wrote a frame and now waits for confirmation of the write. A stream is
+    /// listed once for each such frame.
+    pub(crate) streams_with_unconfirmed_frames: Vec<StreamId>,
+}
+
+impl NodeHarness {
+    /// Starts a node that gossips in `mode`, and gives it state for fuzz input to interact with.
+    ///
+    /// The node owns some keys, one of them with a TTL. It knows three members, and has a death certificate
+    /// for a fourth. One of the members plays the peer. The node has validated the peer's address, and has a
+    /// pending request to write one of the peer's keys.
+    pub(crate) fn new(mode: Mode) -> Self {
+        let now = Time { moment: Moment::from_micros(5_000_000), wall: START_WALL_CLOCK };
+        let identity = Identity { name: node_name("me"), address: LOCAL_ADDRESS, saved: None };
+        let config =
+            Config { mode, max_keys: 64, max_bytes: 1 << 16, max_nodes: 64, ..Config::new(CLUSTER_NAME) };
+        let config = Config { requests: RequestPolicy::Keys(vec!["asked/*".to_owned()]), ..config };
+        let node = Gossiper::new(config, identity, 1, now).expect("this configuration works");
+        let mut harness = Self {
+            node,
+            now,
+            codec: MessageCodec::new(CLUSTER_NAME),
+            latest_exchange_ids: BTreeMap::new(),
+            opened_stream: None,
+        };
+        harness.node.set(now, [(key("own"), Value::from("mine"))]).expect("one small key");
+        // Many small keys let a response fill a datagram up to its limit.
+        for number in 0..40 {
+            let pair = (key(&format!("some/{number}")), Value::from("twenty bytes of news"));
+            harness.node.set(now, [pair]).expect("some small keys");
+        }
+        harness
+            .node
+            .set_with_lifetime(now, [(key("brief"), Value::from("30 s"))], SHORT_KEY_LIFETIME)
+            .expect("one small key");
+        harness.node.handle_seeds(now, vec![PEER_ADDRESS]);
+        harness.fire_next_timer();
+        harness.respond_as_peer(Body::Namesake(NameHolder::Nobody));
+        assert!(harness.node.has_started());
+        harness.join_cluster();
+        assert_eq!(harness.node.forgotten_nodes(harness.now.moment).len(), 1);
+        assert_eq!(harness.node.bookkeeping_stats(harness.now.moment).requests, 1);
+        harness
+    }
+
+    /// Makes the peer tell the node about the other members and respond to a few gossip rounds. The node then
+    /// asks the peer to write a key.
+    fn join_cluster(&mut self) {
+        let deltas: Vec<Delta> = [("carl", PEER_ADDRESS), ("ann", ipv4_address(7)), ("bob", ipv4_address(8))]
+            .map(new_member_delta)
+            .into();
+        let deltas = [deltas, vec![death_certificate_delta("dora")]].concat();
+        let batch = tidings_core::DeltaBatch { deltas, ..tidings_core::DeltaBatch::default() };
+        self.deliver_datagram(PEER_ADDRESS, 1_200, message_from_peer(0, Body::Ack2(batch)));
+        for _ in 0..8 {
+            self.fire_next_timer();
+            self.respond_with_ack(false, &[]);
+        }
+        let request =
+            Request { lifetime: SHORT_KEY_LIFETIME, ..Request::new(key("asked"), Some(Value::from("1"))) };
+        self.node.request(self.now, &node_name("carl"), request, 60 * SECOND).expect("the peer is a member");
+        self.drain_output();
+    }
+
+    /// Makes the peer respond to the node's latest gossip exchange with an ACK that carries no updates.
+    /// `has_much` says that the peer has too many updates for datagrams. `large` lists the owners whose
+    /// updates are too large for a datagram.
+    pub(crate) fn respond_with_ack(&mut self, has_much: bool, large: &[DigestEntry]) {
+        self.respond_as_peer(Body::Ack(Ack {
+            summary: Summary(7),
+            heads: Vec::new(),
+            beats: None,
+            evidence: Vec::new(),
+            lines: Vec::new(),
+            missing: Vec::new(),
+            deltas: Vec::new(),
+            large: large.to_vec(),
+            has_much,
+            cookie: None,
+            share: None,
+            newcomer: None,
+            outdated: Vec::new(),
+        }));
+    }
+
+    fn respond_as_peer(&mut self, body: Body) {
+        if let Some(&exchange) = self.latest_exchange_ids.get(&PEER_ADDRESS) {
+            self.deliver_datagram(PEER_ADDRESS, 1_200, message_from_peer(exchange, body));
+        }
+    }
+
+    /// Returns the ID of the latest gossip exchange that the node started with the peer, or zero if there is
+    /// none.
+    pub(crate) fn latest_peer_exchange_id(&self) -> u32 {
+        self.latest_exchange_ids.get(&PEER_ADDRESS).copied().unwrap_or_default()
+    }
+
+    /// Delivers `message` as a datagram of `len` bytes from the address `from`, and returns what the node
+    /// sent in response.
+    pub(crate) fn deliver_datagram(&mut self, from: SocketAddr, len: usize, message: Message) -> NodeOutput {
+        let _ = self.node.handle_message(self.now, MessageSource::Datagram { from, len }, message);
+        self.drain_output()
+    }
+
+    /// Delivers `message` as a frame of `len` bytes on `stream`, and lets the node write its whole response.
+    pub(crate) fn deliver_on_stream(&mut self, stream: StreamId, len: usize, message: Message) {
+        let _ = self.node.handle_message(self.now, MessageSource::Stream { stream, len }, message);
+        let mut output = self.drain_output();
+        // The bound detects a response that never ends.
+        for _ in 0..1_000 {
+            let Some(stream) = output.streams_with_unconfirmed_frames.pop() else { return };
+            self.node.handle_stream_written(self.now, stream);
+            output
+                .streams_with_unconfirmed_frames
+                .extend(self.drain_output().streams_with_unconfirmed_frames);
+        }
+        panic!("the response on a stream never ends");
+    }
+
+    /// Advances the clock to the node's next deadline and fires its timers. Does nothing if the node has no
+    /// deadline.
+    pub(crate) fn fire_next_timer(&mut self) {
+        let deadline = self.node.poll_timeout();
+        if deadline == Moment::NEVER {
+            return;
+        }
+        let delay = deadline.since(self.now.moment);
+        self.now = Time { moment: self.now.moment + delay, wall: self.now.wall + delay };
+        self.node.handle_timeout(self.now);
+        self.drain_output();
+    }
+
+    /// Fires the node's timers `count` times, and asserts that the clock advanced, unless the node has
+    /// stopped.
+    pub(crate) fn run_timers(&mut self, count: usize) {
+        let started_at = self.now.moment;
+        for _ in 0..count {
+            self.fire_next_timer();
+        }
+        let has_stopped = self.node.poll_timeout() == Moment::NEVER;
+        assert!(
+            has_stopped || self.now.moment.since(started_at) > Duration::ZERO,
+            "the node's timers fire without time advancing"
+        );
+    }
+
+    /// Drains the node's outgoing messages, events and requests to save state. Asserts that each message is
+    /// decodable and within its size limit.
+    fn drain_output(&mut self) -> NodeOutput {
+        let mut output = NodeOutput::default();
+        while let Some(transmit) = self.node.poll_transmit() {
+            match transmit {
+                Transmit::Datagram { to, message } => {
+                    let len = self.checked_encoded_len(&message, self.node.config().datagram);
+                    *output.datagram_bytes.entry(to).or_default() += len;
+                    if matches!(message.body, Body::Syn(_) | Body::Who(_)) {
+                        self.latest_exchange_ids.insert(to, message.exchange);
+                    }
+                }
+                Transmit::Open { stream, .. } => self.opened_stream = Some(stream),
+                Transmit::Frame { stream, message } => {
+                    self.checked_encoded_len(&message, self.node.config().max_stream_message_len());
+                    output.streams_with_unconfirmed_frames.push(stream);
+                }
+                Transmit::Close { stream } => {
+                    output.streams_with_unconfirmed_frames.retain(|written| *written != stream);
+                }
+            }
+        }
+        while self.node.poll_event().is_some() {}
+        while let Some(persist) = self.node.poll_persist() {
+            self.node.handle_persisted(self.now, persist.mark);
+        }
+        output
+    }
+
+    /// Returns the encoded length of `message`. Panics if it exceeds `max_bytes`, or if the message does not
+    /// round-trip.
+    fn checked_encoded_len(&self, message: &Message, max_bytes: usize) -> usize {
+        let bytes = self.codec.encode(message);
+        assert!(bytes.len() <= max_bytes, "{} bytes, and {max_bytes} are allowed: {message:?}", bytes.len());
+        // The bytes are compared instead of the messages, because encoding rounds ages to milliseconds.
+        let reencoded = self.codec.decode(&bytes).map(|message| self.codec.encode(&message));
+        assert_eq!(
+            reencoded.as_ref(),
+            Ok(&bytes),
+            "the node sent a message that does not round-trip: {message:?}"
+        );
+        bytes.len()
+    }
+
+    /// Asserts that the node's own key is unchanged, that a snapshot can be taken, and that the member limit
+    /// holds.
+    pub(crate) fn assert_state_intact(&self) {
+        let own_value = self.node.value(&node_name("me"), "own").map(|(_, visible)| visible.value);
+        assert_eq!(own_value, Some(Value::from("mine")), "the input changed the node's own key");
+        let node_count = self.node.snapshot(self.now.moment).nodes.len();
+        assert!(node_count <= self.node.config().max_nodes, "the node tracks {node_count} members");
+    }
+}
+
+/// Builds a message whose sender is the peer.
+pub(crate) fn message_from_peer(exchange: u32, body: Body) -> Message {
+    let heartbeat_state = HeartbeatState { generation: PEER_GENERATION, heartbeat: Heartbeat(100) };
+    Message {
+        sender: Sender { id: node_name("carl").id(), head: heartbeat_state, max: Version(1) },
+        exchange,
+        body,
+    }
+}
+
+/// Builds a digest entry for `owner` with a version far above the one that the node has.
+pub(crate) fn far_ahead_digest_entry(owner: &str) -> DigestEntry {
+    DigestEntry { id: node_name(owner).id(), generation: PEER_GENERATION, max: Version(900) }
+}
+
+fn new_member_delta((owner, address): (&str, SocketAddr)) -> Delta {
+    let owner = node_name(owner);
+    let version = Version(1);
+    let entry = tidings_core::Entry::new(Some(Value::from("1")), version);
+    Delta {
+        owner: owner.id(),
+        generation: PEER_GENERATION,
+        introduction: Some(Introduction {
+            name: owner,
+            address,
+            heartbeat: Heartbeat(100),
+            age: Duration::from_millis(10),
+            is_unreachable: false,
+        }),
+        span: DeltaSpan::Reset,
+        through: version,
+        gc: Version(0),
+        max: version,
+        entries: vec![(key("a"), entry)],
+    }
+}
+
+fn death_certificate_delta(owner: &str) -> Delta {
+    let name = node_name(owner);
+    let forgotten_at = Moment::default() - SECOND;
+    let heartbeat_state = HeartbeatState { generation: PEER_GENERATION, heartbeat: Heartbeat(100) };
+    Delta::forgotten(
+        name.id(),
+        DeathCertificate {
+            name,
+            head: heartbeat_state,
+            entered: forgotten_at,
+            until: forgotten_at + 600 * SECOND,
+        },
+    )
+}
+
+fn node_name(name: &str) -> NodeName {
+    NodeName::new(name).expect("the name is valid")
+}
+
+fn key(key: &str) -> Key {
+    Key::new(key).expect("the key is valid")
+}

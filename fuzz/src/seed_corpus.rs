@@ -1,0 +1,158 @@
+//! Generates the fuzzer's seed corpus: the reference wire encodings ("golden messages") from `tidings-core`,
+//! and a few valid inputs for each of the other targets.
+
+use std::io;
+use std::path::Path;
+
+use tidings_core::wire::frame;
+use tidings_core::{
+    Body, DeltaBatch, Entry, Generation, Key, MessageCodec, NodeName, SavedChanges, SavedState, Value,
+    Version, WallClock,
+};
+
+use crate::encrypted_datagram::opcode;
+use crate::node_harness::{CLUSTER_NAME, message_from_peer};
+use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
+use crate::{cassandra, encrypted_stream, format};
+
+/// Returns the seeds of the target `target_name`, each with its file name.
+///
+/// # Errors
+/// Fails if the files with the golden messages cannot be read or parsed.
+pub fn generate_seeds(target_name: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
+    match target_name {
+        "datagram" => golden_messages(),
+        "stream" => stream_seeds(),
+        "sealed" => Ok(encrypted_datagram_seeds()),
+        "sealed_stream" => Ok(vec![("records".to_owned(), encrypted_stream::valid_encrypted_stream())]),
+        "keys" => Ok(keyring_seeds()),
+        "cassandra" => Ok(cassandra::seed_corpus()),
+        _ => Ok(state_file_seeds()),
+    }
+}
+
+/// Reads the name and the bytes of each golden message (a reference wire encoding in `tidings-core`).
+fn golden_messages() -> io::Result<Vec<(String, Vec<u8>)>> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/tidings-core/tests/golden");
+    let mut messages = Vec::new();
+    for entry in dir.read_dir()? {
+        let path = entry?.path();
+        let text = std::fs::read_to_string(&path)?;
+        let hex_lines = text.lines().flat_map(|line| line.split('#').next());
+        let bytes = hex_lines.flat_map(str::split_whitespace).map(|byte| u8::from_str_radix(byte, 16));
+        let bytes = bytes.collect::<Result<_, _>>().map_err(io::Error::other)?;
+        messages.push((path.file_stem().unwrap_or_default().to_string_lossy().into_owned(), bytes));
+    }
+    messages.sort();
+    Ok(messages)
+}
+
+/// Returns three seed inputs for the stream target: a request for missing state, the response to it, and all
+/// reference ("golden") messages in a row.
+fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
+    let golden = golden_messages()?;
+    let framed = |name: &str| {
+        let message = golden.iter().find(|(golden_name, _)| golden_name == name);
+        message.map_or_else(Vec::new, |(_, bytes)| frame(bytes))
+    };
+    let final_frame = frame(
+        &MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))),
+    );
+    Ok(vec![
+        ("ask".to_owned(), framed("fetch")),
+        ("answer".to_owned(), [framed("ack2"), framed("ack2"), final_frame].concat()),
+        ("everything".to_owned(), golden.iter().flat_map(|(_, bytes)| frame(bytes)).collect()),
+    ])
+}
+
+/// Returns seed inputs in the formats of an agent's data files: a set of changes, a state with entries, an
+/// empty state, and a list of peers.
+fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
+    let name = NodeName::new("me").expect("the name is valid");
+    let entry = |key, value: Option<&str>, version| {
+        let entry = Entry::new(value.map(Value::from), Version(version));
+        (Key::new(key).expect("the key is valid"), entry)
+    };
+    let full_state = SavedState {
+        generation: Generation(1_799_999_000_000),
+        accepted: Generation(1_799_998_000_000),
+        max: Version(300),
+        gc: Version(2),
+        entries: vec![entry("a", Some("one"), 3), entry("b", None, 299), entry("c", Some(""), 300)],
+        wall: WallClock(0),
+    };
+    let addresses = [([10, 0, 0, 7], 8_434).into(), ([0xfd00, 0, 0, 0, 0, 0, 1, 7], 8_435).into()];
+    let encode_file = |saved| format::add_checksum(&format::encode_state(&name, saved));
+    let dropped = vec![Key::new("d").expect("the key is valid")];
+    let changes = SavedChanges {
+        state: SavedState { wall: WallClock(1_799_999_000_000), ..full_state.clone() },
+        dropped,
+    };
+    vec![
+        ("changes".to_owned(), format::add_checksum(&format::encode_changes(&name, &changes))),
+        ("full".to_owned(), encode_file(&full_state)),
+        ("fresh".to_owned(), encode_file(&SavedState::default())),
+        ("peers".to_owned(), format::add_checksum(&format::encode_peers(&addresses))),
+    ]
+}
+
+/// Returns seed scripts in which two encrypting nodes connect, are attacked and connect again. The scripts
+/// differ in which nodes accept plaintext.
+fn encrypted_datagram_seeds() -> Vec<(String, Vec<u8>)> {
+    let with_argument = |step: u8, argument: u8| step | argument << 3;
+    let handshake =
+        [&[opcode::SEND][..], &[opcode::DELIVER; 4], &[with_argument(opcode::SEND, 1), opcode::DELIVER]].concat();
+    let inject = |bytes: &[u8]| {
+        let len = u8::try_from(bytes.len()).expect("the datagram is short");
+        [&[with_argument(opcode::INJECT, 1), len], bytes].concat()
+    };
+    let fingerprint = local_keyring().fingerprints()[0].0;
+    let forged_handshake = inject(&[&[b'E', 2], &fingerprint[..], &[1; 48]].concat());
+    let message = inject(&[&[b'E', 1], &fingerprint[..], &[1; 60]].concat());
+    let forged_key_hint = inject(&[b'E', 3, 1, 2, 3, 4]);
+    let plaintext = inject(
+        &MessageCodec::new(CLUSTER_NAME).encode(&message_from_peer(0, Body::Ack2(DeltaBatch::default()))),
+    );
+    let disturbances = [
+        &[
+            opcode::LOSE,
+            opcode::REPLAY,
+            0,
+            with_argument(opcode::REPLAY, 2),
+            3,
+            opcode::CORRUPT,
+            3,
+            30,
+            1,
+            with_argument(opcode::WAIT, 3),
+        ],
+        &[
+            with_argument(opcode::RENEW_SESSION, 1),
+            opcode::SEND,
+            opcode::DELIVER,
+            opcode::DELIVER,
+            opcode::SEND,
+            opcode::DELIVER,
+        ][..],
+    ];
+    let flood = [&[with_argument(opcode::INJECT, 5)], &plaintext[1..]].concat();
+    let steps = [
+        &handshake,
+        &disturbances.concat(),
+        &forged_handshake,
+        &message,
+        &forged_key_hint,
+        &plaintext,
+        &flood,
+        &handshake,
+    ];
+    let steps = steps.map(Vec::as_slice).concat();
+    let modes = [("encrypted", 0), ("accepted", 3), ("mixed", 1)];
+    modes.map(|(name, plaintext_flags)| (name.to_owned(), [&[plaintext_flags][..], &steps].concat())).into()
+}
+
+/// Returns a key file, and a sealed keyring as nodes send it to each other.
+fn keyring_seeds() -> Vec<(String, Vec<u8>)> {
+    let key_file = peer_keyring().to_key_file(7).into_bytes();
+    vec![("file".to_owned(), key_file), ("told".to_owned(), sealed_peer_keyring().into_bytes())]
+}

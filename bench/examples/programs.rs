@@ -156,7 +156,9 @@ fn main() -> anyhow::Result<()> {
         .map(|program| {
             let thread_program = program.clone();
             let thread = std::thread::spawn(move || {
-                (0..RUN_COUNT).map(|_| measure_kill_detection_time(&thread_program)).collect::<Result<Vec<_>, _>>()
+                (0..RUN_COUNT)
+                    .map(|_| measure_kill_detection_time(&thread_program))
+                    .collect::<Result<Vec<_>, _>>()
             });
             (program, thread)
         })

@@ -35,7 +35,11 @@ impl BroadcastHandler<NodeIdentity> for SettingsStore {
     type Key = Setting;
     type Error = serde_json::Error;
 
-    fn receive_item(&mut self, data: &[u8], sender: Option<&NodeIdentity>) -> serde_json::Result<Option<Setting>> {
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        sender: Option<&NodeIdentity>,
+    ) -> serde_json::Result<Option<Setting>> {
         let setting: Setting = serde_json::from_slice(data)?;
         let setting_id = (setting.node, setting.key.clone());
         let mut settings = self.0.borrow_mut();

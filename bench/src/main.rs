@@ -4,18 +4,18 @@
 //! as a table or as JSON, and can generate the manual's benchmark page. `README.md` explains how to read the
 //! results.
 
-mod false_positives_chart;
 mod cli;
-mod simulated_cluster;
-mod synthetic_data;
+mod cpu_time;
 mod docs_page;
+mod false_positives_chart;
+mod library_versions;
 mod peer_libraries;
 mod result_row;
+mod simulated_cluster;
 mod statistics;
-mod cpu_time;
+mod synthetic_data;
 mod terminal_table;
 mod tidings_nodes;
-mod library_versions;
 mod workload;
 
 use std::alloc::System;
@@ -78,7 +78,8 @@ fn write_docs_page(page_path: &Path, results: &[(Workload, Vec<Row>)]) -> std::i
         std::fs::create_dir_all(&folder)?;
         std::fs::write(folder.join(false_positives_chart::FILE_NAME), figure.to_svg())?;
         let folder_name = folder.file_name().unwrap_or_default().to_string_lossy();
-        image_markdown = Some(format!("![{}]({folder_name}/{})", figure.title, false_positives_chart::FILE_NAME));
+        image_markdown =
+            Some(format!("![{}]({folder_name}/{})", figure.title, false_positives_chart::FILE_NAME));
     }
     std::fs::write(page_path, docs_page::render_page(results, image_markdown.as_deref()))
 }

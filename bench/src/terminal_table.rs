@@ -30,8 +30,11 @@ const LEGEND: &str =
 
 fn row_cells(row: &Row, footnotes: &mut Footnotes) -> Vec<String> {
     let ratio = row.ratio.map_or_else(|| "-".to_owned(), format_number);
-    let note =
-        row.note.as_deref().map(|note| format!(" [{}]", footnotes.get_or_assign_number(note))).unwrap_or_default();
+    let note = row
+        .note
+        .as_deref()
+        .map(|note| format!(" [{}]", footnotes.get_or_assign_number(note)))
+        .unwrap_or_default();
     vec![
         row.work.clone(),
         row.format_params(),
@@ -114,7 +117,11 @@ mod tests {
     fn repeated_footnote_is_listed_once() {
         let mut footnotes = Footnotes::default();
         assert_eq!(
-            [footnotes.get_or_assign_number("a"), footnotes.get_or_assign_number("b"), footnotes.get_or_assign_number("a")],
+            [
+                footnotes.get_or_assign_number("a"),
+                footnotes.get_or_assign_number("b"),
+                footnotes.get_or_assign_number("a")
+            ],
             [1, 2, 1]
         );
         assert_eq!(footnotes.render(), "[1] a\n[2] b\n");

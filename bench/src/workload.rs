@@ -7,13 +7,13 @@ mod cold_join;
 mod crash_detection;
 mod encryption_overhead;
 mod false_positives;
+mod hash_ring;
 mod idle_cluster;
 mod idle_exchange;
 pub(crate) mod instructions;
-mod simultaneous_join;
 mod largest_cluster;
 mod memory;
-mod hash_ring;
+mod simultaneous_join;
 mod update_spread;
 mod write_load;
 

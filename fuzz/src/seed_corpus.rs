@@ -11,8 +11,8 @@ use tidings_core::{
 };
 
 use crate::encrypted_datagram::opcode;
-use crate::node_harness::{CLUSTER_NAME, message_from_peer};
 use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
+use crate::node_harness::{CLUSTER_NAME, message_from_peer};
 use crate::{cassandra, encrypted_stream, format};
 
 /// Returns the seeds of the target `target_name`, each with its file name.
@@ -82,17 +82,17 @@ fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
         wall: WallClock(0),
     };
     let addresses = [([10, 0, 0, 7], 8_434).into(), ([0xfd00, 0, 0, 0, 0, 0, 1, 7], 8_435).into()];
-    let encode_file = |saved| format::add_checksum(&format::encode_state(&name, saved));
+    let encode_file = |saved| format::encode_checksummed_file(&format::encode_state(&name, saved));
     let dropped = vec![Key::new("d").expect("the key is valid")];
     let changes = SavedChanges {
         state: SavedState { wall: WallClock(1_799_999_000_000), ..full_state.clone() },
         dropped,
     };
     vec![
-        ("changes".to_owned(), format::add_checksum(&format::encode_changes(&name, &changes))),
+        ("changes".to_owned(), format::encode_checksummed_file(&format::encode_changes(&name, &changes))),
         ("full".to_owned(), encode_file(&full_state)),
         ("fresh".to_owned(), encode_file(&SavedState::default())),
-        ("peers".to_owned(), format::add_checksum(&format::encode_peers(&addresses))),
+        ("peers".to_owned(), format::encode_checksummed_file(&format::encode_peer_addresses(&addresses))),
     ]
 }
 
@@ -101,7 +101,8 @@ fn state_file_seeds() -> Vec<(String, Vec<u8>)> {
 fn encrypted_datagram_seeds() -> Vec<(String, Vec<u8>)> {
     let with_argument = |step: u8, argument: u8| step | argument << 3;
     let handshake =
-        [&[opcode::SEND][..], &[opcode::DELIVER; 4], &[with_argument(opcode::SEND, 1), opcode::DELIVER]].concat();
+        [&[opcode::SEND][..], &[opcode::DELIVER; 4], &[with_argument(opcode::SEND, 1), opcode::DELIVER]]
+            .concat();
     let inject = |bytes: &[u8]| {
         let len = u8::try_from(bytes.len()).expect("the datagram is short");
         [&[with_argument(opcode::INJECT, 1), len], bytes].concat()

@@ -19,16 +19,16 @@ const CHECKSUM_LEN: usize = 4;
 /// Panics if the content does not round-trip, or if a node that restarts from it panics or reuses a
 /// generation or a version.
 pub fn fuzz_state(bytes: &[u8]) -> bool {
-    let _ = (format::verify_checksum(bytes), format::decode_slot(bytes));
+    let _ = (format::decode_checksummed_file(bytes), format::decode_state_slot(bytes));
     let Some(content) = bytes.len().checked_sub(CHECKSUM_LEN).and_then(|end| bytes.get(MAGIC_LEN..end))
     else {
         return false;
     };
-    let file = format::add_checksum(content);
-    let content = format::verify_checksum(&file).expect("the checksum was just added");
-    let peers = format::decode_peers(content);
+    let file = format::encode_checksummed_file(content);
+    let content = format::decode_checksummed_file(&file).expect("the checksum was just added");
+    let peers = format::decode_peer_addresses(content);
     if let Some(peers) = &peers {
-        assert_eq!(format::encode_peers(peers), content, "the peer list does not round-trip");
+        assert_eq!(format::encode_peer_addresses(peers), content, "the peer list does not round-trip");
     }
     if let Some((sequence, records)) = format::decode_record_count(content) {
         assert_eq!(
@@ -45,8 +45,8 @@ pub fn fuzz_state(bytes: &[u8]) -> bool {
     let changes = format::decode_changes(content);
     if let Some(changes) = &changes {
         let name = NodeName::new("me").expect("the name is valid");
-        let record = format::encode_record(7, 2, &format::encode_changes(&name, changes));
-        let decoded = format::decode_record(&record, 7, 2).and_then(format::decode_changes);
+        let record = format::encode_journal_record(7, 2, &format::encode_changes(&name, changes));
+        let decoded = format::decode_journal_record(&record, 7, 2).and_then(format::decode_changes);
         assert_eq!(decoded.as_ref(), Some(changes), "the changes do not round-trip through a record");
         restart_from_saved_state(&name, &SavedState::default().with_changes([changes.clone()]));
     }
@@ -83,8 +83,8 @@ fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
 /// format.
 fn assert_saves_round_trip(node: &mut Gossiper, now: Time, name: &NodeName) {
     while let Some(persist) = node.poll_persist() {
-        let slot = format::encode_slot(7, &format::encode_state(name, &persist.saved));
-        let decoded = format::decode_slot(&slot).and_then(|(_, content)| format::decode_state(content));
+        let slot = format::encode_state_slot(7, &format::encode_state(name, &persist.saved));
+        let decoded = format::decode_state_slot(&slot).and_then(|(_, content)| format::decode_state(content));
         // The time of the save only matters, and is only stored, if an entry has a TTL.
         let has_expiring_entry =
             persist.saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);

@@ -57,7 +57,8 @@ pub(crate) async fn run<B: BroadcastHandler<NodeIdentity>>(
     let mut runtime = AccumulatingRuntime::<NodeIdentity>::new();
     let mut timers = BinaryHeap::new();
     let mut buffer = [0; 65_535];
-    let seeds = seeds.map(|seed| NodeIdentity::new(seed.parse()?, None)).collect::<anyhow::Result<Vec<_>>>()?;
+    let seeds =
+        seeds.map(|seed| NodeIdentity::new(seed.parse()?, None)).collect::<anyhow::Result<Vec<_>>>()?;
     let mut announce_timer = interval(Duration::from_secs(1));
     on_members_changed(&mut foca);
     loop {

@@ -10,12 +10,12 @@ use tidings_core::Rng;
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::peer_libraries::chitchat_network::{ChitchatNetwork, NetworkState};
+use crate::peer_libraries::chitchat_pair::{MAX_UDP_PAYLOAD, node_config, paused_runtime};
 use crate::simulated_cluster::{
     Cluster, ClusterSetup, Conviction, LATENCY_RANGE_MICROS, ROUND_INTERVAL, TrafficTotals, UpdateArrival,
 };
 use crate::synthetic_data;
-use crate::peer_libraries::chitchat_network::{ChitchatNetwork, NetworkState};
-use crate::peer_libraries::chitchat_pair::{MAX_UDP_PAYLOAD, node_config, paused_runtime};
 
 /// A simulated cluster of chitchat nodes. [`Cluster::start`] uses chitchat's protocol version V0.
 pub(crate) struct ChitchatCluster {

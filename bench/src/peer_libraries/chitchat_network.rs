@@ -150,7 +150,11 @@ impl DelayingSocket {
     fn delay_or_drop(&mut self, received: RecvOutcome) {
         let Some(due_at) = self.network.state().draw_delivery_time() else { return };
         self.last_sequence += 1;
-        self.delayed_messages.push(Reverse(DelayedMessage { due_at, sequence: self.last_sequence, received }));
+        self.delayed_messages.push(Reverse(DelayedMessage {
+            due_at,
+            sequence: self.last_sequence,
+            received,
+        }));
     }
 
     fn pop_due(&mut self) -> Option<RecvOutcome> {

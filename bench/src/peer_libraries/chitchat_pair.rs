@@ -10,8 +10,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::synthetic_data;
 use crate::peer_libraries::chitchat_network::{ChitchatNetwork, NetworkState};
+use crate::synthetic_data;
 
 /// The largest payload of a UDP datagram over IPv4, in bytes.
 pub(crate) const MAX_UDP_PAYLOAD: usize = 65_507;
@@ -86,10 +86,16 @@ impl ChitchatPair {
 
     /// Makes node 1 learn the members numbered `2..node_count` by real gossip. Each member in turn starts,
     /// runs for `heartbeat_count` heartbeats, gossips with node 1, and stops.
-    pub(crate) fn learn_members_by_gossip(&self, node_count: usize, keys_per_node: usize, heartbeat_count: u32) {
+    pub(crate) fn learn_members_by_gossip(
+        &self,
+        node_count: usize,
+        keys_per_node: usize,
+        heartbeat_count: u32,
+    ) {
         let heartbeat_interval = Duration::from_millis(1);
         for owner in 2..node_count {
-            let values = (0..keys_per_node).map(|key| (synthetic_data::key_name(key), synthetic_data::generate_value(owner, key, 0)));
+            let values = (0..keys_per_node)
+                .map(|key| (synthetic_data::key_name(key), synthetic_data::generate_value(owner, key, 0)));
             let config = node_config(owner, self.protocol_version, heartbeat_interval);
             let handle = self.runtime.block_on(async {
                 let handle =

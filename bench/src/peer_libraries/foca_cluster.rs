@@ -9,11 +9,11 @@ use std::time::Duration;
 use foca::{AccumulatingRuntime, Member, OwnedNotification, Timer};
 use tidings_core::Rng;
 
+use crate::peer_libraries::foca_node::{FocaId, FocaNode, new_foca_node};
 use crate::simulated_cluster::{
     Cluster, ClusterSetup, Conviction, LATENCY_RANGE_MICROS, ROUND_INTERVAL, TrafficTotals, UpdateArrival,
 };
 use crate::synthetic_data;
-use crate::peer_libraries::foca_node::{FocaId, FocaNode, new_foca_node};
 
 /// A simulated cluster of foca nodes.
 pub(crate) struct FocaCluster {
@@ -167,7 +167,12 @@ impl Cluster for FocaCluster {
         let sim_node = |number| {
             let (foca, received_updates) =
                 new_foca_node(number, setup.node_count, setup.failure_timeout, setup.seed + number as u64);
-            SimulatedNode { foca, received_update_ids: received_updates, is_up: true, stalled_until: Duration::ZERO }
+            SimulatedNode {
+                foca,
+                received_update_ids: received_updates,
+                is_up: true,
+                stalled_until: Duration::ZERO,
+            }
         };
         let mut cluster = Self {
             nodes: (0..setup.node_count).map(sim_node).collect(),

@@ -91,7 +91,15 @@ impl Cluster for TidingsCluster {
         let arrivals = Vec::new();
         let convictions = Vec::new();
         let stalled_nodes = Vec::new();
-        Self { sim, sim_nodes, index_by_name, processed_event_counts, update_arrivals: arrivals, convictions, stalled_nodes }
+        Self {
+            sim,
+            sim_nodes,
+            index_by_name,
+            processed_event_counts,
+            update_arrivals: arrivals,
+            convictions,
+            stalled_nodes,
+        }
     }
 
     fn run_for(&mut self, duration: Duration) {
@@ -144,7 +152,10 @@ impl Cluster for TidingsCluster {
 
     fn traffic(&self) -> TrafficTotals {
         let counts = self.sim.counts();
-        TrafficTotals { payload_bytes: counts.bytes + counts.stream_bytes, update_copies_sent: counts.entries }
+        TrafficTotals {
+            payload_bytes: counts.bytes + counts.stream_bytes,
+            update_copies_sent: counts.entries,
+        }
     }
 
     fn has_full_membership(&mut self) -> bool {

@@ -11,8 +11,8 @@ use tidings_core::{
     Body, Gossiper, Message, MessageCodec, MessageSource, Moment, StreamEnd, StreamId, Time, Transmit,
 };
 
-use crate::synthetic_data;
 use crate::cpu_time::measure_cpu_time;
+use crate::synthetic_data;
 use crate::tidings_nodes::member_impersonation::MemberImpersonation;
 use crate::tidings_nodes::prebuilt_cluster::{self, PrebuiltCluster};
 
@@ -159,8 +159,9 @@ impl DirectNodeGroup {
         match transmit {
             Transmit::Datagram { to, message } => self.send_datagram(from, to, message),
             Transmit::Open { stream, to } => {
-                let accepted =
-                    self.stream_target_node(from, to).and_then(|to| Some((to, self.node_mut(to).handle_stream(now)?)));
+                let accepted = self
+                    .stream_target_node(from, to)
+                    .and_then(|to| Some((to, self.node_mut(to).handle_stream(now)?)));
                 match accepted {
                     Some(remote_end) => {
                         self.opposite_stream_ends.insert((from, stream), remote_end);
@@ -216,7 +217,11 @@ impl DirectNodeGroup {
     /// Returns the number of the node that accepts a stream from node `from` to `address`, or `None` if no
     /// node of the group does.
     fn stream_target_node(&self, from: usize, address: SocketAddr) -> Option<usize> {
-        let number = if self.impersonation.is_some() { Some(1 - from) } else { synthetic_data::node_index_at(address) };
+        let number = if self.impersonation.is_some() {
+            Some(1 - from)
+        } else {
+            synthetic_data::node_index_at(address)
+        };
         number.filter(|number| self.nodes.contains_key(number))
     }
 }
@@ -250,8 +255,10 @@ mod tests {
     #[test]
     fn new_node_learns_the_whole_cluster_state() {
         let cluster = PrebuiltCluster::new(50, 10);
-        let mut group =
-            DirectNodeGroup::new([(0, cluster.node_gossiping_only_with(0, 50)), (50, cluster.isolated_node(50))]);
+        let mut group = DirectNodeGroup::new([
+            (0, cluster.node_gossiping_only_with(0, 50)),
+            (50, cluster.isolated_node(50)),
+        ]);
         group.set_only_gossip_peer(50, 0);
         assert!(
             group

@@ -91,7 +91,8 @@ fn full_delta(node: &Gossiper) -> Delta {
 
 /// Starts node `number` without seeds, runs it through its startup, and writes its keys.
 fn start_isolated_node(config: &Config, number: usize, keys_per_node: usize) -> Gossiper {
-    let identity = Identity { name: node_name(number), address: synthetic_data::node_address(number), saved: None };
+    let identity =
+        Identity { name: node_name(number), address: synthetic_data::node_address(number), saved: None };
     let mut node = Gossiper::new(config.clone(), identity, number as u64 + 1, time_from_micros(0))
         .expect("the configuration works");
     // The node needs this time to check that its name is unused and to start its first round.
@@ -110,7 +111,8 @@ fn start_isolated_node(config: &Config, number: usize, keys_per_node: usize) -> 
 /// and `round` selects the value.
 pub(crate) fn write_key(node: &mut Gossiper, now: Time, number: usize, key: usize, round: u64) {
     let value = synthetic_data::generate_value(number, key, round);
-    let pair = (Key::new(&synthetic_data::key_name(key)).expect("the key is valid"), Value::from(value.as_str()));
+    let pair =
+        (Key::new(&synthetic_data::key_name(key)).expect("the key is valid"), Value::from(value.as_str()));
     node.set(now, [pair]).expect("the write is accepted");
 }
 

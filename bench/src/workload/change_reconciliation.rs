@@ -4,14 +4,14 @@
 use chitchat::ProtocolVersion;
 use tidings_core::Version;
 
-use crate::synthetic_data;
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::result_row::{BetterDirection, Row};
 use crate::statistics::Sample;
-use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::synthetic_data;
 use crate::tidings_nodes::direct_group::DirectNodeGroup;
 use crate::tidings_nodes::prebuilt_cluster::{self, PrebuiltCluster};
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the bytes, and the CPU time of both nodes, that it takes to reconcile a change to 1 % of all

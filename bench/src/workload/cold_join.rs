@@ -2,14 +2,14 @@
 
 use chitchat::ProtocolVersion;
 
-use crate::synthetic_data;
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::result_row::{BetterDirection, Row};
 use crate::statistics::Sample;
-use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::synthetic_data;
 use crate::tidings_nodes::direct_group::DirectNodeGroup;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the bytes, and the CPU time of both nodes, that a new node needs to get the whole state from one

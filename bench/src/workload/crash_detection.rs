@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
+use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
 use crate::statistics::Sample;
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 
 /// Crashes nodes of a converged cluster one after another, and measures when the first, the median and the
@@ -63,7 +63,8 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         jobs.push(Box::new(move || {
             // By default, chitchat's estimate of the heartbeat interval starts at five seconds, and needs
             // time to come down.
-            let warm_up_rounds = if setup.failure_timeout.is_some() { 10 } else { bench.full_or_quick(60, 20) };
+            let warm_up_rounds =
+                if setup.failure_timeout.is_some() { 10 } else { bench.full_or_quick(60, 20) };
             if setup.node_count > 500 {
                 return DetectionTimes::default();
             }

@@ -4,8 +4,8 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::result_row::{BetterDirection, Row};
 use crate::cpu_time::as_micros_f64;
+use crate::result_row::{BetterDirection, Row};
 use crate::tidings_nodes::agent_processes::{AgentCluster, generate_encryption_key};
 use crate::workload::{BenchContext, Workload};
 

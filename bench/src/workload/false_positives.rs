@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
+use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::library_versions;
 use crate::workload::crash_detection::{COMMON_FAILURE_TIMEOUT, format_failure_timeout};
 use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 

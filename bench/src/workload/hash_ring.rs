@@ -6,11 +6,11 @@ use hashring::HashRing;
 use hrw_hash::{HrwNode, HrwNodes};
 use tidings_services::{Ring, RingMemberSpec};
 
-use crate::synthetic_data;
-use crate::result_row::{BetterDirection, Row};
-use crate::statistics::Sample;
 use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::library_versions;
+use crate::result_row::{BetterDirection, Row};
+use crate::statistics::Sample;
+use crate::synthetic_data;
 use crate::workload::{BenchContext, Workload};
 
 /// Assigns a thousand keys per node, and measures the load of the fullest node relative to the mean, and the

@@ -2,13 +2,13 @@
 
 use chitchat::ProtocolVersion;
 
-use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
-use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::simulated_cluster::{Cluster, ClusterSetup, ROUND_INTERVAL};
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the payload bytes and the CPU time per node and second in a converged, idle cluster. The CPU time
@@ -31,7 +31,11 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
             for protocol_version in [ProtocolVersion::V0, ProtocolVersion::V1] {
                 let mut cluster = ChitchatCluster::with_protocol_version(protocol_version, &setup);
                 let cost = measure_idle_cost(&mut cluster, &setup, bench.full_or_quick(10, 5));
-                peer_results.push((library_versions::chitchat_label(), Some(format!("{protocol_version:?}")), cost));
+                peer_results.push((
+                    library_versions::chitchat_label(),
+                    Some(format!("{protocol_version:?}")),
+                    cost,
+                ));
             }
         }
         peer_results.push((

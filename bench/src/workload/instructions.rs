@@ -4,12 +4,12 @@ use std::process::Command;
 
 use chitchat::ProtocolVersion;
 
-use crate::synthetic_data;
+use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::result_row::{BetterDirection, Row};
+use crate::synthetic_data;
 use crate::tidings_nodes::direct_group::DirectNodeGroup;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Counts the CPU instructions of one exchange between two nodes that already agree, set up as in the
@@ -80,7 +80,9 @@ pub(crate) fn run_idle_exchanges(implementation: &str, node_count: usize, exchan
         "chitchat" => {
             let pair = ChitchatPair::new(ProtocolVersion::V0);
             for side in 0..2 {
-                pair.preload_members(side, node_count, 10, |owner, _| synthetic_data::key_rewrite_count(owner));
+                pair.preload_members(side, node_count, 10, |owner, _| {
+                    synthetic_data::key_rewrite_count(owner)
+                });
             }
             for _ in 0..exchanges {
                 pair.run_exchange();

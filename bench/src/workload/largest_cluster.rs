@@ -5,13 +5,13 @@ use std::panic;
 use chitchat::ProtocolVersion;
 use foca::{AccumulatingRuntime, Member};
 
-use crate::synthetic_data;
+use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::peer_libraries::foca_node::{FocaId, new_foca_node};
 use crate::result_row::{BetterDirection, Row};
+use crate::synthetic_data;
 use crate::tidings_nodes::direct_group::DirectNodeGroup;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Finds the largest number of known members, up to a limit, with which two nodes can still complete an
@@ -30,7 +30,9 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for protocol_version in [ProtocolVersion::V0, ProtocolVersion::V1] {
         let theirs = without_panic_output(|| {
-            find_largest_working_size(max_nodes, |node_count| chitchat_can_exchange(node_count, protocol_version))
+            find_largest_working_size(max_nodes, |node_count| {
+                chitchat_can_exchange(node_count, protocol_version)
+            })
         });
         let row = Row::new("largest", "nodes", BetterDirection::More, ours.map(|ours| ours as f64));
         let row = row.with_param("tried", max_nodes).with_param("wire", format!("{protocol_version:?}"));
@@ -64,8 +66,10 @@ fn find_largest_working_size(max_nodes: usize, works_with: impl Fn(usize) -> boo
 
 fn node_count_if_tidings_can_exchange(node_count: usize) -> Option<usize> {
     let cluster = PrebuiltCluster::new(node_count, 1);
-    let mut pair =
-        DirectNodeGroup::new([(0, cluster.node_gossiping_only_with(0, 1)), (1, cluster.node_gossiping_only_with(1, 0))]);
+    let mut pair = DirectNodeGroup::new([
+        (0, cluster.node_gossiping_only_with(0, 1)),
+        (1, cluster.node_gossiping_only_with(1, 0)),
+    ]);
     pair.run_exchanges(4);
     pair.has_converged().then_some(node_count)
 }

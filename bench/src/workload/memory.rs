@@ -4,12 +4,12 @@ use chitchat::ProtocolVersion;
 use foca::{AccumulatingRuntime, Member};
 
 use crate::ALLOCATOR;
+use crate::library_versions;
 use crate::peer_libraries::chitchat_pair::ChitchatPair;
 use crate::peer_libraries::foca_node::{FocaId, new_foca_node};
 use crate::result_row::{BetterDirection, Row};
 use crate::tidings_nodes::direct_group::DirectNodeGroup;
 use crate::tidings_nodes::prebuilt_cluster::PrebuiltCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Measures the bytes allocated per known member, for 500 members with ten keys of 32 bytes each, and with no
@@ -82,7 +82,8 @@ fn chitchat_bytes_per_node(node_count: usize, keys_per_node: usize) -> f64 {
     let target_version_sum = pair.sum_of_max_versions(1);
     let mut exchanges = 0;
     let state_bytes = allocated_per_node(node_count, || {
-        while pair.known_node_count(0) < target_node_count || pair.sum_of_max_versions(0) < target_version_sum {
+        while pair.known_node_count(0) < target_node_count || pair.sum_of_max_versions(0) < target_version_sum
+        {
             pair.run_exchange();
             exchanges += 1;
             assert!(exchanges < 1_000, "the new node receives the whole state");

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::simulated_cluster::{Cluster, ClusterSetup};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
+use crate::simulated_cluster::{Cluster, ClusterSetup};
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Starts all nodes at once with node 0 as their only seed. Measures the one-second rounds until every node
@@ -29,8 +29,10 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for node_count in bench.full_or_quick(vec![128, 1_000], vec![8]) {
         bench.report_progress(&format!("join, {node_count} nodes"));
-        let setup =
-            ClusterSetup { starts_with_full_membership: false, ..ClusterSetup::with_full_membership(node_count, 1) };
+        let setup = ClusterSetup {
+            starts_with_full_membership: false,
+            ..ClusterSetup::with_full_membership(node_count, 1)
+        };
         let ours = measure_join::<TidingsCluster>(&setup);
         let mut peer_results = Vec::new();
         if node_count < 500 || bench.includes_slow_cases {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 
-use crate::simulated_cluster::{Cluster, ClusterSetup, update_id};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
+use crate::simulated_cluster::{Cluster, ClusterSetup, update_id};
 use crate::statistics::Sample;
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 
 /// Measures the spread of a 64-byte write, made at a random moment in a converged cluster.

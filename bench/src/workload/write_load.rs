@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::simulated_cluster::{Cluster, ClusterSetup, update_id};
+use crate::cpu_time::{as_micros_f64, measure_cpu_time};
+use crate::library_versions;
 use crate::peer_libraries::chitchat_cluster::ChitchatCluster;
 use crate::peer_libraries::foca_cluster::FocaCluster;
 use crate::result_row::{BetterDirection, Row};
+use crate::simulated_cluster::{Cluster, ClusterSetup, update_id};
 use crate::statistics::Sample;
-use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::tidings_nodes::cluster::TidingsCluster;
-use crate::library_versions;
 use crate::workload::{BenchContext, Workload};
 
 /// Lets each node overwrite a 64-byte value every ten seconds, with the writes spread evenly over that time.
@@ -51,7 +51,9 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         rows.push(row("load/bytes", "B/node-s", BetterDirection::Less, |load| Some(load.payload_bytes)));
         rows.push(row("load/cpu", "µs/node-s", BetterDirection::Less, |load| Some(load.cpu_micros)));
         rows.push(row("load/delay", "s", BetterDirection::Less, |load| load.delivery_delays_secs.median()));
-        rows.push(row("load/delay-p99", "s", BetterDirection::Less, |load| load.delivery_delays_secs.percentile(99)));
+        rows.push(row("load/delay-p99", "s", BetterDirection::Less, |load| {
+            load.delivery_delays_secs.percentile(99)
+        }));
         rows.push(row("load/met", "%", BetterDirection::More, |load| Some(load.delivered_percent)));
     }
     rows

@@ -168,7 +168,8 @@ impl Visit<'_> for PathCollector {
 fn core_modules_import_only_from_lower_layers() {
     let graph = ImportGraph::from_crate("tidings-core");
     assert_eq!(graph.upward_imports(CORE_LAYERS), Vec::<String>::new());
-    // The state machine holds the programs' data, and the programs act through it, but no file takes part in both.
+    // The state machine holds the programs' data, and the programs act through it, but no file takes part in
+    // both.
     assert_eq!(graph.forbidden_cycles(), BTreeSet::new());
 }
 

@@ -254,7 +254,9 @@ fn translation_invariant_parts(page: &str) -> Vec<String> {
 fn chinese_pages_have_the_same_sections_examples_and_links() {
     for page in ["README", "docs/how-gossip-works"] {
         let [english, chinese] = [".md", ".zh-CN.md"].map(|suffix| {
-            translation_invariant_parts(&fs::read_to_string(workspace_root().join(format!("{page}{suffix}"))).unwrap())
+            translation_invariant_parts(
+                &fs::read_to_string(workspace_root().join(format!("{page}{suffix}"))).unwrap(),
+            )
         });
         let difference = english.iter().zip(&chinese).find(|(english, chinese)| english != chinese);
         assert_eq!(difference, None, "{page}");

@@ -26,11 +26,11 @@ use crate::demo::page_state::{ActionRequest, DemoPageState};
 use crate::demo::printer::{DemoPrinter, DemoStep};
 use crate::demo::web_server::DemoWebServer;
 
-mod web_actions;
 mod cluster;
+mod expected_rounds;
 mod page_state;
 mod printer;
-mod expected_rounds;
+mod web_actions;
 mod web_server;
 
 /// The arguments of `tidings demo`.
@@ -306,8 +306,10 @@ impl Walkthrough {
             format!("{} it unreachable", format_other_nodes_phrase(other_count, "finds", "find")),
         );
         let theory_note = "the first after 1 round and a patience of 2";
-        self.report_measured_step(step.with_expected_rounds(expected_rounds::EXPECTED_DETECTION_ROUNDS, theory_note))
-            .await?;
+        self.report_measured_step(
+            step.with_expected_rounds(expected_rounds::EXPECTED_DETECTION_ROUNDS, theory_note),
+        )
+        .await?;
 
         let address = self.cluster.fake_service_address(&victim);
         let has_service_address =
@@ -383,8 +385,9 @@ impl Walkthrough {
     /// Measures the traffic and CPU time of the idle cluster over a few rounds. The phase is skipped if it
     /// would end after the deadline.
     async fn run_idle_phase(&mut self) -> Result<(), CliError> {
-        let [settled_at, ends_at] = [ROUNDS_BEFORE_IDLE_MEASUREMENT, ROUNDS_BEFORE_IDLE_MEASUREMENT + IDLE_MEASUREMENT_ROUNDS]
-            .map(|rounds| Instant::now() + self.cluster.gossip_interval() * rounds);
+        let [settled_at, ends_at] =
+            [ROUNDS_BEFORE_IDLE_MEASUREMENT, ROUNDS_BEFORE_IDLE_MEASUREMENT + IDLE_MEASUREMENT_ROUNDS]
+                .map(|rounds| Instant::now() + self.cluster.gossip_interval() * rounds);
         if ends_at > self.deadline {
             return Ok(());
         }

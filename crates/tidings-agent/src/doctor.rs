@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use tidings::diagnostics::{AddressDiagnosis, Diagnosis, SeedDiagnosis, StreamDiagnosis};
-use tidings_api::json_bodies::{LoopbackNotice, StatusBody};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::json_bodies::{LoopbackNotice, StatusBody};
 use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_api::timestamps::saturating_millis;
 use tidings_cli::loopback_warning;
@@ -169,7 +169,8 @@ impl DoctorReport {
     }
 
     fn format_table(&self) -> String {
-        let mut lines = loopback_warning::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
+        let mut lines =
+            loopback_warning::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
         let run_state = if self.running { "runs" } else { "does not run" };
         lines.push(format!(
             "{:<10}  {} in cluster {}, {run_state}",

@@ -8,7 +8,10 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use tidings_api::error::CliError;
-use tidings_cli::{key_and_status_commands, why_and_views_commands, keyring_command, member_commands, service_commands, timeline_command, pubsub_commands, trace_write_command, wait_command, watch_command};
+use tidings_cli::{
+    key_and_status_commands, keyring_command, member_commands, pubsub_commands, service_commands,
+    timeline_command, trace_write_command, wait_command, watch_command, why_and_views_commands,
+};
 use tidings_daemon::process;
 
 use crate::cli::{Cli, Command};
@@ -20,11 +23,11 @@ mod doctor;
 
 #[cfg(feature = "cassandra")]
 mod cassandra;
+#[cfg(all(test, feature = "sim"))]
+mod cli_reference_tests;
 mod config_command;
 mod demo;
 mod help;
-#[cfg(all(test, feature = "sim"))]
-mod cli_reference_tests;
 #[cfg(feature = "sim")]
 mod sim;
 
@@ -36,7 +39,9 @@ fn main() -> ExitCode {
         Err(error) => {
             let args: Vec<_> =
                 std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
-            return cli::serf_hints::error_with_serf_hint(&error, &args).unwrap_or_else(|| error.exit()).report();
+            return cli::serf_hints::error_with_serf_hint(&error, &args)
+                .unwrap_or_else(|| error.exit())
+                .report();
         }
     };
     let result = match parsed.command {
@@ -46,12 +51,16 @@ fn main() -> ExitCode {
         Command::Members { all, client_args } => member_commands::run_members(all, &client_args),
         Command::Why { node, client_args } => why_and_views_commands::run_why(&node, &client_args),
         Command::Timeline(args) => timeline_command::run(&args),
-        Command::Views { node, client_args } => why_and_views_commands::run_views(node.as_deref(), &client_args),
+        Command::Views { node, client_args } => {
+            why_and_views_commands::run_views(node.as_deref(), &client_args)
+        }
         Command::Trace(args) => trace_write_command::run(args),
         Command::State { node, live, client_args } => {
             key_and_status_commands::run_state(node.as_deref(), live, &client_args)
         }
-        Command::Get { owner, key, client_args } => key_and_status_commands::run_get(owner.as_deref(), &key, &client_args),
+        Command::Get { owner, key, client_args } => {
+            key_and_status_commands::run_get(owner.as_deref(), &key, &client_args)
+        }
         Command::Set { key, value, lifetime_args, write_args, client_args } => {
             key_and_status_commands::run_set(&key, value, &lifetime_args, &write_args, &client_args)
         }
@@ -63,7 +72,9 @@ fn main() -> ExitCode {
         Command::Publish(args) => pubsub_commands::run_publish(args),
         Command::Subscribe(args) => pubsub_commands::run_subscribe(&args),
         Command::Query(args) => pubsub_commands::run_query(args),
-        Command::Status { check, verbose, client_args } => key_and_status_commands::run_status(check, verbose, &client_args),
+        Command::Status { check, verbose, client_args } => {
+            key_and_status_commands::run_status(check, verbose, &client_args)
+        }
         Command::Keyring(command) => keyring_command::run(&command),
         Command::Service(command) => service_commands::run_service(&command),
         Command::Services(args) => service_commands::run_services(&args),

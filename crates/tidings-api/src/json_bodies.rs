@@ -435,7 +435,8 @@ pub struct StatusBody {
     /// agent tracks these nodes only while some client requests the status at least every ten seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unanswered: Vec<OneWayNodeBody>,
-    /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not affect `ok`.
+    /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not
+    /// affect `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loopback: Option<LoopbackNotice>,
 }

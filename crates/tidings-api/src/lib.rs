@@ -6,21 +6,21 @@
 
 #![allow(missing_docs, reason = "doc comments on fields become part of `/openapi.json`")]
 
-pub mod listen_address;
-pub mod json_bodies;
+pub mod bearer_tokens;
 pub mod certificates;
-pub mod health_check;
-pub mod instance_drain;
+pub mod cluster_views;
 pub mod error;
 pub mod etag;
 pub mod event;
-pub mod user_input;
+pub mod health_check;
 pub mod instance_address;
+pub mod instance_drain;
+pub mod json_bodies;
+pub mod listen_address;
 pub mod text_format;
-pub mod timestamps;
 pub mod timeline;
 pub mod timeouts;
-pub mod bearer_tokens;
+pub mod timestamps;
 pub mod topics;
+pub mod user_input;
 pub mod write_trace;
-pub mod cluster_views;

@@ -129,11 +129,7 @@ impl FrameDecoder {
                 if is_gossip && message_bytes > MAX_MESSAGE_BYTES {
                     return Err(DecodeError::TooLong);
                 }
-                PartialMessage {
-                    received_bytes: Vec::new(),
-                    is_gossip: is_gossip,
-                    remaining_bytes: message_bytes,
-                }
+                PartialMessage { received_bytes: Vec::new(), is_gossip, remaining_bytes: message_bytes }
             }
         };
         partial.remaining_bytes =

@@ -1,11 +1,13 @@
 //! An observer for the gossip protocol of Apache Cassandra 4.0 to 5.0.
 //!
-//! The crate performs no I/O and reads no clock. [`Observer`] decides what to send, [`Initiate`] and [`Accept`] are the
-//! connection handshake, and [`FrameDecoder`] and [`encode_frame`] carry [`Message`]s. Cassandra's connections are unidirectional: a node
-//! replies by connecting to the address that the sender gave in its handshake.
+//! The crate performs no I/O and reads no clock. [`Observer`] decides what to send, [`Initiate`] and
+//! [`Accept`] are the connection handshake, and [`FrameDecoder`] and [`encode_frame`] carry [`Message`]s.
+//! Cassandra's connections are unidirectional: a node replies by connecting to the address that the sender
+//! gave in its handshake.
 //!
-//! The observer never joins the cluster. It sends only the first message of a gossip exchange, the SYN, and reads the ACK.
-//! A SYN carries no state, so the nodes never add the observer to their gossip endpoints or their peers tables.
+//! The observer never joins the cluster. It sends only the first message of a gossip exchange, the SYN, and
+//! reads the ACK. A SYN carries no state, so the nodes never add the observer to their gossip endpoints or
+//! their peers tables.
 
 mod codec;
 mod compat;

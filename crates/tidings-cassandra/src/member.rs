@@ -159,7 +159,8 @@ pub struct Member {
     /// When the observer last received a reply from the member, or learned of a new heartbeat of the member.
     /// `None` if neither has happened yet.
     last_contact_at: Option<Duration>,
-    /// Since when the observer has followed the member without interruption. `None` while the observer is disconnected.
+    /// Since when the observer has followed the member without interruption. `None` while the observer is
+    /// disconnected.
     continuously_observed_since: Option<Duration>,
     /// Whether the observer has a baseline heartbeat with which to compare the next heartbeat. The first
     /// heartbeat after the observer connects or reconnects may be arbitrarily old, so it does not show that
@@ -242,8 +243,9 @@ impl Member {
         } else if self.state.is_replaced {
             Status::Removed
         } else if self.state.heartbeat == SHUTDOWN_HEARTBEAT {
-            // In messaging version 12, each peer writes the shutdown status itself, with a version from its own counter.
-            // That version can be too low for the status to appear in a delta, but the heartbeat always does.
+            // In messaging version 12, each peer writes the shutdown status itself, with a version from its
+            // own counter. That version can be too low for the status to appear in a delta, but the heartbeat
+            // always does.
             Status::Shutdown
         } else if gossiped_status == Status::Outside && self.token_count() > 0 {
             Status::Normal
@@ -293,7 +295,9 @@ impl Member {
         };
         match self.last_contact_at.filter(|contact_at| *contact_at >= observed_since) {
             Some(contact_at) => Some(now.saturating_sub(contact_at) < silence_timeout),
-            None if self.is_reported_down || now.saturating_sub(observed_since) >= silence_timeout => Some(false),
+            None if self.is_reported_down || now.saturating_sub(observed_since) >= silence_timeout => {
+                Some(false)
+            }
             None => None,
         }
     }
@@ -394,7 +398,8 @@ impl Member {
         // one.
         self.continuously_observed_since = Some(now);
         let mut state = EndpointState { generation, ..EndpointState::default() };
-        // A restarted node begins to gossip before it announces its tokens, but it stays in the ring meanwhile.
+        // A restarted node begins to gossip before it announces its tokens, but it stays in the ring
+        // meanwhile.
         if let Some(token) = self.owned_token() {
             state.lowest_token = Some(token.to_vec());
             state.token_count = self.state.token_count;

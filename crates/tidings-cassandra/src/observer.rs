@@ -2,10 +2,12 @@
 //!
 //! The observer sends two kinds of SYN:
 //!
-//! - A *poll* has a digest for each known member. The reply has the states that are newer, usually just heartbeats, and
-//!   requests for the states that the responder lacks. The observer never answers these requests.
-//! - A *full fetch* has no digests, like the shadow round of a starting node. The reply has every state with all its tokens,
-//!   so it is large. It is the only way to discover members, because a node replies only about the endpoints that a SYN lists.
+//! - A *poll* has a digest for each known member. The reply has the states that are newer, usually just
+//!   heartbeats, and requests for the states that the responder lacks. The observer never answers these
+//!   requests.
+//! - A *full fetch* has no digests, like the shadow round of a starting node. The reply has every state with
+//!   all its tokens, so it is large. It is the only way to discover members, because a node replies only
+//!   about the endpoints that a SYN lists.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -104,8 +106,9 @@ pub enum Change {
 /// Follows a Cassandra cluster by polling its nodes about once a second, without joining it.
 ///
 /// Pass in received messages with [`handle_message`](Self::handle_message), and call
-/// [`handle_timeout`](Self::handle_timeout) at the time that [`poll_timeout`](Self::poll_timeout) returns. After each call,
-/// drain [`poll_send`](Self::poll_send) and [`poll_event`](Self::poll_event). All times are durations since any fixed instant.
+/// [`handle_timeout`](Self::handle_timeout) at the time that [`poll_timeout`](Self::poll_timeout) returns.
+/// After each call, drain [`poll_send`](Self::poll_send) and [`poll_event`](Self::poll_event). All times are
+/// durations since any fixed instant.
 #[derive(Debug)]
 pub struct Observer {
     identity: Identity,
@@ -163,8 +166,8 @@ impl Observer {
 
     /// Returns whether any node has replied within [`DISCONNECT_AFTER`].
     ///
-    /// A disconnected observer cannot tell whether the cluster is down or the network is. It keeps the last known members,
-    /// reports no changes, and keeps polling the members and the seeds.
+    /// A disconnected observer cannot tell whether the cluster is down or the network is. It keeps the last
+    /// known members, reports no changes, and keeps polling the members and the seeds.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.is_connected

@@ -1,7 +1,8 @@
 //! Decides when the observer polls, and which nodes.
 //!
-//! In a healthy cluster, each round polls one node, and the nodes take turns. Any node can report on all the others, so
-//! this is enough to follow every heartbeat. When a poll goes unanswered, the following rounds try a few more nodes.
+//! In a healthy cluster, each round polls one node, and the nodes take turns. Any node can report on all the
+//! others, so this is enough to follow every heartbeat. When a poll goes unanswered, the following rounds try
+//! a few more nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

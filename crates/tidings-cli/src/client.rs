@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tidings_api::json_bodies::{ProblemBody, StatusBody};
+use tidings_api::bearer_tokens;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::etag::ETag;
-use tidings_api::user_input::{parse_path, trim_and_unquote};
+use tidings_api::json_bodies::{ProblemBody, StatusBody};
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
-use tidings_api::bearer_tokens;
+use tidings_api::user_input::{parse_path, trim_and_unquote};
 use ureq::http::header::AUTHORIZATION;
 use ureq::http::{HeaderValue, Request, Response};
 use ureq::middleware::{Middleware, MiddlewareNext};

@@ -9,15 +9,15 @@ use std::time::Duration;
 use clap::Args;
 use tidings::Value;
 use tidings::requests::ABSENT_REVISION;
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::etag::ETag;
 use tidings_api::json_bodies::{
     KeyEntryBody, LeaveResponseBody, MemberStateBody, NodeStateBody, SeedBody, StatusBody, TrafficBody,
     ValueBody, WriteReceiptBody, unhealthy_reasons,
 };
-use tidings_api::error::{CliError, ExitKind};
-use tidings_api::etag::ETag;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
-use tidings_api::timestamps::elapsed_since;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{AgentClient, ClientArgs, key_url_path, percent_encode};
 use crate::loopback_warning;
@@ -259,8 +259,11 @@ pub fn status_problems(status: &StatusBody) -> Vec<String> {
 
 /// Formats the output of `tidings status`. A `verbose` table adds the protocol's counters and the seeds.
 fn format_status_table(status: &StatusBody, verbose: bool) -> String {
-    let mut lines =
-        loopback_warning::format_health_summary(&status_problems(status), &status.notes, status.loopback.as_ref());
+    let mut lines = loopback_warning::format_health_summary(
+        &status_problems(status),
+        &status.notes,
+        status.loopback.as_ref(),
+    );
     if !status.unencrypted.is_empty() {
         let unencrypted_nodes = format_truncated_list(&status.unencrypted, 5);
         lines.push(format!("  - without encryption: {unencrypted_nodes}: give the key file to all nodes"));

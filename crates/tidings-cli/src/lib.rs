@@ -1,22 +1,22 @@
 //! The HTTP client of the Tidings agent, and the commands of `tidings` that query a running agent.
 //!
-//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a node, use
-//! the crate `tidings`.
+//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a
+//! node, use the crate `tidings`.
 
 #![allow(missing_docs, reason = "doc comments on arguments become part of `--help`")]
 
 pub mod client;
-pub mod key_and_status_commands;
-pub mod why_and_views_commands;
 mod drain_command;
+pub mod key_and_status_commands;
 pub mod keyring_command;
 pub mod loopback_warning;
 pub mod member_commands;
 pub mod output;
+pub mod pubsub_commands;
 pub mod service_commands;
 mod suspicion_table;
 pub mod timeline_command;
-pub mod pubsub_commands;
 pub mod trace_write_command;
 pub mod wait_command;
 pub mod watch_command;
+pub mod why_and_views_commands;

@@ -5,8 +5,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
 use tidings_api::error::CliError;
+use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, MemberStateBody, RemovedNodeBody};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
 use tidings_api::timestamps::elapsed_since;
 

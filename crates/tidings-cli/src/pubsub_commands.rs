@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use tidings_api::json_bodies::ValueBody;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::json_bodies::ValueBody;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timestamps::elapsed_since;
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryAnswerBody, QueryResultBody, TopicBody};

@@ -10,18 +10,18 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
 use tidings::services::{BalancingStrategy, Label};
-use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
-use tidings_api::health_check::{HealthCheckResultBody, InstanceWithHealthCheck};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::health_check::{HealthCheckResultBody, InstanceWithHealthCheck};
 use tidings_api::instance_address::parse_required_port;
+use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::text_format::{
     closest_match, escape_for_terminal, format_count, format_duration, format_truncated_list,
 };
 use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{AgentClient, ClientArgs, percent_encode};
-use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
 use crate::drain_command::{self, DrainArgs};
+use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
 use crate::output::{self, Column, OutputFormat};
 use crate::watch_command;
 

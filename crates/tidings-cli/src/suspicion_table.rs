@@ -21,8 +21,10 @@ pub(crate) fn format_suspicion_table(nodes: &[NodeStateBody], include_healthy: b
         Column::RightAligned("THRESHOLD"),
     ];
     let to_row = |node: &NodeStateBody| {
-        let suspicion =
-            node.suspected.as_ref().filter(|suspicion| include_healthy || suspicion.should_show_by_default())?;
+        let suspicion = node
+            .suspected
+            .as_ref()
+            .filter(|suspicion| include_healthy || suspicion.should_show_by_default())?;
         let format_probes =
             |accuser: &AccuserBody| format!("{} by {}", accuser.failed, escape_for_terminal(&accuser.name));
         let failed_probes: Vec<_> = suspicion.accusers.iter().map(format_probes).collect();

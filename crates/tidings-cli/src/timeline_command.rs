@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use tidings_api::error::CliError;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
-use tidings_api::timestamps::elapsed_since;
 use tidings_api::timeline::{EvidenceBody, TimelineBody, TimelineChangeBody};
+use tidings_api::timestamps::elapsed_since;
 
 use crate::client::{ClientArgs, percent_encode};
 use crate::key_and_status_commands::new_client;

@@ -11,7 +11,9 @@ use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_api::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 
 use crate::client::{ClientArgs, percent_encode};
-use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client, parse_wait_duration, read_value_from_stdin};
+use crate::key_and_status_commands::{
+    REQUEST_TIMEOUT, new_client, parse_wait_duration, read_value_from_stdin,
+};
 use crate::output::{self, Column};
 
 /// The arguments of `tidings trace`.

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde::Serialize;
-use tidings_api::json_bodies::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::json_bodies::{InstanceBody, KeyEntryBody, ProblemBody, StatusBody, ValueBody};
 use tidings_api::text_format::{escape_for_terminal, format_count};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};

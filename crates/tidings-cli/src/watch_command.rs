@@ -9,9 +9,9 @@ use std::ops::ControlFlow;
 use std::thread::sleep;
 use std::time::Duration;
 
-use tidings_api::json_bodies::MemberBody;
 use tidings_api::error::CliError;
 use tidings_api::event::EventBody;
+use tidings_api::json_bodies::MemberBody;
 use tidings_api::text_format::escape_for_terminal;
 
 use crate::client::{AgentClient, ClientArgs, EventStream, RequestError, percent_encode};

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
-use tidings_api::json_bodies::{MemberBody, MemberStateBody};
+use tidings_api::cluster_views::{ClusterViewsBody, NodeViewBody};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::json_bodies::{MemberBody, MemberStateBody};
 use tidings_api::text_format::{closest_match, escape_for_terminal, format_count, format_truncated_list};
 use tidings_api::timeline::NodeChangeBody;
-use tidings_api::cluster_views::{ClusterViewsBody, NodeViewBody};
 
 use crate::client::{AgentClient, ClientArgs, expand_short_name, percent_encode};
 use crate::key_and_status_commands::new_client;
@@ -227,7 +227,8 @@ fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[Me
 /// Formats a table of the differences in how the nodes see the cluster, followed by a summary. If all nodes
 /// agree, the table is omitted.
 fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> String {
-    let reported_views: Vec<_> = views.nodes.iter().filter(|view| view.state == VIEW_STATE_ANSWERED).collect();
+    let reported_views: Vec<_> =
+        views.nodes.iter().filter(|view| view.state == VIEW_STATE_ANSWERED).collect();
     let mut disputed_nodes: BTreeSet<_> =
         reported_views.iter().flat_map(|view| view.behind.keys().chain(view.not_live.keys())).collect();
     let opinion_of = |view: &NodeViewBody, subject: &String| {

@@ -7,21 +7,21 @@
 //! [`ReadRequest`].
 
 mod compat;
-mod service_catalog;
 mod error;
 mod filter;
 mod health_check;
-mod service_instance;
 mod json_fields;
 mod name_conversion;
 mod request;
 mod response;
+mod service_catalog;
+mod service_instance;
 
-pub use service_catalog::{Directory, Host, WatchScope};
 pub use error::RequestError;
 pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
-pub use service_instance::{Instance, parse_check_service_id};
 pub use request::{ApiRequest, ReadRequest, WriteRequest};
+pub use service_catalog::{Directory, Host, WatchScope};
+pub use service_instance::{Instance, parse_check_service_id};
 
 #[doc(hidden)]
 pub use compat::*;

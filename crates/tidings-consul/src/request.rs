@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::service_catalog::{WatchScope, lowercase_service_name};
 use crate::error::RequestError;
 use crate::filter::Filter;
 use crate::filter::schema::{self, FieldType};
 use crate::health_check::Status;
 use crate::json_fields::{self, JsonFields};
+use crate::service_catalog::{WatchScope, lowercase_service_name};
 
 /// A parsed request to the Consul API.
 #[derive(Debug)]

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use crate::service_catalog::{CatalogInstance, Directory, GossipedHealthCheckResult, Host};
 use crate::health_check::Status;
 use crate::name_conversion;
 use crate::request::{HealthCheckSelector, ReadEndpoint, ReadRequest};
+use crate::service_catalog::{CatalogInstance, Directory, GossipedHealthCheckResult, Host};
 
 /// The Consul version that the agent reports. Clients compare it with the minimum version that they require.
 const CONSUL_VERSION: &str = "1.15.0";

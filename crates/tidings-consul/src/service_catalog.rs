@@ -13,8 +13,8 @@ use serde_json::Value;
 use tidings_services::{Health, Registration};
 
 use crate::health_check::Status;
-use crate::service_instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
 use crate::name_conversion;
+use crate::service_instance::{ConsulService, TaggedAddress, Weights, maintenance_reason};
 
 /// A node in the Consul catalog. Every cluster member that has not left appears as such a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -446,7 +446,9 @@ mod tests {
         );
         assert!(!has_index_advanced(&directory), "nothing has changed");
         directory.apply_key_update("b", "service/web/80", 4, None, 3_000);
-        assert!(has_index_advanced(&directory) && response_json(&directory, "health/service/web") == json!([]));
+        assert!(
+            has_index_advanced(&directory) && response_json(&directory, "health/service/web") == json!([])
+        );
         for number in 0..=u64::try_from(MAX_EMPTY_SERVICES).expect("a small number") {
             let key = format!("service/gone-{number}/1");
             directory.apply_key_update("b", &key, 5, Some(br#"{"port": 80}"#), 4_000);

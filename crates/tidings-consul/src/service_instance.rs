@@ -1,8 +1,8 @@
 //! A service instance that a Consul client registered with this agent, together with its health checks.
 //!
 //! This module parses Consul's registration requests, and converts an instance to a Tidings `Registration`.
-//! Consul-specific data is gossiped in the registration's `consul` field. On every node, `directory.rs` reads
-//! that field back.
+//! Consul-specific data is gossiped in the registration's `consul` field. On every node, `service_catalog.rs`
+//! reads that field back.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -100,11 +100,11 @@ pub use gossiper::{Gossiper, Identity};
 #[doc(hidden)]
 pub use planted::{PlantedFault, plant};
 pub use programs::query::{ArrivalPath, NodeView, Query, QueryReply, TraceArrival};
-pub use programs::write_request::{
-    IncomingRequest, Request, RequestError, RequestId, RequestOutcome, UnansweredReason,
-};
 pub use programs::topic::{
     Delivery, Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, TopicReader,
+};
+pub use programs::write_request::{
+    IncomingRequest, Request, RequestError, RequestId, RequestOutcome, UnansweredReason,
 };
 pub use protocol::failure::unresponsive_nodes::UnresponsiveNodes;
 pub use protocol::peers::name_conflict::NameConflict;
@@ -114,20 +114,20 @@ pub use state::cluster::simulation_support::{Interner, PreloadedMembers};
 pub use state::event::{Event, EventKind, UnreachableCause};
 pub use state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest, SavedChanges, SavedState};
 pub use state::replica::{ApplyOutcome, Replica};
+pub use types::change_request_policy::RequestPolicy;
 pub use types::config::rumor_spread::{RumorSpread, RumorSpreadError, RumorStopRule};
 pub use types::config::{AddressFamily, Config, ConfigError, Mode, ParseModeError, SeedRule};
 pub use types::death_certificate::DeathCertificate;
 pub use types::delta::{Delta, DeltaSpan, Introduction};
 pub use types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
+pub use types::digest_summary::Summary;
 pub use types::key_value::{Entry, Key, KeyError, Lifetime, Value, WriteError};
 pub use types::node_name::{NameError, NodeId, NodeName};
-pub use types::change_request_policy::RequestPolicy;
 pub use types::rng::Rng;
 pub use types::snapshot::{
     ForgottenNode, Member, MemberState, NodeState, PhiBreakdown, Snapshot, VersionedValue,
 };
 pub use types::state_size::StateSize;
-pub use types::digest_summary::Summary;
 pub use types::time::{Moment, Time, WallClock};
 pub use types::version::{ABSENT_REVISION, Generation, Heartbeat, HeartbeatState, Revision, Version};
 pub use wire::MessageCodec;

@@ -16,9 +16,9 @@ pub(crate) mod node_description;
 
 use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
-use crate::programs::write_request::RequestsState;
 use crate::programs::topic::Topic;
 use crate::programs::topic::state::TopicsState;
+use crate::programs::write_request::RequestsState;
 use crate::types::node_name::NodeId;
 use crate::types::version::Generation;
 

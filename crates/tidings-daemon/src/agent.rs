@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use axum::Router;
 use tidings::{Builder, Node};
-use tidings_api::listen_address::ApiAddress;
-use tidings_api::json_bodies::ReadyBody;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::json_bodies::ReadyBody;
+use tidings_api::listen_address::ApiAddress;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -23,9 +23,9 @@ use crate::config::{AgentConfig, AgentFlags, ResolvedConfig};
 use crate::consul;
 use crate::dns::{DnsServer, DnsSockets};
 use crate::http::access_control::AccessControl;
+use crate::http::app_state::{AppConfig, AppState};
 use crate::http::event_log::EventLog;
 use crate::http::propagation_settings::GossipTiming;
-use crate::http::app_state::{AppConfig, AppState};
 use crate::http::{self, ConnectionTracker, Listeners, StartupGate};
 use crate::limits;
 use crate::log::LogHandle;
@@ -36,9 +36,9 @@ use config_reload::ConfigReloader;
 use signals::{SignalAction, Signals};
 
 mod address_monitor;
-mod http_listener_setup;
-mod data_dir_lock;
 mod config_reload;
+mod data_dir_lock;
+mod http_listener_setup;
 mod signals;
 mod systemd;
 
@@ -201,8 +201,11 @@ async fn run_node_and_servers(
     let connections = ConnectionTracker::new();
     #[cfg(feature = "consul")]
     let consul_listener = consul::ConsulListener::bind(config, &connections).await?;
-    let node_startup =
-        start_node(http_listener_setup::advertise_api_address(builder, &api_address), config, name_conflict_deadline);
+    let node_startup = start_node(
+        http_listener_setup::advertise_api_address(builder, &api_address),
+        config,
+        name_conflict_deadline,
+    );
     let start_result = tokio::select! {
         start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
         never = startup_gate.serve(&listeners, &connections, &access) => match never {},
@@ -308,8 +311,8 @@ impl HttpServerTask {
     /// Stops the server, and waits for the requests in progress, but not beyond `deadline`.
     async fn shut_down(self, deadline: Instant) {
         drop(self.shutdown_sender);
-        // The client that asked the agent to leave should get its response, but a slow client must not delay the
-        // exit.
+        // The client that asked the agent to leave should get its response, but a slow client must not delay
+        // the exit.
         let _ = timeout_at(deadline.min(Instant::now() + HTTP_SHUTDOWN_TIMEOUT), self.task).await;
     }
 }

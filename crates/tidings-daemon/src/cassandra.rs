@@ -12,12 +12,12 @@ use tidings::Node;
 use crate::config::AgentConfig;
 use crate::config::cassandra::DEFAULT_INTERNODE_PORT;
 
-mod service_registration;
 mod connection_errors;
-pub mod observer_driver;
 pub(crate) mod metrics;
 #[cfg(any(test, feature = "test-util"))]
 pub mod mock_node;
+pub mod observer_driver;
+mod service_registration;
 mod transport;
 
 /// Starts observing the configured Cassandra cluster, if there is one. The spawned task ends when `node`

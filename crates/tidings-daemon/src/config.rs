@@ -1,8 +1,8 @@
 //! The agent's configuration. In order of precedence, values come from flags, environment variables, the
 //! configuration file and the defaults.
 //!
-//! [`SETTINGS`](settings_table::SETTINGS) is the single list of settings. The flags, the variables, the keys of the
-//! file, their help texts and `tidings config show` are all generated from it.
+//! [`SETTINGS`](settings_table::SETTINGS) is the single list of settings. The flags, the variables, the keys
+//! of the file, their help texts and `tidings config show` are all generated from it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use tidings::NodeName;
 use tidings::config::{Mode, RumorSpread};
 use tidings::diagnostics::Encryption;
-use tidings_api::listen_address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::listen_address::ApiAddress;
 use tidings_core::Config;
 
 use crate::config::token_scope::TokenScope;
@@ -22,14 +22,14 @@ use crate::services::LocalInstance;
 pub(crate) use gossip_address::AdvertiseAddress;
 pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
 
-mod gossip_address;
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
+mod gossip_address;
 pub mod precedence;
-mod value_cleanup;
 pub mod settings_table;
 pub(crate) mod token_scope;
 mod units;
+mod value_cleanup;
 
 /// The values of all settings of an agent. [`SETTINGS`](settings_table::SETTINGS) has the help text of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,7 +121,10 @@ impl Default for AgentConfig {
             neighbours: Vec::new(),
             // By default the API requires no token, so by default it is not reachable from other machines
             // either.
-            api_address: ApiAddress { tcp_address: Some((Ipv4Addr::LOCALHOST, 8435).into()), unix_socket: None },
+            api_address: ApiAddress {
+                tcp_address: Some((Ipv4Addr::LOCALHOST, 8435).into()),
+                unix_socket: None,
+            },
             api_allowed_hosts: Vec::new(),
             api_token_file: None,
             api_token_scope: TokenScope::default(),
@@ -182,7 +185,8 @@ impl AgentConfig {
 
     /// Returns the names of the settings whose values differ between `self` and `other`.
     pub(crate) fn changed_settings(&self, other: &Self) -> Vec<&'static str> {
-        let differs = |setting: &&settings_table::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
+        let differs =
+            |setting: &&settings_table::SettingSpec| (setting.to_json)(self) != (setting.to_json)(other);
         settings_table::SETTINGS.iter().filter(differs).map(|setting| setting.key).collect()
     }
 

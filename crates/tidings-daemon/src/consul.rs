@@ -8,21 +8,21 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tidings_api::listen_address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::listen_address::ApiAddress;
 use tokio::sync::oneshot;
 
 use crate::config::AgentConfig;
 use crate::http::app_state::AppState;
 use crate::http::{BindError, ConnectionTracker, Listeners, consul_server};
 use crate::services::{ServiceCatalog, ServiceRegistry};
-use watchable_catalog::CatalogView;
 use health_check_runner::RunningChecks;
+use watchable_catalog::CatalogView;
 
-mod watchable_catalog;
-mod health_check_runner;
 mod check_execution;
+mod health_check_runner;
 mod request_handlers;
+mod watchable_catalog;
 mod write_handlers;
 
 /// The listener for the Consul API. It is bound early in startup, but serves nothing until [`Self::serve`] is
@@ -57,7 +57,8 @@ impl ConsulListener {
         connections: &ConnectionTracker,
     ) -> Result<Self, CliError> {
         let Some(address) = config.consul_address else { return Ok(Self(None)) };
-        let bind_result = Listeners::bind(&ApiAddress { tcp_address: Some(address), unix_socket: None }).await;
+        let bind_result =
+            Listeners::bind(&ApiAddress { tcp_address: Some(address), unix_socket: None }).await;
         let (listeners, api_address) = bind_result.map_err(|BindError { address, error }| {
             let fix = "choose another address with --consul (port 0 takes a free one), or stop the process that uses this one, \
                        perhaps an agent of Consul";

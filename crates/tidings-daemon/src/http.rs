@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use axum::{Router, middleware};
 
-use crate::http::fallback_handlers::{method_not_allowed, reject_plain_http, route_not_found};
 use crate::http::app_state::AppState;
+use crate::http::fallback_handlers::{method_not_allowed, reject_plain_http, route_not_found};
 
 pub(crate) use connection_limit::{ConnectionLimiter, ConnectionPermit};
 pub use listeners::{BindError, Listeners};
@@ -17,47 +17,47 @@ pub use server::ConnectionTracker;
 pub(crate) use startup_gate::StartupGate;
 
 pub mod access_control;
-mod request_limits;
 mod agent_handlers;
+pub mod app_state;
+mod auth_exempt_paths;
 mod auth_middleware;
+pub(crate) mod cluster_join_logging;
 mod cluster_views_cache;
 mod connection_limit;
 #[cfg(feature = "consul")]
 pub(crate) mod consul_server;
-mod member_diagnostics_handlers;
-mod instance_drain_handler;
+mod etag_preconditions;
 pub mod event_log;
 pub(crate) mod event_stream_handler;
-mod auth_exempt_paths;
 mod extractors;
 mod fallback_handlers;
 pub mod gossip_exchanges;
-pub mod propagation_settings;
-pub(crate) mod cluster_join_logging;
+mod instance_drain_handler;
 mod keyring_handlers;
 mod kv_read;
 mod kv_write;
 mod listeners;
+mod member_diagnostics_handlers;
 mod member_handlers;
 mod memory_budget;
 mod metrics;
 mod not_found_errors;
+mod one_way_link_detection;
 mod openapi;
-mod etag_preconditions;
 pub mod problem_details;
 mod prometheus_discovery;
+pub mod propagation_settings;
 pub(crate) mod propagation_trace;
+mod request_limits;
 mod route_builder;
 mod route_table;
 mod server;
 mod service_handlers;
 mod stall_timeouts;
 mod startup_gate;
-pub mod app_state;
 mod timeline_handler;
 mod topic_handlers;
 mod ui;
-mod one_way_link_detection;
 
 /// Serves `routes` until `shutdown` completes, and then finishes the responses in progress. That includes
 /// responses on connections that were accepted before this call and are tracked by `connections`.
@@ -69,7 +69,8 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
     let routers = (routes, Router::new().fallback(reject_plain_http));
-    server::serve(listeners, connections, routers, move || state.access_control().tls_config(), shutdown).await;
+    server::serve(listeners, connections, routers, move || state.access_control().tls_config(), shutdown)
+        .await;
 }
 
 /// Builds the router of the agent's API, merged with `extra_routes`. The same access control applies to both.

@@ -1,8 +1,8 @@
-//! The daemon behind `tidings agent`: configuration, health checks, the HTTP API and its web page, DNS, and the Consul
-//! API.
+//! The daemon behind `tidings agent`: configuration, health checks, the HTTP API and its web page, DNS, and
+//! the Consul API.
 //!
-//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a node, use
-//! the crate `tidings`.
+//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a
+//! node, use the crate `tidings`.
 
 #![allow(missing_docs, reason = "only the program uses this crate")]
 

@@ -193,7 +193,8 @@ fn with_module_aliases(filter: Targets) -> Targets {
         }
     }
     for (old_target, new_target) in RENAMED_TARGETS {
-        // As in `Targets`, the longest prefix decides. A directive that names the current module takes precedence.
+        // As in `Targets`, the longest prefix decides. A directive that names the current module takes
+        // precedence.
         let directive = filter
             .iter()
             .filter(|(target, _)| old_target.starts_with(target) || new_target.starts_with(target))
@@ -248,7 +249,10 @@ mod tests {
             "tidings::driver=debug,tidings::driver::home=off",
             "tidings::driver::local_address"
         ));
-        assert!(is_debug("tidings=warn,tidings_daemon::timeline=debug", "tidings_daemon::timeline::node_change_logger"));
+        assert!(is_debug(
+            "tidings=warn,tidings_daemon::timeline=debug",
+            "tidings_daemon::timeline::node_change_logger"
+        ));
         assert!(is_debug("tidings::refused=off,tidings::socket_errors=debug", "tidings::socket_errors"));
     }
 

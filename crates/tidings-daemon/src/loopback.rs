@@ -76,7 +76,8 @@ impl GossipAddressSettings {
     ) -> Option<LoopbackNotice> {
         let setting_keys = self.settings_to_change(gossip_address);
         let first_key = *setting_keys.first()?;
-        // A host name in `advertise` may resolve to loopback by accident, as a Debian machine's own name does.
+        // A host name in `advertise` may resolve to loopback by accident, as a Debian machine's own name
+        // does.
         let is_explicit = self.listen.is_some_and(is_loopback)
             || matches!(self.advertise, Some(AdvertiseAddress::Literal(address)) if is_loopback(address));
         let machine_addresses = find_addresses();
@@ -157,7 +158,8 @@ fn is_loopback(address: SocketAddr) -> bool {
 fn external_addresses() -> Option<Vec<IpAddr>> {
     let mut interfaces = if_addrs::get_if_addrs().ok()?;
     interfaces.retain(|interface| !interface.is_loopback() && !interface.is_link_local());
-    // Documentation addresses rarely have a route of their own, so this finds the default routes. Nothing is sent.
+    // Documentation addresses rarely have a route of their own, so this finds the default routes. Nothing is
+    // sent.
     let remote_ips: [IpAddr; 2] =
         [Ipv4Addr::new(198, 51, 100, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
     let default_sources = remote_ips.map(|ip| source_address(SocketAddr::new(ip, 9)));
@@ -208,20 +210,32 @@ mod tests {
 
     #[test]
     fn notice_suggests_an_address_of_this_machine() {
-        assert_eq!(suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["10.0.0.11"]), "restart with --listen 10.0.0.11");
-        assert_eq!(suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["fd00::11"]), "restart with --listen '[fd00::11]'");
+        assert_eq!(
+            suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["10.0.0.11"]),
+            "restart with --listen 10.0.0.11"
+        );
+        assert_eq!(
+            suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["fd00::11"]),
+            "restart with --listen '[fd00::11]'"
+        );
         assert_eq!(
             suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &["10.0.0.11", "172.17.0.1"]),
             "restart with --listen 10.0.0.11 (this machine also has 172.17.0.1)"
         );
-        assert!(suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &[]).starts_with("this machine has no network address yet; "));
-        let notice = DEFAULT_ADDRESS_SETTINGS.build_loopback_notice(LOOPBACK.parse().unwrap(), "restart", || None).unwrap();
+        assert!(
+            suggested_fix(&DEFAULT_ADDRESS_SETTINGS, &[])
+                .starts_with("this machine has no network address yet; ")
+        );
+        let notice = DEFAULT_ADDRESS_SETTINGS
+            .build_loopback_notice(LOOPBACK.parse().unwrap(), "restart", || None)
+            .unwrap();
         assert!(notice.message.ends_with("restart with --listen and an address of this machine"));
     }
 
     #[test]
     fn suggested_fix_keeps_the_setting_origin_and_port() {
-        let with_file = GossipAddressSettings { config_file: Some("t.toml".to_owned()), ..DEFAULT_ADDRESS_SETTINGS };
+        let with_file =
+            GossipAddressSettings { config_file: Some("t.toml".to_owned()), ..DEFAULT_ADDRESS_SETTINGS };
         assert_eq!(
             suggested_fix(&with_file, &["fd00::11"]),
             "restart with --listen '[fd00::11]', or with listen = \"[fd00::11]\" in t.toml"

@@ -3,21 +3,21 @@
 //! [`ServiceRegistry`] manages this node's own instances: it publishes them, runs their health checks and
 //! saves them for the next start. [`ServiceCatalog`] answers lookups about the instances of all nodes.
 
+mod background_saver;
 pub(crate) mod catalog;
 mod definition;
 mod detached_tasks;
+mod disk_format;
+mod disk_store;
 mod draining;
 mod health_check;
 mod health_state;
 mod registry;
 mod remote_check_results;
 mod restart_detection;
-mod disk_format;
-mod background_saver;
 mod startup_instances;
-mod disk_store;
-mod ttl_heartbeat;
 mod status_warnings;
+mod ttl_heartbeat;
 
 pub use catalog::{InstanceFilter, NotReadyError, ServiceCatalog};
 pub(crate) use definition::{LocalInstance, RegistrationSource, ServiceDefinition, parse_service_tables};

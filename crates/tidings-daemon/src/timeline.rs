@@ -14,20 +14,20 @@ use std::time::Duration;
 use tidings::services::{Instance, Registration};
 use tidings::topics::WallClock;
 use tidings::{Event, EventKind, Key, Node, NodeName, Value};
-use tidings_api::timestamps::{format_timestamp, timestamp_now};
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
+use tidings_api::timestamps::{format_timestamp, timestamp_now};
 use tokio::sync::{mpsc, watch};
 
 use crate::timeline::activity_counts::{ActivityCounts, NodeCounts};
 use crate::timeline::change_history::{ChangeHistory, ChangeSubject, InstanceDetail, TimelineChange};
-use crate::timeline::node_change_logger::{NodeChangeCounts, NodeChangeRecord};
 use crate::timeline::history_file::SavedHistory;
+use crate::timeline::node_change_logger::{NodeChangeCounts, NodeChangeRecord};
 
 mod activity_counts;
 mod change_history;
+mod history_file;
 mod liveness_evidence;
 pub(crate) mod node_change_logger;
-mod history_file;
 mod suspicion_monitor;
 
 pub(crate) use change_history::NodeOrInstanceState;
@@ -286,15 +286,18 @@ impl TimelineState {
                 self.recently_discovered.retain(|_, discovered| {
                     at.0.saturating_sub(discovered.discovered_at.0) < INITIAL_SYNC_WINDOW_MS
                 });
-                self.recently_discovered
-                    .insert(node.clone(), DiscoveredNode { discovered_at: *at, is_from_previous_run: is_known });
+                self.recently_discovered.insert(
+                    node.clone(),
+                    DiscoveredNode { discovered_at: *at, is_from_previous_run: is_known },
+                );
             }
             if is_known {
                 return None; // The next event gives the node's current state.
             }
             // The local node can finish joining shortly before it has discovered all other nodes.
-            let is_still_joining =
-                self.joined_at.is_none_or(|joined_at| at.0.saturating_sub(joined_at.0) < INITIAL_SYNC_WINDOW_MS);
+            let is_still_joining = self
+                .joined_at
+                .is_none_or(|joined_at| at.0.saturating_sub(joined_at.0) < INITIAL_SYNC_WINDOW_MS);
             if !predates_agent || !is_still_joining {
                 return change_to(state);
             }
@@ -429,13 +432,17 @@ impl TimelineState {
             .iter()
             .map(|event| ChangeSubject { node: event.node.clone(), instance_key: event_key(event) })
             .collect();
-        for subject in
-            self.instance_changes.active_nodes_and_instances().filter(|subject| !present_subjects.contains(subject))
+        for subject in self
+            .instance_changes
+            .active_nodes_and_instances()
+            .filter(|subject| !present_subjects.contains(subject))
         {
             self.record_instance_change(TimelineChange::new(now, subject, NodeOrInstanceState::Deregistered));
         }
-        for subject in
-            self.node_changes.active_nodes_and_instances().filter(|subject| !present_subjects.contains(subject))
+        for subject in self
+            .node_changes
+            .active_nodes_and_instances()
+            .filter(|subject| !present_subjects.contains(subject))
         {
             self.record_node_change(TimelineChange::new(now, subject, NodeOrInstanceState::Forgotten));
         }
@@ -445,7 +452,8 @@ impl TimelineState {
 /// Returns the time of the oldest changes that are still within [`RETENTION`].
 fn retention_cutoff() -> WallClock {
     WallClock(
-        tidings_api::timestamps::unix_time_ms().saturating_sub(tidings_api::timestamps::saturating_millis(RETENTION)),
+        tidings_api::timestamps::unix_time_ms()
+            .saturating_sub(tidings_api::timestamps::saturating_millis(RETENTION)),
     )
 }
 

@@ -217,7 +217,8 @@ impl DatagramCipher {
 
     fn start_new_session(&mut self) {
         self.session_count += 1;
-        self.session_id = self.keyed_hash(&[b"start", &self.session_id_entropy, &self.session_count.to_be_bytes()]);
+        self.session_id =
+            self.keyed_hash(&[b"start", &self.session_id_entropy, &self.session_count.to_be_bytes()]);
         self.replay_filter.clear();
     }
 
@@ -716,7 +717,10 @@ mod tests {
             nodes[node_index].change_keys(&keyrings[keyring_index]);
             nodes[0].send(moment_at_millis(step as u64), local_address(2), vec![1]);
             nodes[1].send(moment_at_millis(step as u64), local_address(1), vec![2]);
-            assert_eq!(deliver_all(&mut nodes, moment_at_millis(step as u64)).0, [vec![vec![2]], vec![vec![1]]]);
+            assert_eq!(
+                deliver_all(&mut nodes, moment_at_millis(step as u64)).0,
+                [vec![vec![2]], vec![vec![1]]]
+            );
         }
     }
 
@@ -727,7 +731,10 @@ mod tests {
         node_without_key.send(moment_at_millis(0), local_address(1), b"hello".to_vec());
         let (_, handshake) = node_without_key.poll_datagram().expect("a handshake");
         let key = Key::new([9; 32]).fingerprint();
-        assert_eq!(member.receive(moment_at_millis(0), local_address(2), &handshake), Err(DecryptError::Key(key)));
+        assert_eq!(
+            member.receive(moment_at_millis(0), local_address(2), &handshake),
+            Err(DecryptError::Key(key))
+        );
         let (_, hint) = member.poll_datagram().expect("a key hint");
         assert!(hint.len() < handshake.len());
         assert_eq!(node_without_key.receive(moment_at_millis(0), local_address(1), &hint), Ok(None));
@@ -816,7 +823,11 @@ mod tests {
                 && node.reply_limiter.total_replies == MAX_REPLIES_PER_SECOND.1
         );
         node.send(moment_at_millis(5_000), local_address(10_001), vec![0]);
-        assert_eq!(node.handshake_queues.oldest_message_times().count(), 1, "what waited too long is dropped");
+        assert_eq!(
+            node.handshake_queues.oldest_message_times().count(),
+            1,
+            "what waited too long is dropped"
+        );
         node.handle_timeout(moment_at_millis(7_000));
         let timed_out = (MAX_PENDING_ADDRESSES + MAX_MESSAGES_PER_ADDRESS) as u64;
         assert_eq!(
@@ -851,7 +862,10 @@ mod tests {
 
     /// Returns a receiving cipher and a valid datagram for it. The datagram is a message with `content_len`
     /// bytes of content, or a handshake if `content_len` is `None`.
-    fn new_receiver_and_valid_datagram(rng: &mut Rng, content_len: Option<usize>) -> (DatagramCipher, Vec<u8>) {
+    fn new_receiver_and_valid_datagram(
+        rng: &mut Rng,
+        content_len: Option<usize>,
+    ) -> (DatagramCipher, Vec<u8>) {
         let mut random_byte = || u8::try_from(rng.random_below(256)).expect("a byte");
         let key = random_byte();
         let entropy = random_byte();
@@ -883,8 +897,9 @@ mod tests {
                     bytes[bit / 8] ^= 1 << (bit % 8);
                     flipped_count += 1;
                 }
-                let received =
-                    receiver.receive(moment_at_millis(0), local_address(1), &bytes).expect("it is as it was sent");
+                let received = receiver
+                    .receive(moment_at_millis(0), local_address(1), &bytes)
+                    .expect("it is as it was sent");
                 assert_eq!(received.map(|content| content.len()), content_len);
             }
         }

@@ -62,7 +62,8 @@ pub(crate) struct AgentClient(ureq::Agent);
 
 impl AgentClient {
     pub(crate) fn new() -> Self {
-        // Every request gets a new connection. With a pooled one, a dead agent would look like an unknown outcome.
+        // Every request gets a new connection. With a pooled one, a dead agent would look like an unknown
+        // outcome.
         let config = ureq::Agent::config_builder().proxy(None).max_idle_connections(0);
         Self(config.timeout_recv_response(Some(RESPONSE_TIMEOUT)).build().into())
     }

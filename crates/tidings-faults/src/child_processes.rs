@@ -13,10 +13,10 @@ use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::agent_client;
+use crate::fault_plan::{LOW_SIZE_LIMIT_HOST, TestService};
+use crate::network_namespaces::Machine;
 use crate::run_history::ClusterCondition::{Healthy, LowLimits, MaybeHealthy, PreviousRelease, Running};
 use crate::run_history::{HOSTS, Node, Port, Sample};
-use crate::network_namespaces::Machine;
-use crate::fault_plan::{LOW_SIZE_LIMIT_HOST, TestService};
 use crate::test_run::{TestRun, sleep_secs};
 
 /// How long an agent may take to exit after SIGTERM, in seconds. This is a generous margin over the eight
@@ -176,14 +176,14 @@ impl ServiceProcess {
     /// Records that the instance is healthy from now on. Does nothing for the `job` service, which is healthy
     /// only while the test renews its TTL check.
     pub(crate) fn record_healthy(&self, run: &TestRun) {
-        if self.service != TestService::NativeWithTtlCheck {
+        if self.service != TestService::NativeTtl {
             run.recorder.begin_condition(MaybeHealthy(self.port));
             run.recorder.begin_condition(Healthy(self.port));
         }
     }
 
     fn record_unhealthy(&self, run: &TestRun) {
-        if self.service != TestService::NativeWithTtlCheck {
+        if self.service != TestService::NativeTtl {
             run.recorder.end_condition(Healthy(self.port));
             run.recorder.end_condition(MaybeHealthy(self.port));
         }
@@ -193,7 +193,8 @@ impl ServiceProcess {
 /// Answers every request on `port` with 200. This is the main function of a service process.
 pub(crate) fn serve_http_ok(port: Port) -> Result<()> {
     for mut stream in TcpListener::bind(("0.0.0.0", port))?.incoming().flatten() {
-        // Each connection has its own thread, so that one silent client cannot make the service look unhealthy.
+        // Each connection has its own thread, so that one silent client cannot make the service look
+        // unhealthy.
         std::thread::spawn(move || {
             let _request_len = stream.read(&mut [0; 4096])?;
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")

@@ -12,14 +12,14 @@ use fastrand::Rng;
 use rustix::process::Signal;
 
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::child_processes::{AgentProcess, data_dir, send_signal};
+use crate::fault_plan::{Fault, PlannedFault, TestService};
+use crate::network_namespaces::{Machine, with_packets_dropped};
 use crate::run_history::ClusterCondition::{
     self, Ballast, Degraded, Healthy, Isolated, MaybeHealthy, PacketLoss, Paused, PreviousRelease, Replaced,
     ReportedLoss,
 };
 use crate::run_history::{HOSTS, Node, Port, RequestOutcome};
-use crate::network_namespaces::{Machine, with_packets_dropped};
-use crate::fault_plan::{Fault, PlannedFault, TestService};
-use crate::child_processes::{AgentProcess, data_dir, send_signal};
 use crate::test_run::{TestRun, sleep_secs};
 use crate::workload::{self, POD_SERVICES, send_until_acknowledged};
 
@@ -70,7 +70,9 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
             run.lock_service(host, service).pause(run, duration_secs);
             Ok(())
         }
-        Fault::DrainService { host, crashes_first } => drain_web_service(run, host, duration_secs, crashes_first),
+        Fault::DrainService { host, crashes_first } => {
+            drain_web_service(run, host, duration_secs, crashes_first)
+        }
         Fault::ServiceMaintenance { host } => run_maintenance_window(run, host, duration_secs),
         Fault::PodChurn { waves, pods_per_wave } => {
             for _ in 0..waves {
@@ -93,14 +95,18 @@ pub(crate) fn inject_fault(run: &'static TestRun, planned_fault: &PlannedFault) 
         }
         Fault::PacketLoss { percent } => {
             let rule = format!("numgen random mod 100 < {percent}");
-            record_conditions_during(run, [PacketLoss], || with_packets_dropped(seed, &[rule], wait_for_fault_end))
+            record_conditions_during(run, [PacketLoss], || {
+                with_packets_dropped(seed, &[rule], wait_for_fault_end)
+            })
         }
         Fault::LowMtu { host, max_packet_bytes } => {
             let address = Machine::from_host(host).address();
             let rules = ["saddr", "daddr"].map(|address_field| {
                 format!("ip {address_field} {address} meta length > {max_packet_bytes}")
             });
-            record_conditions_during(run, [Degraded(host)], || with_packets_dropped(seed, &rules, wait_for_fault_end))
+            record_conditions_during(run, [Degraded(host)], || {
+                with_packets_dropped(seed, &rules, wait_for_fault_end)
+            })
         }
         Fault::LowBandwidth { host, kbit_per_sec } => record_conditions_during(run, [Degraded(host)], || {
             Machine::from_host(host).limit_bandwidth(Some(kbit_per_sec))?;
@@ -147,7 +153,7 @@ fn restart_agent(
     agent.stop(run, signal)?;
     if is_upgrade {
         // The previous release may not have saved the job's last TTL heartbeat.
-        run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeWithTtlCheck)));
+        run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
     }
     while_stopped()?;
     *agent = AgentProcess::start(run, host, Machine::from_host(host), None)?;
@@ -190,7 +196,7 @@ fn pause_agent(run: &TestRun, host: Node, duration_secs: f64) {
         history.add_span(Paused(host), pause_span.start, pause_span.end);
     }
     // A paused agent cannot receive TTL heartbeats, so it restarts any running TTL when it resumes.
-    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::NativeWithTtlCheck));
+    let job_maybe_healthy = MaybeHealthy(run.service_port(host, TestService::NativeTtl));
     if history.was_true_during(job_maybe_healthy, pause_span) {
         history.add_span(
             job_maybe_healthy,
@@ -207,7 +213,7 @@ fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: 
         // Files of the previous release have fewer checksums, so not all damage to them can be detected.
         return crash_agent(run, host, duration_secs, false, 0, rng);
     }
-    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let web_process = run.lock_service(host, TestService::NativeHttp);
     let file_name = DATA_FILES[rng.usize(..DATA_FILES.len())];
     let killed_at = run.recorder.now();
     restart_agent(run, host, Signal::KILL, || {
@@ -227,7 +233,7 @@ fn corrupt_data_dir(run: &'static TestRun, host: Node, duration_secs: f64, rng: 
     if file_name == "journal" {
         run.recorder.lock_history().add_span(ReportedLoss(host), killed_at, run.recorder.now());
     }
-    run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeWithTtlCheck)));
+    run.recorder.end_condition(Healthy(run.service_port(host, TestService::NativeTtl)));
     for service in TestService::ALL {
         workload::register_service(run, host, service, run.service_port(host, service));
     }
@@ -267,7 +273,7 @@ fn corrupt_file(path: &Path, rng: &mut Rng) -> Result<String> {
 /// service.
 fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_first: bool) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let mut web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let mut web_process = run.lock_service(host, TestService::NativeHttp);
     if run.recorder.is_condition_active(PreviousRelease(host)) {
         // The instance's own agent decides whether a drain ends by itself, so this cannot be tested on the
         // previous release.
@@ -288,7 +294,7 @@ fn drain_web_service(run: &TestRun, host: Node, duration_secs: f64, crashes_firs
 
 fn run_maintenance_window(run: &TestRun, host: Node, duration_secs: f64) -> Result<()> {
     Machine::from_host(host).enter_namespace()?;
-    let web_process = run.lock_service(host, TestService::NativeWithHttpCheck);
+    let web_process = run.lock_service(host, TestService::NativeHttp);
     let ends_at = run.recorder.now() + duration_secs;
     run.recorder.end_condition(Healthy(web_process.port));
     set_maintenance(run, host, web_process.port, "on");

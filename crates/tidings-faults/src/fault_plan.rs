@@ -23,21 +23,21 @@ const LAST_STABLE_SOAK_HOST: Node = HOSTS[1];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TestService {
     /// A service that is registered through the native API, with an HTTP check.
-    NativeWithHttpCheck,
+    NativeHttp,
     /// A service that is registered through the Consul API, with an HTTP check.
-    ConsulWithHttpCheck,
+    ConsulHttp,
     /// A service with a TTL check, which the test keeps passing by sending heartbeats.
-    NativeWithTtlCheck,
+    NativeTtl,
 }
 
 impl TestService {
-    pub(crate) const ALL: [Self; 3] = [Self::NativeWithHttpCheck, Self::ConsulWithHttpCheck, Self::NativeWithTtlCheck];
+    pub(crate) const ALL: [Self; 3] = [Self::NativeHttp, Self::ConsulHttp, Self::NativeTtl];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::NativeWithHttpCheck => "web",
-            Self::ConsulWithHttpCheck => "pay",
-            Self::NativeWithTtlCheck => "job",
+            Self::NativeHttp => "web",
+            Self::ConsulHttp => "pay",
+            Self::NativeTtl => "job",
         }
     }
 }
@@ -166,21 +166,23 @@ impl Fault {
 
     fn exclusive_resources(&self) -> Vec<ExclusiveResource> {
         match *self {
-            Self::CrashAgent { host, .. } | Self::StopAgentGracefully { host } | Self::PauseAgent { host } => {
+            Self::CrashAgent { host, .. }
+            | Self::StopAgentGracefully { host }
+            | Self::PauseAgent { host } => {
                 vec![ExclusiveResource::Agent(host)]
             }
             // Damage may undo a drain or maintenance, after which the expected health would be unknown.
             Self::CorruptDataFile { host } => {
                 vec![
                     ExclusiveResource::Agent(host),
-                    ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck),
+                    ExclusiveResource::TestService(host, TestService::NativeHttp),
                 ]
             }
             Self::KillService { host, service } | Self::PauseService { host, service } => {
                 vec![ExclusiveResource::TestService(host, service)]
             }
             Self::DrainService { host, .. } | Self::ServiceMaintenance { host } => {
-                vec![ExclusiveResource::TestService(host, TestService::NativeWithHttpCheck)]
+                vec![ExclusiveResource::TestService(host, TestService::NativeHttp)]
             }
             Self::PodChurn { .. } => vec![ExclusiveResource::Pods],
             Self::Partition { .. } => vec![ExclusiveResource::Partition],

@@ -23,13 +23,13 @@ use crate::report::TestRunReport;
 use crate::test_run::TestRun;
 
 mod agent_client;
-mod guarantee_checker;
-mod fault_injection;
-mod run_history;
-mod network_namespaces;
-mod fault_plan;
 mod child_processes;
+mod fault_injection;
+mod fault_plan;
+mod guarantee_checker;
+mod network_namespaces;
 mod report;
+mod run_history;
 mod test_run;
 mod workload;
 

@@ -4,7 +4,9 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use crate::guarantee_checker::{self, DEGRADED_LINK_WINDOW_SECS, Guarantee, GuaranteeCheckResults, Violation};
+use crate::guarantee_checker::{
+    self, DEGRADED_LINK_WINDOW_SECS, Guarantee, GuaranteeCheckResults, Violation,
+};
 use crate::run_history::{ElapsedSecs, History, TimelineEvent};
 
 /// The maximum number of incidents (groups of related violations) per guarantee for which the report prints a
@@ -83,7 +85,8 @@ impl TestRunReport<'_> {
     }
 }
 
-/// Groups violations that are about the same node and follow each other closely, since they usually have one cause.
+/// Groups violations that are about the same node and follow each other closely, since they usually have one
+/// cause.
 fn group_into_incidents(violations: &[Violation]) -> Vec<Vec<&Violation>> {
     let mut sorted_violations: Vec<_> = violations.iter().collect();
     sorted_violations

@@ -221,7 +221,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Records that `condition` holds from `start` to `end`. A condition's spans must be added in the order of their starts.
+    /// Records that `condition` holds from `start` to `end`. A condition's spans must be added in the order
+    /// of their starts.
     pub(crate) fn add_span(&mut self, condition: ClusterCondition, start: ElapsedSecs, end: ElapsedSecs) {
         let spans = self.condition_spans.entry(condition).or_default();
         match spans.last_mut() {

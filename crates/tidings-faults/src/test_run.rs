@@ -14,13 +14,13 @@ use anyhow::Result;
 use fastrand::Rng;
 
 use crate::agent_client::HTTP_ADDRESS;
-use crate::guarantee_checker::{DEGRADED_LINK_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
+use crate::child_processes::{AgentProcess, ServiceProcess};
 use crate::fault_injection::inject_fault;
+use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault, TestService};
+use crate::guarantee_checker::{DEGRADED_LINK_WINDOW_SECS, PROPAGATION_WINDOW_SECS};
+use crate::network_namespaces::{self, Machine};
 use crate::run_history::ClusterCondition::Stall;
 use crate::run_history::{HOSTS, History, HistoryRecorder, Node, Port, Span};
-use crate::network_namespaces::{self, Machine};
-use crate::fault_plan::{FaultPlan, PREVIOUS_RELEASE_HOST, PlannedFault, TestService};
-use crate::child_processes::{AgentProcess, ServiceProcess};
 use crate::workload::{self, send_until_acknowledged};
 
 /// If the test's own thread wakes up this many seconds late, the test machine counts as stalled. Agents are
@@ -210,7 +210,8 @@ fn run_in_parallel<const N: usize>(tasks: [impl FnOnce() -> Result<()> + Send; N
     })
 }
 
-/// Returns the percentage of the last ten seconds in which some task waited for a processor, if the kernel reports it.
+/// Returns the percentage of the last ten seconds in which some task waited for a processor, if the kernel
+/// reports it.
 fn cpu_pressure() -> Option<f64> {
     let pressure_report = std::fs::read_to_string("/proc/pressure/cpu").ok()?;
     pressure_report.strip_prefix("some avg10=")?.split(' ').next()?.parse().ok()

@@ -14,12 +14,12 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::agent_client::{AgentClient, CONSUL_ADDRESS, HTTP_ADDRESS};
+use crate::fault_plan::TestService;
 use crate::run_history::ClusterCondition::{Healthy, MaybeHealthy, Rejecting, Running};
 use crate::run_history::{
     Delivery, HOSTS, Key, Lookup, LookupInterface, Node, Port, Publication, Read, RequestOutcome, Value,
     Write,
 };
-use crate::fault_plan::TestService;
 use crate::test_run::{TestRun, sleep_secs};
 
 /// The names of the services that short-lived nodes (pods) register. Because pods come and go, such a service
@@ -201,11 +201,11 @@ pub(crate) fn job_service_ttl_secs(host: Node) -> u32 {
 
 /// Keeps renewing the TTL check of the host's `job` service whenever the service's process responds.
 pub(crate) fn send_ttl_heartbeats(run: &TestRun, host: Node) {
-    let port = run.service_port(host, TestService::NativeWithTtlCheck);
+    let port = run.service_port(host, TestService::NativeTtl);
     let ttl_secs = job_service_ttl_secs(host);
     loop {
         let was_renewed = ensure_service_responds(port).is_ok()
-            && register_with_ttl(run, TestService::NativeWithTtlCheck.name(), port, ttl_secs);
+            && register_with_ttl(run, TestService::NativeTtl.name(), port, ttl_secs);
         sleep_secs(if was_renewed { f64::from(ttl_secs) * 0.6 } else { 0.5 });
     }
 }
@@ -254,7 +254,7 @@ pub(crate) fn register_instance_burst(run: &TestRun, host: Node) {
 pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, port: Port) {
     let url = format!("http://127.0.0.1:{port}/");
     match service {
-        TestService::NativeWithHttpCheck => {
+        TestService::NativeHttp => {
             let body = json!({"address": format!(":{port}"), "check": url, "every": "2s", "timeout": "1s"});
             send_until_acknowledged(
                 run,
@@ -265,7 +265,7 @@ pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, 
                 &body.to_string(),
             );
         }
-        TestService::ConsulWithHttpCheck => {
+        TestService::ConsulHttp => {
             let health_check = json!({"HTTP": url, "Interval": "2s", "Timeout": "2s"});
             let body = json!({"Name": "pay", "Port": port, "Check": health_check});
             send_until_acknowledged(
@@ -277,7 +277,7 @@ pub(crate) fn register_service(run: &TestRun, host: Node, service: TestService, 
                 &body.to_string(),
             );
         }
-        TestService::NativeWithTtlCheck => {}
+        TestService::NativeTtl => {}
     }
 }
 

@@ -171,7 +171,9 @@ impl EpidemicRun<'_> {
             match kind {
                 SYN_QUEUE_INDEX => self.on_syn(arrives_at, initiator, responder, initiator_is_informed),
                 VALUE_ACK_QUEUE_INDEX => self.mark_informed(initiator, arrives_at),
-                REQUEST_ACK_QUEUE_INDEX => self.send_value(ACK2_QUEUE_INDEX, arrives_at, initiator, responder),
+                REQUEST_ACK_QUEUE_INDEX => {
+                    self.send_value(ACK2_QUEUE_INDEX, arrives_at, initiator, responder);
+                }
                 _ => self.mark_informed(responder, arrives_at),
             }
         }

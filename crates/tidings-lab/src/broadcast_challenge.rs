@@ -10,10 +10,10 @@ use tidings_core::{Config, RumorSpread};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure};
 use crate::findings::{Findings, Row};
-use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::publish_workload::{DeliveryStats, PublishWorkload, cdf_series};
 use crate::rng::LabRng;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
 
 const NODE_COUNT: usize = 25;
@@ -95,7 +95,9 @@ impl LinkModel {
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
     let mut series = Vec::new();
-    for (colour, part) in [FlyChallengePart::FewMessages, FlyChallengePart::LowLatency].into_iter().enumerate() {
+    for (colour, part) in
+        [FlyChallengePart::FewMessages, FlyChallengePart::LowLatency].into_iter().enumerate()
+    {
         for link_model in [LinkModel::ConstantLatency, LinkModel::ExponentialLatency, LinkModel::Partitioned]
         {
             let (part_rows, latencies_ms) =
@@ -128,10 +130,11 @@ fn measure_challenge_part(
     half_duration: Duration,
 ) -> (Vec<Row>, Sample) {
     let label = format!("broadcast, {}, {}", part.name(), link_model.name());
-    let runs =
-        lab.collect_parallel_runs(&label, if link_model == LinkModel::ConstantLatency { 2 } else { 1 }, |rng| {
-            simulate_broadcasts(part, link_model, half_duration, rng)
-        });
+    let runs = lab.collect_parallel_runs(
+        &label,
+        if link_model == LinkModel::ConstantLatency { 2 } else { 1 },
+        |rng| simulate_broadcasts(part, link_model, half_duration, rng),
+    );
     let latencies_ms = Sample::new(runs.iter().flat_map(|run| &run.last_subscriber_latencies_ms).copied());
     let messages_per_broadcast = |run: &DeliveryStats| {
         (run.network_traffic.messages() + run.network_traffic.frames) as f64

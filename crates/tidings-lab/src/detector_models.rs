@@ -10,9 +10,9 @@ use crate::async_epidemic::{AsyncEpidemic, ExchangeTiming};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Param, Row};
-use crate::sim_cluster_setup::{self, GOSSIP_INTERVAL};
 use crate::rng::{LabRng, Probability};
 use crate::runner::Lab;
+use crate::sim_cluster_setup::{self, GOSSIP_INTERVAL};
 use crate::statistics::Sample;
 use crate::{phi_accrual, swim_probe_model};
 use tidings_world::PerMille;
@@ -84,8 +84,9 @@ fn measure_swim_false_suspicions(lab: &Lab<'_>) -> Vec<Row> {
 }
 
 fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
-    let qualities_by_run =
-        lab.collect_parallel_runs("detect, phi accrual", 40, |rng| phi_accrual::evaluate_thresholds(200_000, rng));
+    let qualities_by_run = lab.collect_parallel_runs("detect, phi accrual", 40, |rng| {
+        phi_accrual::evaluate_thresholds(200_000, rng)
+    });
     let mean = |threshold_index: usize, metric: fn(&phi_accrual::DetectorQuality) -> f64| {
         Sample::new(qualities_by_run.iter().map(|qualities| metric(&qualities[threshold_index]))).mean()
     };
@@ -171,8 +172,9 @@ fn measure_tidings_crash_detection(lab: &Lab<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (node_count, loss_permille) in [(5, 0), (30, 0), (30, 250), (100, 0)] {
         let label = format!("detect, the full protocol, {node_count} nodes, loss {loss_permille} in 1000");
-        let conviction_times =
-            lab.collect_parallel_runs(&label, 250, |rng| simulate_crash(node_count, PerMille(loss_permille), rng));
+        let conviction_times = lab.collect_parallel_runs(&label, 250, |rng| {
+            simulate_crash(node_count, PerMille(loss_permille), rng)
+        });
         let first_observer = Sample::new(conviction_times.iter().map(|times| times.first_observer_intervals));
         let last_observer = Sample::new(conviction_times.iter().map(|times| times.last_observer_intervals));
         let spread_intervals = predict_spread_intervals(lab, node_count, f64::from(loss_permille) / 1_000.0);

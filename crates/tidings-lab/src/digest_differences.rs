@@ -2,17 +2,17 @@
 //! finding them with a sketch.
 //!
 //! It compares versions that count only writes, as in Tidings, with versions that also count heartbeats, as
-//! in Cassandra. It then measures the overhead of the rateless invertible Bloom lookup table that `sketch.rs`
-//! models.
+//! in Cassandra. It then measures the overhead of the rateless invertible Bloom lookup table that
+//! `rateless_iblt.rs` models.
 
 use crate::async_epidemic::{AsyncEpidemic, ExchangeTiming};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
+use crate::rateless_iblt;
 use crate::rng::{LabRng, Probability};
 use crate::runner::Lab;
 use crate::statistics::Sample;
-use crate::rateless_iblt;
 use crate::sync_epidemic::{EpidemicOutcome, SyncEpidemic};
 use tidings_core::Mode;
 
@@ -77,7 +77,12 @@ fn measure_with_write_versions(lab: &Lab<'_>) -> Vec<Row> {
                 loss_probability: no_loss,
             };
             let label = format!("digest, {node_count} nodes, {timing}");
-            add_rows(&timing, fanout, expected, lab.collect_parallel_runs(&label, runs, |rng| model.run(rng)));
+            add_rows(
+                &timing,
+                fanout,
+                expected,
+                lab.collect_parallel_runs(&label, runs, |rng| model.run(rng)),
+            );
         }
     }
     rows
@@ -152,8 +157,9 @@ fn measure_sketch_overhead(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
     for (element_count, expected) in expected_overheads {
         let runs = (2_000_000 / element_count).clamp(40, 20_000);
         let label = format!("digest, sketch of {element_count}");
-        let symbol_counts =
-            lab.collect_parallel_runs(&label, runs, |rng| rateless_iblt::symbols_needed_to_decode(element_count, rng) as f64);
+        let symbol_counts = lab.collect_parallel_runs(&label, runs, |rng| {
+            rateless_iblt::symbols_needed_to_decode(element_count, rng) as f64
+        });
         let overhead = Sample::new(symbol_counts).mean() / element_count as f64;
         let params = vec![("elements", element_count.into()), ("metric", "symbols_per_element".into())];
         rows.push(Row::new(Experiment::Digest, params, overhead).with_relative_tolerance(expected, 0.03));

@@ -3,7 +3,7 @@
 //!
 //! To "convict" a node is to mark it as unreachable. This module measures crashes, paused nodes and bad
 //! network conditions on a simulated LAN, for several values of the `patience` setting. It also includes the
-//! rows of `membership_incidents` and `lifeguard`.
+//! rows of `membership_incidents` and `swim_comparison`.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use tidings_core::{Config, EventKind, Gossiper, MemberState, Moment};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Param, Row};
-use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::rng::LabRng;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
-use crate::{swim_comparison, membership_incidents};
+use crate::{membership_incidents, swim_comparison};
 use tidings_world::{LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, Simulation};
 
 /// Runs the `detection` experiment.
@@ -91,8 +91,9 @@ fn measure_crashes(lab: &Lab<'_>) -> Vec<Row> {
         let label =
             format!("detection, a crash among {node_count}, loss {loss} in 1000, patience {patience}");
         let runs = (8_000 / node_count).clamp(1, 60);
-        let stats_by_run =
-            lab.collect_parallel_runs(&label, runs, |rng| simulate_crashes(node_count, PerMille(loss), patience, rng));
+        let stats_by_run = lab.collect_parallel_runs(&label, runs, |rng| {
+            simulate_crashes(node_count, PerMille(loss), patience, rng)
+        });
         let crash_stats: Vec<_> = stats_by_run.into_iter().flatten().collect();
         let row = |metric: &str, measured: f64| {
             let loss = f64::from(loss) / 1_000.0;
@@ -333,8 +334,9 @@ fn measure_false_positives(lab: &Lab<'_>) -> Vec<Row> {
             // Only the rows with a patience of 2 have an accepted range, and checking it needs many
             // node-hours.
             let runs = if patience == 2 { 4 } else { 2 };
-            let stats_by_run =
-                lab.collect_parallel_runs(&label, runs, |rng| simulate_without_crashes(conditions, patience, rng));
+            let stats_by_run = lab.collect_parallel_runs(&label, runs, |rng| {
+                simulate_without_crashes(conditions, patience, rng)
+            });
             let mean =
                 |metric: fn(&FalsePositiveStats) -> f64| Sample::new(stats_by_run.iter().map(metric)).mean();
             let row = |metric: &str, measured| {

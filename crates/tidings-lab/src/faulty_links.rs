@@ -14,9 +14,9 @@ use crate::experiment::Experiment;
 use crate::failure_detection::{count_convictions_by_observers, start_lan_cluster};
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Param, Row};
-use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::rng::LabRng;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
 use crate::swim_cluster::{self, SwimCluster};
 use tidings_world::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
@@ -38,7 +38,7 @@ const SWIM_SUSPICION_TIMEOUT_MICROS: u64 = 12 * swim_cluster::MICROS_PER_SECOND;
 
 /// The way in which the links of the faulty nodes misbehave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LinkFault {
+enum FaultPattern {
     /// The faulty nodes lose 80 % of the messages that they send.
     OutboundLoss,
     /// The faulty nodes receive nothing for 20 of every 40 intervals.
@@ -61,8 +61,8 @@ struct MembershipObservations {
 pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     let mut rows = Vec::new();
     let mut figures = Vec::new();
-    for fault in [LinkFault::OutboundLoss, LinkFault::InboundOutages, LinkFault::OutboundOutages] {
-        let measure = |detector: &str, simulate: fn(LinkFault, &mut LabRng) -> MembershipObservations| {
+    for fault in [FaultPattern::OutboundLoss, FaultPattern::InboundOutages, FaultPattern::OutboundOutages] {
+        let measure = |detector: &str, simulate: fn(FaultPattern, &mut LabRng) -> MembershipObservations| {
             let label = format!("sick-links, {}, {detector}", fault.name());
             lab.collect_parallel_runs(&label, 1, |rng| simulate(fault, rng))
         };
@@ -101,7 +101,7 @@ fn result_row(scenario: &str, detector: &str, node_count: usize, metric: &str, m
     Row::new(Experiment::SickLinks, params, measured)
 }
 
-impl LinkFault {
+impl FaultPattern {
     fn name(self) -> &'static str {
         match self {
             Self::OutboundLoss => "3 lose 80 % of what they send",
@@ -116,7 +116,7 @@ impl LinkFault {
     }
 }
 
-fn simulate_tidings(fault: LinkFault, rng: &mut LabRng) -> MembershipObservations {
+fn simulate_tidings(fault: FaultPattern, rng: &mut LabRng) -> MembershipObservations {
     let (mut sim, nodes) = start_lan_cluster(NODE_COUNT, &Config::new("lab"), PerMille(0), rng);
     let (faulty_nodes, healthy_nodes) = nodes.split_at(FAULTY_NODE_COUNT);
     let since = sim.moment();
@@ -127,12 +127,12 @@ fn simulate_tidings(fault: LinkFault, rng: &mut LabRng) -> MembershipObservation
         match active_rule {
             None if fault.is_active_in_interval(interval) => {
                 let [faulty_nodes, all_nodes] = [faulty_nodes, &nodes].map(|group| group.iter().copied());
-                let links = if fault == LinkFault::InboundOutages {
+                let links = if fault == FaultPattern::InboundOutages {
                     Links::from_to(all_nodes, faulty_nodes)
                 } else {
                     Links::from_to(faulty_nodes, all_nodes)
                 };
-                let link_fault = if fault == LinkFault::OutboundLoss {
+                let link_fault = if fault == FaultPattern::OutboundLoss {
                     LinkFault::Loss(PerMille(800))
                 } else {
                     LinkFault::Cut
@@ -172,7 +172,7 @@ fn sample_live_counts(
     live_counts.iter().sum::<usize>() as f64 / live_counts.len() as f64
 }
 
-fn simulate_swim(fault: LinkFault, rng: &mut LabRng) -> MembershipObservations {
+fn simulate_swim(fault: FaultPattern, rng: &mut LabRng) -> MembershipObservations {
     const WARMUP_MICROS: u64 = 30 * swim_cluster::MICROS_PER_SECOND;
     let mut swim = SwimCluster::new(NODE_COUNT, SWIM_SUSPICION_TIMEOUT_MICROS, rng);
     swim.run_until(WARMUP_MICROS);
@@ -182,11 +182,11 @@ fn simulate_swim(fault: LinkFault, rng: &mut LabRng) -> MembershipObservations {
         let is_active = fault.is_active_in_interval(interval);
         for member in 0..FAULTY_NODE_COUNT {
             match fault {
-                LinkFault::OutboundLoss => swim.set_loss_permille(member, 800, 0),
-                LinkFault::InboundOutages => {
+                FaultPattern::OutboundLoss => swim.set_loss_permille(member, 800, 0),
+                FaultPattern::InboundOutages => {
                     swim.set_loss_permille(member, 0, if is_active { 1_000 } else { 0 });
                 }
-                LinkFault::OutboundOutages => {
+                FaultPattern::OutboundOutages => {
                     swim.set_loss_permille(member, if is_active { 1_000 } else { 0 }, 0);
                 }
             }
@@ -309,7 +309,7 @@ fn measure_mass_join(lab: &Lab<'_>) -> Vec<Row> {
 }
 
 fn build_figure(
-    fault: LinkFault,
+    fault: FaultPattern,
     protocol_runs: &[MembershipObservations],
     swim_runs: &[MembershipObservations],
 ) -> Figure {

@@ -13,9 +13,9 @@ use tidings_core::{Config, Key, NodeId, Value};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::sim_cluster_setup::{GOSSIP_INTERVAL, config_without_rumors, start_converged_cluster};
 use crate::rng::LabRng;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::{GOSSIP_INTERVAL, config_without_rumors, start_converged_cluster};
 use crate::statistics::Sample;
 use tidings_world::{NodeIndex, Simulation, StreamFault};
 

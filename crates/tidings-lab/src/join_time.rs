@@ -9,9 +9,9 @@ use crate::async_epidemic::{AsyncEpidemic, ExchangeTiming};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::sim_cluster_setup::{self, GOSSIP_INTERVAL};
 use crate::rng::{LabRng, Probability};
 use crate::runner::Lab;
+use crate::sim_cluster_setup::{self, GOSSIP_INTERVAL};
 use crate::statistics::Sample;
 use tidings_world::{NodeIndex, Simulation};
 
@@ -101,8 +101,11 @@ fn start_cluster_with_new_node(
     node_count: usize,
     rng: &mut LabRng,
 ) -> (Simulation, Vec<NodeIndex>, NodeIndex) {
-    let (mut sim, nodes) =
-        sim_cluster_setup::start_converged_cluster(node_count, &sim_cluster_setup::config_without_rumors(), rng);
+    let (mut sim, nodes) = sim_cluster_setup::start_converged_cluster(
+        node_count,
+        &sim_cluster_setup::config_without_rumors(),
+        rng,
+    );
     let seed = nodes[rng.gen_below(node_count)];
     let new_node = sim.start("newcomer", sim_cluster_setup::config_without_rumors(), &[seed]);
     (sim, nodes, new_node)
@@ -117,8 +120,9 @@ fn measure_simultaneous_start(lab: &Lab<'_>) -> Vec<Row> {
     for node_count in [10, 30, 100, 300] {
         let label = format!("join, {node_count} start at once");
         let runs = (3_000 / node_count).clamp(20, 100);
-        let times =
-            Sample::new(lab.collect_parallel_runs(&label, runs, |rng| simulate_simultaneous_start(node_count, rng)));
+        let times = Sample::new(
+            lab.collect_parallel_runs(&label, runs, |rng| simulate_simultaneous_start(node_count, rng)),
+        );
         rows.push(
             result_row(node_count, "all at once", "all_know_all_intervals", times.mean()).at_most(15.0),
         );

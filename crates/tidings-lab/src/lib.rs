@@ -20,9 +20,9 @@ mod compat;
 mod experiment;
 mod findings;
 
+mod epidemic_theory;
 mod spread_at_scale;
 mod write_spread;
-mod epidemic_theory;
 
 mod rumor_model;
 mod rumor_strategies;
@@ -32,9 +32,9 @@ mod publish_workload;
 mod topic_delivery;
 
 mod flow_control;
-mod write_overload;
-mod scuttlebutt;
 mod replica_staleness;
+mod scuttlebutt;
+mod write_overload;
 
 mod digest_differences;
 mod rateless_iblt;
@@ -42,14 +42,14 @@ mod rateless_iblt;
 mod detector_models;
 mod failure_detection;
 mod faulty_links;
-mod swim_comparison;
 mod membership_incidents;
 mod phi_accrual;
 mod swim_cluster;
+mod swim_comparison;
 mod swim_probe_model;
 
-mod partition_recovery;
 mod join_time;
+mod partition_recovery;
 
 mod load_balancing;
 
@@ -63,8 +63,8 @@ mod statistics;
 
 mod figure;
 mod html_report;
-mod markdown_report;
 mod markdown_layout;
+mod markdown_report;
 
 pub use experiment::{Experiment, ExperimentDescription, UnknownExperimentError};
 pub use figure::{Axis, Figure, Series, SeriesStyle};

@@ -1,7 +1,7 @@
 //! The layout of the manual's page `docs/lab.md`: its sections, their text, and which measured rows go into
 //! each table.
 //!
-//! Each section answers one question that a user might ask. `markdown.rs` renders the page from these
+//! Each section answers one question that a user might ask. `markdown_report.rs` renders the page from these
 //! declarations.
 
 use crate::experiment::Experiment;

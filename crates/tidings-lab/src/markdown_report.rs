@@ -1,7 +1,7 @@
 //! Renders experiment results as the manual's page `docs/lab.md`.
 //!
-//! `page_layout.rs` declares the page's sections and tables, and this module fills them with measured rows.
-//! Unlike the HTML report, the page shows only a selection of the rows.
+//! `markdown_layout.rs` declares the page's sections and tables, and this module fills them with measured
+//! rows. Unlike the HTML report, the page shows only a selection of the rows.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -69,7 +69,8 @@ fn write_section(page: &mut String, section: &PageSection, all_findings: &[Findi
         let param_headings = table.row_header_params.iter().map(|(_, heading)| *heading);
         let headings: Vec<_> =
             param_headings.chain(table.columns.iter().map(|column| column.heading)).collect();
-        let alignment_row = "---|".repeat(table.row_header_params.len()) + &"--:|".repeat(table.columns.len());
+        let alignment_row =
+            "---|".repeat(table.row_header_params.len()) + &"--:|".repeat(table.columns.len());
         let _ = writeln!(page, "\n| {} |\n|{alignment_row}", headings.join(" | "));
         for cells in body_rows {
             let _ = writeln!(page, "| {} |", cells.join(" | "));
@@ -97,7 +98,8 @@ fn table_rows(table: &TableSpec, rows: &[Row]) -> Vec<Vec<String>> {
     let mut row_keys = Vec::new();
     let mut cells = BTreeMap::new();
     for row in rows.iter().filter(|row| table.result_filter.iter().all(|param| has_param(row, param))) {
-        let row_key: Vec<_> = table.row_header_params.iter().map(|(name, _)| format_param(row, name)).collect();
+        let row_key: Vec<_> =
+            table.row_header_params.iter().map(|(name, _)| format_param(row, name)).collect();
         for (column_index, _) in
             table.columns.iter().enumerate().filter(|(_, column)| belongs_to(row, column))
         {

@@ -9,8 +9,8 @@ use tidings_core::{Config, Gossiper, MemberState};
 
 use crate::failure_detection::{count_convictions, result_row, start_lan_cluster};
 use crate::findings::Row;
-use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
 use tidings_world::{PausedDelivery, PerMille};
 

@@ -8,9 +8,9 @@ use tidings_core::{Config, MemberState, Mode};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::sim_cluster_setup::{self, GOSSIP_INTERVAL};
 use crate::rng::{LabRng, Probability};
 use crate::runner::Lab;
+use crate::sim_cluster_setup::{self, GOSSIP_INTERVAL};
 use crate::statistics::Sample;
 use crate::sync_epidemic::SyncEpidemic;
 
@@ -46,9 +46,10 @@ fn measure_spread_from_informed_fraction(lab: &Lab<'_>) -> Vec<Row> {
                 };
                 let label = format!("heal, {informed_count} of {node_count} know, fan-out {fanout}");
                 let runs = (20_000_000 / node_count).clamp(40, 4_000);
-                let rounds =
-                    Sample::new(lab.collect_parallel_runs(&label, runs, |rng| epidemic.run(rng).time_to_last_node))
-                        .mean();
+                let rounds = Sample::new(
+                    lab.collect_parallel_runs(&label, runs, |rng| epidemic.run(rng).time_to_last_node),
+                )
+                .mean();
                 let params = vec![
                     ("model", "sync".into()),
                     ("nodes", node_count.into()),
@@ -78,7 +79,8 @@ fn measure_partition_recovery(lab: &Lab<'_>) -> Vec<Row> {
     for node_count in [10, 40] {
         for (fanout, expected) in [(1, 5.0), (3, 3.0)] {
             let label = format!("heal, the full protocol, {node_count} nodes, fan-out {fanout}");
-            let heal_times = lab.collect_parallel_runs(&label, 40, |rng| simulate_partition(node_count, fanout, rng));
+            let heal_times =
+                lab.collect_parallel_runs(&label, 40, |rng| simulate_partition(node_count, fanout, rng));
             let row = |metric: &str, measured| {
                 let params = vec![
                     ("model", "protocol".into()),

@@ -2,16 +2,16 @@
 //!
 //! It measures how stale copies become under each update ordering when messages cannot carry all updates, and
 //! the write rate that the paper's flow control settles on. `scuttlebutt.rs` holds the model, and
-//! `overload.rs` runs the same overload in the full protocol.
+//! `write_overload.rs` runs the same overload in the full protocol.
 
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::write_overload;
 use crate::rng::LabRng;
 use crate::runner::Lab;
-use crate::statistics::Sample;
 use crate::scuttlebutt::{ScuttlebuttModel, UpdateOrdering};
+use crate::statistics::Sample;
+use crate::write_overload;
 
 /// The number of runs for each measurement.
 const RUN_COUNT: usize = 4;

@@ -362,7 +362,8 @@ mod tests {
     #[test]
     fn push_with_counter_reset_matches_the_papers_residue() {
         let lab = Lab { runs: Some(1_500), ..Lab::default() };
-        let outcomes = lab.collect_parallel_runs("reset", 1, |rng| simulate_push(DemersTable::PushCounter, 2, rng));
+        let outcomes =
+            lab.collect_parallel_runs("reset", 1, |rng| simulate_push(DemersTable::PushCounter, 2, rng));
         let residue = mean_outcome(&outcomes).residue;
         assert!((residue - 0.037).abs() < 0.003, "{residue}, not the 0.059 of a counter that is never reset");
     }

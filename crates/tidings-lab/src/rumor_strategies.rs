@@ -11,9 +11,9 @@ use tidings_core::{Config, RumorSpread};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::rng::LabRng;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
 use tidings_world::{NodeIndex, PerMille, Simulation};
 
@@ -110,7 +110,8 @@ fn measure_scenario(lab: &Lab<'_>, scenario: RumorScenario) -> Vec<Row> {
     let RumorScenario { strategy, node_count, loss_rate, disturbance } = scenario;
     let label =
         format!("mongering, {strategy}, {node_count} nodes, loss {loss_rate}, {}", disturbance.name());
-    let runs = lab.collect_parallel_runs(&label, 12_000 / node_count, |rng| simulate_write_spread(scenario, rng));
+    let runs =
+        lab.collect_parallel_runs(&label, 12_000 / node_count, |rng| simulate_write_spread(scenario, rng));
     let sample = |metric: fn(&RumorSpreadStats) -> f64| Sample::new(runs.iter().map(metric));
     let row = |metric: &str, measured| {
         let params = vec![

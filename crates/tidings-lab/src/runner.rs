@@ -11,8 +11,9 @@ use crate::experiment::Experiment;
 use crate::findings::Findings;
 use crate::rng::LabRng;
 use crate::{
-    load_balancing, broadcast_challenge, detector_models, digest_differences, failure_detection, faulty_links, flow_control, partition_recovery, join_time,
-    rumor_model, rumor_strategies, spread_at_scale, write_spread, replica_staleness, topic_delivery,
+    broadcast_challenge, detector_models, digest_differences, failure_detection, faulty_links, flow_control,
+    join_time, load_balancing, partition_recovery, replica_staleness, rumor_model, rumor_strategies,
+    spread_at_scale, topic_delivery, write_spread,
 };
 
 /// The settings for running experiments. Call [`Lab::run`] to run one.

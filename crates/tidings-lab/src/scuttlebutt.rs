@@ -3,7 +3,7 @@
 //!
 //! Every node owns keys and writes to them, and takes part in two exchanges per second on average. In an
 //! exchange, each side sends the updates that the other lacks, up to a limit. An [`UpdateOrdering`] decides
-//! which updates are sent first. `staleness.rs` runs the paper's experiments on this model.
+//! which updates are sent first. `replica_staleness.rs` runs the paper's experiments on this model.
 
 use crate::rng::LabRng;
 
@@ -145,8 +145,8 @@ impl<'a> ScuttlebuttModel<'a> {
     /// Returns how long the stalest copy at `observer` has been stale at the end of `second`, in seconds.
     /// Returns zero if all copies are current.
     pub(crate) fn max_staleness_secs(&self, observer: usize, second: u64) -> f64 {
-        let observer_copies =
-            &self.key_replicas[observer * self.node_count * KEYS_PER_NODE..][..self.node_count * KEYS_PER_NODE];
+        let observer_copies = &self.key_replicas[observer * self.node_count * KEYS_PER_NODE..]
+            [..self.node_count * KEYS_PER_NODE];
         let oldest_stale_since =
             observer_copies.iter().map(|copy| copy.stale_since).min().unwrap_or(NOT_STALE);
         ((second + 1) * MICROS_PER_SECOND).saturating_sub(oldest_stale_since) as f64

@@ -47,7 +47,8 @@ pub(crate) fn simulate_write_spread(
     loss: PerMille,
     rng: &mut LabRng,
 ) -> EpidemicOutcome {
-    let (mut sim, nodes) = start_converged_cluster(node_count, &Config { fanout, ..config_without_rumors() }, rng);
+    let (mut sim, nodes) =
+        start_converged_cluster(node_count, &Config { fanout, ..config_without_rumors() }, rng);
     sim.network.loss = loss;
     let writer = nodes[rng.gen_below(node_count)];
     let owner = sim.name(writer).clone();

@@ -8,14 +8,14 @@ use std::time::Duration;
 use tidings_core::{Config, RumorSpread};
 
 use crate::async_epidemic::{AsyncEpidemic, ExchangeTiming};
+use crate::epidemic_theory;
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::sim_cluster_setup::{GOSSIP_INTERVAL, config_without_rumors};
 use crate::rng::{LabRng, Probability};
 use crate::runner::Lab;
+use crate::sim_cluster_setup::{GOSSIP_INTERVAL, config_without_rumors};
 use crate::statistics::Sample;
-use crate::epidemic_theory;
 use tidings_world::{NodeIndex, PerMille, Simulation};
 
 /// The cluster sizes to measure, in nodes.
@@ -134,8 +134,8 @@ impl Setting {
             loss_probability: Probability::from_fraction(loss_rate),
         };
         let label = format!("scale, {node_count} nodes, free timers, {self:?}, {exchange_timing:?}");
-        let outcomes =
-            lab.collect_parallel_runs(&label, (1_000_000 / node_count).clamp(200, 1_000), |rng| model.run(rng));
+        let outcomes = lab
+            .collect_parallel_runs(&label, (1_000_000 / node_count).clamp(200, 1_000), |rng| model.run(rng));
         let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
         let mean = |metric: fn(&crate::sync_epidemic::EpidemicOutcome) -> f64| {
             Sample::new(outcomes.iter().map(metric)).mean()

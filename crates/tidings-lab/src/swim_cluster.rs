@@ -251,7 +251,11 @@ impl<'a> SwimCluster<'a> {
             member.is_probe_acked = false;
             let probe_id = member.current_probe_id;
             self.send(member_id, target, SwimMessage::Ping { prober: member_id, probe_id });
-            self.schedule(self.now + PING_TIMEOUT_MICROS, member_id, SwimEvent::PingTimeout { probe_id, target });
+            self.schedule(
+                self.now + PING_TIMEOUT_MICROS,
+                member_id,
+                SwimEvent::PingTimeout { probe_id, target },
+            );
             // The probe must time out just before the next period starts a new one.
             self.schedule(
                 self.now + PROTOCOL_PERIOD_MICROS - 1,

@@ -12,9 +12,9 @@ use tidings_core::{Config, EventKind, Gossiper, MemberState};
 
 use crate::failure_detection::{result_row, start_lan_cluster};
 use crate::findings::Row;
-use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::rng::LabRng;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
 use crate::swim_cluster::{self, SwimCluster};
 use tidings_world::{LinkFault, Links, NodeIndex, PerMille, Rule};

@@ -76,7 +76,8 @@ impl SyncEpidemic {
         let node_count = self.nodes as f64;
         EpidemicOutcome {
             time_to_last_node: f64::from(rounds),
-            mean_arrival_time: sum_of_informed_rounds / (self.nodes - self.initially_informed_count).max(1) as f64,
+            mean_arrival_time: sum_of_informed_rounds
+                / (self.nodes - self.initially_informed_count).max(1) as f64,
             copies_per_node: round.copies_sent as f64 / node_count,
             differing_exchanges_per_node: round.exchanges_with_one_informed_node as f64 / node_count,
         }

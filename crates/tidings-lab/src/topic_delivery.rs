@@ -11,10 +11,10 @@ use tidings_core::Config;
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Row};
-use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::publish_workload::{DeliveryStats, PublishWorkload, cdf_series};
 use crate::rng::LabRng;
 use crate::runner::Lab;
+use crate::sim_cluster_setup::GOSSIP_INTERVAL;
 use crate::statistics::Sample;
 
 const NODE_COUNT: usize = 30;
@@ -145,9 +145,10 @@ fn measure_steady_load(lab: &Lab<'_>) -> (Vec<Row>, Sample) {
 fn measure_max_sustained_rate(lab: &Lab<'_>) -> Row {
     const RATE_STEP: usize = 500;
     let is_sustained = |messages_per_second: &usize| {
-        let runs = lab.collect_parallel_runs(&format!("messages, {messages_per_second} a second"), 1, |rng| {
-            simulate_publishing_at_rate(*messages_per_second, rng)
-        });
+        let runs =
+            lab.collect_parallel_runs(&format!("messages, {messages_per_second} a second"), 1, |rng| {
+                simulate_publishing_at_rate(*messages_per_second, rng)
+            });
         runs.iter().all(DeliveryStats::is_fully_delivered)
     };
     let rates = (2..).map(|steps| steps * RATE_STEP);

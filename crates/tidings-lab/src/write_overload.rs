@@ -10,12 +10,12 @@ use tidings_core::Config;
 
 use crate::experiment::Experiment;
 use crate::findings::Row;
-use crate::sim_cluster_setup::{GOSSIP_INTERVAL, config_without_rumors};
+use crate::replica_staleness::{NODE_COUNT, OverloadStats, writes_in_second};
 use crate::rng::LabRng;
 use crate::runner::Lab;
-use crate::statistics::Sample;
 use crate::scuttlebutt::KEYS_PER_NODE;
-use crate::replica_staleness::{NODE_COUNT, OverloadStats, writes_in_second};
+use crate::sim_cluster_setup::{GOSSIP_INTERVAL, config_without_rumors};
+use crate::statistics::Sample;
 use tidings_world::{NodeIndex, Simulation};
 
 /// The size of a datagram that holds 100 updates from 100 different owners. Each update takes 40 bytes,
@@ -26,7 +26,8 @@ const RUN_COUNT: usize = 1;
 /// Measures how stale the replicas of simulated Tidings nodes become under overload. Rumors are disabled, and
 /// messages have the same capacity as in the Scuttlebutt model.
 pub(crate) fn measure_tidings_overload(lab: &Lab<'_>) -> Vec<Row> {
-    let runs = lab.collect_parallel_runs("staleness, the full protocol, overload", RUN_COUNT, simulate_overload);
+    let runs =
+        lab.collect_parallel_runs("staleness, the full protocol, overload", RUN_COUNT, simulate_overload);
     let mean = |metric: fn(&OverloadStats) -> f64| Sample::new(runs.iter().map(metric)).mean();
     let row = |metric: &str, measured| {
         let params =
@@ -76,8 +77,7 @@ fn simulate_overload(rng: &mut LabRng) -> OverloadStats {
         }
         let second_ends_at = started_at + Duration::from_secs(second + 1);
         sim.run(second_ends_at.saturating_sub(sim.now()));
-        let (stale_count, oldest_written_at) =
-            unseen_writes.prune_and_measure_staleness(&sim, &nodes);
+        let (stale_count, oldest_written_at) = unseen_writes.prune_and_measure_staleness(&sim, &nodes);
         if stats.record_second(
             second,
             stale_count,

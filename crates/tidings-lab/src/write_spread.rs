@@ -2,20 +2,20 @@
 //!
 //! It measures the [`SyncEpidemic`] model with up to a million nodes. For push-pull it also measures the
 //! [`AsyncEpidemic`] model and the full protocol, at smaller sizes. The expected values come from
-//! `theory.rs`.
+//! `epidemic_theory.rs`.
 
 use tidings_core::Mode;
 
 use crate::async_epidemic::{AsyncEpidemic, ExchangeTiming};
+use crate::epidemic_theory::{self, ExpectedValue};
 use crate::experiment::Experiment;
 use crate::figure::{Axis, Figure, Series, SeriesStyle};
 use crate::findings::{Findings, Param, Row};
-use crate::sim_cluster_setup;
 use crate::rng::Probability;
 use crate::runner::Lab;
+use crate::sim_cluster_setup;
 use crate::statistics::Sample;
 use crate::sync_epidemic::{EpidemicOutcome, SyncEpidemic};
-use crate::epidemic_theory::{self, ExpectedValue};
 use tidings_world::PerMille;
 
 /// The settings of the `spread` experiment, for [`Lab::run_spread`].
@@ -118,7 +118,9 @@ impl SpreadCase<'_> {
         };
         let label = format!("spread, {mode}, {node_count} nodes, synchronous rounds");
         let outcomes =
-            lab.collect_parallel_runs(&label, (40_000_000 / node_count).clamp(150, 4_000), |rng| epidemic.run(rng));
+            lab.collect_parallel_runs(&label, (40_000_000 / node_count).clamp(150, 4_000), |rng| {
+                epidemic.run(rng)
+            });
         let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
         let is_lossless_single_fanout = fanout == 1 && loss == 0.0;
         let row = |metric, measured| self.result_row("sync", metric, measured);
@@ -128,17 +130,20 @@ impl SpreadCase<'_> {
         if mode == Mode::PushPull {
             // The formula log3 n + log2 ln n should leave only a small residual at any cluster size.
             if is_lossless_single_fanout && node_count >= 100 {
-                let residual = time_to_last_node.mean() - epidemic_theory::asymptotic_rounds(mode, node_count);
+                let residual =
+                    time_to_last_node.mean() - epidemic_theory::asymptotic_rounds(mode, node_count);
                 rows.push(row("residual", residual).with_absolute_tolerance(0.0, 0.2));
             }
             let p99_row = row("p99", time_to_last_node.percentile(99));
-            rows.push(match epidemic_theory::expected_p99_rounds(node_count).filter(|_| is_lossless_single_fanout) {
-                Some(expected) => p99_row.with_expected(expected).at_most(time_to_last_node.mean() + 2.0),
-                None => p99_row,
-            });
+            rows.push(
+                match epidemic_theory::expected_p99_rounds(node_count).filter(|_| is_lossless_single_fanout) {
+                    Some(expected) => p99_row.with_expected(expected).at_most(time_to_last_node.mean() + 2.0),
+                    None => p99_row,
+                },
+            );
         }
-        let expected =
-            epidemic_theory::expected_mean_infection_round(mode, node_count).filter(|_| is_lossless_single_fanout);
+        let expected = epidemic_theory::expected_mean_infection_round(mode, node_count)
+            .filter(|_| is_lossless_single_fanout);
         rows.push(apply_expectation(
             row("t_ave", mean_over_outcomes(&outcomes, |outcome| outcome.mean_arrival_time)),
             expected,
@@ -161,8 +166,13 @@ impl SpreadCase<'_> {
             let outcomes = self.run_async_model(timing, latency_percent, exchange_timing, loss);
             let is_burst = exchange_timing == ExchangeTiming::Burst;
             let time_to_last_node = Sample::new(outcomes.iter().map(|outcome| outcome.time_to_last_node));
-            let expected =
-                epidemic_theory::expected_async_intervals(self.nodes, fanout, loss, latency_percent, is_burst);
+            let expected = epidemic_theory::expected_async_intervals(
+                self.nodes,
+                fanout,
+                loss,
+                latency_percent,
+                is_burst,
+            );
             rows.push(apply_expectation(
                 self.result_row(timing, "intervals", time_to_last_node.mean()),
                 expected,

@@ -5,8 +5,8 @@
 //! version uses the rendezvous order of a [`Ring`] instead of a hash circle, supports weights, and can
 //! include the loads that other callers cause.
 
-use crate::service_instance::Load;
 use crate::rendezvous_ring::Ring;
+use crate::service_instance::Load;
 
 /// A [`Ring`] that tracks the requests in flight at each member, so that a popular key cannot overload its
 /// owner.

@@ -15,31 +15,31 @@
 mod address_reuse;
 mod bounded_load_ring;
 mod compat;
-mod service_directory;
 mod dns_label;
 mod instance_drain;
-mod service_instance;
 pub mod limit;
+mod load_balancer;
 mod lost_health_check;
 mod node_description;
-mod load_balancer;
 mod registration;
 mod rendezvous_ring;
+mod service_directory;
+mod service_instance;
 pub mod wave;
 mod zone_aware_balancer;
 mod zone_routing;
 
 pub use address_reuse::displaced_nodes;
 pub use bounded_load_ring::{Assignment, BoundedLoadRing};
-pub use service_directory::{ClientKind, Directory, LookupError};
 pub use dns_label::{Label, LabelError};
 pub use instance_drain::{clear_drained, mark_drained};
-pub use service_instance::{Instance, Load, collect_instances};
+pub use load_balancer::{BalancingStrategy, ParseStrategyError, Picker};
 pub use lost_health_check::mark_check_lost;
 pub use node_description::NodeDescription;
-pub use load_balancer::{BalancingStrategy, ParseStrategyError, Picker};
 pub use registration::{Health, InvalidRegistration, Registration, load_key};
 pub use rendezvous_ring::{Ring, RingMemberSpec};
+pub use service_directory::{ClientKind, Directory, LookupError};
+pub use service_instance::{Instance, Load, collect_instances};
 pub use zone_aware_balancer::ZoneAwarePicker;
 pub use zone_routing::{TrafficShare, ZonePreference};
 

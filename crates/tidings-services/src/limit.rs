@@ -432,7 +432,8 @@ impl Quota {
             imbalance.unheld_capacity = imbalance.unheld_capacity.min(free_capacity);
             imbalance.counted_ledger_ids = ledger_ids;
         }
-        let delay = if free_capacity > 0.0 { ACQUIRE_FREE_CAPACITY_DELAY } else { RELEASE_EXCESS_CAPACITY_DELAY };
+        let delay =
+            if free_capacity > 0.0 { ACQUIRE_FREE_CAPACITY_DELAY } else { RELEASE_EXCESS_CAPACITY_DELAY };
         if now.since(imbalance.detected_at) < delay {
             return false;
         }

@@ -11,8 +11,8 @@ use std::ops::Range;
 use sha2::{Digest as _, Sha256};
 use tidings_core::{Member, NodeName, UnresponsiveNodes};
 
-use crate::service_instance::{Instance, is_responsive, live_or_fallback_instances};
 use crate::node_description::NodeDescription;
+use crate::service_instance::{Instance, is_responsive, live_or_fallback_instances};
 
 /// A mapping from keys to the members that own them, by weighted rendezvous hashing.
 ///

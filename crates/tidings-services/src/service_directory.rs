@@ -10,9 +10,9 @@ use std::time::Duration;
 use tidings_core::{Member, MemberState, NodeName, NodeState, UnresponsiveNodes};
 
 use crate::dns_label::Label;
-use crate::service_instance::{Instance, collect_instances, is_responsive};
 use crate::node_description::NodeDescription;
 use crate::registration::Registration;
+use crate::service_instance::{Instance, collect_instances, is_responsive};
 use crate::zone_routing::{
     CallersPerZone, TrafficShare, ZonePreference, single_traffic_share, split_by_zone,
 };

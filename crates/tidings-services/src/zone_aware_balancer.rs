@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tidings_core::{Moment, Rng};
 
-use crate::service_instance::Instance;
 use crate::load_balancer::{BalancingStrategy, Picker};
+use crate::service_instance::Instance;
 use crate::zone_routing::{TrafficShare, weighted_index};
 
 /// A client-side load balancer that prefers instances in the caller's zone.

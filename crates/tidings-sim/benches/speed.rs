@@ -14,10 +14,11 @@ use std::time::Duration;
 use cpu_time::ThreadTime;
 use tidings_core::Config;
 use tidings_sim::Simulation;
-use tidings_sim::scenario::{Scenario, runner};
+use tidings_sim::scenario::{Scenario, run};
 
 /// The idle clusters to measure by default, as the command-line arguments `[nodes, fan-out, rounds]`.
-const DEFAULT_IDLE_CLUSTER_ARGS: [[&str; 3]; 3] = [["64", "1", "7200"], ["100", "3", "1000"], ["1000", "1", "100"]];
+const DEFAULT_IDLE_CLUSTER_ARGS: [[&str; 3]; 3] =
+    [["64", "1", "7200"], ["100", "3", "1000"], ["1000", "1", "100"]];
 
 const IDLE_TABLE_HEADER: &str =
     "   nodes  fan-out  start  us per node-round  times real time  hours per core-minute  bytes per pair";

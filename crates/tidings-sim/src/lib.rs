@@ -29,7 +29,7 @@ pub use tidings_lab as lab;
 pub use tidings_services::wave;
 pub use tidings_world::{
     CapturedDatagram, DiskAfterCrash, Host, HostId, LinkFault, Links, Network, NodeIndex, PausedDelivery,
-    PerMille, RequestAnswer, Rule, RuleId, Simulation, StreamFault, SubscriberId, TrafficCounts, invariant_checker,
+    PerMille, RequestAnswer, Rule, RuleId, Simulation, StreamFault, SubscriberId, TrafficCounts, checker,
     model, scenario,
 };
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidings_core::{Config, Gossiper};
 use tidings_encryption::Keyring;
 
-use crate::invariant_checker::Violation;
+use crate::checker::Violation;
 use crate::scenario::Action;
 use crate::scenario::Scenario;
 use crate::{Host, HostId, Network, NodeIndex, Rule, RuleId, Simulation};

@@ -11,12 +11,12 @@ use tidings_core::{
 };
 use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher};
 
-use crate::invariant_checker::Promise;
-use crate::traffic_counts::message_type_name;
+use crate::checker::Promise;
+use crate::event_queue::SimEvent;
 use crate::network::{DatagramFaultEffects, DatagramMetadata};
 use crate::sim_node::{NodeIndex, PauseState, PausedDelivery, SimNode};
-use crate::event_queue::SimEvent;
 use crate::simulation::{CapturedDatagram, Simulation};
+use crate::traffic_counts::message_type_name;
 
 /// The number of transmissions in a single step at which the node is considered to be in a livelock.
 const MAX_TRANSMITS_PER_STEP: u32 = 1_000_000;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tidings_core::Moment;
 
-use crate::sim_node::{NodeIndex, SimNode};
 use crate::event_queue::SimEvent;
+use crate::sim_node::{NodeIndex, SimNode};
 use crate::simulation::Simulation;
 
 /// The capacity of a simulated host, and the CPU cost of its nodes' work.
@@ -113,7 +113,8 @@ impl Simulation {
     pub(crate) fn queue_for_processor(&mut self, node_index: NodeIndex, event: SimEvent) -> Option<SimEvent> {
         let now = self.now;
         let node = &mut self.nodes[node_index.0];
-        let Some(host) = node.cpu_scheduling.host.filter(|_| node.core.is_some() && node.pause.is_none()) else {
+        let Some(host) = node.cpu_scheduling.host.filter(|_| node.core.is_some() && node.pause.is_none())
+        else {
             return Some(event);
         };
         match event {

@@ -6,31 +6,31 @@
 //! run in insertion order. The same random seed therefore produces the same [trace](Simulation::trace), byte
 //! for byte, on every machine.
 
-pub mod invariant_checker;
+pub mod checker;
 pub mod model;
 pub mod scenario;
 
 mod compat;
-mod traffic_counts;
 mod core_driver;
+mod event_queue;
 mod host_cpu_scheduler;
 mod network;
-mod sim_node;
 mod node_control;
-mod run_observer;
-mod event_queue;
-mod simulation;
-mod sim_streams;
-mod pubsub;
-mod simulation_trace;
 mod preconverged_cluster;
+mod pubsub;
+mod run_observer;
+mod sim_node;
+mod sim_streams;
+mod simulation;
+mod simulation_trace;
+mod traffic_counts;
 
-pub use traffic_counts::TrafficCounts;
 pub use host_cpu_scheduler::{Host, HostId};
 pub use network::{LinkFault, Links, Network, PerMille, Rule, RuleId, StreamFault};
+pub use pubsub::SubscriberId;
 pub use sim_node::{DiskAfterCrash, NodeIndex, PausedDelivery, RequestAnswer};
 pub use simulation::{CapturedDatagram, Simulation};
-pub use pubsub::SubscriberId;
+pub use traffic_counts::TrafficCounts;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -156,7 +156,8 @@ impl Network {
         effects
     }
 
-    /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue is full.
+    /// Delays a datagram behind the earlier ones on a link with limited bandwidth, or drops it if the queue
+    /// is full.
     fn apply_bandwidth_limit(&mut self, datagram: DatagramMetadata, effects: &mut DatagramFaultEffects) {
         const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
         let Some(bandwidth) = self.bandwidth else { return };

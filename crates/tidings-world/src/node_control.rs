@@ -13,7 +13,7 @@ use tidings_core::{
     RemoveError, RemovedNode, Request, RequestError, RequestId, Time, Value, Version, WriteError,
 };
 
-use crate::invariant_checker::WriteBatch;
+use crate::checker::WriteBatch;
 use crate::host_cpu_scheduler::NodeSchedulingState;
 use crate::sim_node::{DiskAfterCrash, NodeIndex, PauseState, PausedDelivery, SimNode};
 use crate::simulation::Simulation;
@@ -411,8 +411,8 @@ impl Simulation {
         self.boot(node_index);
     }
 
-    /// Delivers everything that is sent to `address` to a node, as port forwarding does. The node still sends from
-    /// its own address.
+    /// Delivers everything that is sent to `address` to a node, as port forwarding does. The node still sends
+    /// from its own address.
     pub fn forward_address(&mut self, address: SocketAddr, node_index: NodeIndex) {
         self.address_overrides.insert(address, node_index);
     }

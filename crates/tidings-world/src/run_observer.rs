@@ -91,7 +91,13 @@ impl RunObserver {
         self.write_tracker.on_write(sim, &self.traffic_meter, write);
     }
 
-    pub(crate) fn on_change_request(&mut self, id: RequestId, requester: NodeIndex, owner: NodeIndex, key: &str) {
+    pub(crate) fn on_change_request(
+        &mut self,
+        id: RequestId,
+        requester: NodeIndex,
+        owner: NodeIndex,
+        key: &str,
+    ) {
         self.change_requests
             .push((id, RequestResult { requester, owner, key: key.to_owned(), answer: None }));
     }

@@ -27,9 +27,9 @@
 //! ```
 
 mod action_execution;
-mod toml_file;
 mod runner;
 mod step;
+mod toml_file;
 mod validate;
 
 use std::time::Duration;
@@ -40,9 +40,9 @@ use tidings_core::{Config, Mode, RequestPolicy, RumorSpread};
 pub use crate::run_observer::{
     Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
 };
-pub use toml_file::{ScenarioFile, Setup};
 pub use runner::{Outcome, run, run_with_trace};
 pub use step::{Action, LossDirection, Step, StreamFaultKind, WritePrecondition};
+pub use toml_file::{ScenarioFile, Setup};
 
 /// A simulation scenario: the cluster's settings, and the timed steps that inject faults and writes. Times
 /// are measured from the start of the simulation.

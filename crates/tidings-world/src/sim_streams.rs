@@ -10,9 +10,9 @@ use std::time::Duration;
 use tidings_core::wire::{FrameDecoder, frame};
 use tidings_core::{Gossiper, Message, MessageSource, Moment, StreamEnd, StreamId};
 
+use crate::event_queue::SimEvent;
 use crate::network::StreamFault;
 use crate::sim_node::NodeIndex;
-use crate::event_queue::SimEvent;
 use crate::simulation::Simulation;
 
 /// One end of a stream, identified by the node, that node's boot count and its local stream id.

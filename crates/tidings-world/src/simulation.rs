@@ -11,16 +11,16 @@ use std::time::Duration;
 use tidings_core::{Event, Gossiper, Interner, Moment, NodeId, NodeName, Rng, VersionedValue};
 use tidings_encryption::Keyring;
 
-use crate::invariant_checker::{Checker, Violation};
-use crate::traffic_counts::TrafficCounts;
+use crate::checker::{Checker, Violation};
+use crate::event_queue::{EventQueue, SimEvent};
 use crate::host_cpu_scheduler::HostScheduler;
 use crate::network::Network;
-use crate::sim_node::{NodeIndex, RequestAnswer, SimNode};
-use crate::run_observer::RunObserver;
-use crate::event_queue::{EventQueue, SimEvent};
-use crate::sim_streams::StreamTable;
 use crate::pubsub::Subscription;
+use crate::run_observer::RunObserver;
+use crate::sim_node::{NodeIndex, RequestAnswer, SimNode};
+use crate::sim_streams::StreamTable;
 use crate::simulation_trace::SimulationTrace;
+use crate::traffic_counts::TrafficCounts;
 
 /// A copy of a datagram, captured as it entered the simulated network.
 #[derive(Debug, Clone)]

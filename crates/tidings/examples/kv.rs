@@ -81,7 +81,13 @@ async fn get_replica(
     State(store): State<Arc<Store>>,
     Path(key): Path<String>,
 ) -> Result<Vec<u8>, StatusCode> {
-    store.local_replicas.lock().expect("the lock is not poisoned").get(&key).cloned().ok_or(StatusCode::NOT_FOUND)
+    store
+        .local_replicas
+        .lock()
+        .expect("the lock is not poisoned")
+        .get(&key)
+        .cloned()
+        .ok_or(StatusCode::NOT_FOUND)
 }
 
 #[tokio::main]

@@ -15,7 +15,7 @@ use tidings_services::{
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::node::{NodeKeepAliveGuard, Node};
+use crate::node::{Node, NodeKeepAliveGuard};
 use crate::services::Services;
 
 /// A client-side load balancer, which picks an instance of one service for each request. Created by

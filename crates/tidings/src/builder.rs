@@ -27,10 +27,10 @@ use tokio::net::TcpListener;
 
 use self::initial_state::InitialStateError;
 use crate::change_request_handler::ChangeRequestHandler;
+use crate::cluster_queries;
 use crate::error::Error;
 use crate::memory_network::Network;
 use crate::net;
-use crate::cluster_queries;
 use crate::seeds;
 use crate::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
 use crate::status::Encryption;
@@ -137,7 +137,10 @@ impl Builder {
 ///
 /// This is the first address in `advertise` that is not link-local and whose IP version the socket supports,
 /// or `local` itself if `advertise` is empty. Port 0 is replaced by the socket's port.
-pub(crate) fn choose_advertised_address(advertise: &[SocketAddr], local: SocketAddr) -> Result<SocketAddr, Error> {
+pub(crate) fn choose_advertised_address(
+    advertise: &[SocketAddr],
+    local: SocketAddr,
+) -> Result<SocketAddr, Error> {
     let mut candidates = advertise.iter().copied().map(seeds::canonical_address);
     let is_link_local =
         |address: &SocketAddr| matches!(address.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());

@@ -25,7 +25,8 @@ pub(crate) struct Clock {
     /// The Unix time at which this clock started, recalculated after each jump of the wall clock. A system
     /// suspend counts as a jump.
     wall_clock_at_start: Duration,
-    /// Whether the wall clock has jumped since the last call of [`take_clock_jump_flag`](Self::take_clock_jump_flag).
+    /// Whether the wall clock has jumped since the last call of
+    /// [`take_clock_jump_flag`](Self::take_clock_jump_flag).
     has_wall_clock_jumped: bool,
     /// A tokio instant and the Unix time at that instant, if the wall clock follows tokio's clock. This is
     /// set on an in-memory network, where hours of virtual time can pass at once. `None` means the system's

@@ -334,9 +334,9 @@ pub(crate) fn classify_non_responders(
 ) -> (Vec<NodeName>, Vec<NodeName>) {
     let descriptions = core.descriptions();
     let supports_queries = |name: &NodeName| {
-        descriptions
-            .get(name)
-            .is_some_and(|description| NodeDescription::from_value(description).level >= MIN_QUERY_FEATURE_LEVEL)
+        descriptions.get(name).is_some_and(|description| {
+            NodeDescription::from_value(description).level >= MIN_QUERY_FEATURE_LEVEL
+        })
     };
     let live_members =
         core.members(now.moment).into_iter().filter(|member| member.standing == MemberState::Live);

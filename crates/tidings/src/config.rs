@@ -1,7 +1,7 @@
 //! Types and helpers for the settings of a [`Builder`](crate::Builder).
 //!
-//! The defaults suit most clusters. [`Mode`] selects push, pull or push-pull anti-entropy, and [`RumorSpread`]
-//! selects how new updates are spread between gossip rounds.
+//! The defaults suit most clusters. [`Mode`] selects push, pull or push-pull anti-entropy, and
+//! [`RumorSpread`] selects how new updates are spread between gossip rounds.
 
 pub use tidings_core::{ConfigError, Mode, ParseModeError, RumorSpread, RumorSpreadError, RumorStopRule};
 

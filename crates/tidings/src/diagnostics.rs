@@ -14,9 +14,9 @@
 
 pub use tidings_core::{ArrivalPath, NodeView, StreamEnd, TraceArrival};
 
+pub use crate::cluster_queries::{ClusterViews, Trace};
 pub use crate::doctor::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 pub use crate::gossip_exchange_log::Exchange;
-pub use crate::cluster_queries::{ClusterViews, Trace};
 pub use crate::status::{
     BlockedStream, Contact, Counters, DiskHealth, Encryption, SeedContact, Status, Traffic, UnknownEncryption,
 };

@@ -32,8 +32,8 @@
 mod damage_report;
 #[cfg(test)]
 mod fake_disk;
-mod file_system;
 mod file_formats;
+mod file_system;
 pub(crate) mod fsync;
 mod journal;
 mod preflight_check;
@@ -53,7 +53,7 @@ use crate::error::Error;
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 pub(crate) use damage_report::DamageReport;
 use damage_report::RecoverableDamage;
-use file_system::{FileSystem, OsDirectory, indicates_damaged_file, add_file_name_context};
+use file_system::{FileSystem, OsDirectory, add_file_name_context, indicates_damaged_file};
 use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
 pub(crate) use preflight_check::check_data_dir_usable;
 
@@ -222,8 +222,10 @@ impl Disk {
             return Ok(());
         }
         let damage_error = |message| io::Error::new(io::ErrorKind::InvalidData, message);
-        let newest =
-            self.scan_state_slots()?.newest.ok_or_else(|| damage_error("both copies of the state are damaged"))?;
+        let newest = self
+            .scan_state_slots()?
+            .newest
+            .ok_or_else(|| damage_error("both copies of the state are damaged"))?;
         let journal =
             self.files.read(JOURNAL_FILE).map_err(add_file_name_context(JOURNAL_FILE))?.unwrap_or_default();
         match journal::replay(&*self.files, &journal, newest.snapshot_sequence, newest.saved_state) {
@@ -242,7 +244,11 @@ impl Disk {
     pub(crate) fn save_peer_addresses(&self, peers: &[SocketAddr]) -> io::Result<()> {
         // A crash may have left a longer temporary file, and `write` does not truncate.
         self.files.remove(NODE_LIST_TEMP_FILE)?;
-        self.files.write(NODE_LIST_TEMP_FILE, 0, &file_formats::encode_checksummed_file(&file_formats::encode_peer_addresses(peers)))?;
+        self.files.write(
+            NODE_LIST_TEMP_FILE,
+            0,
+            &file_formats::encode_checksummed_file(&file_formats::encode_peer_addresses(peers)),
+        )?;
         self.files.rename(NODE_LIST_TEMP_FILE, PEER_ADDRESSES_FILE)?;
         self.files.sync_directory()
     }
@@ -259,7 +265,8 @@ impl Disk {
     /// report missing nodes in the status.
     fn load_member_names(&self, damage: &mut DamageReport) -> Vec<NodeName> {
         let Some(bytes) = self.read_node_list(MEMBER_NAMES_FILE, damage) else { return Vec::new() };
-        let Some(text) = file_formats::decode_checksummed_file(&bytes).and_then(|text| std::str::from_utf8(text).ok())
+        let Some(text) =
+            file_formats::decode_checksummed_file(&bytes).and_then(|text| std::str::from_utf8(text).ok())
         else {
             self.discard_node_list(MEMBER_NAMES_FILE, &io::ErrorKind::InvalidData.into(), damage);
             return Vec::new();
@@ -278,7 +285,9 @@ impl Disk {
             // replaced it by then.
             let _ = self.quarantine_file(file);
         }
-        damage.recoverable_damage.push(RecoverableDamage::UnusableNodeListFile { file, error: error.to_string() });
+        damage
+            .recoverable_damage
+            .push(RecoverableDamage::UnusableNodeListFile { file, error: error.to_string() });
     }
 
     /// Reads both state files (slots) without modifying them. Fails if one slot is unreadable and the other
@@ -319,7 +328,9 @@ impl Disk {
     ) -> io::Result<Option<SavedState>> {
         let journal_contents = self.read_journal(damage)?;
         let journal = journal_contents.as_deref().unwrap_or_default();
-        let Some(NewestStateSlot { index: slot_index, snapshot_sequence: sequence, saved_state: saved, .. }) = slot_scan.newest
+        let Some(NewestStateSlot {
+            index: slot_index, snapshot_sequence: sequence, saved_state: saved, ..
+        }) = slot_scan.newest
         else {
             for file in slot_scan.damaged_files {
                 damage.quarantined_files.push(self.quarantine_file(file)?);
@@ -330,7 +341,8 @@ impl Disk {
         if slot_scan.intact_slot_count < STATE_SLOT_FILES.len() {
             damage.recoverable_damage.push(RecoverableDamage::DamagedStateSlot);
         }
-        *self.lock_write_position() = NextWritePosition { next_state_slot: 1 - slot_index, snapshot_sequence: sequence, journal: None };
+        *self.lock_write_position() =
+            NextWritePosition { next_state_slot: 1 - slot_index, snapshot_sequence: sequence, journal: None };
         if journal_contents.is_none() {
             return Ok(Some(saved));
         }
@@ -342,7 +354,8 @@ impl Disk {
                 damage.recoverable_damage.push(RecoverableDamage::LostJournalRecords);
             }
         }
-        journal::clear_if_stale(&*self.files, journal, sequence).map_err(add_file_name_context(JOURNAL_FILE))?;
+        journal::clear_if_stale(&*self.files, journal, sequence)
+            .map_err(add_file_name_context(JOURNAL_FILE))?;
         Ok(Some(saved))
     }
 
@@ -352,7 +365,9 @@ impl Disk {
         // succeeds on network storage.
         let read_result = self.files.read(JOURNAL_FILE).or_else(|error| {
             let bytes = self.files.read(JOURNAL_FILE)?;
-            damage.recoverable_damage.push(RecoverableDamage::JournalReadRetried { error: error.to_string() });
+            damage
+                .recoverable_damage
+                .push(RecoverableDamage::JournalReadRetried { error: error.to_string() });
             Ok(bytes)
         });
         match read_result {
@@ -391,7 +406,8 @@ impl Disk {
 
     fn load_peer_addresses(&self, damage: &mut DamageReport) -> io::Result<Vec<SocketAddr>> {
         let Some(bytes) = self.read_node_list(PEER_ADDRESSES_FILE, damage) else { return Ok(Vec::new()) };
-        let peers = file_formats::decode_checksummed_file(&bytes).and_then(file_formats::decode_peer_addresses);
+        let peers =
+            file_formats::decode_checksummed_file(&bytes).and_then(file_formats::decode_peer_addresses);
         if peers.is_none() {
             damage.quarantined_files.push(self.quarantine_file(PEER_ADDRESSES_FILE)?);
         }

@@ -4,10 +4,10 @@
 //! They test the local port, key file and data directory as a start would, and then probe every address of
 //! every seed. No node is started, and none needs to be running on this machine.
 
+mod connectivity_prober;
 mod diagnosis;
 mod diagnostic_socket;
 mod probe_target;
-mod connectivity_prober;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,10 +25,10 @@ use crate::error::Error;
 use crate::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
 
+use connectivity_prober::Prober;
 pub use diagnosis::{AddressDiagnosis, ClockDifference, Diagnosis, SeedDiagnosis, StreamDiagnosis};
 use diagnostic_socket::ProbeSocket;
 use probe_target::ProbeTarget;
-use connectivity_prober::Prober;
 
 /// The settings of the node to diagnose, taken from its builder.
 #[derive(Debug)]
@@ -63,8 +63,8 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     let max_datagram_bytes = config.datagram;
     let mut startup_errors = Vec::new();
     let probe_socket = ProbeSocket::open(listen)?;
-    let advertised =
-        choose_advertised_address(&settings.advertise, probe_socket.listen_address).unwrap_or_else(|error| {
+    let advertised = choose_advertised_address(&settings.advertise, probe_socket.listen_address)
+        .unwrap_or_else(|error| {
             startup_errors.push(error);
             probe_socket.listen_address
         });
@@ -98,8 +98,9 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
     let own_address = probe_socket.bind_error.is_none().then_some(advertised);
     let targets = prober.probe_all(&probe_socket.socket, own_address).await;
 
-    let generation_at =
-        |address| targets.iter().find(|target| target.address == address)?.responder_generation_if_named(&name);
+    let generation_at = |address| {
+        targets.iter().find(|target| target.address == address)?.responder_generation_if_named(&name)
+    };
     let running_generation: Option<Generation> = port_owner.and_then(generation_at);
     startup_errors.extend(probe_socket.bind_error);
     if running_generation.is_some() {
@@ -107,12 +108,15 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         startup_errors.retain(|fault| !fault.is_port_or_data_dir_in_use());
     }
     let is_name_conflict = |target: &&ProbeTarget| {
-        target.responder_generation_if_named(&name).is_some_and(|generation| Some(generation) != running_generation)
+        target
+            .responder_generation_if_named(&name)
+            .is_some_and(|generation| Some(generation) != running_generation)
     };
     let conflicting_address = targets.iter().find(is_name_conflict).map(|target| target.address);
     let diagnose_address = |address: SocketAddr| {
         let target = targets.iter().find(|target| target.address == address)?;
-        let is_this_node = running_generation.is_some() && target.responder_generation_if_named(&name) == running_generation;
+        let is_this_node =
+            running_generation.is_some() && target.responder_generation_if_named(&name) == running_generation;
         Some(target.to_diagnosis(is_this_node))
     };
     let seeds = resolved_seeds
@@ -157,6 +161,7 @@ async fn default_listen_address(resolved_seeds: &[(String, io::Result<Vec<Socket
         .iter()
         .filter_map(|(seed, addresses)| Some((seed.clone(), addresses.as_ref().ok()?.clone())));
     let usable_seeds = usable_seeds.filter(|(_, addresses)| !addresses.is_empty()).collect();
-    let (_sender, mut receiver) = watch::channel(ResolvedSeeds { seeds: usable_seeds, has_looked_up_all: true });
+    let (_sender, mut receiver) =
+        watch::channel(ResolvedSeeds { seeds: usable_seeds, has_looked_up_all: true });
     seeds::default_listen_address(&mut receiver, false).await
 }

@@ -2,11 +2,11 @@
 //!
 //! The event loop waits for sockets, timers, the disk and commands from `Node` handles, passes each input to
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
-//! only the fields they need: `Transmitter`, `StateSaver`, `KeyManager` and `AddressUpdater`.
+//! only the fields they need: `Transmitter`, `StateSaver`, `KeyringManager` and `AddressUpdater`.
 
-mod pending_replies;
 mod keyring_manager;
 pub(crate) mod local_address;
+mod pending_replies;
 mod persistence;
 mod seed_retry_socket;
 mod transmitter;
@@ -29,23 +29,23 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::change_request_handler::{DecidedChangeRequest, ChangeRequestHandler};
+use crate::change_request_handler::{ChangeRequestHandler, DecidedChangeRequest};
 use crate::clock::Clock;
+use crate::cluster_queries::{PendingQueries, QueryReplyReceiver};
 use crate::disk::{DamageReport, Disk};
 use crate::encryption::{Encryptor, KeyReload, ReloadedKeys};
 use crate::error::Error;
-use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::fault_injection::FaultInjector;
+use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::key_file::KeyChange;
 use crate::live_nodes::LiveSnapshot;
-use crate::cluster_queries::{PendingQueries, QueryReplyReceiver};
+use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::resource_reservations::{ExclusiveResource, ResourceReservation};
 use crate::seeds::contact_attempts;
 use crate::seeds::join_status::SeedWarningLogThrottle;
 use crate::seeds::{self, ContactPoints, ResolvedSeeds, Seed, canonical_address, map_to_socket_family};
 use crate::socket::{DatagramSocket, Sockets, StreamListener};
-use crate::status_builder::{DriverStats, DriverStateView};
-use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent, PeerStreams};
+use crate::status_builder::{DriverStateView, DriverStats};
 use crate::topics::{StartPosition, SubscriptionInboxAndWakeup, Subscriptions};
 use crate::transport::ByteStream;
 
@@ -392,8 +392,8 @@ impl Driver {
     }
 
     /// Spawns the driver as a tokio task.
-    // An `async fn` is compiled by the crate that polls it. This function is not `async`, so the loop is compiled once,
-    // with the optimisation of this crate.
+    // An `async fn` is compiled by the crate that polls it. This function is not `async`, so the loop is
+    // compiled once, with the optimisation of this crate.
     #[inline(never)]
     pub(crate) fn spawn(self) {
         tokio::spawn(self.run());
@@ -477,8 +477,12 @@ impl Driver {
         self.state_saver().save_peers();
         let [(_, live_count), ..] = self.core.member_counts();
         self.contact_points.is_node_isolated.set(live_count <= 1);
-        let view =
-            DriverStateView { core: &self.core, now: self.clock.now(), stats: &self.stats, events: &self.events };
+        let view = DriverStateView {
+            core: &self.core,
+            now: self.clock.now(),
+            stats: &self.stats,
+            events: &self.events,
+        };
         let warning = view.silent_seeds_warning();
         self.seed_warning_log.log_if_due(warning.as_deref());
     }
@@ -650,7 +654,12 @@ impl Driver {
 
     /// Receives up to [`MAX_RECEIVE_BATCH`] datagrams from the main socket or the seed socket. A socket error
     /// is counted and starts a short backoff, but does not stop the node.
-    async fn receive_datagram_batch(&mut self, readable: io::Result<()>, is_seed_socket: bool, buffer: &mut [u8]) {
+    async fn receive_datagram_batch(
+        &mut self,
+        readable: io::Result<()>,
+        is_seed_socket: bool,
+        buffer: &mut [u8],
+    ) {
         self.receive_paused_until = None;
         let mut result = readable;
         for _ in 0..MAX_RECEIVE_BATCH {

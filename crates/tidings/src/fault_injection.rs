@@ -46,7 +46,8 @@ impl NetworkFaults {
     }
 
     /// Blocks traffic like [`cut`](Self::cut), but takes any iterator of addresses. On an in-memory network,
-    /// [`Network::cut`](crate::testing::Network::cut) is simpler: it takes node names, and blocks both directions.
+    /// [`Network::cut`](crate::testing::Network::cut) is simpler: it takes node names, and blocks both
+    /// directions.
     #[must_use]
     pub fn cut_off(self, addresses: impl IntoIterator<Item = SocketAddr>) -> Self {
         self.cut(addresses.into_iter().collect::<BTreeSet<_>>())

@@ -2,8 +2,9 @@
 //!
 //! A program starts a [`Node`], which runs as a task on tokio. Each node owns a set of versioned keys that no
 //! other node can change. Once per interval, it exchanges updates with a random peer, as in Cassandra's
-//! Gossiper and the Scuttlebutt protocol. Every node therefore learns every node's keys in about log N rounds,
-//! and finds out which nodes are live. The cluster converges again after crashes, restarts and partitions.
+//! Gossiper and the Scuttlebutt protocol. Every node therefore learns every node's keys in about log N
+//! rounds, and finds out which nodes are live. The cluster converges again after crashes, restarts and
+//! partitions.
 //!
 //! # Example
 //!
@@ -76,38 +77,38 @@ mod balancer;
 mod builder;
 mod change_request_handler;
 mod clock;
+mod cluster_queries;
 mod compat;
 mod disk;
 mod doctor;
-mod service_drain;
 mod driver;
 mod encryption;
 mod error;
 mod event_reader;
-mod gossip_exchange_log;
 mod fault_injection;
+mod gossip_exchange_log;
+mod instance_load_reports;
 mod key_file;
 mod live_nodes;
 mod live_service;
-mod instance_load_reports;
 mod memory_network;
 #[doc(hidden)]
 pub mod net;
 mod node;
-mod simulated_packet_loss;
-mod cluster_queries;
-mod stream_adapter;
+mod peer_streams;
 mod recent_message_drops;
 mod resource_reservations;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
+mod service_drain;
+mod simulated_packet_loss;
 mod socket;
 mod socket_errors;
+mod state_watch;
 mod status;
 mod status_builder;
-mod peer_streams;
-mod state_watch;
+mod stream_adapter;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,

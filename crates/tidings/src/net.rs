@@ -27,7 +27,8 @@ pub fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 /// Fails if the operating system cannot create the socket or bind the address.
 pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = dual_stack_socket(address, Type::STREAM)?;
-    // As std and tokio do, so that connections in TIME_WAIT don't block a restart. On Windows, it would allow hijacking.
+    // As std and tokio do, so that connections in TIME_WAIT don't block a restart. On Windows, it would allow
+    // hijacking.
     #[cfg(not(windows))]
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
@@ -48,13 +49,15 @@ fn dual_stack_socket(address: SocketAddr, socket_type: Type) -> io::Result<Socke
     Ok(socket)
 }
 
-/// Returns the address from which this machine would send to `destination`, or `None` without a route. Sends nothing.
+/// Returns the address from which this machine would send to `destination`, or `None` without a route. Sends
+/// nothing.
 #[must_use]
 pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
     crate::seeds::source_ip_for(destination)
 }
 
-/// Formats `address` as a shell argument for `--listen` or `--seed`. The default port and port 0 are left out.
+/// Formats `address` as a shell argument for `--listen` or `--seed`. The default port and port 0 are left
+/// out.
 #[must_use]
 pub fn address_argument(address: SocketAddr) -> String {
     let port = match address.port() {

@@ -39,8 +39,8 @@ use tokio::time::{Instant, sleep};
 use crate::driver::Command;
 use crate::driver::local_address::SharedAdvertisedAddress;
 use crate::error::Error;
-use crate::live_nodes::LiveSnapshot;
 use crate::instance_load_reports::LoadReports;
+use crate::live_nodes::LiveSnapshot;
 use crate::memory_network::Network;
 use crate::rate_limit::RateLimitRegistry;
 use crate::status_builder::DriverStateView;
@@ -94,10 +94,11 @@ use crate::status_builder::DriverStateView;
 ///
 /// # Shutdown
 /// The node runs until [`leave`](Self::leave) or [`stop`](Self::stop) is called, or the last handle is
-/// dropped. [`Services`](crate::service_discovery::Services) and [`Balancer`](crate::service_discovery::Balancer) count as handles unless they are
-/// [detached](crate::service_discovery::Balancer::detached); other readers do not. Only `leave` announces the shutdown, so to
-/// other nodes anything else looks like a crash. A node also stops by itself if another process uses its
-/// name: see [`name_conflict_error`](Self::name_conflict_error).
+/// dropped. [`Services`](crate::services::Services) and
+/// [`Balancer`](crate::services::Balancer) count as handles unless they are
+/// [detached](crate::services::Balancer::detached); other readers do not. Only `leave` announces the
+/// shutdown, so to other nodes anything else looks like a crash. A node also stops by itself if another
+/// process uses its name: see [`name_conflict_error`](Self::name_conflict_error).
 ///
 /// Once `leave` or `stop` has returned, nothing more is written to the [data
 /// directory](crate::Builder::data_dir). If the last handle is dropped instead, a disk write in progress

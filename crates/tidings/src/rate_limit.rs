@@ -127,7 +127,8 @@ impl RateLimit {
             is_idle: false,
             needs_initial_share: true,
         });
-        let limit = Self(Arc::new(SharedRateLimit { name: name.to_owned(), state, sync_task_signal: task_signal }));
+        let limit =
+            Self(Arc::new(SharedRateLimit { name: name.to_owned(), state, sync_task_signal: task_signal }));
         Ok(node.rate_limits().insert_or_get(limit, per_second))
     }
 
@@ -146,7 +147,10 @@ impl RateLimit {
         if std::mem::take(&mut state.is_idle) {
             self.0.sync_task_signal.wake.notify_one();
         }
-        state.local_quota.as_mut().map_or(Err(RETRY_DELAY_AFTER_STOP), |quota| quota.try_acquire(permits, now))
+        state
+            .local_quota
+            .as_mut()
+            .map_or(Err(RETRY_DELAY_AFTER_STOP), |quota| quota.try_acquire(permits, now))
     }
 
     /// Admits a request that costs `permits`, waiting up to `timeout` if necessary. Waiting smooths out

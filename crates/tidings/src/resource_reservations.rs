@@ -71,7 +71,8 @@ pub(crate) async fn retry_while_in_use<T, F: Future<Output = Result<T, Error>>>(
     loop {
         // The reservation is checked first, because the other node may release it just after `acquire` has
         // failed.
-        let timeout = if resource.is_reserved() { IN_PROCESS_RELEASE_TIMEOUT } else { EXTERNAL_RELEASE_TIMEOUT };
+        let timeout =
+            if resource.is_reserved() { IN_PROCESS_RELEASE_TIMEOUT } else { EXTERNAL_RELEASE_TIMEOUT };
         match acquire().await {
             Err(error) if error.is_port_or_data_dir_in_use() && started_at.elapsed() < timeout => {
                 sleep(Duration::from_millis(5)).await;

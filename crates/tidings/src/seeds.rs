@@ -5,9 +5,9 @@
 //! determine the default listen address.
 
 pub(crate) mod contact_attempts;
-mod system_dns_config;
 mod dns_srv;
 pub(crate) mod join_status;
+mod system_dns_config;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -183,13 +183,16 @@ const REMOTE_SEED_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// An unresponsive DNS server delays the start by at most 2.2 seconds, and by less if another seed has an
 /// address.
-pub(crate) async fn wait_for_initial_addresses(resolved: &mut watch::Receiver<ResolvedSeeds>) -> Vec<SocketAddr> {
+pub(crate) async fn wait_for_initial_addresses(
+    resolved: &mut watch::Receiver<ResolvedSeeds>,
+) -> Vec<SocketAddr> {
     let has_any_address = |seeds: &ResolvedSeeds| {
         seeds.has_looked_up_all || seeds.seeds.iter().any(|(_, addresses)| !addresses.is_empty())
     };
     // A timeout is not an error: the node starts with the addresses that were found by then.
     let _ = timeout(FIRST_SEED_RESOLVE_TIMEOUT, resolved.wait_for(has_any_address)).await;
-    let _ = timeout(REMAINING_SEEDS_RESOLVE_TIMEOUT, resolved.wait_for(|seeds| seeds.has_looked_up_all)).await;
+    let _ =
+        timeout(REMAINING_SEEDS_RESOLVE_TIMEOUT, resolved.wait_for(|seeds| seeds.has_looked_up_all)).await;
     resolved.borrow_and_update().addresses()
 }
 
@@ -335,12 +338,16 @@ impl ResolveSchedule {
                 self.failure_logged_at = None;
             }
             Err(error) => {
-                self.retry_delay = if self.retry_delay == MAX_RESOLVE_INTERVAL && self.failure_logged_at.is_none() {
-                    MIN_RESOLVE_INTERVAL
-                } else {
-                    (2 * self.retry_delay).min(MAX_RESOLVE_INTERVAL)
-                };
-                if self.failure_logged_at.is_none_or(|warned_at| now - warned_at >= RESOLVE_FAILURE_LOG_INTERVAL) {
+                self.retry_delay =
+                    if self.retry_delay == MAX_RESOLVE_INTERVAL && self.failure_logged_at.is_none() {
+                        MIN_RESOLVE_INTERVAL
+                    } else {
+                        (2 * self.retry_delay).min(MAX_RESOLVE_INTERVAL)
+                    };
+                if self
+                    .failure_logged_at
+                    .is_none_or(|warned_at| now - warned_at >= RESOLVE_FAILURE_LOG_INTERVAL)
+                {
                     tracing::warn!(%seed, %error, "the name of a seed was not found: it is looked up again later");
                     self.failure_logged_at = Some(now);
                 }
@@ -409,7 +416,8 @@ pub(crate) async fn default_listen_address(
         let has_no_route =
             !remote_addresses.is_empty() && remote_addresses.iter().all(|to| source_ip_for(*to).is_none());
         let should_wait = has_unresolved_names || (wait_for_network && has_no_route);
-        let has_waited_for_remote_seed = own_address.is_some() && started_at.elapsed() >= REMOTE_SEED_WAIT_TIMEOUT;
+        let has_waited_for_remote_seed =
+            own_address.is_some() && started_at.elapsed() >= REMOTE_SEED_WAIT_TIMEOUT;
         if !should_wait || has_waited_for_remote_seed {
             let ip = own_address.map_or(Ipv4Addr::LOCALHOST.into(), SocketAddr::ip);
             return (ip, DEFAULT_PORT).into();

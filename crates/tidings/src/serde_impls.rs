@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use serde::{Serialize, Serializer};
 use tidings_core::{NodeName, Topic, Value};
 
-use crate::node::KeyRecord;
 use crate::cluster_queries::{ClusterViews, Query, Trace};
+use crate::node::KeyRecord;
 use crate::status::{DiskHealth, Encryption};
 use crate::topics::Delivery;
 

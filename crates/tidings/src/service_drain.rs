@@ -9,10 +9,10 @@ use std::time::Duration;
 use tidings_core::{Key, Lifetime, NodeName, Topic, Value};
 use tidings_services::{Health, Registration, mark_drained};
 
+use crate::cluster_queries;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::{Node, WRITE_RETRY_TIMEOUT};
-use crate::cluster_queries;
 
 /// Which nodes have confirmed that an instance is out of service. Returned by [`Node::drain`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -96,7 +96,9 @@ impl Node {
             .await;
         let known_by = responders.iter().filter(|name| *name != self.name()).cloned().collect();
         let (silent, older) = self
-            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| {
+                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+            })
             .await?;
         Ok(DrainReport { known_by, silent, older })
     }

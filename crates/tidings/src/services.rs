@@ -1,7 +1,7 @@
 //! Service discovery and client-side load balancing.
 //!
-//! A node offers an instance of a service by passing a [`Registration`] to [`Node::register`]. The instance is
-//! a key under `service/` in that node's state, so gossip carries it to all nodes and a lookup needs no
+//! A node offers an instance of a service by passing a [`Registration`] to [`Node::register`]. The instance
+//! is a key under `service/` in that node's state, so gossip carries it to all nodes and a lookup needs no
 //! network traffic. A [`Directory`] combines these keys with the failure detector's verdicts.
 //!
 //! | To | Use |
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::error::Error;
-use crate::node::{NodeKeepAliveGuard, Node, WeakNode};
+use crate::node::{Node, NodeKeepAliveGuard, WeakNode};
 
 pub use tidings_services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, InvalidRegistration, Label, LabelError, Load,
@@ -28,8 +28,8 @@ pub use tidings_services::{
 };
 
 pub use crate::balancer::{Balancer, PickedInstance};
-pub use crate::service_drain::DrainReport;
 pub use crate::live_service::LiveService;
+pub use crate::service_drain::DrainReport;
 
 /// A reader of the instances of all services in the cluster. Created by [`Node::services`].
 ///
@@ -210,7 +210,8 @@ impl Services {
     ///
     /// The first call compares against the instances at the time when this reader was created, so it waits
     /// for a change. In contrast, [`next`](Self::next) and
-    /// [`LiveNodesWatcher::changed`](crate::membership::LiveNodesWatcher::changed) return at once on their first call.
+    /// [`LiveNodesWatcher::changed`](crate::membership::LiveNodesWatcher::changed) return at once on their
+    /// first call.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.

@@ -1,6 +1,6 @@
 //! The types in which a node reports on itself: [`Status`] and its parts.
 //!
-//! They are plain data, which `status_report` fills in. With the `serde` feature, they serialise as in the
+//! They are plain data, which `status_builder` fills in. With the `serde` feature, they serialise as in the
 //! agent's HTTP API. The [`Encryption`] setting is defined here too.
 
 use std::collections::BTreeMap;

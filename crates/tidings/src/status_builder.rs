@@ -1,7 +1,7 @@
 //! Builds the node's [`Status`], including its warnings, from the core and the driver's statistics.
 //!
-//! [`DriverStats`] holds what only the driver knows, such as traffic counters and I/O errors. [`DriverStateView`]
-//! combines those statistics with the core for read-only inspection.
+//! [`DriverStats`] holds what only the driver knows, such as traffic counters and I/O errors.
+//! [`DriverStateView`] combines those statistics with the core for read-only inspection.
 
 mod state_transfer_warnings;
 
@@ -403,8 +403,9 @@ impl DriverStateView<'_> {
     /// Returns a warning if this node and its peers disagree about encryption: a peer uses a key that this
     /// node lacks, or only one side encrypts.
     fn key_mismatch_warning(&self, dropped: &BTreeMap<&'static str, u64>) -> Option<String> {
-        let recent_count =
-            |reason| self.stats.recent_message_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0));
+        let recent_count = |reason| {
+            self.stats.recent_message_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0))
+        };
         let own_keys = self.stats.key_fingerprints.join(", ");
         // This node may have received the key since the other node reported it.
         let peer_key = self.stats.unknown_peer_key_fingerprint.as_deref();
@@ -434,12 +435,16 @@ impl DriverStateView<'_> {
     /// nodes that reject this one.
     fn rejected_datagram_warnings(&self, dropped: &BTreeMap<&'static str, u64>) -> Vec<String> {
         let cluster = &self.core.config().cluster;
-        let recent_count =
-            |reason| self.stats.recent_message_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0));
+        let recent_count = |reason| {
+            self.stats.recent_message_drops.recent_count(reason, dropped.get(reason).copied().unwrap_or(0))
+        };
         let mut warnings = Vec::new();
         let mut warn_if_dropped = |reason, format_warning: &dyn Fn(u64, String) -> String| {
             if recent_count(reason) > 0 {
-                warnings.push(format_warning(recent_count(reason), self.stats.format_last_rejected_sender(reason)));
+                warnings.push(format_warning(
+                    recent_count(reason),
+                    self.stats.format_last_rejected_sender(reason),
+                ));
             }
         };
         warn_if_dropped("cluster", &|count, sender_suffix| {

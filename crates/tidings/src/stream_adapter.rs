@@ -11,8 +11,8 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 
 use crate::event_reader::{Events, Notice};
-use crate::topics::{Delivery, Subscription};
 use crate::state_watch::Watch;
+use crate::topics::{Delivery, Subscription};
 
 /// A future that owns a reader, and returns the next item together with the reader, or `None` at the end.
 type NextItemFuture<R, T> = Pin<Box<dyn Future<Output = Option<(T, R)>> + Send>>;

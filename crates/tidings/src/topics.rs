@@ -1,9 +1,9 @@
 //! Publish/subscribe, and queries that the subscribers of a topic answer.
 //!
 //! [`Node::publish`](crate::Node::publish) sends a message to every [`Subscription`] of a [`Topic`], on all
-//! nodes. Each subscription delivers one publisher's messages in order, and reports a [`Gap`] if it has missed
-//! some. [`Node::query`](crate::Node::query) sends a [`Query`] to the subscribers instead, and collects their
-//! [`Answers`].
+//! nodes. Each subscription delivers one publisher's messages in order, and reports a [`Gap`] if it has
+//! missed some. [`Node::query`](crate::Node::query) sends a [`Query`] to the subscribers instead, and
+//! collects their [`Answers`].
 
 // Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
 // only tells each subscription which publishers have new messages, and the subscription fetches them in
@@ -320,7 +320,11 @@ impl Subscriptions {
             for (subscriber_index, Subscriber { inbox, wakeup }) in (0..).zip(answering) {
                 let mut inbox = lock_inbox(inbox);
                 if inbox.undelivered_queries.len() < MAX_QUEUED_QUERIES {
-                    inbox.undelivered_queries.push_back(Query::new(&query, subscriber_index, commands.clone()));
+                    inbox.undelivered_queries.push_back(Query::new(
+                        &query,
+                        subscriber_index,
+                        commands.clone(),
+                    ));
                 }
                 // A full channel means that a wakeup is already pending.
                 let _ = wakeup.try_send(());

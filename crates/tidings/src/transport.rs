@@ -3,8 +3,8 @@
 //! Implement [`Transport`] and pass it to [`Builder::transport`](crate::Builder::transport). For tests, the
 //! in-memory [`Network`](crate::testing::Network) is simpler.
 
-// `DynTransport` erases the transport's type. `TransportReceiver` keeps a receive or accept call alive across the
-// driver's `select!`, so that implementations do not have to be cancel safe.
+// `DynTransport` erases the transport's type. `TransportReceiver` keeps a receive or accept call alive across
+// the driver's `select!`, so that implementations do not have to be cancel safe.
 
 use std::fmt;
 use std::future::poll_fn;

@@ -31,7 +31,8 @@ fn main() -> Result<ExitCode, String> {
         return Err("there is no such target".to_owned());
     };
     for target in targets {
-        let seeds = read_seed_corpus(target).map_err(|error| format!("the seeds of {}: {error}", target.name))?;
+        let seeds =
+            read_seed_corpus(target).map_err(|error| format!("the seeds of {}: {error}", target.name))?;
         if let Err(bytes) = run_target(target, seeds, options.rng_seed, time_per_target) {
             println!("{} breaks on {}", target.name, to_hex(&bytes));
             return Ok(ExitCode::FAILURE);

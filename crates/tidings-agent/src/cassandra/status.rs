@@ -94,11 +94,14 @@ async fn poll_all_nodes(config: &CassandraConfig) -> Result<CassandraStatusRepor
     let mut driver = connect(config).await?;
     driver.observer.start_survey();
     let deadline = Instant::now() + POLL_ALL_NODES_TIMEOUT;
-    while is_waiting_for_replies(&driver.observer) && timeout_at(deadline, driver.handle_next_event()).await.is_ok() {}
+    while is_waiting_for_replies(&driver.observer)
+        && timeout_at(deadline, driver.handle_next_event()).await.is_ok()
+    {}
     let now = driver.now();
     let members = driver.observer.members().iter();
-    let nodes =
-        members.map(|(node, member)| CassandraNodeBody::new(*node, member, now, POLL_ALL_NODES_TIMEOUT)).collect();
+    let nodes = members
+        .map(|(node, member)| CassandraNodeBody::new(*node, member, now, POLL_ALL_NODES_TIMEOUT))
+        .collect();
     Ok(CassandraStatusReport::new(config.name.clone(), nodes))
 }
 
@@ -349,7 +352,9 @@ mod tests {
         ]);
         let members = observer.members().iter();
         let mut nodes: Vec<_> = members
-            .map(|(node, member)| CassandraNodeBody::new(*node, member, POLL_ALL_NODES_TIMEOUT, POLL_ALL_NODES_TIMEOUT))
+            .map(|(node, member)| {
+                CassandraNodeBody::new(*node, member, POLL_ALL_NODES_TIMEOUT, POLL_ALL_NODES_TIMEOUT)
+            })
             .collect();
         nodes[0].up = Some(true);
         expect![[r#"

@@ -12,8 +12,8 @@ use tidings_api::text_format::escape_for_terminal;
 use tidings_api::timestamps;
 use tidings_cassandra::{Change, Event, Member, SILENCE_TIMEOUT, Status};
 use tidings_cli::output::{self, OutputArgs};
-use tidings_daemon::cassandra::observer_driver::ObserverDriver;
 use tidings_daemon::cassandra::format_node_address;
+use tidings_daemon::cassandra::observer_driver::ObserverDriver;
 use tidings_daemon::config::cassandra::CassandraConfig;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -38,8 +38,8 @@ pub(super) struct DemoCluster {
     /// The most recent traffic totals and the time they were computed. They are reused during a burst of
     /// events, because querying every node's counters for each event would be too slow.
     cached_traffic: (Instant, TrafficTotals),
-    /// The index in `running_nodes` of the node at which [`Self::digest_if_all_agree`] last found a mismatch. The
-    /// next call checks that node first.
+    /// The index in `running_nodes` of the node at which [`Self::digest_if_all_agree`] last found a mismatch.
+    /// The next call checks that node first.
     last_divergent_node_index: AtomicUsize,
     event_sender: mpsc::UnboundedSender<ObservedEvent>,
     event_receiver: mpsc::UnboundedReceiver<ObservedEvent>,

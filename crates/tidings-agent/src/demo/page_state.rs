@@ -14,15 +14,15 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tidings::Node;
 use tidings_api::timestamps::saturating_millis;
+use tidings_daemon::http::app_state::AppState;
 use tidings_daemon::http::gossip_exchanges::ExchangeBody;
 use tidings_daemon::http::problem_details::{Problem, ProblemKind};
-use tidings_daemon::http::app_state::AppState;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::demo::web_actions::DemoAction;
 use crate::demo::cluster::DemoCluster;
 use crate::demo::printer::DemoStep;
+use crate::demo::web_actions::DemoAction;
 
 /// The state shared between the running demo and the HTTP handlers of its web page.
 pub(super) struct DemoPageState {

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::Node;
-use tidings_api::listen_address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::listen_address::ApiAddress;
 use tidings_daemon::agent::node_error_to_cli_error;
 use tidings_daemon::config::AgentConfig;
 use tidings_daemon::http::access_control::AccessControl;
+use tidings_daemon::http::app_state::{AppConfig, AppState};
 use tidings_daemon::http::event_log::EventLog;
 use tidings_daemon::http::propagation_settings::GossipTiming;
-use tidings_daemon::http::app_state::{AppConfig, AppState};
 use tidings_daemon::http::{self, BindError, ConnectionTracker, Listeners};
 use tidings_daemon::limits;
 use tidings_daemon::services::{ServiceCatalog, ServiceRegistry, StartupInstances};
@@ -36,7 +36,7 @@ pub(super) async fn serve(
     gossip_interval: Duration,
 ) -> Result<DemoWebServer, CliError> {
     let api_address = ApiAddress { tcp_address: Some((Ipv4Addr::LOCALHOST, 0).into()), unix_socket: None };
-    let config = AgentConfig { api_address: api_address, ..AgentConfig::default() };
+    let config = AgentConfig { api_address, ..AgentConfig::default() };
     let (listeners, api_address) =
         Listeners::bind(&config.api_address).await.map_err(|BindError { address, error }| {
             CliError::new(

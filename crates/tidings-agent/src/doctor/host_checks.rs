@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use tidings::diagnostics::Diagnosis;
-use tidings_api::json_bodies::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::json_bodies::StatusBody;
 use tidings_cli::client::{AgentClient, ClientArgs};
 use tidings_cli::key_and_status_commands::status_problems;
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
@@ -128,7 +128,9 @@ impl HostCheckResults {
                 diagnosis.name
             ));
         }
-        findings.notes.extend(config.encryption_key_file.as_deref().and_then(key_file_check::unreplaceable_key_file_warning));
+        findings.notes.extend(
+            config.encryption_key_file.as_deref().and_then(key_file_check::unreplaceable_key_file_warning),
+        );
         if self.open_file_limit < MIN_OPEN_FILE_LIMIT {
             findings.problems.push(format!(
                 "an agent may open {} files here, connections among them: allow it {MIN_OPEN_FILE_LIMIT} or more, by `ulimit -n` or LimitNOFILE",

@@ -109,7 +109,8 @@ pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
     if args.update {
         let text = toml::to_string(&current_costs)
             .map_err(|error| file_write_error(&baseline_path, &error.to_string()))?;
-        fs::write(&baseline_path, text).map_err(|error| file_write_error(&baseline_path, &error.to_string()))?;
+        fs::write(&baseline_path, text)
+            .map_err(|error| file_write_error(&baseline_path, &error.to_string()))?;
     }
     let baseline = read_baseline(&baseline_path)?;
     if let Some(missing_name) = baseline.keys().find(|name| !current_costs.contains_key(*name)) {

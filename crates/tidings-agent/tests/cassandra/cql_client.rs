@@ -1,5 +1,5 @@
-//! A minimal client for version 4 of the CQL native protocol. Unlike a full driver, it neither filters nor merges the events
-//! that a node pushes.
+//! A minimal client for version 4 of the CQL native protocol. Unlike a full driver, it neither filters nor
+//! merges the events that a node pushes.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

@@ -81,7 +81,9 @@ fn observers_do_not_appear_in_peer_tables_gossip_or_events() {
     assert_eq!(clients[2].received_events(), [""; 0]);
     ring.stop_nodes(&[3], "KILL");
     for client in &mut clients[..2] {
-        assert_eventually_eq("the crash is reported", true, || client.received_events().contains(&"DOWN 127.0.0.3".to_owned()));
+        assert_eventually_eq("the crash is reported", true, || {
+            client.received_events().contains(&"DOWN 127.0.0.3".to_owned())
+        });
         assert_eq!(client.received_events(), ["DOWN 127.0.0.3"]);
     }
 }
@@ -94,7 +96,8 @@ fn status_command_leaves_the_ring_unchanged_and_explains_misconfiguration() {
     let mut client = ring.connect_cql(1);
     client.execute(CREATE_KEYSPACE).expect("the keyspace is created");
     client.execute("CREATE TABLE shop.orders (id int PRIMARY KEY)").expect("the table is created");
-    // In `CASSANDRA_4` mode, the node refuses an expiry after 2038 unless all its peers announce messaging version 13.
+    // In `CASSANDRA_4` mode, the node refuses an expiry after 2038 unless all its peers announce messaging
+    // version 13.
     let insert = "INSERT INTO shop.orders (id) VALUES (1) USING TTL 630720000";
     assert!(client.execute(insert).is_err());
     assert!(run_cassandra_status(&[]).status.success());
@@ -131,10 +134,14 @@ fn status_watch_and_dns_report_ring_changes() {
     assert_eq!(watch.wait_for_events(&["disconnected"]), [""; 0]);
     assert_eventually_eq("the instances become doubtful", 3, || agent.doubtful_instance_count());
     assert_eq!(agent.node_numbers_in_dns(), [1, 2, 3]);
-    assert_eventually_eq("the agent warns", true, || agent.status_problems().concat().contains("no Cassandra node answers"));
+    assert_eventually_eq("the agent warns", true, || {
+        agent.status_problems().concat().contains("no Cassandra node answers")
+    });
     ring.signal_nodes(&[1, 2, 3], "CONT");
     assert_eq!(watch.wait_for_events(&["reconnected"]), [""; 0]);
-    assert_eventually_eq("the agent recovers", (0, Vec::new()), || (agent.doubtful_instance_count(), agent.status_problems()));
+    assert_eventually_eq("the agent recovers", (0, Vec::new()), || {
+        (agent.doubtful_instance_count(), agent.status_problems())
+    });
 
     ring.stop_nodes(&[3], "KILL");
     assert_eq!(watch.wait_for_events(&["down 3"]), [""; 0]);
@@ -204,14 +211,19 @@ fn wait_for_gossip_rounds(client: &mut CqlConnection) {
     assert_eventually_eq("the node gossips", true, || read_heartbeat() >= target_heartbeat);
 }
 
-/// Waits until `nodetool status` shows `states`, such as `DN 3`, and then checks that `tidings cassandra status` agrees.
+/// Waits until `nodetool status` shows `states`, such as `DN 3`, and then checks that
+/// `tidings cassandra status` agrees.
 #[track_caller]
 fn assert_agrees_with_nodetool(ring: &CassandraRing, states: &[&str]) {
     let mut expected = BTreeSet::new();
-    assert_eventually_eq("nodetool shows the change", states.iter().map(ToString::to_string).collect(), || {
-        expected = parse_status_rows(&ring.nodetool(1, &["status"]));
-        expected.iter().map(|row| format!("{} {}", row.state, row.node)).collect::<BTreeSet<_>>()
-    });
+    assert_eventually_eq(
+        "nodetool shows the change",
+        states.iter().map(ToString::to_string).collect(),
+        || {
+            expected = parse_status_rows(&ring.nodetool(1, &["status"]));
+            expected.iter().map(|row| format!("{} {}", row.state, row.node)).collect::<BTreeSet<_>>()
+        },
+    );
     assert_eq!(parse_status_rows(&String::from_utf8_lossy(&run_cassandra_status(&[]).stdout)), expected);
 }
 
@@ -245,7 +257,11 @@ fn parse_status_rows(table: &str) -> BTreeSet<NodetoolStatusRow> {
 
 /// Polls `get_actual` until it returns `expected`. Panics with `description` after [`WAIT_TIMEOUT`].
 #[track_caller]
-fn assert_eventually_eq<T: PartialEq + Debug>(description: &str, expected: T, mut get_actual: impl FnMut() -> T) {
+fn assert_eventually_eq<T: PartialEq + Debug>(
+    description: &str,
+    expected: T,
+    mut get_actual: impl FnMut() -> T,
+) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let actual = get_actual();

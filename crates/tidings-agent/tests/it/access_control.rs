@@ -11,8 +11,8 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::{
-    Agent, CommandOutput, HttpResponse, http_request, run_tidings, run_failing_agent,
-    tidings_command, wait_for_log,
+    Agent, CommandOutput, HttpResponse, http_request, run_failing_agent, run_tidings, tidings_command,
+    wait_for_log,
 };
 
 /// A temporary directory for token files, certificates, logs and sockets.
@@ -52,8 +52,10 @@ fn request_with_token(agent: &Agent, request: &str, token: Option<&str>) -> Http
 #[test]
 fn writes_require_a_token() {
     let dir = TestDir::new();
-    let token_file =
-        dir.write_private_file("tokens", &format!("\u{feff}# both count\r\n{NEW_TOKEN}\r\n\r\n  {OLD_TOKEN}\r\n"));
+    let token_file = dir.write_private_file(
+        "tokens",
+        &format!("\u{feff}# both count\r\n{NEW_TOKEN}\r\n\r\n  {OLD_TOKEN}\r\n"),
+    );
     let agent = Agent::start("api-1", &["--api-token-file", &token_file]);
     let put_key = |token| request_with_token(&agent, "PUT /v1/kv/@self/k", token);
 
@@ -144,9 +146,7 @@ fn sighup_reloads_tokens_and_logs_no_secrets() {
 #[test]
 fn invalid_token_file_prevents_startup() {
     let dir = TestDir::new();
-    let try_start = |token_file: &str| {
-        run_failing_agent(&["--name", "a", "--api-token-file", token_file])
-    };
+    let try_start = |token_file: &str| run_failing_agent(&["--name", "a", "--api-token-file", token_file]);
     try_start(&dir.path("missing")).assert_failed(1, "missing can't be read: ");
     try_start(&dir.write_private_file("empty", "\n")).assert_failed(1, "empty has no token");
     try_start(&dir.write_private_file("short", "secret"))
@@ -160,7 +160,8 @@ fn invalid_token_file_prevents_startup() {
 #[test]
 fn cli_warns_before_sending_a_token_over_plain_http() {
     let missing_file = TestDir::new().path("missing");
-    let run_status_against = |api: &str| run_tidings(&["status", "--api", api, "--api-token-file", &missing_file]);
+    let run_status_against =
+        |api: &str| run_tidings(&["status", "--api", api, "--api-token-file", &missing_file]);
     for api in ["192.0.2.1:1", "api.example:1"] {
         let output = run_status_against(api);
         output.assert_failed(1, "missing can't be read");
@@ -257,9 +258,8 @@ fn unusable_certificate_or_key_prevents_startup() {
     let other_key = KeyPair::generate().expect("a key").serialize_pem();
     let cert = dir.path("cert.pem");
     let key = dir.path("key.pem");
-    let try_start = |cert: &str, key: &str| {
-        run_failing_agent(&["--name", "a", "--api-cert", cert, "--api-key", key])
-    };
+    let try_start =
+        |cert: &str, key: &str| run_failing_agent(&["--name", "a", "--api-cert", cert, "--api-key", key]);
     try_start(&cert, &dir.write_private_file("other.pem", &other_key))
         .assert_failed(1, "other.pem does not fit the certificate");
     try_start(&cert, &dir.path("missing")).assert_failed(1, "missing can't be read");
@@ -327,8 +327,7 @@ fn unix_socket_is_owner_only_and_needs_no_token() {
     stream.read_to_string(&mut response).expect("the agent answers");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 
-    run_failing_agent(&["--name", "b", "--api", &endpoint])
-        .assert_failed(1, "another process serves it");
+    run_failing_agent(&["--name", "b", "--api", &endpoint]).assert_failed(1, "another process serves it");
     agent.run_cli_ok(&["leave"]);
     assert!(agent.wait_for_exit().success());
     assert!(!Path::new(&path).exists());

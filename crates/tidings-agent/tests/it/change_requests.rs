@@ -105,7 +105,14 @@ fn conditional_write_with_a_stale_etag_reports_the_current_version() {
         agent
             .run_cli(&["set", &key, "x", "--owner", owner_name, "--if-version", stale_version])
             .assert_failed(1, "not at the version");
-        agent.run_cli_ok(&["delete", &key, "--owner", owner_name, "--if-version", second_etag.trim_matches('"')]);
+        agent.run_cli_ok(&[
+            "delete",
+            &key,
+            "--owner",
+            owner_name,
+            "--if-version",
+            second_etag.trim_matches('"'),
+        ]);
         request_if_match(agent, "PUT", path, &second_etag).assert_problem_json(412, "conflict");
         request_if_match(agent, "PUT", path, "nonsense").assert_problem_json(412, "conflict");
     }
@@ -162,7 +169,9 @@ fn change_request_timeout_gives_exit_4_or_http_504() {
         4,
         "no answer of owner came within 300 ms: the request is withdrawn, and may still be granted",
     );
-    requester.request("PUT", "/v1/kv/owner/config/color?wait=100ms", b"red").assert_problem_json(504, "no-answer");
+    requester
+        .request("PUT", "/v1/kv/owner/config/color?wait=100ms", b"red")
+        .assert_problem_json(504, "no-answer");
     owner.signal("CONT");
     requester.run_cli_ok(&["set", "config/color", "green", "--owner", "owner"]);
     requester.wait_for_key("owner/config/color=green");

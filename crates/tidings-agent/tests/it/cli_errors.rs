@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::{TcpListener, UdpSocket};
 use std::process::Stdio;
 
-use crate::harness::{Agent, CommandOutput, run_tidings, run_failing_agent, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_failing_agent, run_tidings, tidings_command};
 
 #[test]
 fn status_warns_about_messages_from_another_cluster() {
@@ -41,8 +41,7 @@ fn startup_fails_if_the_api_port_is_in_use() {
 #[test]
 fn invalid_agent_flags_exit_with_2() {
     run_failing_agent(&["--name", "not a name"]).assert_failed(2, "name");
-    run_failing_agent(&["--name", "a", "--listen", "0.0.0.0:0"])
-        .assert_failed(2, "0.0.0.0");
+    run_failing_agent(&["--name", "a", "--listen", "0.0.0.0:0"]).assert_failed(2, "0.0.0.0");
     run_failing_agent(&["--name", "a", "--seed", "no port"]).assert_failed(2, "no port");
     run_failing_agent(&["--name", "a", "--interval", "soon"]).assert_failed(2, "soon");
     run_failing_agent(&["--name", &"x".repeat(69)])

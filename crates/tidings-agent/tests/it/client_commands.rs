@@ -215,7 +215,10 @@ fn json_output_matches_the_http_response_body() {
     agent.run_cli_ok(&["set", "k", "v"]);
     assert_eq!(agent.run_cli_json(&["state"]), agent.get_json("/v1/kv"));
     assert_eq!(agent.run_cli_json(&["get", "@self", "k"]), agent.get_json("/v1/kv/@self/k"));
-    assert_eq!(field_names(&agent.run_cli_json(&["members"])[0]), field_names(&agent.get_json("/v1/members")[0]));
+    assert_eq!(
+        field_names(&agent.run_cli_json(&["members"])[0]),
+        field_names(&agent.get_json("/v1/members")[0])
+    );
     assert_eq!(field_names(&agent.run_cli_json(&["status"])), field_names(&agent.get_json("/v1/status")));
 }
 

@@ -35,7 +35,8 @@ fn write_on_one_agent_reaches_all_agents() {
         assert_eq!(agent.run_cli(&["get", "node-3", "service/web"]).exit_code, Some(1));
         agent.run_cli_ok(&["wait", "--converged", "--members", "5"]);
     }
-    let digests: Vec<_> = agents.iter().map(|agent| agent.run_cli_json(&["status"])["digest"].clone()).collect();
+    let digests: Vec<_> =
+        agents.iter().map(|agent| agent.run_cli_json(&["status"])["digest"].clone()).collect();
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 }
 

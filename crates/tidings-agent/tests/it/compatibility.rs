@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, CommandOutput, run_tidings, run_failing_agent, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_failing_agent, run_tidings, tidings_command};
 
 fn parse_json_lines(text: &str) -> Vec<Value> {
     text.lines()
@@ -167,13 +167,8 @@ fn unusable_data_directory_exits_with_1() {
     try_start("other").assert_failed(1, "belongs to the node holder");
     let file = dir.path().join("file");
     std::fs::write(&file, "").expect("the directory takes a file");
-    run_failing_agent(&[
-        "--name",
-        "a",
-        "--data-dir",
-        file.to_str().expect("a path in UTF-8"),
-    ])
-    .assert_failed(1, "cannot use the data directory");
+    run_failing_agent(&["--name", "a", "--data-dir", file.to_str().expect("a path in UTF-8")])
+        .assert_failed(1, "cannot use the data directory");
 }
 
 #[test]

@@ -74,7 +74,10 @@ fn every_command_has_a_man_page() {
     assert!(main_page.stdout.contains(".TH tidings 1"), "{}", main_page.stdout);
     for command in EXPECTED_SUBCOMMANDS {
         assert!(main_page.stdout.contains(&format!("tidings\\-{command}(1)")), "{command}");
-        assert!(run_tidings(&["man", command]).stdout.contains(&format!(".TH tidings-{command} 1")), "{command}");
+        assert!(
+            run_tidings(&["man", command]).stdout.contains(&format!(".TH tidings-{command} 1")),
+            "{command}"
+        );
     }
     let config_show_page = run_tidings(&["man", "config", "show"]).stdout;
     assert!(

@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, CommandOutput, run_tidings, run_failing_agent, tidings_command};
+use crate::harness::{Agent, CommandOutput, run_failing_agent, run_tidings, tidings_command};
 
 /// A temporary configuration file, which is deleted on drop.
 struct ConfigFile {
@@ -347,9 +347,7 @@ fn log_level_comes_from_a_flag_or_environment_variables() {
 fn rejects_an_unknown_key_and_suggests_the_closest_match() {
     for (key, suggestion) in [("intervall", "interval"), ("data-dir", "data_dir"), ("seeds", "seed")] {
         let file = ConfigFile::new(&format!("# mine\nname = \"a\"\n{key} = \"x\"\n"));
-        for output in
-            [file.show_config(&[], &[]), run_failing_agent(&["--config", &file.path])]
-        {
+        for output in [file.show_config(&[], &[]), run_failing_agent(&["--config", &file.path])] {
             output.assert_failed(2, &format!("{}:3 has the unknown key {key:?}", file.path));
             output.assert_failed(
                 2,
@@ -557,9 +555,7 @@ fn rejects_seeds_together_with_neighbours() {
     let expected_fix =
         "fix: give neighbours alone if this node may gossip with nobody else, and seeds alone if it may\n";
     let conflicting_flags = ["--name", "a", "--seed", "a:1", "--neighbour", "b:2"];
-    for output in
-        [show_config(&conflicting_flags, &[]), run_failing_agent(&conflicting_flags)]
-    {
+    for output in [show_config(&conflicting_flags, &[]), run_failing_agent(&conflicting_flags)] {
         output.assert_failed(2, "a node has seeds or neighbours, and not both");
         assert!(output.stderr.ends_with(expected_fix), "{}", output.stderr);
     }

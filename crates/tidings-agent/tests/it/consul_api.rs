@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::{Agent, HttpResponse, http_request};
-use crate::resilience::{agent_launch_script, metric_value, open_connections, assert_exits_on_sigterm};
+use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections};
 
 mod http_checks;
 mod lookups;
@@ -79,7 +79,9 @@ fn find_json_mismatch(pattern: &Value, actual: &Value) -> Option<String> {
         Value::Object(fields) => {
             let field_mismatch = |(name, pattern): (&String, &Value)| match actual.get(name) {
                 None => Some(format!("there is no {name}")),
-                Some(actual) => find_json_mismatch(pattern, actual).map(|mismatch| format!("{name}: {mismatch}")),
+                Some(actual) => {
+                    find_json_mismatch(pattern, actual).map(|mismatch| format!("{name}: {mismatch}"))
+                }
             };
             return fields.iter().find_map(field_mismatch);
         }
@@ -117,7 +119,7 @@ fn find_json_mismatch(pattern: &Value, actual: &Value) -> Option<String> {
 fn responses_include_the_required_consul_fields() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     let steps_json =
-        include_str!("consul/answers.json").replace("{id}", "tour-7").replace("{name}", "tour-wire");
+        include_str!("consul_api/answers.json").replace("{id}", "tour-7").replace("{name}", "tour-wire");
     let steps: Vec<Value> = serde_json::from_str(&steps_json).expect("it is JSON");
     for step in &steps {
         let method = if step["put"].is_string() { "PUT" } else { "GET" };
@@ -165,7 +167,9 @@ fn consul_and_native_apis_share_instances_across_nodes() {
         (&instances[0]["port"], &instances[0]["tags"]),
         (&json!(9000), &json!({"primary": "", "version": "2"}))
     );
-    let web_service = &repeat_blocking_query_until(&agent_b, "health/service/web", |body| array_len(body) == 1)[0]["Service"];
+    let web_service = &repeat_blocking_query_until(&agent_b, "health/service/web", |body| {
+        array_len(body) == 1
+    })[0]["Service"];
     assert_eq!(
         (&web_service["ID"], &web_service["Tags"], &web_service["Port"]),
         (&json!("web:8080"), &json!(["version=3"]), &json!(8080))

@@ -73,7 +73,8 @@ fn health_changes_spread_while_the_disk_fails_or_hangs() {
         peer.poll_json_until("/v1/services/web", |instances| instances == &Value::Array(Vec::new()));
         let expected_reason =
             if should_hang { "the disk has not answered" } else { "the state cannot be saved" };
-        agent.poll_json_until("/v1/status", |status| format_status_problems(status).contains(expected_reason));
+        agent
+            .poll_json_until("/v1/status", |status| format_status_problems(status).contains(expected_reason));
         agent.signal("TERM");
         peer.poll_json_until("/v1/members/one", |member| member["state"] == "departed");
     }
@@ -101,7 +102,10 @@ fn status_reports_a_failing_service_as_a_problem() {
     assert_eq!(agent.run_cli(&["status", "--check"]).exit_code, Some(0));
     drop(web_listener);
     let status = agent.poll_json_until("/v1/status", |status| status["ok"] == false);
-    assert!(format_status_problems(&status).contains("web 1 fails its check (it takes no connection"), "{status}");
+    assert!(
+        format_status_problems(&status).contains("web 1 fails its check (it takes no connection"),
+        "{status}"
+    );
     assert_eq!(agent.run_cli(&["status", "--check"]).exit_code, Some(1));
     agent.run_cli_ok(&["service", "maintenance", "web", "on"]);
     agent.poll_json_until("/v1/status", |status| status["ok"] == true);
@@ -188,7 +192,8 @@ fn isolated_node_reports_a_problem_after_forgetting_all_peers() {
     peer.poll_json_until("/v1/members?all=true", |members| {
         members.as_array().is_some_and(|members| members.iter().any(|member| member["state"] == "forgotten"))
     });
-    let status = peer.poll_json_until("/v1/status", |status| !format_status_problems(status).contains("unreachable"));
+    let status =
+        peer.poll_json_until("/v1/status", |status| !format_status_problems(status).contains("unreachable"));
     let reasons = format_status_problems(&status);
     assert!(
         reasons.contains("no other node answers, and none of the seeds: ")

@@ -14,10 +14,10 @@ use domain::rdata::{Ns, Soa};
 use tempfile::TempDir;
 
 use crate::harness::Agent;
-use crate::simulated_machines::SimulatedMachines;
 use crate::resilience::lookups_before_join::UNREACHABLE_SEED_FLAGS;
-use crate::resilience::{agent_launch_script, open_connections, assert_exits_on_sigterm};
+use crate::resilience::{agent_launch_script, assert_exits_on_sigterm, open_connections};
 use crate::service_discovery;
+use crate::simulated_machines::SimulatedMachines;
 
 /// Sends a UDP query whose OPT record has `edns_version` and offers a buffer of 8,192 bytes. Returns the
 /// response.
@@ -206,7 +206,10 @@ fn failing_tcp_accepts_do_not_delay_udp_queries() {
     let _pending_connection = open_connections(server, 1, None);
     let started_at = Instant::now();
     for _ in 0..50 {
-        assert_eq!(service_discovery::dns_lookup(server, "web.service.tidings", Rtype::A).rcode, Rcode::NXDOMAIN);
+        assert_eq!(
+            service_discovery::dns_lookup(server, "web.service.tidings", Rtype::A).rcode,
+            Rcode::NXDOMAIN
+        );
     }
     assert!(started_at.elapsed() < Duration::from_secs(5), "fifty answers took {:?}", started_at.elapsed());
     assert_exits_on_sigterm(agent);
@@ -227,7 +230,8 @@ fn count_answers_over_tcp(mut stream: &TcpStream) -> u16 {
 
 #[test]
 fn tcp_connection_limit_evicts_the_longest_idle_connection() {
-    let agent = Agent::start_via_shell(&agent_launch_script("ulimit -n 1024"), "a", &["--dns", "127.0.0.1:0"]);
+    let agent =
+        Agent::start_via_shell(&agent_launch_script("ulimit -n 1024"), "a", &["--dns", "127.0.0.1:0"]);
     let connections = open_connections(agent.dns_address.expect("the agent serves DNS"), 65, None);
     assert_eq!(count_answers_over_tcp(&connections[64]), 1);
     assert_eq!((&connections[0]).read(&mut [0]).ok(), Some(0), "the oldest one is closed");

@@ -1,5 +1,5 @@
 //! Extracts the code examples from the documentation's pages, and determines on which machines each one runs.
-//! `docs.rs` runs them.
+//! `docs_examples.rs` runs them.
 
 use std::path::{Path, PathBuf};
 
@@ -25,8 +25,8 @@ fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Returns the paths of the README and the pages in `docs/`, without translations. `reference.rs` checks that
-/// translations have the same examples.
+/// Returns the paths of the README and the pages in `docs/`, without translations. `cli_reference_tests.rs`
+/// checks that translations have the same examples.
 pub(crate) fn all_doc_page_paths() -> Vec<String> {
     let files = std::fs::read_dir(repository_root().join("docs")).expect("the folder is there");
     let names = files.map(|file| format!("docs/{}", file.expect("it can be read").file_name().display()));
@@ -70,7 +70,9 @@ pub(crate) fn parse_commands(console: &str) -> Vec<ConsoleCommand> {
     for line in console.lines() {
         let command_text = line.strip_prefix("$ ").or_else(|| line.strip_prefix("# "));
         match (command_text, commands.last_mut()) {
-            (Some(text), _) => commands.push(ConsoleCommand { text: text.to_owned(), expected_output: String::new() }),
+            (Some(text), _) => {
+                commands.push(ConsoleCommand { text: text.to_owned(), expected_output: String::new() });
+            }
             (None, Some(last)) if last.text.ends_with('\\') => last.text += &format!("\n{line}"),
             (None, last) => last.expect("a command comes first").expected_output += &format!("{line}\n"),
         }

@@ -194,7 +194,9 @@ fn run_and_compare_output(
     let command_line = if is_syntax_checked {
         format!("bash -nc '{}'", text.replace('\'', "'\\''"))
     } else {
-        PLACEHOLDER_SUBSTITUTIONS.iter().fold(text.clone(), |text, (placeholder, value)| text.replace(placeholder, value))
+        PLACEHOLDER_SUBSTITUTIONS
+            .iter()
+            .fold(text.clone(), |text, (placeholder, value)| text.replace(placeholder, value))
     };
     let result = machines.run(machine, &command_line, streaming_line_limit(command));
     let is_as_documented = if output.is_empty() || is_syntax_checked || !is_output_shown {
@@ -235,7 +237,7 @@ fn commands_for_example(
             let (_, command, output) = program.unwrap_or_else(|| panic!("how does this run?\n{text}"));
             ("program.py", *command, *output)
         }
-        // `tools/resolvers.rs` tests these configuration files.
+        // `third_party_tools/dns_resolvers.rs` tests these configuration files.
         "ini" | "conf" | "corefile" => return Vec::new(),
         _ if doc_example_parser::is_rust(kind) => return Vec::new(),
         _ => panic!("how do examples in {kind:?} run?\n{text}"),
@@ -289,7 +291,7 @@ const TESTED_PAGES: &[&str] = &[$($page),*];
         $(#[test]
         #[ignore = "needs root, ip and nft"]
         fn $name() {
-                check_page($page);
+                assert_page_examples_work($page);
         })*
     };
 }
@@ -362,7 +364,8 @@ fn excerpt_may_omit_lines_only_at_an_ellipsis() {
 
 #[test]
 fn gossip_introduction_page_has_no_skipped_commands() {
-    let examples = doc_example_parser::parse_examples(&doc_example_parser::read_page("docs/how-gossip-works.md"));
+    let examples =
+        doc_example_parser::parse_examples(&doc_example_parser::read_page("docs/how-gossip-works.md"));
     let commands: Vec<_> =
         examples.iter().flat_map(|example| doc_example_parser::parse_commands(&example.text)).collect();
     assert!(!commands.is_empty());

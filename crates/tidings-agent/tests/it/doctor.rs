@@ -1,5 +1,5 @@
 //! Tests `tidings doctor` against agents on loopback. The cases that need separate networks are in
-//! `hosts.rs`.
+//! `multiple_hosts.rs`.
 
 use std::net::UdpSocket;
 

@@ -246,7 +246,10 @@ fn resumed_stream_neither_loses_nor_repeats_events() {
     let agent = Agent::start("api-1", &[]);
     let mut events = EventStream::open(&agent, "", None);
     put_key(&agent, "count", "0");
-    assert_eq!(events.next_event_summaries(4), ["joined api-1", "live api-1", "synced api-1", "set api-1 count 0"]);
+    assert_eq!(
+        events.next_event_summaries(4),
+        ["joined api-1", "live api-1", "synced api-1", "set api-1 count 0"]
+    );
     for number in 1..=20 {
         put_key(&agent, "count", &number.to_string());
         put_key(&agent, "other", &number.to_string());
@@ -339,7 +342,10 @@ fn stream_advances_the_event_id_past_filtered_events() {
     put_key(&agent, "color", "green");
     assert_eq!(events.next_sse_block(), Some(("here".to_owned(), String::new())));
     assert_ne!(events.last_event_id, synced_id);
-    assert_eq!(EventStream::open(&agent, "", Some(&synced_id)).next_event_summaries(1), ["set api-1 color green"]);
+    assert_eq!(
+        EventStream::open(&agent, "", Some(&synced_id)).next_event_summaries(1),
+        ["set api-1 color green"]
+    );
     put_key(&agent, "color", "blue");
     assert_eq!(
         EventStream::open(&agent, "", Some(&events.last_event_id)).next_event_summaries(1),
@@ -501,7 +507,10 @@ fn watch_prints_the_same_json_as_the_event_stream() {
     let agent = Agent::start("api-1", &[]);
     for format in ["json", "jsonl"] {
         let mut watch = WatchProcess::start(&agent, &["-o", format]);
-        assert_eq!([(); 3].map(|()| watch.next_event_summary()), ["joined api-1", "live api-1", "synced api-1"]);
+        assert_eq!(
+            [(); 3].map(|()| watch.next_event_summary()),
+            ["joined api-1", "live api-1", "synced api-1"]
+        );
         let mut events = EventStream::open(&agent, "", None);
         events.next_event_summaries(3);
         put_key(&agent, "color", format);

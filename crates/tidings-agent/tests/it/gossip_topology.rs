@@ -49,14 +49,7 @@ fn invalid_mode_or_neighbour_exits_with_2() {
     let output = run_failing_agent(&["--name", "a", "--mode", "both"]);
     output.assert_failed(2, "mode can't be \"both\" (flag --mode)");
     output.assert_failed(2, "\nfix: give push, pull or push-pull\n");
-    let output = run_failing_agent(&[
-        "--name",
-        "a",
-        "--neighbour",
-        "a:1",
-        "--neighbour",
-        "no where",
-    ]);
+    let output = run_failing_agent(&["--name", "a", "--neighbour", "a:1", "--neighbour", "no where"]);
     output.assert_failed(2, "neighbour can't be \"no where\" (flag --neighbour)");
     output.assert_failed(2, "\nfix: give a list of HOST:PORT");
     run_failing_agent(&["--name", "a", "--neighbour", "a:1", "--seed", "b:2"])

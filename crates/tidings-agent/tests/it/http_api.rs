@@ -87,7 +87,8 @@ fn rejects_an_unknown_host_header() {
         response.assert_problem_json(421, "foreign-host");
         assert!(response.body.contains(&format!("--api-host {host}")), "{}", response.body);
     }
-    http_request(agent.api_address, "GET /v1/status HTTP/1.1", &[], b"").assert_problem_json(400, "bad-request");
+    http_request(agent.api_address, "GET /v1/status HTTP/1.1", &[], b"")
+        .assert_problem_json(400, "bad-request");
     http_request(agent.api_address, "GET /v1/status HTTP/1.1", &["Host: localhost", "Host: localhost"], b"")
         .assert_problem_json(400, "bad-request");
     http_request(agent.api_address, "GET http://evil.example/v1/status HTTP/1.1", &["Host: localhost"], b"")
@@ -166,7 +167,9 @@ fn unresponsive_seeds_delay_readiness_until_the_join_timeout() {
     let seed = silent_seed.local_addr().expect("it is bound").to_string();
     let waiting_agent = Agent::start("lonely", &["--seed", &seed, "--ready-alone-after", "never"]);
     waiting_agent.request("GET", "/readyz", b"").assert_problem_json(503, "alone");
-    waiting_agent.run_cli(&["wait", "--ready", "--timeout", "10ms"]).assert_failed(4, "timed out after 10ms: ");
+    waiting_agent
+        .run_cli(&["wait", "--ready", "--timeout", "10ms"])
+        .assert_failed(4, "timed out after 10ms: ");
     let ready_agent = Agent::start("patient", &["--seed", &seed, "--ready-alone-after", "0s"]);
     ready_agent.run_cli_ok(&["wait", "--ready"]);
 }

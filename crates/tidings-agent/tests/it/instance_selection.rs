@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::dns_protocol::query_with_edns;
 use crate::harness::Agent;
-use crate::simulated_machines::SimulatedMachines;
 use crate::service_discovery::{DnsResponse, dns_lookup};
+use crate::simulated_machines::SimulatedMachines;
 
 /// Calls `lookup` often enough to see every possible result, and returns all addresses that it returned.
 fn sample_addresses(lookup: impl FnMut() -> Vec<String>) -> BTreeSet<String> {
@@ -114,7 +114,8 @@ fn srv_response_with_unconfirmed_instances_is_marked_stale() {
         peer
     });
     first_agent.run_cli_ok(&["wait", "--service", "web=4"]);
-    // An agent that loses all its peers at once assumes that it is cut off, and keeps their instances in lists.
+    // An agent that loses all its peers at once assumes that it is cut off, and keeps their instances in
+    // lists.
     for peer in &peers {
         peer.signal("STOP");
     }

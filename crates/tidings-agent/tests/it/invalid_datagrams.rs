@@ -69,7 +69,8 @@ fn send_datagrams(socket: &UdpSocket, agent: &Agent, mut next_datagram: impl FnM
         let received_before = received_datagram_count(&status);
         let dropped_before = dropped_datagram_count(&status);
         status = agent.poll_json_until("/v1/status", |status| {
-            received_datagram_count(status) > received_before && dropped_datagram_count(status) > dropped_before
+            received_datagram_count(status) > received_before
+                && dropped_datagram_count(status) > dropped_before
         });
     }
 }

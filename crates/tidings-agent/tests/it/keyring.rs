@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, run_tidings, run_failing_agent, wait_for_log};
+use crate::harness::{Agent, run_failing_agent, run_tidings, wait_for_log};
 
 /// Writes a key file that only its owner may read, and returns its path. Each agent needs its own file.
 fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
@@ -68,7 +68,11 @@ fn key_rotation_under_load_loses_no_writes_and_no_members() {
     for number in 1..10 {
         let name = format!("api-{number}");
         let key_file = write_key_file(&dir, &name, &[&old_key]);
-        agents.push(Agent::start_with_seed(&name, &agents[0], &[&slow_gossip_flags[..], &[&key_file]].concat()));
+        agents.push(Agent::start_with_seed(
+            &name,
+            &agents[0],
+            &[&slow_gossip_flags[..], &[&key_file]].concat(),
+        ));
     }
     for agent in &agents {
         agent.wait_for_live_members(10);
@@ -171,8 +175,12 @@ fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
     let plaintext_agent = Agent::start("plain", &[]);
     let key_file = write_key_file(&dir, "key", &[&generate_key()]);
     plaintext_agent.run_cli(&["keyring", "install", &key_file]).assert_failed(1, "this node has no keys");
-    plaintext_agent.run_cli(&["keyring", "install", &invalid_key_file]).assert_failed(1, "this node has no keys");
-    plaintext_agent.run_cli(&["keyring", "use", "no-such-file"]).assert_failed(2, "no-such-file can't be used");
+    plaintext_agent
+        .run_cli(&["keyring", "install", &invalid_key_file])
+        .assert_failed(1, "this node has no keys");
+    plaintext_agent
+        .run_cli(&["keyring", "use", "no-such-file"])
+        .assert_failed(2, "no-such-file can't be used");
 
     // Other machines could use this API without a token, so it refuses to change keys.
     let exposed_agent = Agent::start("open", &["--api", "0.0.0.0:0", "--key-file", &key_file]);

@@ -31,8 +31,16 @@ fn address_reuse_removes_a_dead_node_from_lookups() {
     let address = reserve_address().to_string();
     let seed = Agent::start("seed", &["--dns", "127.0.0.1:0"]);
     let dns_server = seed.dns_address.expect("the agent serves DNS");
-    register_instance_then_crash(&seed, Agent::start_with_seed("pay-1", &seed, &["--listen", &address]), "pay");
-    assert_eq!(seed.run_cli_ok(&["pick", "pay"]).trim(), "127.0.0.1:8080", "a doubtful instance is a fallback");
+    register_instance_then_crash(
+        &seed,
+        Agent::start_with_seed("pay-1", &seed, &["--listen", &address]),
+        "pay",
+    );
+    assert_eq!(
+        seed.run_cli_ok(&["pick", "pay"]).trim(),
+        "127.0.0.1:8080",
+        "a doubtful instance is a fallback"
+    );
 
     let _successor = Agent::start_with_seed("blog-1", &seed, &["--listen", &address]);
     seed.wait_for_live_members(2);

@@ -20,12 +20,8 @@ fn duplicate_name_stops_only_the_new_agent() {
     let generation = original.member("twin")["generation"].clone();
     // The conflict is found whether the seed is the node that has the name, or another member.
     for seed in [&original, &peer] {
-        let duplicate_output = run_failing_agent(&[
-            "--name",
-            "twin",
-            "--seed",
-            &seed.gossip_address.to_string(),
-        ]);
+        let duplicate_output =
+            run_failing_agent(&["--name", "twin", "--seed", &seed.gossip_address.to_string()]);
         duplicate_output.assert_failed(1, "the name twin is taken: ");
         duplicate_output.assert_failed(
             1,

@@ -42,7 +42,9 @@ fn removed_node_is_forgotten_everywhere_and_can_rejoin() {
         assert!(members[2]["remembered_for_ms"].as_u64().expect("a number") > 47 * 3_600_000, "{members}");
         assert_eq!(agent.run_cli_json(&["members"]).as_array().map(Vec::len), Some(2));
         assert!(
-            agent.run_cli_ok(&["members", "--all"]).contains("2 live · 0 unreachable · 0 departed · 1 forgotten")
+            agent
+                .run_cli_ok(&["members", "--all"])
+                .contains("2 live · 0 unreachable · 0 departed · 1 forgotten")
         );
         agent.run_cli(&["get", "api-3", "color"]).assert_failed(1, "no node");
     }

@@ -363,7 +363,10 @@ fn openapi_router_and_manual_list_the_same_routes() {
     };
     let routes_section = section("Routes");
     let errors_section = section("Errors");
-    assert_eq!(routes_section.lines().flat_map(parse_documented_routes).collect::<BTreeSet<_>>(), documented_routes);
+    assert_eq!(
+        routes_section.lines().flat_map(parse_documented_routes).collect::<BTreeSet<_>>(),
+        documented_routes
+    );
     let cells = errors_section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").nth(1));
     let problem_names: BTreeSet<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     let problems = document.0["components"]["examples"].as_object().expect("an object").keys();

@@ -151,6 +151,7 @@ fn subscribers_answer_queries_via_cli_and_http() {
     // The HTTP subscriber is still connected, but no longer answers queries.
     let table = ann.run_cli_ok(&["query", "load", "again", "--wait", "2s"]);
     assert!(table.contains("again of load for ann") && table.contains("did not answer: 1 at bob"), "{table}");
-    bob.request("POST", "/v1/topics/load/answers/0123456789abcdef-0", b"7").assert_problem_json(410, "query-over");
+    bob.request("POST", "/v1/topics/load/answers/0123456789abcdef-0", b"7")
+        .assert_problem_json(410, "query-over");
     ann.request("POST", "/v1/topics/load/query?wait=2h", b"").assert_problem_json(400, "bad-request");
 }

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use crate::harness::{Agent, HttpResponse};
 
-pub(crate) mod lookups_before_join;
 mod container;
 mod greedy_clients;
+pub(crate) mod lookups_before_join;
 mod nonblocking_logging;
 
 /// The longest time that an agent may take to exit after SIGTERM, whatever state its environment is in.

@@ -87,7 +87,9 @@ fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
         "3",
     ]);
     for agent in [&first_agent, &second_agent] {
-        agent.poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["one", "other"]);
+        agent.poll_json_until("/v1/services/web", |instances| {
+            nodes_with_live_instances(instances) == ["one", "other"]
+        });
     }
     let mut tagged_instances = first_agent.get_json("/v1/services/web?tag=version=2");
     let since = tagged_instances[0].as_object_mut().and_then(|instance| instance.remove("since"));
@@ -99,21 +101,32 @@ fn failure_maintenance_or_unreachability_makes_an_instance_not_live() {
     assert_eq!(tagged_instances, expected);
 
     web.is_healthy.store(false, Ordering::SeqCst);
-    second_agent.poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
+    second_agent
+        .poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
     let error = first_agent.get_json("/v1/services/web/1")["error"].clone();
     assert!(error.as_str().is_some_and(|error| error.contains("status 500")), "{error}");
     web.is_healthy.store(true, Ordering::SeqCst);
-    second_agent.poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["one", "other"]);
+    second_agent.poll_json_until("/v1/services/web", |instances| {
+        nodes_with_live_instances(instances) == ["one", "other"]
+    });
 
     assert!(first_agent.run_cli_ok(&["service", "maintenance", "web", "on"]).contains("is maintenance"));
-    second_agent.poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
-    assert!(first_agent.run_cli_ok(&["service", "maintenance", "web", "off"]).contains("is passing"));
     second_agent
-        .poll_json_until("/v1/services/web?live=true", |instances| nodes_with_live_instances(instances) == ["one", "other"]);
+        .poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
+    assert!(first_agent.run_cli_ok(&["service", "maintenance", "web", "off"]).contains("is passing"));
+    second_agent.poll_json_until("/v1/services/web?live=true", |instances| {
+        nodes_with_live_instances(instances) == ["one", "other"]
+    });
     drop(first_agent);
-    second_agent.poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
-    assert!(second_agent.run_cli_ok(&["service", "deregister", "web"]).contains("deregistered web 80 of other"));
-    assert_eq!(nodes_with_live_instances(&second_agent.get_json("/v1/services/web?live=true")), Vec::<&str>::new());
+    second_agent
+        .poll_json_until("/v1/services/web", |instances| nodes_with_live_instances(instances) == ["other"]);
+    assert!(
+        second_agent.run_cli_ok(&["service", "deregister", "web"]).contains("deregistered web 80 of other")
+    );
+    assert_eq!(
+        nodes_with_live_instances(&second_agent.get_json("/v1/services/web?live=true")),
+        Vec::<&str>::new()
+    );
 }
 
 #[test]
@@ -338,7 +351,9 @@ fn invalid_service_requests_are_rejected_with_the_cause() {
     agent.run_cli(&["service", "deregister", "web"]).assert_failed(1, "no service web is registered");
     agent.run_cli(&["pick", "web"]).assert_failed(1, "no service web is registered");
     agent.run_cli(&["route", "a", "--service", "web"]).assert_failed(1, "no service web is registered");
-    agent.run_cli(&["wait", "--service", "web", "--timeout", "0s"]).assert_failed(4, "0 live instances of web");
+    agent
+        .run_cli(&["wait", "--service", "web", "--timeout", "0s"])
+        .assert_failed(4, "0 live instances of web");
 }
 
 #[test]
@@ -365,7 +380,8 @@ fn consistent_hashing_agrees_across_agents_and_round_robin_rotates() {
     }
     let picked: std::collections::BTreeSet<_> = (0..9)
         .map(|_| {
-            first_agent.run_cli_json(&["pick", "web", "--by", "round-robin", "--zone", "any"])["node"].to_string()
+            first_agent.run_cli_json(&["pick", "web", "--by", "round-robin", "--zone", "any"])["node"]
+                .to_string()
         })
         .collect();
     assert_eq!(picked.len(), 3);

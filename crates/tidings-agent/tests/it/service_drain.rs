@@ -29,7 +29,9 @@ fn listen_on(address: SocketAddr) -> (TcpListener, SocketAddr) {
 
 fn register_web_service(agent: &Agent, address: SocketAddr, extra_args: &[&str]) {
     let address = address.to_string();
-    agent.run_cli_ok(&[&["service", "register", "web", "--id", "1", "--address", &address], extra_args].concat());
+    agent.run_cli_ok(
+        &[&["service", "register", "web", "--id", "1", "--address", &address], extra_args].concat(),
+    );
 }
 
 /// Returns the `health` and `reason` fields of the first instance in a lookup response.
@@ -48,7 +50,9 @@ fn lookups_omit_a_drained_instance_until_process_replacement() {
     register_web_service(&owner, address, &[]);
     for agent in &peers {
         agent.wait_for_live_members(3);
-        agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE_HEALTH);
+        agent.poll_json_until("/v1/services/web", |instances| {
+            health_and_reason(instances) == IN_SERVICE_HEALTH
+        });
     }
     let stdout = owner.run_cli_ok(&["service", "drain", "web"]);
     assert!(stdout.starts_with("web 1 of one is drained: all 2 other live nodes know it after "), "{stdout}");
@@ -66,7 +70,8 @@ fn lookups_omit_a_drained_instance_until_process_replacement() {
     );
     drop(listener);
     let _new_listener = listen_on(address);
-    peers[0].poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE_HEALTH);
+    peers[0]
+        .poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE_HEALTH);
 
     owner.run_cli_ok(&["service", "drain", "web"]);
     owner.run_cli_ok(&["service", "maintenance", "web", "off"]);
@@ -114,7 +119,11 @@ fn agent_restart_preserves_drained_and_undrained_states() {
     };
     restart(&mut agent);
     assert_eq!(health_and_reason(&agent.get_json("/v1/services/web")), DRAINED_HEALTH);
-    assert_eq!(health_and_reason(&agent.get_json("/v1/services/db")), IN_SERVICE_HEALTH, "only its agent was away");
+    assert_eq!(
+        health_and_reason(&agent.get_json("/v1/services/db")),
+        IN_SERVICE_HEALTH,
+        "only its agent was away"
+    );
     // This time, the instance's process is replaced while no agent is running.
     agent.signal("TERM");
     assert!(agent.wait_for_exit().success());

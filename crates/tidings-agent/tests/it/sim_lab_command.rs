@@ -41,8 +41,9 @@ fn lab_with_json_output_prints_rows_and_writes_no_files() {
 
 #[test]
 fn same_rng_seed_gives_the_same_experiment_results() {
-    let run_lab =
-        |seed| run_tidings(&["sim", "lab", "heal", "--runs", "1", "-o", "jsonl", "--seed-number", seed]).stdout;
+    let run_lab = |seed| {
+        run_tidings(&["sim", "lab", "heal", "--runs", "1", "-o", "jsonl", "--seed-number", seed]).stdout
+    };
     let seed_7_rows = run_lab("7");
     assert_eq!(seed_7_rows, run_lab("7"));
     assert_ne!(seed_7_rows, run_lab("8"));

@@ -46,7 +46,9 @@ fn tracing_an_existing_key_preserves_value_and_ttl() {
             && entry_after["version"] != entry_before["version"]
     );
     ann.run_cli_ok(&["trace", "new"]);
-    assert!(ann.run_cli_json(&["get", "@self", "new"])["value"].as_str().is_some_and(|time| time.ends_with('Z')));
+    assert!(
+        ann.run_cli_json(&["get", "@self", "new"])["value"].as_str().is_some_and(|time| time.ends_with('Z'))
+    );
     ann.run_cli(&["trace", ""]).assert_failed(1, "the key is empty");
     ann.run_cli(&["trace", "tidings/x", "y"]).assert_failed(1, "belong to the protocol");
 }

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use tidings_api::listen_address::{is_loopback, parse_unix_socket_url, format_unix_socket_url};
+use tidings_api::listen_address::{format_unix_socket_url, is_loopback, parse_unix_socket_url};
 use tidings_api::user_input::trim_and_unquote;
 use ureq::http::Uri;
 use ureq::http::uri::Authority;
@@ -170,7 +170,10 @@ mod tests {
 
     #[test]
     fn rejects_invalid_endpoints_with_a_suggested_fix() {
-        assert_eq!(parse_and_format("ftp://a:1").unwrap_err(), "ftp:// is not supported: use http:// or https://");
+        assert_eq!(
+            parse_and_format("ftp://a:1").unwrap_err(),
+            "ftp:// is not supported: use http:// or https://"
+        );
         assert_eq!(
             parse_and_format("http://a:1/v1").unwrap_err(),
             "an agent has no path: end the URL after the port"

@@ -28,7 +28,12 @@ impl Gossiper {
         self.refute_generation_claims(now);
         self.program_kernel(now).process_request_changes();
         for AliveReport { recipient, subject, alive_at } in std::mem::take(&mut self.outbox.alive_reports) {
-            self.detection_handler(now).send_probe_report(recipient, subject, Vec::new(), now.moment.since(alive_at));
+            self.detection_handler(now).send_probe_report(
+                recipient,
+                subject,
+                Vec::new(),
+                now.moment.since(alive_at),
+            );
         }
         for id in std::mem::take(&mut self.outbox.probe_targets) {
             self.send_probe(now, id, self.config.datagram);

@@ -10,18 +10,18 @@ use super::{Gossiper, Identity, RoundBudget, RoundSchedule};
 use crate::programs::ProgramStates;
 use crate::programs::node_description::DescriptionChanges;
 use crate::programs::query::QueriesState;
-use crate::programs::write_request::RequestsState;
 use crate::programs::topic::state::TopicsState;
+use crate::programs::write_request::RequestsState;
 use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
-use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
 use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::peers::name_conflict::NameConflictDetector;
+use crate::protocol::peers::overridden_addresses::OverriddenAddresses;
+use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::peers::path_mtu::PathMtus;
 use crate::protocol::peers::pending_exchanges::PendingExchanges;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::peers::partner_selection::RoundTargets;
 use crate::protocol::rumor::Rumors;
 use crate::protocol::transfer::rejected_owners::RejectedOwners;
 use crate::protocol::transfer::stale_owners::StaleOwners;
@@ -35,9 +35,9 @@ use crate::state::owner::flow_control::FlowControl;
 use crate::state::owner::tombstone_gc::TombstoneCollector;
 use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::Replica;
+use crate::types::change_request_policy::RequestPolicy;
 use crate::types::config::{Config, ConfigError};
 use crate::types::node_name::NodeId;
-use crate::types::change_request_policy::RequestPolicy;
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
@@ -148,7 +148,10 @@ impl Gossiper {
         let result = match source {
             MessageSource::Datagram { from, len } => {
                 let Message { sender, exchange: exchange_id, body } = message;
-                let result = self.receive_datagram(&DatagramMetadata { now, source_address: from, datagram_len: len, sender, exchange_id }, body);
+                let result = self.receive_datagram(
+                    &DatagramMetadata { now, source_address: from, datagram_len: len, sender, exchange_id },
+                    body,
+                );
                 self.name_checker().query_name_before_refuting(now, from);
                 result
             }

@@ -1,8 +1,8 @@
 //! Ensures that only one process uses a node name (rule G4 of PROTOCOL.md).
 //!
 //! Before a starting node takes part in gossip, it asks its seeds who holds its name. If two running
-//! processes turn out to share a name, one of them stops. [`NameConflictDetector`] makes the decisions, and this module
-//! sends and receives the messages.
+//! processes turn out to share a name, one of them stops. [`NameConflictDetector`] makes the decisions, and
+//! this module sends and receives the messages.
 
 use std::net::SocketAddr;
 
@@ -14,8 +14,8 @@ use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::state::owner::LocalOwner;
 use crate::types::config::Config;
-use crate::types::node_name::NodeId;
 use crate::types::counter_plausibility;
+use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};

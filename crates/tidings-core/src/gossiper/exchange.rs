@@ -17,11 +17,11 @@ use crate::protocol::peers::pending_exchanges::PendingExchange;
 use crate::protocol::transfer::tcp_streams::FetchScope;
 use crate::state::phi_accrual::MIN_PROBE_SPACING;
 use crate::types::config::Mode;
+use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::NodeId;
-use crate::types::counter_plausibility;
 use crate::types::digest_summary::Summary;
+use crate::types::node_name::NodeId;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, Body, DeltaBatch, GenerationRefusal, Push, Sender, Syn};
 use crate::wire::size;
@@ -57,7 +57,11 @@ impl Gossiper {
         self.receive_from_peer(received, body)
     }
 
-    fn receive_from_peer(&mut self, received: &DatagramMetadata, body: Body) -> Result<(), RejectedMessageError> {
+    fn receive_from_peer(
+        &mut self,
+        received: &DatagramMetadata,
+        body: Body,
+    ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         let answered_exchange =
             self.pending_exchanges.get(received.exchange_id).filter(|_| matches!(body, Body::Ack(_)));
@@ -135,7 +139,11 @@ impl Gossiper {
 
     /// Returns the maximum size of the response to `received`, in bytes.
     pub(super) fn max_reply_bytes(&self, received: &DatagramMetadata) -> usize {
-        self.address_validator.max_response_bytes(received.source_address, received.datagram_len, received.now.moment)
+        self.address_validator.max_response_bytes(
+            received.source_address,
+            received.datagram_len,
+            received.now.moment,
+        )
     }
 
     fn receive_syn(&mut self, received: &DatagramMetadata, syn: &Syn) {
@@ -185,7 +193,8 @@ impl Gossiper {
         let max_preceding_datagrams = if is_validated { self.round_budget.extra_datagrams } else { 0 };
         let (outdated, max_ack_bytes) =
             self.missing_updates().missing_versions_to_report(now.moment, max_bytes);
-        let limits = AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack: max_preceding_datagrams };
+        let limits =
+            AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack: max_preceding_datagrams };
         let SynResponse {
             batches_before_ack: preceding_batches,
             mut ack,
@@ -309,7 +318,11 @@ impl Gossiper {
         }
     }
 
-    fn receive_ack(&mut self, received: &DatagramMetadata, ack: &mut Ack) -> Result<(), RejectedMessageError> {
+    fn receive_ack(
+        &mut self,
+        received: &DatagramMetadata,
+        ack: &mut Ack,
+    ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, sender, .. } = received;
         let pending_exchange = self.pending_exchanges.remove(received.exchange_id);
         assert!(
@@ -331,7 +344,11 @@ impl Gossiper {
         }
         self.merge_failure_evidence(now, sender.id, &ack.evidence);
         self.check_own_digest_entry(now, &ack.lines);
-        self.staleness_tracker().record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
+        self.staleness_tracker().record_newer_peer_versions(
+            now,
+            sender.id,
+            ack.lines.iter().chain(&ack.large),
+        );
         self.flow_control.on_quota_reply(ack.share, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.has_caught_up |= !self.needs_deep_digest;
@@ -348,7 +365,8 @@ impl Gossiper {
             self.send_ack2(received, &digest_entries);
         }
         self.raise_expected_cluster_size(now, &ack.deltas, &ack.lines, ack.has_much);
-        let MergeSummary { has_version_gap: has_gap, .. } = self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
+        let MergeSummary { has_version_gap: has_gap, .. } =
+            self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
         self.staleness_tracker().on_reported_missing_versions(now, &ack.outdated);
         for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
             self.schedule_pull_if_behind(digest_entry);
@@ -395,7 +413,7 @@ impl Gossiper {
         let arrival_path = if is_offered { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
         for digest_entry in &batch.large {
-            self.rumors.stop_awaiting(digest_entry.id);
+            self.rumors.stop_awaiting_update(digest_entry.id);
         }
         if self.address_validator.is_validated(from, now.moment) {
             let has_much = batch.has_much
@@ -447,7 +465,13 @@ impl Gossiper {
 
     /// Sends the responder the deltas that it lacks, given its `digest_entries`.
     fn send_ack2(&mut self, received: &DatagramMetadata, digest_entries: &[DigestEntry]) {
-        let &DatagramMetadata { now, source_address: to, sender: Sender { id: peer_id, .. }, exchange_id, .. } = received;
+        let &DatagramMetadata {
+            now,
+            source_address: to,
+            sender: Sender { id: peer_id, .. },
+            exchange_id,
+            ..
+        } = received;
         if digest_entries.is_empty() {
             self.flow_control.record_delivery(peer_id, false);
             return;

@@ -177,7 +177,8 @@ impl Gossiper {
     pub fn has_seed_answered(&self, seed: SocketAddr) -> bool {
         let is_at_seed =
             |id: &NodeId| self.cluster.endpoint(*id).is_some_and(|endpoint| endpoint.address() == seed);
-        self.address_book.seed_answered_at(seed).is_some() || self.cluster.live_members().iter().any(is_at_seed)
+        self.address_book.seed_answered_at(seed).is_some()
+            || self.cluster.live_members().iter().any(is_at_seed)
     }
 
     /// Returns how long ago a node last responded at the address `seed`, or `None` if none ever has.

@@ -13,9 +13,9 @@ use crate::protocol::transfer::rejected_owners::RejectedOwners;
 use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
+use crate::types::counter_plausibility;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
-use crate::types::counter_plausibility;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, JoinStatus, Sender};
 
@@ -66,8 +66,9 @@ impl JoinTracker<'_> {
     /// Returns the join status to put in an ACK, or `None` once this node has joined. A node that starts a
     /// new cluster (a founder) counts as joined from its first ACK.
     pub(super) fn join_status_for_ack(&mut self, now: Time) -> Option<JoinStatus> {
-        let has_no_contacts =
-            || self.address_book.usable_seeds().is_empty() && self.address_book.remembered_addresses().is_empty();
+        let has_no_contacts = || {
+            self.address_book.usable_seeds().is_empty() && self.address_book.remembered_addresses().is_empty()
+        };
         if !self.join_progress.has_joined()
             && !self.join_progress.is_fetching_initial_state()
             && self.join_progress.starts_new_cluster.unwrap_or_else(has_no_contacts)
@@ -91,7 +92,8 @@ impl JoinTracker<'_> {
         }
         let source = (sender.id, sender.head.generation);
         if let Some(join_status) = ack.newcomer {
-            let seed_count = self.address_book.usable_seeds().len() + self.address_book.remembered_addresses().len();
+            let seed_count =
+                self.address_book.usable_seeds().len() + self.address_book.remembered_addresses().len();
             if !self.join_progress.on_unjoined_peer_answer(
                 source,
                 join_status,

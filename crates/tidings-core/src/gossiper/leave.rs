@@ -167,8 +167,10 @@ impl LeaveHandler<'_> {
         let mut candidates = self.routes.gossip_partners().into_owned();
         let is_alone = candidates.is_empty();
         if is_alone {
-            candidates =
-                self.address_book.gossip_partners_in_state(self.cluster, MemberState::Unreachable).into_owned();
+            candidates = self
+                .address_book
+                .gossip_partners_in_state(self.cluster, MemberState::Unreachable)
+                .into_owned();
         }
         self.rng.shuffle(&mut candidates);
         let most_current_peer = self.leave_state.as_ref().and_then(|leave| leave.most_current_peer);

@@ -8,10 +8,10 @@ use super::Gossiper;
 use crate::programs::query::ArrivalPath;
 use crate::state::cluster::MergeResult;
 use crate::state::event::EventKind;
+use crate::types::counter_plausibility;
 use crate::types::delta::{Delta, Introduction};
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
 use crate::types::node_name::NodeId;
-use crate::types::counter_plausibility;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
@@ -96,7 +96,8 @@ impl Gossiper {
         if claim.generation > own_heartbeat.generation {
             self.owner.record_conflicting_generation(claim.generation);
         } else if claim.generation == own_heartbeat.generation && claim.heartbeat > own_heartbeat.heartbeat {
-            let max_heartbeat = counter_plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
+            let max_heartbeat =
+                counter_plausibility::max_plausible_heartbeat(now.wall, own_heartbeat.generation);
             self.cluster.own_endpoint_mut().heartbeat = Heartbeat(claim.heartbeat.0 + 1).min(max_heartbeat);
         }
     }
@@ -208,13 +209,13 @@ impl Gossiper {
             delta.introduction.as_ref().is_some_and(|introduction| introduction.is_unreachable);
         let changes = match result {
             MergeResult::Unchanged if delta.digest_entry().certificate_heartbeat().is_some() => {
-                self.rumors.stop_awaiting(id);
+                self.rumors.stop_awaiting_update(id);
                 self.on_death_certificate_for_known_node(now, from, delta);
                 return;
             }
             MergeResult::Unchanged => return,
             MergeResult::Rejected(reason) => {
-                self.rumors.stop_awaiting(id);
+                self.rumors.stop_awaiting_update(id);
                 summary.has_rejected_delta |= self.rejection_tracker().on_refused_delta(now, delta, reason);
                 self.count_drop(reason);
                 return;

@@ -1,6 +1,6 @@
 //! The public methods through which the driver reports stream activity, send failures and address changes.
 //!
-//! The protocol behind them is in `state_transfer.rs` and `addresses.rs`.
+//! The protocol behind them is in `state_transfer.rs` and `peer_routing.rs`.
 
 use std::net::SocketAddr;
 

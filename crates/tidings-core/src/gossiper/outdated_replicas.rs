@@ -238,7 +238,8 @@ impl StalenessTracker<'_> {
     /// Marks the replicas of nodes with which contact has just resumed as possibly out of date.
     pub(super) fn mark_reconnected_replicas_stale(&mut self, now: Time) {
         for id in std::mem::take(&mut self.outbox.reconnected_nodes) {
-            self.stale_owners.on_contact_resumed(id, now.moment + UPDATE_WAIT_INTERVALS * self.config.interval);
+            self.stale_owners
+                .on_contact_resumed(id, now.moment + UPDATE_WAIT_INTERVALS * self.config.interval);
         }
     }
 

@@ -8,10 +8,10 @@ use crate::protocol::peers::join_progress::JoinProgress;
 use crate::protocol::transfer::rejected_owners::{RejectedOwner, RejectedOwners, RejectionCause};
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
+use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeName;
-use crate::types::counter_plausibility;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 
@@ -81,7 +81,9 @@ impl RejectionTracker<'_> {
         self.join_progress.prune_reached_targets(|target| target.id == delta.owner);
         let cause = match reason {
             "full" if delta.digest_entry().certificate_heartbeat().is_none() => RejectionCause::Nodes,
-            "too_large" if self.key_count_after_delta(delta) > 2 * self.config.max_keys => RejectionCause::Keys,
+            "too_large" if self.key_count_after_delta(delta) > 2 * self.config.max_keys => {
+                RejectionCause::Keys
+            }
             "too_large" => RejectionCause::Bytes,
             _ => return false,
         };

@@ -9,7 +9,7 @@ use crate::programs::topic::state::TopicsState;
 use crate::state::cluster::{Cluster, recent_changes};
 use crate::state::event::EventKind;
 use crate::state::owner::tombstone_gc::TombstoneCollector;
-use crate::state::owner::{OwnStateUsage, LocalOwner, StateChange, WriteBatch, WriteLimitHeadroom};
+use crate::state::owner::{LocalOwner, OwnStateUsage, StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
 use crate::types::key_value::{Key, WriteError};
@@ -49,7 +49,11 @@ impl Gossiper {
 
     /// Stages a write that becomes visible without waiting for the disk and is saved afterwards. Flow control
     /// counts the write but never refuses it.
-    pub(super) fn write_before_saving(&mut self, now: Time, write: WriteBatch) -> Result<Version, WriteError> {
+    pub(super) fn write_before_saving(
+        &mut self,
+        now: Time,
+        write: WriteBatch,
+    ) -> Result<Version, WriteError> {
         if self.leave_state.is_some() {
             return Err(WriteError::Leaving);
         }

@@ -80,7 +80,8 @@ impl<'a> RouteTable<'a> {
     /// address and the source address of its messages.
     pub(super) fn address_to_try(&self, id: NodeId) -> Option<SocketAddr> {
         let endpoint = self.cluster.endpoint(id)?;
-        let WrongAddressHints { observed_address, missed_answers } = self.address_book.wrong_address_hints(id);
+        let WrongAddressHints { observed_address, missed_answers } =
+            self.address_book.wrong_address_hints(id);
         // A hash picks the address, because strict alternation could lock onto one address for some numbers
         // of misses per round.
         let hash =
@@ -206,7 +207,8 @@ impl AddressTracker<'_> {
     /// node responds there.
     pub(super) fn on_address_answered(&mut self, id: NodeId, address: SocketAddr) {
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
-        let WrongAddressHints { observed_address, missed_answers } = self.address_book.wrong_address_hints(id);
+        let WrongAddressHints { observed_address, missed_answers } =
+            self.address_book.wrong_address_hints(id);
         let is_current_address = endpoint.address() == address;
         let is_advertised = self.displaced_addresses.advertised_address(id) == Some(address);
         if is_advertised {
@@ -242,7 +244,8 @@ impl AddressTracker<'_> {
             .wrong_address_hints(id)
             .observed_address
             .filter(|(_, observed_generation)| *observed_generation >= generation);
-        self.address_book.set_wrong_address_hints(id, WrongAddressHints { observed_address, missed_answers: 0 });
+        self.address_book
+            .set_wrong_address_hints(id, WrongAddressHints { observed_address, missed_answers: 0 });
         self.update_routability(id);
     }
 }

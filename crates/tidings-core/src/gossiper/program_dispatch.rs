@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use super::Gossiper;
 use crate::programs::query::QueryEntry;
-use crate::programs::write_request::{self, RequestsState};
 use crate::programs::topic::Topic;
+use crate::programs::write_request::{self, RequestsState};
 use crate::state::event::EventKind;
 use crate::state::owner::{StateChange, WriteBatch};
 use crate::state::replica::KeyChange;
@@ -41,7 +41,9 @@ impl<'a> ProgramKey<'a> {
     fn parse(key: &'a Key) -> Option<Self> {
         match key.as_str() {
             Key::NODE_DESCRIPTION_KEY => Some(Self::Description),
-            key_text if key_text.starts_with(Key::TOPIC_SEQUENCE_PREFIX) => Topic::from_key(key).map(Self::Topic),
+            key_text if key_text.starts_with(Key::TOPIC_SEQUENCE_PREFIX) => {
+                Topic::from_key(key).map(Self::Topic)
+            }
             key_text if key_text.starts_with(Key::QUERY_PREFIX) => {
                 QueryEntry::parse_slot(key).map(Self::Query)
             }
@@ -60,10 +62,9 @@ pub(super) fn remap_outcome_versions(
 ) {
     for (key, entry) in write.iter_mut() {
         if let Some(ProgramKey::RequestOutcomes(_)) = ProgramKey::parse(key) {
-            entry.value = entry
-                .value
-                .take()
-                .map(|value| write_request::remap_acknowledged_versions(value, generation, renumbered_versions));
+            entry.value = entry.value.take().map(|value| {
+                write_request::remap_acknowledged_versions(value, generation, renumbered_versions)
+            });
         }
     }
 }

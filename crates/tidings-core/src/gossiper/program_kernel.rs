@@ -194,7 +194,9 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         if bodies.is_empty() {
             return;
         }
-        if !route.is_address_validated && !self.gossiper.address_validator.try_charge_rate_limit(route.address, 4, now) {
+        if !route.is_address_validated
+            && !self.gossiper.address_validator.try_charge_rate_limit(route.address, 4, now)
+        {
             return;
         }
         let token = self.gossiper.address_validator.rumor_token(route.address, now);

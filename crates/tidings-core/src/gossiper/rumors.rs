@@ -12,20 +12,22 @@ use super::peer_routing::RouteTable;
 use super::{Gossiper, NewNodeCounts};
 use crate::programs::query::ArrivalPath;
 use crate::protocol::digest;
-use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::detection_rules::DetectionRules;
+use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::protocol::peers::address_validation::AddressValidator;
 use crate::protocol::peers::rtt::RttEstimator;
-use crate::protocol::rumor::{MAX_RELAY_DELAY, MIN_RELAY_DELAY, OfferingPeer, RumorClass, Rumors, ring_overlay};
+use crate::protocol::rumor::{
+    MAX_RELAY_DELAY, MIN_RELAY_DELAY, OfferingPeer, RumorClass, Rumors, ring_overlay,
+};
 use crate::state::cluster::Cluster;
 use crate::state::outbox::Outbox;
 use crate::types::config::Config;
 use crate::types::config::rumor_spread::{RumorSpread, RumorStopRule};
+use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
-use crate::types::counter_plausibility;
 use crate::types::rng::Rng;
 use crate::types::time::Time;
 use crate::types::version::Version;

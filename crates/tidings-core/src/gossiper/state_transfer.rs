@@ -24,10 +24,10 @@ use crate::state::event::EventKind;
 use crate::state::outbox::{self, Outbox};
 use crate::state::owner::flow_control::FlowControl;
 use crate::types::config::Config;
+use crate::types::counter_plausibility;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
-use crate::types::counter_plausibility;
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
@@ -171,7 +171,8 @@ impl Gossiper {
     /// Returns `false` if the owner's state exceeds this node's limits whatever follows.
     fn apply_fetched_delta(&mut self, now: Time, stream: StreamId, from: NodeId, delta: &Delta) -> bool {
         let limits = StateSize { keys: 2 * self.config.max_keys, bytes: 2 * self.config.max_bytes };
-        let backlog = self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.over_limit_deltas.take());
+        let backlog =
+            self.streams.outbound.get_mut(&stream).and_then(|outbound| outbound.over_limit_deltas.take());
         let backlog = backlog.filter(|backlog| backlog.is_continued_by(delta));
         let backlog = match backlog.map(|backlog| backlog.append(delta, limits)) {
             Some(AppendOutcome::TooLarge) => return false,
@@ -182,7 +183,8 @@ impl Gossiper {
             }
             None => {
                 let summary = self.apply_deltas(now, from, ArrivalPath::Stream, std::slice::from_ref(delta));
-                (summary.has_rejected_delta && delta.through < delta.max).then(|| DeltaBacklog::new(delta.clone()))
+                (summary.has_rejected_delta && delta.through < delta.max)
+                    .then(|| DeltaBacklog::new(delta.clone()))
             }
         };
         if let Some(outbound) = self.streams.outbound.get_mut(&stream) {

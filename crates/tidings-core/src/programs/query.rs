@@ -5,8 +5,8 @@
 //! expires when the requester stops waiting. Each node's reply is a byte stream that is sent in
 //! datagram-sized parts and retransmitted until the requester acknowledges it.
 
-mod gossiper_methods;
 mod cluster_views;
+mod gossiper_methods;
 mod incoming_replies;
 mod outgoing_replies;
 mod own_queries;

@@ -5,8 +5,8 @@
 //! reader can tell what it missed. A node records a clean shutdown when it leaves, so that its next
 //! incarnation continues these ranges.
 
-mod gossiper_methods;
 mod cursor;
+mod gossiper_methods;
 mod publisher;
 mod reader;
 pub(crate) mod state;
@@ -276,9 +276,9 @@ impl SequenceRange {
 /// shutdown loses no publication: each one is still in the publisher's state or has expired. The next
 /// incarnation can therefore continue the sequence numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct CleanShutdowns(pub Vec<Generation>);
+pub(crate) struct CleanShutdownHistory(pub Vec<Generation>);
 
-impl CleanShutdowns {
+impl CleanShutdownHistory {
     /// The maximum number of generations listed. A reader that has missed more restarts than this is told
     /// that it may have missed messages.
     pub(crate) const MAX_GENERATIONS: usize = 8;

@@ -3,21 +3,21 @@
 //! The exchange is Scuttlebutt reconciliation, except that a SYN never carries the whole digest. It carries a
 //! hash of the digest (the summary) and the entries that changed recently. If those do not explain a
 //! difference, it adds a sketch (an invertible Bloom lookup table) or a window (the complete digest for a
-//! range of ids). `compare` finds out which side lacks what, and `pack` chooses the deltas that fit.
+//! range of ids). `compare` finds out which side lacks what, and `delta_packer` chooses the deltas that fit.
 
 mod compare;
-mod fingerprints;
 mod delta_packer;
+mod fingerprints;
 pub(crate) mod unreachable_xor_sums;
 
 use crate::state::cluster::Cluster;
-use crate::state::cluster::recent_changes::RecentChange;
 use crate::state::cluster::digest_sketch::Sketch;
+use crate::state::cluster::recent_changes::RecentChange;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
+use crate::types::digest_summary::Summary;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
-use crate::types::digest_summary::Summary;
 use crate::types::time::Moment;
 use crate::wire::message::{
     Ack, Cookie, DeltaBatch, DigestWindow, Evidence, Push, ShortHeartbeats, Syn, WriteQuota,
@@ -25,8 +25,10 @@ use crate::wire::message::{
 use crate::wire::size;
 use compare::{DigestComparison, PeerDigest, compare_syn, guess_unlisted_peer_entries};
 pub(crate) use compare::{find_outdated_peer_entries, infer_unlisted_differences};
+use delta_packer::{
+    DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_entries_that_fit,
+};
 pub(crate) use fingerprints::{resolve_missing_fingerprints, syn_uses_fingerprints};
-use delta_packer::{DeltaPacker, OwnerSpaceLimit, PackedDeltas, STREAM_THRESHOLD_DATAGRAMS, append_entries_that_fit};
 
 /// The failure detection and flow control data that is piggybacked on gossip messages, in addition to digests
 /// and deltas.
@@ -162,8 +164,8 @@ pub(crate) fn build_push(
     max_bytes: usize,
     datagram_size: usize,
 ) -> Push {
-    let mut remaining_bytes =
-        max_bytes.saturating_sub(size::MESSAGE_OVERHEAD + 4 * size::LIST_OVERHEAD + size::DIGEST_WINDOW_OVERHEAD);
+    let mut remaining_bytes = max_bytes
+        .saturating_sub(size::MESSAGE_OVERHEAD + 4 * size::LIST_OVERHEAD + size::DIGEST_WINDOW_OVERHEAD);
     let LivenessPiggyback { heartbeats, evidence, .. } = trim_piggyback(piggyback, &mut remaining_bytes);
     let max_window_len = if superseded_receiver.is_some() {
         0
@@ -258,7 +260,7 @@ pub(crate) fn build_ack(
     now: Moment,
     limits: AckSizeLimits,
 ) -> SynResponse {
-    let AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack: max_preceding_datagrams } = limits;
+    let AckSizeLimits { max_ack_bytes, datagram_size, max_datagrams_before_ack } = limits;
     let max_ack_bytes =
         if planted!(OverfillsDatagrams) { max_ack_bytes.saturating_add(400) } else { max_ack_bytes };
     let summary = cluster.summary();
@@ -277,7 +279,7 @@ pub(crate) fn build_ack(
     let DigestComparison {
         outdated_local_entries: mut local_lacks,
         outdated_peer_entries: peer_lacks,
-        is_peer_certainly_behind: is_peer_lack_certain,
+        is_peer_certainly_behind,
         peer_digest,
         mut missing_fingerprints,
     } = compare_syn(cluster, sender_entry, syn, rng);
@@ -296,8 +298,8 @@ pub(crate) fn build_ack(
     let reserved_bytes =
         (local_lacks.iter().map(size::digest_entry_len).sum::<usize>() + missing_len).min(capacity / 3);
     let mut packer = DeltaPacker::new(cluster, &peer_lacks, now, capacity - reserved_bytes, datagram_size);
-    let max_batches = if is_peer_lack_certain { max_preceding_datagrams } else { 0 };
-    let preceding_batches =
+    let max_batches = if is_peer_certainly_behind { max_datagrams_before_ack } else { 0 };
+    let batches_before_ack =
         pack_batches_before_ack(&mut packer, max_batches, capacity - reserved_bytes, datagram_size);
     let mut packed = packer.pack_message(capacity - reserved_bytes, OwnerSpaceLimit::HalfOfRemaining);
     if packed.deltas.is_empty() {
@@ -338,7 +340,7 @@ pub(crate) fn build_ack(
         ..empty_ack(summary)
     };
     SynResponse {
-        batches_before_ack: preceding_batches,
+        batches_before_ack,
         ack,
         is_local_node_behind: is_responder_behind,
         is_truncated,
@@ -524,8 +526,8 @@ fn truncate_to_fit<T>(items: &mut Vec<T>, item_len: impl Fn(&T) -> usize, remain
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
     use crate::state::cluster::endpoint_map::tests::take_access_count;
+    use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
     use crate::state::cluster::simulation_support::PreloadedMembers;
     use crate::state::phi_accrual::HeartbeatHistory;
     use crate::state::replica::Replica;

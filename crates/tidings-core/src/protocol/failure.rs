@@ -5,19 +5,20 @@
 //! converted to a second phi value. The same threshold applies to both phi values. A *verdict* is the
 //! decision to mark a node as unreachable.
 //!
-//! [`DetectorState`](detector_state::DetectorState) holds the state, [`DetectionRules`](detection_rules::DetectionRules) is
-//! the read-only view, and [`FailureDetection`](detection::FailureDetection) handles events. The state
-//! machine reports what happened, and sends the requested probes.
+//! [`DetectorState`](detector_state::DetectorState) holds the state,
+//! [`DetectionRules`](detection_rules::DetectionRules) is the read-only view, and
+//! [`FailureDetection`](detection::FailureDetection) handles events. The state machine reports what happened,
+//! and sends the requested probes.
 
 mod convict;
 pub(crate) mod detection;
+pub(crate) mod detection_rules;
 pub(crate) mod detector_state;
+mod direct_probes;
 mod evidence_broadcast;
 pub(crate) mod indirect_probes;
-mod signs_of_life;
 pub(crate) mod local_health;
-mod direct_probes;
 mod recent_contacts;
-pub(crate) mod detection_rules;
+mod signs_of_life;
 pub(crate) mod unresponsive_nodes;
 pub(crate) mod verdict;

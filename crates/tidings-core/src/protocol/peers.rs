@@ -6,10 +6,10 @@
 
 pub(crate) mod address_book;
 pub(crate) mod address_validation;
-pub(crate) mod overridden_addresses;
 pub(crate) mod join_progress;
 pub(crate) mod name_conflict;
+pub(crate) mod overridden_addresses;
+pub(crate) mod partner_selection;
 pub(crate) mod path_mtu;
 pub(crate) mod pending_exchanges;
 pub(crate) mod rtt;
-pub(crate) mod partner_selection;

@@ -2,9 +2,9 @@
 //!
 //! An owner (the node that wrote an update) is *hot* while this node still has to spread that update. Unlike
 //! in Demers et al., a rumor by default does not carry the update. It only *offers* it, by sending a digest
-//! entry along the [`ring_overlay`], and receivers request what they lack. This module tracks the updates to spread,
-//! the updates that were requested, and the send budgets. Rumors only add speed: if one is lost or dropped,
-//! anti-entropy delivers the update.
+//! entry along the [`ring_overlay`], and receivers request what they lack. This module tracks the updates to
+//! spread, the updates that were requested, and the send budgets. Rumors only add speed: if one is lost or
+//! dropped, anti-entropy delivers the update.
 
 pub(crate) mod ring_overlay;
 
@@ -220,8 +220,11 @@ impl Rumors {
     ) {
         // An owner's updates are sent in version order, so its publications move to the state queue while it
         // has other updates.
-        let class =
-            if self.state_queue.hot_rumors.contains_key(&owner_id) { RumorClass::MembershipAndKeys } else { class };
+        let class = if self.state_queue.hot_rumors.contains_key(&owner_id) {
+            RumorClass::MembershipAndKeys
+        } else {
+            class
+        };
         if class == RumorClass::MembershipAndKeys
             && let Some(topic_rumor) = self.topic_queue.hot_rumors.remove(&owner_id)
         {
@@ -348,7 +351,7 @@ impl Rumors {
     pub(crate) fn on_update_applied(&mut self, local_entry: &DigestEntry, request_at: Moment) {
         let Some(awaited) = self.awaited_updates.get_mut(&local_entry.id) else { return };
         if awaited.newest_offered_entry.known_revision() <= local_entry.known_revision() {
-            self.stop_awaiting(local_entry.id);
+            self.stop_awaiting_update(local_entry.id);
         } else {
             self.update_request_schedule.remove(&(awaited.next_request_at, local_entry.id));
             self.update_request_schedule.insert((request_at, local_entry.id));
@@ -392,7 +395,9 @@ impl Rumors {
     /// Returns the time of the next scheduled rumor or request, or `Moment::NEVER` if there is none.
     pub(crate) fn next_deadline(&self) -> Moment {
         let next_send_at = self.state_queue.next_send_at().min(self.topic_queue.next_send_at());
-        self.update_request_schedule.first().map_or(next_send_at, |(request_at, _)| next_send_at.min(*request_at))
+        self.update_request_schedule
+            .first()
+            .map_or(next_send_at, |(request_at, _)| next_send_at.min(*request_at))
     }
 
     /// Returns the number of queued rumors, and the number of nodes whose announced updates this node is
@@ -402,7 +407,7 @@ impl Rumors {
     }
 
     /// Stops waiting for an owner's update, for example because it arrives another way or was rejected.
-    pub(crate) fn stop_awaiting(&mut self, owner_id: NodeId) {
+    pub(crate) fn stop_awaiting_update(&mut self, owner_id: NodeId) {
         if let Some(awaited) = self.awaited_updates.remove(&owner_id) {
             self.update_request_schedule.remove(&(awaited.next_request_at, owner_id));
         }
@@ -487,14 +492,27 @@ mod tests {
     #[test]
     fn update_requests_rotate_among_offering_peers_until_retry_limit() {
         let mut rumors = new_rumors();
-        assert!(rumors.record_offer(RumorClass::MembershipAndKeys, &digest_entry(2), offering_peer(1), at_millis(15)));
-        assert!(!rumors.record_offer(RumorClass::MembershipAndKeys, &digest_entry(2), offering_peer(2), at_millis(16)));
+        assert!(rumors.record_offer(
+            RumorClass::MembershipAndKeys,
+            &digest_entry(2),
+            offering_peer(1),
+            at_millis(15)
+        ));
+        assert!(!rumors.record_offer(
+            RumorClass::MembershipAndKeys,
+            &digest_entry(2),
+            offering_peer(2),
+            at_millis(16)
+        ));
         assert!(rumors.poll_due_requests(at_millis(14), RETRY_DELAY, 3).is_empty());
         for (now, expected_port) in [(15, 2), (34, 1)] {
             let requests = rumors.poll_due_requests(at_millis(now), RETRY_DELAY, 3);
             assert_eq!(
                 requests,
-                BTreeMap::from([((offering_peer(expected_port), RumorClass::MembershipAndKeys), vec![NodeId(1)])])
+                BTreeMap::from([(
+                    (offering_peer(expected_port), RumorClass::MembershipAndKeys),
+                    vec![NodeId(1)]
+                )])
             );
         }
         assert!(rumors.poll_due_requests(at_millis(57), RETRY_DELAY, 3).is_empty());
@@ -536,7 +554,14 @@ mod tests {
     fn bounds_the_number_of_tracked_owners_and_informed_peers() {
         let mut rumors = new_rumors();
         for id in 0..10_000 {
-            rumors.queue_rumor(RumorClass::MembershipAndKeys, NodeId(id), Version(0), None, at_millis(0), at_millis(0));
+            rumors.queue_rumor(
+                RumorClass::MembershipAndKeys,
+                NodeId(id),
+                Version(0),
+                None,
+                at_millis(0),
+                at_millis(0),
+            );
             rumors.record_offer(
                 RumorClass::MembershipAndKeys,
                 &DigestEntry { id: NodeId(id), ..digest_entry(1) },

@@ -5,38 +5,38 @@
 //! invertible Bloom lookup table of the digest), the member lists, the recent changes and the expiry
 //! schedule.
 
-mod outgoing_deltas;
-pub(crate) mod endpoint_state;
-pub(crate) mod endpoint_map;
-mod value_expiry;
-pub(crate) mod member_lists;
-pub(crate) mod recent_changes;
-mod node_removal;
 pub(crate) mod digest_sketch;
+pub(crate) mod endpoint_map;
+pub(crate) mod endpoint_state;
+pub(crate) mod member_lists;
+mod node_removal;
+mod outgoing_deltas;
+pub(crate) mod recent_changes;
+pub(crate) mod simulation_support;
 #[cfg(test)]
 mod tests;
-pub(crate) mod simulation_support;
+mod value_expiry;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
+use crate::state::cluster::digest_sketch::Sketch;
 use crate::state::cluster::endpoint_map::EndpointMap;
+use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
 use crate::state::cluster::member_lists::MemberLists;
 use crate::state::cluster::recent_changes::RecentChanges;
-use crate::state::cluster::digest_sketch::Sketch;
 use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
 use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::{ApplyOutcome, DeltaRelation, KeyChange, Replica};
 use crate::types::death_certificate::{DeathCertificate, DeathCertificates};
 use crate::types::delta::{Delta, DeltaSpan, Introduction};
 use crate::types::digest_entry::DigestEntry;
+use crate::types::digest_summary::Summary;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
-use crate::types::digest_summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{HeartbeatState, Version};
 

@@ -4,8 +4,8 @@
 //! queues it for the disk, and picks a new generation when peers know a later one or refuse the current one.
 //! The keys themselves are in the [`Cluster`], like those of every other node.
 
-mod incremental_save;
 pub(crate) mod flow_control;
+mod incremental_save;
 mod past_generations;
 pub(crate) mod persist_queue;
 pub(crate) mod tombstone_gc;
@@ -17,8 +17,8 @@ use std::time::Duration;
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
 use crate::types::config::Config;
-use crate::types::key_value::{Entry, Key, Value, WriteError};
 use crate::types::counter_plausibility;
+use crate::types::key_value::{Entry, Key, Value, WriteError};
 use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::{Moment, Time, WallClock};
 use crate::types::version::{Generation, Revision, Version};
@@ -273,7 +273,8 @@ impl LocalOwner {
     /// This node refutes that by switching to a higher generation, at most once in ten seconds and with
     /// exponential backoff while such reports continue.
     pub(crate) fn record_conflicting_generation(&mut self, generation: Generation) {
-        self.generation_refutation.conflicting_generation = self.generation_refutation.conflicting_generation.max(Some(generation));
+        self.generation_refutation.conflicting_generation =
+            self.generation_refutation.conflicting_generation.max(Some(generation));
     }
 
     /// Returns whether this node should switch to a higher generation now: peers know a conflicting

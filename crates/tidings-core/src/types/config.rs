@@ -10,9 +10,9 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::types::change_request_policy::RequestPolicy;
 use crate::types::config::rumor_spread::RumorSpread;
 use crate::types::key_value::Value;
-use crate::types::change_request_policy::RequestPolicy;
 use crate::types::state_size::StateSize;
 
 const HOUR: Duration = Duration::from_secs(3_600);

@@ -74,7 +74,11 @@ mod tests {
     #[test]
     fn year_of_uptime_is_plausible_but_huge_counters_are_not() {
         let year_ms = 365 * 24 * 3_600 * 1_000;
-        assert!(are_counters_plausible(NOW, heartbeat_state(NOW.0 - year_ms, year_ms / 1_000), Version(1_000_000)));
+        assert!(are_counters_plausible(
+            NOW,
+            heartbeat_state(NOW.0 - year_ms, year_ms / 1_000),
+            Version(1_000_000)
+        ));
         assert!(are_counters_plausible(NOW, heartbeat_state(NOW.0 + 3_600_000, 0), Version(0)));
         for offset in 0..4 {
             assert!(!are_counters_plausible(NOW, heartbeat_state(u64::MAX - offset, 0), Version(0)));

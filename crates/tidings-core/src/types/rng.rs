@@ -75,7 +75,8 @@ mod tests {
     /// with p = 0.001.
     #[test]
     fn every_item_is_picked_equally_often() {
-        const CHI_SQUARED_CRITICAL_VALUES: [f64; 9] = [0.0, 0.0, 10.83, 13.82, 16.27, 18.47, 20.52, 22.46, 24.32];
+        const CHI_SQUARED_CRITICAL_VALUES: [f64; 9] =
+            [0.0, 0.0, 10.83, 13.82, 16.27, 18.47, 20.52, 22.46, 24.32];
         for (item_count, critical_value) in CHI_SQUARED_CRITICAL_VALUES.iter().enumerate().skip(2) {
             let mut rng = Rng::new(item_count as u64);
             let mut pick_counts = vec![0_u32; item_count];

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::types::delta::Delta;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
-use crate::types::node_name::NodeId;
 use crate::types::digest_summary::Summary;
+use crate::types::node_name::NodeId;
 use crate::types::time::{WallClock, saturating_millis};
 use crate::types::version::{HeartbeatState, Version};
 

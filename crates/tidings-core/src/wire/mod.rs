@@ -16,22 +16,22 @@
 //!
 //! On a stream, each message has a four-byte length prefix: see [`FrameDecoder`].
 
-mod reader_writer;
 mod field_codecs;
-mod stream_framing;
 pub(crate) mod message;
 mod padding;
+mod reader_writer;
 pub(crate) mod size;
+mod stream_framing;
 pub(crate) mod transport;
 mod unreachable_flags;
 
-pub use reader_writer::{Reader, Writer};
 pub(crate) use field_codecs::{
     decode_delta, encode_delta, peek_delta_owner, read_digest_entries, write_digest_entries,
 };
 pub use field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
-pub use stream_framing::{FrameDecoder, frame};
 pub use padding::padding_to;
+pub use reader_writer::{Reader, Writer};
+pub use stream_framing::{FrameDecoder, frame};
 
 use sha2::{Digest as _, Sha256};
 
@@ -355,8 +355,18 @@ fn write_syn(out: &mut Writer, syn: &Syn) {
     write_section_if_nonempty(out, TAG_COOKIE, syn.cookie.as_slice(), field_codecs::write_optional_cookie);
     write_section_if_nonempty(out, TAG_SKETCH, &syn.sketch, field_codecs::write_sketch_cells);
     write_section_if_nonempty(out, TAG_WRITE_QUOTA, syn.share.as_slice(), field_codecs::write_optional_quota);
-    write_section_if_nonempty(out, TAG_FINGERPRINTS, syn.marks.as_slice(), field_codecs::write_digest_fingerprints);
-    write_section_if_nonempty(out, TAG_UNREACHABLE_SUMS, &syn.unreachable, field_codecs::write_unreachable_sums);
+    write_section_if_nonempty(
+        out,
+        TAG_FINGERPRINTS,
+        syn.marks.as_slice(),
+        field_codecs::write_digest_fingerprints,
+    );
+    write_section_if_nonempty(
+        out,
+        TAG_UNREACHABLE_SUMS,
+        &syn.unreachable,
+        field_codecs::write_unreachable_sums,
+    );
     write_section_if_nonempty(out, TAG_REJECTED_OWNERS, &syn.rejected, write_digest_entries);
 }
 
@@ -479,22 +489,7 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
     let exchange = sections.read_required(TAG_EXCHANGE_ID, Reader::read_u32)?;
     let mut body = match kind {
         KIND_SYN | KIND_PULL => Body::Syn(read_syn(&mut sections, kind == KIND_PULL)?),
-        KIND_ACK => Body::Ack(Ack {
-            summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
-            heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
-            lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
-            evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
-            large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
-            has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
-            cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
-            beats: sections.read_optional(TAG_SHORT_HEARTBEATS, field_codecs::read_short_heartbeats)?,
-            share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
-            missing: sections.read_optional_list(TAG_FINGERPRINTS, field_codecs::read_fingerprint_list)?,
-            newcomer: sections.read_optional(TAG_JOIN_STATUS, field_codecs::read_join_status)?,
-            // This section follows the verdicts, and is read below.
-            outdated: Vec::new(),
-        }),
+        KIND_ACK => Body::Ack(read_ack(&mut sections)?),
         KIND_ACK2 => Body::Ack2(DeltaBatch {
             deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
             large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
@@ -539,7 +534,9 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
         KIND_PIECE => Body::Piece(sections.read_required(TAG_PIECES, field_codecs::read_piece)?),
         KIND_NAME_QUERY => Body::Who(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?)),
         KIND_NAME_QUERY_RESPONSE => Body::Namesake(read_name_holder_sections(&mut sections)?),
-        KIND_QUERY_REPLY => Body::Reply(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_part)?),
+        KIND_QUERY_REPLY => {
+            Body::Reply(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_part)?)
+        }
         KIND_REPLY_RECEIPT => {
             Body::Receipt(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_receipt)?)
         }
@@ -557,6 +554,25 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
     Ok(Message { sender, exchange, body })
 }
 
+fn read_ack(sections: &mut SectionReader<'_>) -> Result<Ack, WireError> {
+    Ok(Ack {
+        summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
+        heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
+        lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
+        deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
+        evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
+        large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
+        has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
+        cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
+        beats: sections.read_optional(TAG_SHORT_HEARTBEATS, field_codecs::read_short_heartbeats)?,
+        share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
+        missing: sections.read_optional_list(TAG_FINGERPRINTS, field_codecs::read_fingerprint_list)?,
+        newcomer: sections.read_optional(TAG_JOIN_STATUS, field_codecs::read_join_status)?,
+        // This section follows the verdicts, so `read_message` reads it.
+        outdated: Vec::new(),
+    })
+}
+
 fn read_syn(sections: &mut SectionReader<'_>, is_pull: bool) -> Result<Syn, WireError> {
     Ok(Syn {
         is_pull,
@@ -569,7 +585,8 @@ fn read_syn(sections: &mut SectionReader<'_>, is_pull: bool) -> Result<Syn, Wire
         sketch: sections.read_optional_list(TAG_SKETCH, field_codecs::read_sketch_cells)?,
         share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
         marks: sections.read_optional(TAG_FINGERPRINTS, field_codecs::read_digest_fingerprints)?,
-        unreachable: sections.read_optional_list(TAG_UNREACHABLE_SUMS, field_codecs::read_unreachable_sums)?,
+        unreachable: sections
+            .read_optional_list(TAG_UNREACHABLE_SUMS, field_codecs::read_unreachable_sums)?,
         rejected: sections.read_optional_list(TAG_REJECTED_OWNERS, read_digest_entries)?,
     })
 }

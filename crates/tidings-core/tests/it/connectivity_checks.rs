@@ -5,13 +5,13 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::wire_format::{BARE_SAVED_BYTES, encode_bare, padding_to};
+use tidings_core::wire::{BARE_SAVED_BYTES, encode_bare, padding_to};
 use tidings_core::{
     Body, Config, Generation, Gossiper, Heartbeat, HeartbeatState, Message, MessageCodec, MessageSource,
     NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
 };
 
-use crate::write_request_limits::{start_requester_ann, start_node, time_at_second};
+use crate::write_request_limits::{start_node, start_requester_ann, time_at_second};
 
 fn client_address() -> SocketAddr {
     "192.0.2.7:40000".parse().unwrap()

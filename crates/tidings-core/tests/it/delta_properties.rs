@@ -185,7 +185,14 @@ fn run_deliveries(history: &OwnerHistory, steps: &[DeliveryStep]) -> Vec<Replica
     let mut replicas = vec![Replica::new(GENERATION); 3];
     let mut owner_state_index = 0;
     let mut delayed: Option<(usize, Delta)> = None;
-    for &DeliveryStep { sender, intended_receiver: built_for, receiver, bytes_above_min_size: extra_bytes, is_delayed } in steps {
+    for &DeliveryStep {
+        sender,
+        intended_receiver: built_for,
+        receiver,
+        bytes_above_min_size: extra_bytes,
+        is_delayed,
+    } in steps
+    {
         owner_state_index = (owner_state_index + extra_bytes % 3).min(history.states.len() - 1);
         let source = if sender == 3 { &history.states[owner_state_index] } else { &replicas[sender] };
         let Some(delta) = delta_between(source, &replicas[built_for], 30 + extra_bytes) else { continue };
@@ -231,7 +238,13 @@ fn delivery_steps() -> impl Strategy<Value = Vec<DeliveryStep>> {
     let step = (0..4_usize, 0..3_usize, option::weighted(0.2, 0..3_usize), 0..30_usize, weighted(0.2));
     let step = step.prop_map(|(sender, receiver, built_for, extra_bytes, is_delayed)| {
         let built_for = built_for.unwrap_or(receiver);
-        DeliveryStep { sender, intended_receiver: built_for, receiver, bytes_above_min_size: extra_bytes, is_delayed }
+        DeliveryStep {
+            sender,
+            intended_receiver: built_for,
+            receiver,
+            bytes_above_min_size: extra_bytes,
+            is_delayed,
+        }
     });
     proptest::collection::vec(step, 1..30)
 }

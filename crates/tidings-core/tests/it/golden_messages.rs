@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use expect_test::expect_file;
-use tidings_core::wire_format::{PROTOCOL_VERSION, Reader, WireError};
+use tidings_core::wire::{PROTOCOL_VERSION, Reader, WireError};
 use tidings_core::{
     Ack, Body, CheckResponse, CompactDuration, Cookie, DeathCertificate, Delta, DeltaBatch, DeltaSpan,
     DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces, Generation,

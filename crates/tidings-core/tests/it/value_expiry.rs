@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings_core::wire_format::{Reader, Writer, read_entry};
+use tidings_core::wire::{Reader, Writer, read_entry};
 use tidings_core::{
     Config, EventKind, Gossiper, Identity, Key, Lifetime, Moment, NodeName, SavedState, Time, Value, Version,
     WallClock, WriteError,

@@ -11,7 +11,7 @@ use tidings_core::{
     Value, Version, WallClock, WriteError,
 };
 
-use crate::write_request_limits::{MINUTE, key, replicate, start_requester_ann, start_node};
+use crate::write_request_limits::{MINUTE, key, replicate, start_node, start_requester_ann};
 
 /// Returns the time `millis` milliseconds after the start.
 fn time_at_millis(millis: u64) -> Time {

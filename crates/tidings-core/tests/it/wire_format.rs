@@ -10,7 +10,7 @@ use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::test_runner::RngAlgorithm;
-use tidings_core::wire_format::{FrameDecoder, WireError, decode_bare, encode_bare, frame};
+use tidings_core::wire::{FrameDecoder, WireError, decode_bare, encode_bare, frame};
 use tidings_core::{
     Ack, Body, CheckResponse, CompactDuration, Config, Cookie, DeathCertificate, Delta, DeltaBatch,
     DeltaSpan, DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces,

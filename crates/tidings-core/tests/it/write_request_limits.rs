@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings_core::wire_format::Writer;
+use tidings_core::wire::Writer;
 use tidings_core::{
     ABSENT_REVISION, Body, Config, DeltaBatch, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
     Identity, Introduction, Key, Lifetime, Message, MessageSource, Moment, NodeName, Request, RequestError,
@@ -55,7 +55,12 @@ pub(crate) fn replicate(source: &Gossiper, target: &mut Gossiper, now: Time) {
 }
 
 /// Sends `target` the entries that `source` owns and `target` lacks, in one delta of at most `max_bytes`.
-pub(crate) fn replicate_with_byte_limit(source: &Gossiper, target: &mut Gossiper, now: Time, max_bytes: usize) {
+pub(crate) fn replicate_with_byte_limit(
+    source: &Gossiper,
+    target: &mut Gossiper,
+    now: Time,
+    max_bytes: usize,
+) {
     let name = source.name().clone();
     let address = source.address();
     let heartbeat = Heartbeat(0);

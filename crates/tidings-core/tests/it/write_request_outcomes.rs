@@ -2,19 +2,19 @@
 //! a failing disk.
 //!
 //! A requester publishes a request under `tidings/req/`, and the owner publishes the outcome under
-//! `tidings/ack/`. The limits on requests are tested in `requests.rs`.
+//! `tidings/ack/`. The limits on requests are tested in `write_request_limits.rs`.
 
 use std::time::Duration;
 
-use tidings_core::wire_format::{Reader, Writer};
+use tidings_core::wire::{Reader, Writer};
 use tidings_core::{
     Config, Entry, Gossiper, Key, Request, RequestError, RequestId, RequestOutcome, RequestPolicy, Time,
     Transmit, UnansweredReason, Value, Version, WriteError,
 };
 
 use crate::write_request_limits::{
-    MINUTE, count_own_keys, key, node_with_policy, replicate, replicate_with_byte_limit, start_requester_ann, start_node,
-    start_owner, time_at_second,
+    MINUTE, count_own_keys, key, node_with_policy, replicate, replicate_with_byte_limit, start_node,
+    start_owner, start_requester_ann, time_at_second,
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);

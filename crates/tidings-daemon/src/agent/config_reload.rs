@@ -52,7 +52,8 @@ const CONFIG_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads the configuration, the tokens and the certificate, and looks up host names.
 ///
-/// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's blocking pool.
+/// This uses a thread of its own: reads from a hung mount never return, and would use up the runtime's
+/// blocking pool.
 async fn read_config_files(flags: AgentFlags) -> Result<(ResolvedConfig, AccessControl), CliError> {
     let read_files = move || {
         let settings = ResolvedConfig::resolve(&flags)?;

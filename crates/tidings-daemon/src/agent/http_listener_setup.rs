@@ -3,8 +3,8 @@
 //! The server and its handlers are in [`crate::http`].
 
 use tidings::Builder;
-use tidings_api::listen_address::ApiAddress;
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::listen_address::ApiAddress;
 
 use crate::config::ResolvedConfig;
 use crate::http::access_control::AccessControl;
@@ -21,7 +21,10 @@ pub(super) async fn bind_listeners(
     let config = settings.config.clone();
     let load_task = tokio::task::spawn_blocking(move || AccessControl::load(&config));
     let access = load_task.await.expect("reading the files does not panic")?;
-    let bind_result = match (Listeners::bind(&settings.config.api_address).await, &settings.api_address_from_file) {
+    let bind_result = match (
+        Listeners::bind(&settings.config.api_address).await,
+        &settings.api_address_from_file,
+    ) {
         // `TIDINGS_API` may have been set to point the command line at another agent.
         (Err(BindError { address, error }), Some(fallback)) => {
             tracing::warn!(

@@ -42,7 +42,8 @@ pub(super) fn connected_gauge(is_connected: bool) -> Gauge {
     }
 }
 
-/// Computes all metrics. A value that is unknown has no sample, so that it cannot be mistaken for "down" or "healthy".
+/// Computes all metrics. A value that is unknown has no sample, so that it cannot be mistaken for "down" or
+/// "healthy".
 pub(super) fn collect_gauges(observer: &Observer, now: Duration) -> Vec<Gauge> {
     let mut up_samples = Vec::new();
     let mut heartbeat_age_samples = Vec::new();
@@ -105,8 +106,10 @@ mod tests {
 
     #[test]
     fn a_disconnected_observer_reports_nodes_as_neither_up_nor_down() {
-        let mut observer =
-            mock_node::observer_with_states(vec![(([10, 0, 0, 1], 7000).into(), mock_node::running_node_state("a"))]);
+        let mut observer = mock_node::observer_with_states(vec![(
+            ([10, 0, 0, 1], 7000).into(),
+            mock_node::running_node_state("a"),
+        )]);
         assert_eq!(gauge_values(&observer, Duration::ZERO, "tidings_cassandra_connected"), [1.0]);
         assert_eq!(gauge_values(&observer, Duration::ZERO, "tidings_cassandra_up"), [1.0]);
 

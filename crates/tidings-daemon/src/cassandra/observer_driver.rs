@@ -51,8 +51,8 @@ impl ObserverDriver {
             let fix = "give a name that this machine can resolve, or an IP address";
             return Err(CliError::new(ExitKind::AgentUnreachable, errors.join("; "), fix));
         };
-        let transport =
-            bind_transport(cluster, first_seed).map_err(|error| connection_errors::listen_error(cluster, &error))?;
+        let transport = bind_transport(cluster, first_seed)
+            .map_err(|error| connection_errors::listen_error(cluster, &error))?;
         let unix_seconds = i32::try_from(timestamps::unix_time_ms() / 1_000).unwrap_or(i32::MAX);
         let identity = Identity::new(
             transport.reply_address(),
@@ -72,7 +72,9 @@ impl ObserverDriver {
         driver.wait_for_first_reply().await?;
         let deadline = Instant::now() + MEMBER_LIST_TIMEOUT;
         while driver.observer.members().is_empty() {
-            timeout_at(deadline, driver.handle_next_event()).await.map_err(|_| connection_errors::member_list_timeout_error())?;
+            timeout_at(deadline, driver.handle_next_event())
+                .await
+                .map_err(|_| connection_errors::member_list_timeout_error())?;
         }
         driver.schedule_seed_lookup();
         Ok(driver)
@@ -271,7 +273,8 @@ mod tests {
 
     #[tokio::test]
     async fn connect_reports_a_wrong_cluster_name_or_partitioner() {
-        let other_cluster_node = MockNodeConfig { cluster_name: "other", ..MockNodeConfig::default() }.start();
+        let other_cluster_node =
+            MockNodeConfig { cluster_name: "other", ..MockNodeConfig::default() }.start();
         assert_connect_fails(
             &other_cluster_node.observer_config(),
             ExitKind::Failed,
@@ -288,7 +291,8 @@ mod tests {
             "RandomPartitioner",
         )
         .await;
-        // Any ACK would end the shadow round of a starting node, and with it the node's check for an address collision.
+        // Any ACK would end the shadow round of a starting node, and with it the node's check for an address
+        // collision.
         for body in other_cluster_node
             .received_messages()
             .into_iter()
@@ -323,7 +327,8 @@ mod tests {
     #[tokio::test]
     async fn connects_if_at_least_one_seed_works() {
         let working_node = MockNodeConfig::default().start();
-        let other_cluster_node = MockNodeConfig { cluster_name: "other", ..MockNodeConfig::default() }.start();
+        let other_cluster_node =
+            MockNodeConfig { cluster_name: "other", ..MockNodeConfig::default() }.start();
         let seeds = vec![
             CassandraSeed::unresolvable(),
             mock_node::seed_from_address(other_cluster_node.address),

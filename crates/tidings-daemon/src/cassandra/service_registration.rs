@@ -41,7 +41,8 @@ struct InstancesAndWarning {
 
 /// Observes `cluster` and registers its nodes with `node`, until `node` stops.
 pub(super) async fn run(node: Node, cluster: CassandraConfig) {
-    // Polling and registering run concurrently, because flow control can delay writes for longer than polls may pause.
+    // Polling and registering run concurrently, because flow control can delay writes for longer than polls
+    // may pause.
     let (sender, receiver) = watch::channel(InstancesAndWarning::default());
     tokio::select! {
         () = poll_cluster(&cluster, sender) => {}
@@ -78,7 +79,9 @@ async fn poll_cluster(cluster: &CassandraConfig, snapshot_sender: watch::Sender<
             warning: connection_warning(&driver, cluster),
         });
         let next_update = Instant::now() + UPDATE_INTERVAL;
-        while Instant::now() < next_update && timeout_at(next_update, driver.handle_next_event()).await.is_ok() {}
+        while Instant::now() < next_update
+            && timeout_at(next_update, driver.handle_next_event()).await.is_ok()
+        {}
         // The view is computed from the members, so the events are not needed.
         while driver.observer.poll_event().is_some() {}
     }
@@ -103,8 +106,8 @@ fn connection_warning(driver: &ObserverDriver, cluster: &CassandraConfig) -> Opt
     }
 }
 
-/// Makes `node` publish the service instances and the warning in each received [`InstancesAndWarning`]. Returns
-/// an error once `node` has stopped.
+/// Makes `node` publish the service instances and the warning in each received [`InstancesAndWarning`].
+/// Returns an error once `node` has stopped.
 async fn publish_snapshots(
     node: &Node,
     mut snapshot_receiver: watch::Receiver<InstancesAndWarning>,
@@ -304,10 +307,8 @@ mod tests {
         let node = start_local_node().await;
         let service = Label::new(SERVICE_NAME).expect("a label");
         let mut services = node.services().await.expect("it runs");
-        let one_instance = InstancesById::from([(
-            Label::new("a").expect("a label"),
-            Registration::new(DEFAULT_CQL_PORT),
-        )]);
+        let one_instance =
+            InstancesById::from([(Label::new("a").expect("a label"), Registration::new(DEFAULT_CQL_PORT))]);
         for (instances, expected) in
             [(InstancesById::new(), Err(LookupError::Unknown)), (one_instance, Ok(1))]
         {

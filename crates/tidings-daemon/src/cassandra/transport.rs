@@ -1,6 +1,7 @@
 //! The observer's sockets: one listener for replies, and an outbound connection to each node that it polls.
 //!
-//! Cassandra's connections are unidirectional. A node replies on a connection that it opens to the address in our handshake.
+//! Cassandra's connections are unidirectional. A node replies on a connection that it opens to the address in
+//! our handshake.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -144,7 +145,8 @@ impl Transport {
         let _ = queue.try_send(message);
     }
 
-    /// Closes all outbound connections. After an outage, a new connection does not have to wait out TCP's backoff.
+    /// Closes all outbound connections. After an outage, a new connection does not have to wait out TCP's
+    /// backoff.
     pub(super) fn close_outbound(&mut self) {
         self.outbound_queues.clear();
         self.writer_tasks.abort_all();

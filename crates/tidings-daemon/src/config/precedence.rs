@@ -16,16 +16,18 @@ use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, ValueHint, value
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use tidings_api::listen_address::{ApiAddress, add_missing_ipv6_brackets};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::user_input::decode_text_file;
 use tidings_api::instance_address::InstanceDefinitionError;
+use tidings_api::listen_address::{ApiAddress, add_missing_ipv6_brackets};
 use tidings_api::text_format::TYPO_SIMILARITY_THRESHOLD;
+use tidings_api::user_input::decode_text_file;
 use toml::Spanned;
 
 use crate::config::AgentConfig;
-use crate::config::value_cleanup::{describe_invalid_node_name, is_kubernetes_service_variable, normalise_value};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
+use crate::config::value_cleanup::{
+    describe_invalid_node_name, is_kubernetes_service_variable, normalise_value,
+};
 use crate::services::parse_service_tables;
 
 /// The merged configuration, with the origin of each setting and any warnings.
@@ -100,9 +102,7 @@ impl ResolvedConfig {
             let is_shared_api_variable =
                 setting.key == API_SETTING_KEY && raw.origin.is_env_var(&setting.env_var_name());
             let effective_value = match from_file.filter(|_| is_shared_api_variable) {
-                Some(file_value) => {
-                    settings.choose_api_address_source(setting, raw, file_value)?
-                }
+                Some(file_value) => settings.choose_api_address_source(setting, raw, file_value)?,
                 None => {
                     raw.apply(setting, &mut settings.config)?;
                     raw
@@ -129,8 +129,10 @@ impl ResolvedConfig {
         from_variable: &'a RawSetting,
         from_file: &'a RawSetting,
     ) -> Result<&'a RawSetting, CliError> {
-        let mut file_config =
-            AgentConfig { api_tls_cert_file: self.config.api_tls_cert_file.clone(), ..AgentConfig::default() };
+        let mut file_config = AgentConfig {
+            api_tls_cert_file: self.config.api_tls_cert_file.clone(),
+            ..AgentConfig::default()
+        };
         from_file.apply(setting, &mut file_config)?;
         if from_variable.apply(setting, &mut self.config).is_err() {
             let problem = format!("{} names no address to serve", setting.env_var_name());
@@ -427,7 +429,10 @@ fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
             } else {
                 Vec::new()
             };
-            layer.insert(setting.key, RawSetting { value, source_text, origin, service_table_start_lines: table_start_lines });
+            layer.insert(
+                setting.key,
+                RawSetting { value, source_text, origin, service_table_start_lines: table_start_lines },
+            );
         }
     }
     Ok(layer)

@@ -151,7 +151,10 @@ pub const SETTINGS: &[SettingSpec] = &[
                   or one address and one Unix socket; port 0 takes a free one",
         is_repeatable: true,
         parse_into: |config, value| {
-            store_parsed_value(&mut config.api_address, ApiAddress::parse(value, config.api_tls_cert_file.is_some())?)
+            store_parsed_value(
+                &mut config.api_address,
+                ApiAddress::parse(value, config.api_tls_cert_file.is_some())?,
+            )
         },
         to_json: |config| config.api_address.to_json(),
     },
@@ -163,7 +166,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         valid_values_hint: "a list of host names without ports: the flag several times, commas in the variable, [\"a.example\"] in the \
                   file",
         is_repeatable: true,
-        parse_into: |config, value| store_parsed_value(&mut config.api_allowed_hosts, parse_hostnames(value)?),
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.api_allowed_hosts, parse_hostnames(value)?)
+        },
         to_json: |config| json!(config.api_allowed_hosts),
     },
     SettingSpec {
@@ -245,9 +250,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to use the key file: on, off, or accept, which also takes unencrypted traffic until all nodes have keys",
         valid_values_hint: "on, accept or off",
         is_repeatable: false,
-        parse_into: |config, value| {
-            store_parsed_value(&mut config.encryption, value.as_str()?.parse().ok()?)
-        },
+        parse_into: |config, value| store_parsed_value(&mut config.encryption, value.as_str()?.parse().ok()?),
         to_json: |config| json!(config.encryption.to_string()),
     },
     SettingSpec {
@@ -294,10 +297,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
             "off" => store_parsed_value(&mut config.dns_address, None),
-            text => store_parsed_value(
-                &mut config.dns_address,
-                Some(tidings::config::parse_address(text, 8600)?),
-            ),
+            text => {
+                store_parsed_value(&mut config.dns_address, Some(tidings::config::parse_address(text, 8600)?))
+            }
         },
         to_json: |config| config.dns_address.map_or_else(|| json!("off"), |dns| json!(dns)),
     },
@@ -470,9 +472,7 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "In which direction this node exchanges updates in its rounds: push, pull or push-pull",
         valid_values_hint: "push, pull or push-pull",
         is_repeatable: false,
-        parse_into: |config, value| {
-            store_parsed_value(&mut config.gossip_mode, parse_gossip_mode(value)?)
-        },
+        parse_into: |config, value| store_parsed_value(&mut config.gossip_mode, parse_gossip_mode(value)?),
         to_json: |config| json!(config.gossip_mode.to_string()),
     },
     SettingSpec {
@@ -619,7 +619,9 @@ pub const SETTINGS: &[SettingSpec] = &[
         help: "Whether to limit this node's writes while the cluster is overloaded: on or off",
         valid_values_hint: "on or off",
         is_repeatable: false,
-        parse_into: |config, value| store_parsed_value(&mut config.is_flow_control_enabled, parse_on_off(value)?),
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.is_flow_control_enabled, parse_on_off(value)?)
+        },
         to_json: |config| json!(if config.is_flow_control_enabled { "on" } else { "off" }),
     },
     SettingSpec {
@@ -934,7 +936,8 @@ mod tests {
 
     #[test]
     fn api_setting_accepts_an_http_url_with_an_ip_address() {
-        let parse_api = |text: &str| parse_setting("api", &json!(text)).map(|config| config.api_address.to_string());
+        let parse_api =
+            |text: &str| parse_setting("api", &json!(text)).map(|config| config.api_address.to_string());
         for text in ["127.0.0.1:1", "http://127.0.0.1:1", "http://127.0.0.1:1/"] {
             assert_eq!(parse_api(text).as_deref(), Some("127.0.0.1:1"));
         }

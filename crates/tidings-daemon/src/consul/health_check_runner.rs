@@ -131,7 +131,8 @@ impl ConsulApi {
         for (index, local_instance) in (0..).zip(instances) {
             let Some(instance) = local_instance.consul_instance else { continue };
             let key = (local_instance.service, local_instance.id);
-            // A crash while an ID moved to another service leaves both instances. Either is a valid result of that request.
+            // A crash while an ID moved to another service leaves both instances. Either is a valid result of
+            // that request.
             let is_duplicate = !seen_ids.insert(instance.id().to_owned());
             if !is_duplicate || self.deregister(&key).await.is_err() {
                 self.start_checks(&key, &instance, stagger_step * index);

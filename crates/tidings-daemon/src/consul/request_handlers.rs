@@ -141,8 +141,8 @@ impl ConsulApi {
     /// Returns whether the [`CatalogView`](super::CatalogView) contains the instances of the whole cluster.
     /// Fails with Consul's "No cluster leader" error if the node is not yet ready to answer lookups.
     async fn is_catalog_complete(&self) -> Result<bool, Response> {
-        // Readiness comes first. The other way round, a node that joins between the two calls would count as ready alone,
-        // and would answer from a view that has not caught up.
+        // Readiness comes first. The other way round, a node that joins between the two calls would count as
+        // ready alone, and would answer from a view that has not caught up.
         self.catalog.ensure_ready().await.map_err(|_| no_leader_response())?;
         Ok(self.catalog.ensure_joined().await.is_ok() && self.catalog_view.resync_once_after_join().await)
     }

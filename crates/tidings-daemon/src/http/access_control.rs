@@ -14,10 +14,10 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{Digest, SHA256, digest};
 use axum::http::{HeaderMap, Method, header};
 use rustls::ServerConfig;
-use tidings_api::listen_address::{ApiAddress, is_loopback};
+use tidings_api::bearer_tokens;
 use tidings_api::certificates::{self, TlsIdentity};
 use tidings_api::error::CliError;
-use tidings_api::bearer_tokens;
+use tidings_api::listen_address::{ApiAddress, is_loopback};
 
 use crate::config::AgentConfig;
 use crate::config::token_scope::TokenScope;
@@ -137,7 +137,8 @@ impl AccessControl {
 
     /// Returns whether other machines can use an API that is served at `api_address` without a token.
     pub(crate) fn is_exposed_without_token(&self, api_address: &ApiAddress) -> bool {
-        self.token_hashes.is_empty() && api_address.tcp_address.is_some_and(|address| !is_loopback(address.ip()))
+        self.token_hashes.is_empty()
+            && api_address.tcp_address.is_some_and(|address| !is_loopback(address.ip()))
     }
 
     /// Returns warnings for the operator if the API at `api_address` is exposed without a token, or the
@@ -164,7 +165,9 @@ impl AccessControl {
 /// (which holds no data and prompts for the token) and the OpenAPI document (which is the same on all
 /// agents).
 pub(crate) fn is_token_exempt(path: &str) -> bool {
-    HEALTH_PROBE_PATHS.contains(&path) || auth_exempt_paths::is_ui_path(path) || path == auth_exempt_paths::OPENAPI_PATH
+    HEALTH_PROBE_PATHS.contains(&path)
+        || auth_exempt_paths::is_ui_path(path)
+        || path == auth_exempt_paths::OPENAPI_PATH
 }
 
 /// Returns the bearer token from the `Authorization` header, if there is one.

@@ -12,10 +12,10 @@ use tidings::membership::UnresponsiveNodes;
 use tidings::{Member, MemberState, NodeState};
 use tidings_api::json_bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};
 
-use crate::http::extractors::{self, expand_bare_query_flags};
-use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::app_state::AppState;
+use crate::http::extractors::{self, expand_bare_query_flags};
 use crate::http::one_way_link_detection;
+use crate::http::problem_details::{Problem, ProblemKind};
 
 pub(super) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Json<StatusBody>, Problem> {
     let mut warnings = state.access_control().warnings(&state.api_address);

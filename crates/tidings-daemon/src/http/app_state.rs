@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidings::Node;
-use tidings_api::listen_address::ApiAddress;
 use tidings_api::json_bodies::LoopbackNotice;
+use tidings_api::listen_address::ApiAddress;
 use tidings_api::timestamps;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
@@ -16,8 +16,8 @@ use tokio::time::sleep;
 use crate::http::access_control::AccessControl;
 use crate::http::cluster_views_cache::ClusterViewsCache;
 use crate::http::event_log::EventLog;
-use crate::http::propagation_settings::GossipTiming;
 use crate::http::problem_details::Problem;
+use crate::http::propagation_settings::GossipTiming;
 use crate::loopback::GossipAddressSettings;
 use crate::services::{RemoteCheckCache, ServiceCatalog, ServiceRegistry};
 

@@ -19,9 +19,9 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
 use crate::http::access_control::ConnectionKind;
+use crate::http::app_state::AppState;
 use crate::http::auth_exempt_paths::is_monitoring_path;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 
 /// The response header that names the responding node, which a client behind a load balancer cannot otherwise
 /// know.
@@ -38,8 +38,9 @@ pub(crate) async fn authorize_request(
     let method = request.method();
     let path = request.uri().path();
     let authorization =
-        check_host_and_origin(&request, connection_kind, &state.allowed_hosts, method.is_safe())
-            .and_then(|()| state.access_control().authorize(connection_kind, method, path, request.headers()));
+        check_host_and_origin(&request, connection_kind, &state.allowed_hosts, method.is_safe()).and_then(
+            |()| state.access_control().authorize(connection_kind, method, path, request.headers()),
+        );
     let mut response = match authorization {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
@@ -199,8 +200,9 @@ mod tests {
             check_host_and_origin(&request.body(()).expect("a request"), connection_kind, &[], true)
                 .map_err(|problem| problem.kind())
         };
-        let check_read =
-            |version, path: &str, host| check_read_over(ConnectionKind::PlaintextLoopback, version, path, host);
+        let check_read = |version, path: &str, host| {
+            check_read_over(ConnectionKind::PlaintextLoopback, version, path, host)
+        };
         assert_eq!(check_read(Version::HTTP_10, "/v1/status", None), Ok(()));
         assert_eq!(check_read(Version::HTTP_11, "/v1/status", None), Err(ProblemKind::BadRequest));
         assert_eq!(

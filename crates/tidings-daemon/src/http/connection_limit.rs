@@ -116,7 +116,11 @@ impl ConnectionLimiter {
         usage.open_count += 1;
         let idle_id = AtomicU64::new(usage.add_idle_connection(&eviction));
         drop(usage);
-        Arc::new(ConnectionPermit { limiter: Arc::clone(self), idle_queue_key: idle_id, eviction_signal: eviction })
+        Arc::new(ConnectionPermit {
+            limiter: Arc::clone(self),
+            idle_queue_key: idle_id,
+            eviction_signal: eviction,
+        })
     }
 
     /// Waits briefly for evicted connections to close, so that there are file descriptors for the next

@@ -14,9 +14,9 @@ use tidings::Node;
 use tokio::sync::SemaphorePermit;
 
 use crate::http::access_control::ConnectionKind;
+use crate::http::app_state::AppState;
 use crate::http::problem_details::Problem;
 use crate::http::server::{self, ConnectionTracker};
-use crate::http::app_state::AppState;
 use crate::http::{Listeners, auth_middleware};
 use crate::services::{ServiceCatalog, ServiceRegistry};
 

@@ -4,9 +4,9 @@
 //! of `/v1/events`. It also updates the timeline of membership changes, and records when each key was
 //! last written. New readers, and readers that have fallen behind, first get a snapshot of the cluster state.
 
+pub(super) mod chunked_snapshot;
 mod last_writes;
 pub(super) mod ring_buffer;
-pub(super) mod chunked_snapshot;
 pub(super) mod sse_frame;
 #[cfg(test)]
 mod tests;
@@ -17,21 +17,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tidings::topics::WallClock;
 use tidings::{Event, Node, Notice, Watch};
-use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::event::EventBody;
+use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::timestamps::format_timestamp;
 use tokio::sync::watch;
 
+use crate::http::event_log::chunked_snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
 use crate::http::event_log::last_writes::LastWrites;
 use crate::http::event_log::ring_buffer::{EventRing, RingEntry};
-use crate::http::event_log::chunked_snapshot::{ChunkedSnapshot, SharedSnapshotChunks, event_key};
 use crate::http::event_log::sse_frame::SseFrame;
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem_details::Problem;
 use crate::timeline::Timeline;
 
 /// The node's recent events, and the data derived from them. A background task ingests the events, so the log
-/// can lag behind the node. Code that answers a request from the log must call `wait_for_pending_events` first.
+/// can lag behind the node. Code that answers a request from the log must call `wait_for_pending_events`
+/// first.
 pub struct EventLog {
     pub(super) node: Node,
     /// The prefix of all event IDs in this run of the agent. It differs between runs, so that IDs from

@@ -19,12 +19,12 @@ use tidings_api::event::EventBody;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::http::app_state::AppState;
 use crate::http::event_log::ring_buffer::RingReadResult;
 use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
 use crate::http::event_log::{EventLog, StreamStartSnapshot};
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 
 /// The query parameters that filter an event stream.
 #[derive(Deserialize, JsonSchema)]
@@ -113,7 +113,8 @@ impl EventStreamReader {
     /// Restarts the stream from a snapshot of the current state. `gap` is `Some` if the client missed events,
     /// and then holds the sequence number of the client's last event, if that is known.
     async fn restart_from_snapshot(&mut self, gap: Option<Option<u64>>) -> Result<(), Problem> {
-        let initial_state = self.event_log.build_start_snapshot(&self.key_prefix, &self.memory_budget).await?;
+        let initial_state =
+            self.event_log.build_start_snapshot(&self.key_prefix, &self.memory_budget).await?;
         let StreamStartSnapshot { seq, taken_at, generation, .. } = initial_state;
         let gap_frame = gap.map(|last_known_seq| {
             let missed_event_count = last_known_seq.map(|last_known_seq| seq.saturating_sub(last_known_seq));

@@ -12,8 +12,8 @@ use serde::Serialize;
 use tidings::diagnostics::Exchange;
 use tidings_api::timestamps::format_timestamp;
 
-use crate::http::problem_details::Problem;
 use crate::http::app_state::AppState;
+use crate::http::problem_details::Problem;
 
 /// A gossip exchange that a node initiated.
 #[derive(Debug, Serialize, JsonSchema)]

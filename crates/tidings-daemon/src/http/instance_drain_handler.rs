@@ -12,14 +12,14 @@ use serde::Deserialize;
 use tidings::NodeName;
 use tidings::services::DrainReport;
 use tidings_api::instance_drain::DrainResultBody;
-use tidings_api::timestamps::saturating_millis;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+use tidings_api::timestamps::saturating_millis;
 
+use crate::http::app_state::AppState;
 use crate::http::extractors::{PathParams, expand_bare_query_flags};
 use crate::http::kv_write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::service_handlers::{instance_not_found, parse_label};
-use crate::http::app_state::AppState;
 
 /// The default time to wait for other nodes to confirm the drain.
 const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);

@@ -13,9 +13,9 @@ use tidings::Member;
 use tidings_api::json_bodies::{self, KeyringBody};
 
 use crate::http::access_control::ConnectionKind;
+use crate::http::app_state::AppState;
 use crate::http::extractors::{PathParams, expand_bare_query_flags};
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 
 /// The maximum size of an encryption key file in a request body.
 const MAX_KEY_FILE_BYTES: usize = 64 << 10;

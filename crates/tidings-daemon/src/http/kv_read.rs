@@ -11,16 +11,16 @@ use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::KeyRecord;
-use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::etag::ETag;
+use tidings_api::json_bodies::KeyEntryBody;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tokio::time::{Instant, timeout_at};
 
+use crate::http::app_state::AppState;
+use crate::http::etag_preconditions::Preconditions;
 use crate::http::extractors::{KeyPath, expand_bare_query_flags};
 use crate::http::kv_write::optional_duration_serde;
-use crate::http::etag_preconditions::Preconditions;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 
 /// The query parameters for reading a key, for example `?wait=30s&raw=true`.
 #[derive(Deserialize, JsonSchema)]

@@ -15,14 +15,14 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::requests::{ABSENT_REVISION, Request, RequestError, RequestOutcome};
 use tidings::{Error, Generation, Key, Lifetime, Value, Version, WriteError};
-use tidings_api::json_bodies::WriteReceiptBody;
 use tidings_api::etag::ETag;
+use tidings_api::json_bodies::WriteReceiptBody;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
-use crate::http::extractors::{KeyPath, expand_bare_query_flags};
-use crate::http::etag_preconditions::Preconditions;
-use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::app_state::AppState;
+use crate::http::etag_preconditions::Preconditions;
+use crate::http::extractors::{KeyPath, expand_bare_query_flags};
+use crate::http::problem_details::{Problem, ProblemKind};
 
 /// The preconditions and options of a write, extracted from the request's headers and query.
 pub(super) struct WriteOptions {
@@ -74,7 +74,8 @@ pub(super) async fn put_key(
     let is_large = value.len() > LARGE_VALUE_BYTES;
     let response = state.write_key(key_path, Some(Value::from(value)), options).await?;
     if is_large {
-        // Backpressure: the node queues events by count, so a fast writer could otherwise pile up thousands of values.
+        // Backpressure: the node queues events by count, so a fast writer could otherwise pile up thousands
+        // of values.
         state.event_log.wait_for_pending_events().await;
     }
     Ok(response)

@@ -9,15 +9,15 @@ use axum::Json;
 use axum::extract::State;
 use tidings::NodeName;
 use tidings::diagnostics::{ClusterViews, NodeView};
-use tidings_api::json_bodies;
-use tidings_api::timestamps::timestamp_now;
-use tidings_api::timeline::NodeChangeBody;
 use tidings_api::cluster_views::{ClusterViewsBody, NodeViewBody};
+use tidings_api::json_bodies;
+use tidings_api::timeline::NodeChangeBody;
+use tidings_api::timestamps::timestamp_now;
 
+use crate::http::app_state::AppState;
 use crate::http::cluster_views_cache::CachedClusterViews;
 use crate::http::extractors::{self, PathParams};
 use crate::http::problem_details::Problem;
-use crate::http::app_state::AppState;
 
 /// How long to wait for each other node to report its own view of the cluster.
 const CLUSTER_VIEWS_TIMEOUT: Duration = Duration::from_secs(2);

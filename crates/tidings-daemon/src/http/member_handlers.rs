@@ -12,9 +12,9 @@ use tidings::membership::RemoveError;
 use tidings_api::json_bodies::{KnownOrForgottenMember, MemberBody, RemovedNodeBody};
 use tidings_api::timestamps::{format_timestamp, timestamp_ago};
 
+use crate::http::app_state::AppState;
 use crate::http::extractors::{MemberPath, SELF_ALIAS, expand_bare_query_flags};
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 
 /// The query parameters for listing nodes.
 #[derive(Deserialize, JsonSchema)]

@@ -20,8 +20,8 @@ pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Counts the bytes of memory that the agent holds for all HTTP clients.
 ///
-/// The limit is a fixed base plus the size of the largest response so far. A single client that slowly downloads a
-/// large state therefore never blocks the others.
+/// The limit is a fixed base plus the size of the largest response so far. A single client that slowly
+/// downloads a large state therefore never blocks the others.
 #[derive(Debug)]
 pub(crate) struct MemoryBudget {
     base_limit_bytes: usize,

@@ -15,8 +15,8 @@ use tidings::diagnostics::{DiskHealth, Status, Traffic};
 use tidings::membership::UnreachableCause;
 use tidings::services::{Health, Label};
 
-use crate::http::problem_details::Problem;
 use crate::http::app_state::AppState;
+use crate::http::problem_details::Problem;
 use crate::timeline::node_change_logger::NodeChangeCounts;
 
 /// Builds the text of the response to a Prometheus scrape.
@@ -159,7 +159,8 @@ fn add_membership_metrics(
         "For how long the node may lack updates that others have: some seconds are usual.",
         status.lag.as_secs_f64(),
     );
-    let reason_count = tidings_api::json_bodies::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
+    let reason_count =
+        tidings_api::json_bodies::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
     writer.add_gauge(
         "tidings_reasons",
         "How many things are wrong, according to the status.",
@@ -254,7 +255,11 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
         "Clients that read /v1/events.",
         to_f64(active_reader_count as u64),
     );
-    writer.add_gauge("tidings_event_readers_max", "How many there can be.", to_f64(state.max_watchers as u64));
+    writer.add_gauge(
+        "tidings_event_readers_max",
+        "How many there can be.",
+        to_f64(state.max_watchers as u64),
+    );
 }
 
 /// Adds the process's use of CPU, memory and file descriptors, as far as the operating system reports it.

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use tidings::services::{Directory, Label, ZonePreference};
 use tidings_api::text_format::{closest_match, format_truncated_list};
 
-use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::app_state::AppState;
+use crate::http::problem_details::{Problem, ProblemKind};
 use crate::services::InstanceFilter;
 
 /// The maximum number of availability zones that an error response lists.

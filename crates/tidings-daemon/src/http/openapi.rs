@@ -19,7 +19,8 @@ use crate::http::problem_details::ProblemKind;
 use crate::http::route_builder::{BodyContent, Route, SchemaFn};
 use crate::http::{access_control, auth_exempt_paths, route_table};
 
-static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| build_document(&route_table::all_routes()).to_string());
+static OPENAPI_JSON: LazyLock<String> =
+    LazyLock::new(|| build_document(&route_table::all_routes()).to_string());
 
 /// Handles `GET /openapi.json`. The document is built on first use.
 pub(super) async fn get_document() -> impl IntoResponse {

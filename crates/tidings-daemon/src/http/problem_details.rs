@@ -317,7 +317,8 @@ const INVALID_KEY_HINT: &str = "use a key of 1 to 256 bytes without control char
 impl From<NotReadyError> for Problem {
     fn from(not_ready: NotReadyError) -> Self {
         match not_ready {
-            // This is `AgentStarting`, so that a client that waits for the agent to start also waits for the join.
+            // This is `AgentStarting`, so that a client that waits for the agent to start also waits for the
+            // join.
             NotReadyError::NotJoined => Self::new(
                 ProblemKind::AgentStarting,
                 "the node has not joined its cluster yet, and can't know what the others have",

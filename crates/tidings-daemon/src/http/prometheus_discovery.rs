@@ -16,9 +16,9 @@ use serde::Serialize;
 use tidings::services::{ClientKind, Health, Instance, Label, LookupError};
 use tidings::{Member, MemberState};
 
+use crate::http::app_state::AppState;
 use crate::http::extractors::expand_bare_query_flags;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 use crate::services::NotReadyError;
 
 /// One Prometheus scrape target and its labels.

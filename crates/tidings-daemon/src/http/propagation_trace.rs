@@ -20,12 +20,12 @@ use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::write_trace::{ExpectedSpreadBody, TraceBody, TracedNode, delivery_path_label};
 use tidings_services::wave::SpreadModel;
 
-use crate::http::extractors::{decode_path_suffix, expand_bare_query_flags};
-use crate::http::propagation_settings::GossipTiming;
-use crate::http::kv_write::{optional_duration_serde, read_body};
-use crate::http::etag_preconditions::Preconditions;
-use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::app_state::AppState;
+use crate::http::etag_preconditions::Preconditions;
+use crate::http::extractors::{decode_path_suffix, expand_bare_query_flags};
+use crate::http::kv_write::{optional_duration_serde, read_body};
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::propagation_settings::GossipTiming;
 
 /// The default time to wait for other nodes to report that they have received the traced write. Usually all
 /// nodes have reported after little more than a second.

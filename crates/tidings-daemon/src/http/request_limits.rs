@@ -23,7 +23,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::http::memory_budget::{MemoryBudget, MemoryCharge};
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::stall_timeouts::{ReadTimeoutBody, ClientResourceLimits};
+use crate::http::stall_timeouts::{ClientResourceLimits, ReadTimeoutBody};
 
 /// Responses up to this size never wait for room in the memory budget, so that stalled clients cannot delay
 /// health probes and ordinary lookups.

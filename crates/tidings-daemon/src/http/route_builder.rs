@@ -13,9 +13,9 @@ use axum::routing::{self, MethodRouter};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use tokio::sync::Semaphore;
 
+use crate::http::app_state::AppState;
 use crate::http::event_log::sse_frame::EVENT_STREAM_MEDIA_TYPE;
 use crate::http::problem_details::ProblemKind;
-use crate::http::app_state::AppState;
 
 /// A function that generates the JSON schema of a type.
 pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
@@ -87,7 +87,7 @@ macro_rules! define_method_constructors {
             T: 'static,
         {
             let handler = Some(routing::$method(handler));
-            Route { method: stringify!($method), handler, router_paths: vec![path], ..documentation_only_route(path, summary) }
+            Route { method: stringify!($method), handler, axum_mount_paths: vec![path], ..documentation_only_route(path, summary) }
         }
     )*};
 }

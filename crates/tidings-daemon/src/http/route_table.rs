@@ -6,19 +6,20 @@
 use std::sync::Arc;
 
 use axum::Router;
+use tidings_api::cluster_views::ClusterViewsBody;
+use tidings_api::event::EventBody;
+use tidings_api::health_check::InstanceWithHealthCheck;
+use tidings_api::instance_drain::DrainResultBody;
 use tidings_api::json_bodies::{
     InstanceBody, InstanceName, KeyAssigneeBody, KeyEntryBody, KeyringBody, KnownOrForgottenMember,
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
-use tidings_api::health_check::InstanceWithHealthCheck;
-use tidings_api::instance_drain::DrainResultBody;
-use tidings_api::event::EventBody;
 use tidings_api::timeline::{NodeChangeBody, TimelineBody};
 use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
 use tidings_api::write_trace::TraceBody;
-use tidings_api::cluster_views::ClusterViewsBody;
 
 use crate::http::agent_handlers::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
+use crate::http::app_state::AppState;
 use crate::http::gossip_exchanges::{self, ExchangeBody};
 use crate::http::problem_details::ProblemKind::{
     self, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey, NoSuchNode,
@@ -26,10 +27,10 @@ use crate::http::problem_details::ProblemKind::{
     QueryExpired, RateLimited, RevisionConflict, WouldLockOutNodes, WriteRefused,
 };
 use crate::http::route_builder::{Route, delete, documentation_only_route, get, post, put};
-use crate::http::app_state::AppState;
 use crate::http::{
-    member_diagnostics_handlers, instance_drain_handler, event_stream_handler, auth_exempt_paths, keyring_handlers, kv_read, kv_write, member_handlers, metrics, openapi,
-    prometheus_discovery, propagation_trace, service_handlers, timeline_handler, topic_handlers, ui,
+    auth_exempt_paths, event_stream_handler, instance_drain_handler, keyring_handlers, kv_read, kv_write,
+    member_diagnostics_handlers, member_handlers, metrics, openapi, prometheus_discovery, propagation_trace,
+    service_handlers, timeline_handler, topic_handlers, ui,
 };
 use crate::services::ServiceDefinition;
 
@@ -100,9 +101,13 @@ fn member_routes() -> Vec<Route> {
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .returns_json::<MemberBody>()
             .may_fail_with(&[NoSuchNode]),
-        delete("/v1/members/{name}", member_handlers::remove_member, "Makes all nodes forget a node that is gone")
-            .returns_json::<RemovedNodeBody>()
-            .may_fail_with(&[NoSuchNode, NodeStillLive]),
+        delete(
+            "/v1/members/{name}",
+            member_handlers::remove_member,
+            "Makes all nodes forget a node that is gone",
+        )
+        .returns_json::<RemovedNodeBody>()
+        .may_fail_with(&[NoSuchNode, NodeStillLive]),
         get(
             "/v1/members/{name}/history",
             member_diagnostics_handlers::get_member_history,
@@ -110,8 +115,12 @@ fn member_routes() -> Vec<Route> {
         )
         .returns_json::<Vec<NodeChangeBody>>()
         .may_fail_with(&[NoSuchNode]),
-        get("/v1/views", member_diagnostics_handlers::get_cluster_views, "Asks all nodes how they see each other")
-            .returns_json::<ClusterViewsBody>(),
+        get(
+            "/v1/views",
+            member_diagnostics_handlers::get_cluster_views,
+            "Asks all nodes how they see each other",
+        )
+        .returns_json::<ClusterViewsBody>(),
         get(
             "/v1/timeline",
             timeline_handler::get_timeline,
@@ -173,10 +182,14 @@ fn kv_routes() -> Vec<Route> {
             .may_fail_with(WRITE_PROBLEMS)
             .may_fail_with(REMOTE_WRITE_PROBLEMS)
             .may_fail_with(&[NoSuchKey]),
-        get("/v1/events", event_stream_handler::stream_events, "Sends the present state, and then each change")
-            .query_params::<event_stream_handler::EventFilter>()
-            .returns_events::<EventBody>()
-            .may_fail_with(&[Overloaded]),
+        get(
+            "/v1/events",
+            event_stream_handler::stream_events,
+            "Sends the present state, and then each change",
+        )
+        .query_params::<event_stream_handler::EventFilter>()
+        .returns_events::<EventBody>()
+        .may_fail_with(&[Overloaded]),
     ]
 }
 
@@ -192,11 +205,15 @@ fn topic_routes() -> Vec<Route> {
             .accepts_bytes()
             .returns_json::<PublishReceiptBody>()
             .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
-        post("/v1/topics/{topic}/query", topic_handlers::send_query, "Asks all subscribers the question in the body")
-            .query_params::<topic_handlers::TopicQueryParams>()
-            .accepts_bytes()
-            .returns_json::<QueryResultBody>()
-            .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
+        post(
+            "/v1/topics/{topic}/query",
+            topic_handlers::send_query,
+            "Asks all subscribers the question in the body",
+        )
+        .query_params::<topic_handlers::TopicQueryParams>()
+        .accepts_bytes()
+        .returns_json::<QueryResultBody>()
+        .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
         post("/v1/topics/{topic}/answers/{query}", topic_handlers::answer_query, "Answers a query")
             .accepts_bytes()
             .returns_json::<OkBody>()
@@ -213,13 +230,17 @@ fn service_routes() -> Vec<Route> {
             .with_etag()
             .returns_json::<Vec<InstanceBody>>()
             .may_fail_with(&[InvalidService, Overloaded, NodeLeaving]),
-        get("/v1/services/{name}", service_handlers::list_service_instances, "Lists the instances of a service")
-            .query_params::<service_handlers::ServiceParams>()
-            .restrict_query_params(&["live", "tag", "node", "zone", "wait", "checks"])
-            .with_preconditions()
-            .with_etag()
-            .returns_json::<Vec<InstanceWithHealthCheck>>()
-            .may_fail_with(&[InvalidService, Overloaded, NodeLeaving, RateLimited, InsufficientStorage]),
+        get(
+            "/v1/services/{name}",
+            service_handlers::list_service_instances,
+            "Lists the instances of a service",
+        )
+        .query_params::<service_handlers::ServiceParams>()
+        .restrict_query_params(&["live", "tag", "node", "zone", "wait", "checks"])
+        .with_preconditions()
+        .with_etag()
+        .returns_json::<Vec<InstanceWithHealthCheck>>()
+        .may_fail_with(&[InvalidService, Overloaded, NodeLeaving, RateLimited, InsufficientStorage]),
         get(
             "/v1/route/{key}",
             service_handlers::list_rendezvous_nodes,

@@ -29,12 +29,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::http::access_control::ConnectionKind;
-use crate::http::request_limits;
-use crate::http::connection_limit::{ConnectionLimiter, ConnectionPermit};
 use crate::http::auth_exempt_paths::is_monitoring_path;
+use crate::http::connection_limit::{ConnectionLimiter, ConnectionPermit};
 use crate::http::listeners::{AcceptedConnection, Listeners};
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_limits;
 use crate::http::stall_timeouts::{ClientResourceLimits, WriteTimeoutStream};
 use crate::limits;
 
@@ -91,8 +91,10 @@ impl ConnectionTracker {
     /// Creates a tracker with no connections, and with its own connection limit and memory budget.
     pub fn new() -> Self {
         let connection_limiter = ConnectionLimiter::new(limits::max_api_connections());
-        let limits =
-            ClientResourceLimits { connection_limiter, memory_budget: MemoryBudget::new(MEMORY_BUDGET_BYTES) };
+        let limits = ClientResourceLimits {
+            connection_limiter,
+            memory_budget: MemoryBudget::new(MEMORY_BUDGET_BYTES),
+        };
         Self { graceful_shutdown: GracefulShutdown::new(), shutdown_sender: watch::Sender::new(()), limits }
     }
 

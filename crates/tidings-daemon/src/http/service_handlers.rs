@@ -19,19 +19,19 @@ use tidings::routing::Ring;
 use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Instance, Label, LookupError, ZonePreference,
 };
-use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::health_check::InstanceWithHealthCheck;
 use tidings_api::instance_address::InstanceDefinitionError;
+use tidings_api::json_bodies::{InstanceBody, InstanceName, KeyAssigneeBody};
 use tidings_api::text_format::redact_url_credentials;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
+use crate::http::app_state::AppState;
+use crate::http::etag_preconditions::matches_if_none_match;
 use crate::http::extractors::{PathParams, SELF_ALIAS, decode_path_suffix, expand_bare_query_flags};
 use crate::http::not_found_errors::no_live_instance_problem;
-use crate::http::etag_preconditions::matches_if_none_match;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 use crate::services::{
     CheckSchedule, HealthCheck, InstanceFilter, LocalInstanceStatus, NotReadyError, RegistrationSource,
     ServiceDefinition,
@@ -101,7 +101,8 @@ impl ServiceParams {
                 "node" => params.node = Some(value.to_owned()),
                 "zone" => params.zone = value.parse().map_err(|_| invalid_value())?,
                 "wait" => {
-                    let wait = humantime::parse_duration(value).ok().filter(|wait| *wait <= MAX_BLOCKING_WAIT);
+                    let wait =
+                        humantime::parse_duration(value).ok().filter(|wait| *wait <= MAX_BLOCKING_WAIT);
                     let invalid_wait = || {
                         bad_request(
                             format!("wait can't be {value:?}"),
@@ -207,7 +208,9 @@ async fn list_instances(
         };
         let client_kind = if params.live { ClientKind::Balancer } else { ClientKind::Reader };
         let instances = match params.select_instances(&directory, client_kind, service, local_name) {
-            Err(NotReadyError::NotJoined | NotReadyError::ServiceDiscoveryPending(_)) if is_local_query => Vec::new(),
+            Err(NotReadyError::NotJoined | NotReadyError::ServiceDiscoveryPending(_)) if is_local_query => {
+                Vec::new()
+            }
             instances => instances?,
         };
         let etag = compute_etag(&instances);
@@ -483,7 +486,8 @@ impl AppState {
         let mut body = InstanceBody::from(&published);
         body.since = self.event_log.timeline().await.instance_health_since(&published);
         body.load = published.load.map(|load| load.requests);
-        if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) = &local_instance.check_schedule
+        if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) =
+            &local_instance.check_schedule
         {
             let format_duration =
                 |duration: &Duration| Some(humantime::format_duration(*duration).to_string());

@@ -1,7 +1,7 @@
 //! Time limits for clients that stop reading a response or stop sending a request body.
 //!
-//! Hyper only limits the time for a request's head. Without these limits, a stalled client would hold its connection
-//! and its share of the memory budget forever.
+//! Hyper only limits the time for a request's head. Without these limits, a stalled client would hold its
+//! connection and its share of the memory budget forever.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

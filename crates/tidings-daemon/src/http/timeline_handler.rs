@@ -10,8 +10,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings_api::timeline::TimelineBody;
 
-use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::app_state::AppState;
+use crate::http::problem_details::{Problem, ProblemKind};
 use crate::timeline::RETENTION;
 
 /// The query parameters of a timeline request.

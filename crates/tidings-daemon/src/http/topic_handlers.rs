@@ -20,11 +20,11 @@ use tidings_api::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, Top
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::http::agent_handlers::OkBody;
+use crate::http::app_state::AppState;
 use crate::http::event_log::sse_frame::{self, FrameSource, SseFrame};
 use crate::http::extractors::{PathParams, TopicPath};
 use crate::http::kv_write::{optional_duration_serde, read_body};
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::app_state::AppState;
 
 /// The query parameters for subscribing to a topic.
 #[derive(Deserialize, JsonSchema)]

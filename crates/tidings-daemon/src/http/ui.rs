@@ -13,9 +13,9 @@ use axum::http::{HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
+use crate::http::app_state::AppState;
 use crate::http::fallback_handlers::route_not_found;
 use crate::http::problem_details::Problem;
-use crate::http::app_state::AppState;
 
 /// One file of the web UI: its path within `ui/page`, and its contents.
 type EmbeddedAsset = (&'static str, &'static [u8]);

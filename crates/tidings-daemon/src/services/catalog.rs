@@ -90,8 +90,8 @@ impl ServiceCatalog {
 
     /// Returns the service directory, provided that the node is ready to answer lookups.
     ///
-    /// The node is ready once it has joined its cluster. It is also ready after `ready_without_join_at`, unless it
-    /// has found its cluster and is still joining.
+    /// The node is ready once it has joined its cluster. It is also ready after `ready_without_join_at`,
+    /// unless it has found its cluster and is still joining.
     pub(crate) async fn ready_directory(&self) -> Result<Arc<Directory>, NotReadyError> {
         let directory = self.current_directory().await?;
         if directory.has_joined() {
@@ -105,8 +105,8 @@ impl ServiceCatalog {
         Ok(self.current_directory().await?)
     }
 
-    /// Returns an error unless the node is ready: it has joined its cluster, or has passed `ready_without_join_at`
-    /// without finding the cluster.
+    /// Returns an error unless the node is ready: it has joined its cluster, or has passed
+    /// `ready_without_join_at` without finding the cluster.
     #[cfg(feature = "consul")]
     pub(crate) async fn ensure_ready(&self) -> Result<(), NotReadyError> {
         self.ready_directory().await.map(drop)
@@ -138,7 +138,8 @@ impl ServiceCatalog {
     /// only while there are receivers.
     pub(crate) fn subscribe_to_changes(self: &Arc<Self>) -> watch::Receiver<()> {
         let receiver = self.instance_change_sender.subscribe();
-        let mut is_watcher_running = self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_watcher_running =
+            self.is_change_notifier_running.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_watcher_running {
             *is_watcher_running = true;
             tokio::spawn(Arc::clone(self).notify_subscribers_of_changes());

@@ -337,7 +337,9 @@ impl LocalInstance {
             "name": self.service.as_str(), "id": self.id.as_str(), "address": address, "tags": tags, "weight": weight,
             "zone": zone, "health": health,
         });
-        if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) = &self.check_schedule {
+        if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) =
+            &self.check_schedule
+        {
             table["check"] = json!(check.to_string());
             table["every"] = json!(humantime::format_duration(*interval).to_string());
             table["timeout"] = json!(humantime::format_duration(*timeout).to_string());
@@ -485,8 +487,9 @@ mod tests {
         assert_eq!(instance.registration.tags.get("version").map(String::as_str), Some("2"));
         assert_eq!(instance.check_schedule.expect("a check").interval, DEFAULT_CHECK_INTERVAL);
         for address in [json!("10.0.0.7:80"), json!("10.0.0.7")] {
-            let instance = parse_service_table(json!({"name": "web", "id": 7, "address": address, "port": 80}))
-                .expect("an instance");
+            let instance =
+                parse_service_table(json!({"name": "web", "id": 7, "address": address, "port": 80}))
+                    .expect("an instance");
             assert_eq!(
                 (instance.id.as_str(), instance.registration.address),
                 ("7", Some([10, 0, 0, 7].into()))

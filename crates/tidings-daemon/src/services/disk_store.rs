@@ -170,8 +170,12 @@ mod tests {
         let files = SavedServiceFiles::in_data_dir(dir.path());
         let mut store = InstanceStore::new(files.clone(), false);
         let deregister_change = BTreeMap::from([(web_instance("1", 0).key(), None)]);
-        let changes =
-            [registration_change("1", 1), registration_change("2", 2), deregister_change, registration_change("2", 3)];
+        let changes = [
+            registration_change("1", 1),
+            registration_change("2", 2),
+            deregister_change,
+            registration_change("2", 3),
+        ];
         let mut checkpoints = Vec::new();
         for change in changes {
             store.save(change).expect("the directory takes a file");

@@ -23,8 +23,8 @@ use crate::services::ttl_heartbeat::TtlHeartbeat;
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an instance may stay drained before the node's status warns about it.
 const LONG_DRAIN_THRESHOLD: Duration = Duration::from_secs(600);
-/// The [`CheckError::gossiped_reason`] of a health check that could not connect. A single failure to connect shows
-/// that the instance's process is gone, whereas a timeout or an error status does not.
+/// The [`CheckError::gossiped_reason`] of a health check that could not connect. A single failure to connect
+/// shows that the instance's process is gone, whereas a timeout or an error status does not.
 const CONNECT_FAILED_REASON: &str = "it takes no connection";
 
 impl ServiceRegistry {

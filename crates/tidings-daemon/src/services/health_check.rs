@@ -7,8 +7,8 @@
 //! A check may fail for a reason on the agent's side, such as a lack of file descriptors. Such a check is
 //! inconclusive, and leaves the instance's health unchanged.
 
-mod shell_command;
 pub(crate) mod http;
+mod shell_command;
 pub(crate) mod tcp;
 mod tls;
 

@@ -23,16 +23,16 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::services::background_saver::BackgroundSaver;
 use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached_tasks::DetachedTasks;
+use crate::services::disk_store::InstanceChanges;
 use crate::services::draining::watch_for_restart;
 use crate::services::health_check::{CheckError, CheckSchedule, HealthCheck, sleep_for_unpaused_duration};
 use crate::services::health_state::HealthState;
 use crate::services::remote_check_results::STATE_ANSWERED;
-use crate::services::background_saver::BackgroundSaver;
-use crate::services::disk_store::InstanceChanges;
-use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 use crate::services::status_warnings;
+use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 
 mod consul_instance_health;
 #[cfg(feature = "consul")]
@@ -657,7 +657,10 @@ impl ServiceRegistry {
 
     /// Recomputes the warnings about local instances that the node's status shows.
     pub(super) async fn update_warnings(&self, entries: &RegistryEntries) {
-        let messages = status_warnings::collect_warnings(entries, &*self.instances_missing_check_definition.lock().await);
+        let messages = status_warnings::collect_warnings(
+            entries,
+            &*self.instances_missing_check_definition.lock().await,
+        );
         // This fails only if the node has stopped, and then there is no status to update.
         let _ = self.node.set_warnings("services", messages).await;
     }
@@ -690,7 +693,8 @@ impl RegistryEntry {
     /// Returns whether the instance has been failing for at least its `remove_after`. An instance in
     /// maintenance is exempt, because the operator intends to bring it back.
     fn has_failed_too_long(&self) -> bool {
-        let remove_after = self.instance.check_schedule.as_ref().and_then(|schedule| schedule.deregister_after_failing_for);
+        let remove_after =
+            self.instance.check_schedule.as_ref().and_then(|schedule| schedule.deregister_after_failing_for);
         !self.instance.is_in_maintenance()
             && remove_after.is_some_and(|remove_after| self.health_state.failing_duration() >= remove_after)
     }

@@ -161,7 +161,8 @@ mod tests {
         let remote_address = SocketAddr::from(([192, 0, 2, 1], port));
         assert_eq!(DrainedProcessState::capture(remote_address, false).sockets, BTreeSet::new());
         assert!(!DrainedProcessState::capture(remote_address, false).has_restarted(remote_address));
-        let rebooted = DrainedProcessState { boot: Some("another".to_owned()), ..DrainedProcessState::default() };
+        let rebooted =
+            DrainedProcessState { boot: Some("another".to_owned()), ..DrainedProcessState::default() };
         assert!(rebooted.is_from_earlier_boot() && !DrainedProcessState::default().is_from_earlier_boot());
     }
 }

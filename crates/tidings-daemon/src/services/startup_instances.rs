@@ -10,8 +10,8 @@ use tidings::diagnostics::DiskHealth;
 use tidings_api::timestamps::unix_time_ms;
 
 use crate::services::definition::{LocalInstance, RegistrationSource};
-use crate::services::registry::merge_saved_and_configured;
 use crate::services::disk_format::{LoadedInstances, SavedServiceFiles};
+use crate::services::registry::merge_saved_and_configured;
 
 /// The configured and the saved service instances, merged and ready to start the registry with.
 #[derive(Debug)]
@@ -43,7 +43,8 @@ impl StartupInstances {
         for instance in &mut merged {
             instance.expire_overdue_ttl_checks(now_ms, is_legacy_format);
         }
-        // After damage, a saved instance may be older than its key, which must not be overwritten before they are compared.
+        // After damage, a saved instance may be older than its key, which must not be overwritten before they
+        // are compared.
         Self {
             files,
             instances: merged,

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidings::topics::WallClock;
-use tidings_api::timestamps::{format_timestamp, saturating_millis, unix_time_ms};
 use tidings_api::timeline::{CountBucketBody, CountSeriesBody};
+use tidings_api::timestamps::{format_timestamp, saturating_millis, unix_time_ms};
 use tokio::time::Instant;
 
 /// The bucket width of the fine series, which covers the last hour.

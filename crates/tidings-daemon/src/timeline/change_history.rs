@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use tidings::services::{Health, Registration};
 use tidings::topics::WallClock;
 use tidings::{Generation, Key, NodeName};
-use tidings_api::timestamps::{format_timestamp, parse_timestamp};
 use tidings_api::timeline::{EvidenceBody, NodeChangeBody, TimelineChangeBody};
+use tidings_api::timestamps::{format_timestamp, parse_timestamp};
 
 /// The maximum number of changes that are stored for one node or instance.
 const MAX_CHANGES_PER_SUBJECT: usize = 16;
@@ -542,7 +542,9 @@ mod tests {
         assert!(history.changes_by_id.len() <= MAX_TOTAL_CHANGES && history.total_bytes <= MAX_TOTAL_BYTES);
         assert_eq!(evicted_count + history.changes_by_id.len(), 301 * 16);
         assert!(
-            (1..=300).map(|id| toggle_instance_health(&mut history, &instance_subject(id), 16, 4_096)).sum::<usize>()
+            (1..=300)
+                .map(|id| toggle_instance_health(&mut history, &instance_subject(id), 16, 4_096))
+                .sum::<usize>()
                 > 4_000
         );
         assert!(

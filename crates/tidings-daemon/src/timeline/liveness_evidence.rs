@@ -3,8 +3,8 @@
 
 use tidings::{EventKind, Node, NodeName};
 use tidings_api::json_bodies::{AccuserBody, round_phi};
-use tidings_api::timestamps::saturating_millis;
 use tidings_api::timeline::EvidenceBody;
+use tidings_api::timestamps::saturating_millis;
 
 use crate::timeline::change_history::NodeOrInstanceState;
 

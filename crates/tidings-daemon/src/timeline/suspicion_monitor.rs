@@ -79,8 +79,9 @@ impl TimelineState {
                 continue;
             };
             if previous_state != NodeOrInstanceState::Suspected {
-                let suspected_at =
-                    WallClock(now_ms.saturating_sub(tidings_api::timestamps::saturating_millis(*suspected_for)));
+                let suspected_at = WallClock(
+                    now_ms.saturating_sub(tidings_api::timestamps::saturating_millis(*suspected_for)),
+                );
                 let suspected_at = self
                     .node_changes
                     .state_since(&subject)

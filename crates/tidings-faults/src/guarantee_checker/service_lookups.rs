@@ -11,7 +11,7 @@ use super::Guarantee::{
 };
 use super::{
     DEGRADED_LINK_WINDOW_SECS, GuaranteeCheckResults, PROPAGATION_WINDOW_SECS, Violation,
-    delivery_window_if_connected, failure_detection_window, was_owner_reachable, update_delivery_window,
+    delivery_window_if_connected, failure_detection_window, update_delivery_window, was_owner_reachable,
 };
 use crate::run_history::ClusterCondition::{
     Degraded, Healthy, Isolated, MaybeHealthy, Paused, PreviousRelease, Replaced, Running, Stall,
@@ -104,8 +104,8 @@ fn check_dead_not_reported_live(
     {
         return;
     }
-    // When the previous release wakes from a pause, it spreads old heartbeats as new ones, which no peer can detect.
-    // That can revive dozens of dead nodes at once, and each has to be found dead again.
+    // When the previous release wakes from a pause, it spreads old heartbeats as new ones, which no peer can
+    // detect. That can revive dozens of dead nodes at once, and each has to be found dead again.
     let long_window = lookup.time.extend_into_past(DEGRADED_LINK_WINDOW_SECS);
     if HOSTS.into_iter().any(|host| {
         history.was_true_during(PreviousRelease(host), long_window)
@@ -193,7 +193,8 @@ fn check_healthy_reported_live(
         return false;
     }
     let guarantee = if was_live { LiveNotReportedDead } else { HealthyInstanceRecovers };
-    // An agent that is cut off lists its own instances along with doubtful ones, and DNS can only mark the whole answer.
+    // An agent that is cut off lists its own instances along with doubtful ones, and DNS can only mark the
+    // whole answer.
     let is_live = listing == Some(ListedHealth::Live)
         || (listing == Some(ListedHealth::Fallback) && lookup.observer == owner);
     results.record_check(guarantee, is_live, || {

@@ -26,7 +26,9 @@ fn healthy_history_with_conditions(conditions: &[(ClusterCondition, ElapsedSecs,
     for &(condition, start, end) in conditions {
         history.add_span(condition, start, end);
     }
-    for condition in [Running(OBSERVER_NODE), Running(OWNER_NODE), Healthy(INSTANCE_PORT), MaybeHealthy(INSTANCE_PORT)] {
+    for condition in
+        [Running(OBSERVER_NODE), Running(OWNER_NODE), Healthy(INSTANCE_PORT), MaybeHealthy(INSTANCE_PORT)]
+    {
         history
             .condition_spans
             .entry(condition)
@@ -67,18 +69,27 @@ fn violations_for_listed_health(
 fn dead_node_may_appear_live_only_within_the_detection_window() {
     let live = Some(ListedHealth::Live);
     assert_eq!(violations_for_listed_health(&[(Running(OWNER_NODE), 0.0, 90.0)], live), []);
-    assert_eq!(violations_for_listed_health(&[(Running(OWNER_NODE), 0.0, 70.0)], live), [DeadNotReportedLive]);
+    assert_eq!(
+        violations_for_listed_health(&[(Running(OWNER_NODE), 0.0, 70.0)], live),
+        [DeadNotReportedLive]
+    );
     assert_eq!(
         violations_for_listed_health(&[(Running(OWNER_NODE), 0.0, 70.0)], Some(ListedHealth::Fallback)),
         []
     );
     // Neither a partition nor a recent start of the observer excuses listing a dead node as live.
     assert_eq!(
-        violations_for_listed_health(&[(Running(OWNER_NODE), 0.0, 70.0), (Isolated(OBSERVER_NODE), 0.0, 200.0)], live),
+        violations_for_listed_health(
+            &[(Running(OWNER_NODE), 0.0, 70.0), (Isolated(OBSERVER_NODE), 0.0, 200.0)],
+            live
+        ),
         [DeadNotReportedLive]
     );
     assert_eq!(
-        violations_for_listed_health(&[(Running(OWNER_NODE), 0.0, 70.0), (Running(OBSERVER_NODE), 99.0, 200.0)], live),
+        violations_for_listed_health(
+            &[(Running(OWNER_NODE), 0.0, 70.0), (Running(OBSERVER_NODE), 99.0, 200.0)],
+            live
+        ),
         [DeadNotReportedLive]
     );
 }
@@ -189,14 +200,30 @@ fn violations_for_read(
 #[test]
 fn acknowledged_write_must_appear_locally_at_once_and_remotely_soon() {
     let acknowledged_at = |time| (time, RequestOutcome::Acknowledged);
-    assert_eq!(violations_for_read(healthy_history_with_conditions(&[]), acknowledged_at(99.0), OWNER_NODE, Some(2)), []);
+    assert_eq!(
+        violations_for_read(healthy_history_with_conditions(&[]), acknowledged_at(99.0), OWNER_NODE, Some(2)),
+        []
+    );
     assert_eq!(
         violations_for_read(healthy_history_with_conditions(&[]), acknowledged_at(99.0), OWNER_NODE, Some(1)),
         [AcknowledgedWritesSurvive]
     );
-    assert_eq!(violations_for_read(healthy_history_with_conditions(&[]), acknowledged_at(99.0), OBSERVER_NODE, Some(1)), []);
     assert_eq!(
-        violations_for_read(healthy_history_with_conditions(&[]), acknowledged_at(70.0), OBSERVER_NODE, Some(1)),
+        violations_for_read(
+            healthy_history_with_conditions(&[]),
+            acknowledged_at(99.0),
+            OBSERVER_NODE,
+            Some(1)
+        ),
+        []
+    );
+    assert_eq!(
+        violations_for_read(
+            healthy_history_with_conditions(&[]),
+            acknowledged_at(70.0),
+            OBSERVER_NODE,
+            Some(1)
+        ),
         [UpdatesPropagate]
     );
     assert_eq!(
@@ -213,19 +240,39 @@ fn acknowledged_write_must_appear_locally_at_once_and_remotely_soon() {
 #[test]
 fn unacknowledged_write_may_take_effect_unless_refused() {
     assert_eq!(
-        violations_for_read(healthy_history_with_conditions(&[]), (50.0, RequestOutcome::Unknown), OWNER_NODE, Some(1)),
+        violations_for_read(
+            healthy_history_with_conditions(&[]),
+            (50.0, RequestOutcome::Unknown),
+            OWNER_NODE,
+            Some(1)
+        ),
         []
     );
     assert_eq!(
-        violations_for_read(healthy_history_with_conditions(&[]), (50.0, RequestOutcome::Unknown), OWNER_NODE, Some(2)),
+        violations_for_read(
+            healthy_history_with_conditions(&[]),
+            (50.0, RequestOutcome::Unknown),
+            OWNER_NODE,
+            Some(2)
+        ),
         []
     );
     assert_eq!(
-        violations_for_read(healthy_history_with_conditions(&[]), (50.0, RequestOutcome::Unknown), OWNER_NODE, None),
+        violations_for_read(
+            healthy_history_with_conditions(&[]),
+            (50.0, RequestOutcome::Unknown),
+            OWNER_NODE,
+            None
+        ),
         [AcknowledgedWritesSurvive]
     );
     assert_eq!(
-        violations_for_read(healthy_history_with_conditions(&[]), (50.0, RequestOutcome::Refused), OWNER_NODE, Some(2)),
+        violations_for_read(
+            healthy_history_with_conditions(&[]),
+            (50.0, RequestOutcome::Refused),
+            OWNER_NODE,
+            Some(2)
+        ),
         [AcknowledgedWritesSurvive]
     );
 }
@@ -238,10 +285,13 @@ fn checker_flags_duplicated_reordered_and_silently_lost_messages() {
         let publications = [30.0, 31.0, 32.0, 33.0]
             .map(|time| Publication { time: brief_span_at(time), outcome: RequestOutcome::Acknowledged });
         history.publications.insert(OWNER_NODE, publications.into());
-        history.deliveries.insert((OWNER_NODE, OWNER_NODE), (0..4).map(|number| (40.0, Message(number))).collect());
         history
             .deliveries
-            .insert((OBSERVER_NODE, OWNER_NODE), deliveries.iter().map(|&delivery| (60.0, delivery)).collect());
+            .insert((OWNER_NODE, OWNER_NODE), (0..4).map(|number| (40.0, Message(number))).collect());
+        history.deliveries.insert(
+            (OBSERVER_NODE, OWNER_NODE),
+            deliveries.iter().map(|&delivery| (60.0, delivery)).collect(),
+        );
         violated_guarantees(&history).is_empty()
     };
     let cut_off = [(Isolated(OBSERVER_NODE), 30.5, 59.0)];

@@ -93,12 +93,13 @@ impl SubscriptionChecker<'_> {
             skipped.iter().filter(|publication| publication.outcome != RequestOutcome::Refused).count();
         let since_previous_message =
             Span { start: self.publications[next_expected.saturating_sub(1)].time.start, end: time };
-        let was_undisturbed = delivery_window_if_connected(
-            self.history,
-            self.subscriber,
-            self.publisher,
-            since_previous_message,
-        ) == Some(since_previous_message.extend_into_past(super::PROPAGATION_WINDOW_SECS));
+        let was_undisturbed =
+            delivery_window_if_connected(
+                self.history,
+                self.subscriber,
+                self.publisher,
+                since_previous_message,
+            ) == Some(since_previous_message.extend_into_past(super::PROPAGATION_WINDOW_SECS));
         // A gap is only acceptable after a fault, and its size must match the number of skipped messages.
         let has_unjustified_gap = was_undisturbed && !gaps.is_empty();
         let reported_missed: Option<usize> = gaps.iter().copied().sum();

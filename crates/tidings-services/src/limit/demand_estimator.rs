@@ -75,7 +75,8 @@ impl DemandEstimator {
             }
             let seconds = elapsed.as_secs_f64();
             let sample = self.pending_cost_sums.map(|sum| sum / seconds);
-            for (average, max_window_seconds) in self.moving_averages.iter_mut().zip(AVERAGING_WINDOW_SECONDS) {
+            for (average, max_window_seconds) in self.moving_averages.iter_mut().zip(AVERAGING_WINDOW_SECONDS)
+            {
                 average.add_sample(sample, seconds, max_window_seconds);
             }
             self.pending_cost_sums = [0.0; 2];

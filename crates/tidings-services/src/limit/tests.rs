@@ -409,7 +409,8 @@ fn later_claimant_releases_doubly_claimed_capacity() {
 #[test]
 fn fast_start_takes_only_unheld_capacity() {
     let mut now = Moment::default();
-    let holding_peer = run_with_excess_demand(&mut Quota::new(RATE_LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
+    let holding_peer =
+        run_with_excess_demand(&mut Quota::new(RATE_LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
     let mut quota = fast_start_quota(2, 2);
     run_with_excess_demand(&mut quota, &[&holding_peer], &mut now, 3_000);
     assert_eq!(quota.share(), 0.0);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{generate_scenario, shrink};
-use tidings_world::invariant_checker::Violation;
+use tidings_world::checker::Violation;
 use tidings_world::scenario::{Action, Outcome, Scenario, run};
 
 /// A fuzzing run over a range of random seeds. Each seed generates one fault scenario, which is simulated and

@@ -1,7 +1,7 @@
 //! Cluster-wide fault patterns for swarm scenarios, such as a mass crash or a flapping partition.
 //!
 //! These patterns need many coordinated steps, so they would rarely arise from the independently drawn steps
-//! of `generate.rs`.
+//! of `scenario_generator.rs`.
 
 use std::time::Duration;
 

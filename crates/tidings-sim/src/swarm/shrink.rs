@@ -16,7 +16,8 @@ const MAX_SHRINK_ATTEMPTS: usize = 800;
 /// durations. It calls `still_fails` at most 800 times, and returns `scenario` unchanged if no variant fails.
 #[must_use]
 pub fn shrink(scenario: Scenario, still_fails: &dyn Fn(&Scenario) -> bool) -> Scenario {
-    let mut shrinker = Shrinker { smallest_failing_scenario: scenario, still_fails, attempts_left: MAX_SHRINK_ATTEMPTS };
+    let mut shrinker =
+        Shrinker { smallest_failing_scenario: scenario, still_fails, attempts_left: MAX_SHRINK_ATTEMPTS };
     shrinker.drop_steps();
     shrinker.drop_nodes();
     shrinker.simplify_settings();
@@ -99,7 +100,8 @@ impl Shrinker<'_> {
 
     /// Tries to shorten the scenario's fault phase, and to remove the optional `duration` of each step.
     fn shorten_durations(&mut self) {
-        let last_step_at = self.smallest_failing_scenario.steps.iter().map(|step| step.at).max().unwrap_or_default();
+        let last_step_at =
+            self.smallest_failing_scenario.steps.iter().map(|step| step.at).max().unwrap_or_default();
         let second = Duration::from_secs(1);
         while self.smallest_failing_scenario.chaos / 2 > last_step_at + second
             && self.try_simplification(|scenario| scenario.chaos /= 2)

@@ -28,7 +28,8 @@ fn request_color_change(
     owner: NodeIndex,
     value: &str,
 ) -> RequestId {
-    sim.request(requester, owner, build_change_request("config/color", Some(value), None), MINUTE).expect("it asks")
+    sim.request(requester, owner, build_change_request("config/color", Some(value), None), MINUTE)
+        .expect("it asks")
 }
 
 /// Returns a cluster of three nodes that accept requests, with the invariant checker enabled. The tests use
@@ -88,7 +89,8 @@ fn reachable_owner_responds_within_a_few_round_trips() {
     request_color_change(&mut sim, requester, owner, "green");
     let elapsed = run_until_answered(&mut sim, requester, 1);
     assert!(elapsed < SECOND / 10, "{elapsed:?}");
-    let Ok(RequestOutcome::Applied((generation, version))) = last_request_outcome(&sim, requester).clone() else {
+    let Ok(RequestOutcome::Applied((generation, version))) = last_request_outcome(&sim, requester).clone()
+    else {
         panic!()
     };
     let versioned = sim.value(owner, owner, "config/color").unwrap();
@@ -420,7 +422,8 @@ fn leaving_requester_withdraws_pending_change_requests() {
 fn requester_disk_failure_causes_no_duplicate_response() {
     let (mut sim, [requester, _, owner]) = three_node_cluster(13, durable_config());
     request_color_change(&mut sim, requester, owner, "green");
-    sim.run_until(SECOND, |sim| count_keys_with_prefix(sim, requester, "tidings/req/") == 1).expect("it is saved");
+    sim.run_until(SECOND, |sim| count_keys_with_prefix(sim, requester, "tidings/req/") == 1)
+        .expect("it is saved");
     sim.break_disk(requester, true);
     run_until_answered(&mut sim, requester, 1);
     sim.run(2 * MINUTE);

@@ -32,7 +32,8 @@ fn settled_cluster(seed: u64, count: usize) -> (Simulation, Vec<NodeIndex>) {
 
 /// Runs until each of `survivors` reports only the survivors as live, and returns how long that took.
 fn run_until_only_survivors_are_live(sim: &mut Simulation, survivors: &[NodeIndex]) -> Duration {
-    let is_done = |sim: &Simulation| survivors.iter().all(|&node| live_member_count(sim, node) == survivors.len());
+    let is_done =
+        |sim: &Simulation| survivors.iter().all(|&node| live_member_count(sim, node) == survivors.len());
     sim.run_until(10 * MINUTE, is_done).expect("the dead are marked as unreachable")
 }
 
@@ -210,7 +211,10 @@ fn datagrams_queued_during_a_pause_do_not_revive_a_dead_node() {
         for seed in 0..20 {
             let (sim, nodes, resumed_at) = simulate_crash_during_pause(seed, &config, pause);
             for &viewer in &nodes[1..3] {
-                assert!(!was_reported_live_since(&sim, viewer, nodes[3], resumed_at), "seed {seed}, pause {pause:?}");
+                assert!(
+                    !was_reported_live_since(&sim, viewer, nodes[3], resumed_at),
+                    "seed {seed}, pause {pause:?}"
+                );
                 assert_eq!(member_state(&sim, viewer, nodes[0]), Some(MemberState::Live));
             }
         }

@@ -4,7 +4,7 @@
 use tidings_core::{Config, EventKind, Gossiper, MemberState};
 use tidings_sim::{Host, HostId, NodeIndex, Simulation};
 
-use crate::{SECOND, config, member_state, are_mutually_live};
+use crate::{SECOND, are_mutually_live, config, member_state};
 
 /// Puts `nodes` on one new simulated host. The host's CPU capacity is `cpu_factor` times what these nodes
 /// need when idle.

@@ -30,7 +30,12 @@ fn assert_no_violation(sim: &Simulation) {
 
 /// Returns the events that `viewer` emitted for `owner`'s `key`, as `(time, is_set)` pairs. `is_set` is
 /// `false` for a delete.
-fn key_event_history(sim: &Simulation, viewer: NodeIndex, owner: NodeIndex, key: &str) -> Vec<(Moment, bool)> {
+fn key_event_history(
+    sim: &Simulation,
+    viewer: NodeIndex,
+    owner: NodeIndex,
+    key: &str,
+) -> Vec<(Moment, bool)> {
     let owner_events = sim.events(viewer).iter().filter(|(_, event)| event.node == *sim.name(owner));
     let is_set_event = |kind: &EventKind| {
         if let EventKind::Set { key: set_key, .. } = kind {
@@ -212,7 +217,8 @@ fn wall_clock_jumps_do_not_affect_ttls_or_tombstones() {
     sim.run(TOMBSTONE_GRACE - 11 * SECOND);
     assert_eq!(gc_version_and_tombstone_count(&sim, nodes[0], nodes[0]).0, 0, "the grace is not over");
     for &viewer in &nodes {
-        let [(_, true), (expired_at, false)] = key_event_history(&sim, viewer, nodes[0], "expired")[..] else {
+        let [(_, true), (expired_at, false)] = key_event_history(&sim, viewer, nodes[0], "expired")[..]
+        else {
             panic!("{:?}", key_event_history(&sim, viewer, nodes[0], "expired"))
         };
         assert!(

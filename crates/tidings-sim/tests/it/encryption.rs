@@ -7,7 +7,7 @@ use tidings_core::{EventKind, MemberState};
 use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, Key, Keyring};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
-use crate::{SECOND, durable_config, member_state, are_mutually_live, start_cluster, value_text};
+use crate::{SECOND, are_mutually_live, durable_config, member_state, start_cluster, value_text};
 
 fn keyring_from_repeated_bytes(key_bytes: &[u8]) -> Keyring {
     Keyring::new(key_bytes.iter().map(|&byte| Key::new([byte; Key::LEN]))).expect("keys")

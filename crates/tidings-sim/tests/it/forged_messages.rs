@@ -11,7 +11,7 @@ use tidings_core::{
 };
 use tidings_sim::{NodeIndex, Simulation};
 
-use crate::{MINUTE, SECOND, config, member_state, are_mutually_live, start_cluster, value_text};
+use crate::{MINUTE, SECOND, are_mutually_live, config, member_state, start_cluster, value_text};
 
 /// A peer that sends false claims about other nodes to one receiver, in messages with valid checksums.
 struct Forger<'a> {
@@ -347,7 +347,6 @@ fn failed_probe_reports_from_unknown_nodes_are_ignored() {
             from_a_member || (!convicted && !was_reported_unreachable),
             "an unknown sender got a healthy node convicted"
         );
-        sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes))
-            .expect("the forged evidence is refuted");
+        sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes)).expect("the forged evidence is refuted");
     }
 }

@@ -5,7 +5,7 @@
 use tidings_core::{Config, MemberState, Mode, RumorSpread};
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
-use crate::{MINUTE, SECOND, config, member_state, are_mutually_live, value_text};
+use crate::{MINUTE, SECOND, are_mutually_live, config, member_state, value_text};
 
 const MODES: [Mode; 3] = [Mode::PushPull, Mode::Push, Mode::Pull];
 

@@ -7,7 +7,7 @@ use tidings_core::{Config, Event, EventKind, Generation, MemberState};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::{
-    MINUTE, SECOND, config, durable_config, member_state, are_mutually_live, start_cluster, value_text,
+    MINUTE, SECOND, are_mutually_live, config, durable_config, member_state, start_cluster, value_text,
 };
 
 const HOUR_MILLIS: i64 = 3_600_000;

@@ -112,12 +112,7 @@ fn healthy_instances_survive_loss_pauses_and_peer_crashes() {
             }
             let mut omissions = count_lookup_omissions(&mut sim, healthy, &viewers, SECOND);
             sim.pause(paused, PausedDelivery::Wait);
-            omissions += count_lookup_omissions(
-                &mut sim,
-                healthy,
-                &viewers,
-                patience * SECOND * 9 / 10,
-            );
+            omissions += count_lookup_omissions(&mut sim, healthy, &viewers, patience * SECOND * 9 / 10);
             sim.resume(paused);
             omissions += count_lookup_omissions(&mut sim, healthy, &viewers, 5 * SECOND);
             assert_eq!(omissions, 0, "{count} nodes, patience {patience}, loss {loss}, turn {turn}");

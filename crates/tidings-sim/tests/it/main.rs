@@ -3,39 +3,39 @@
 //! Each module covers one area of the protocol, and this file holds the helpers that they share.
 
 mod address_validation;
-mod disk_bypassing_writes;
 mod basic_replication;
 mod change_requests;
 mod churn;
+mod cpu_overload;
 mod deletion_and_expiry;
+mod disk_bypassing_writes;
 mod encryption;
-mod watch_events;
 mod failure_detection;
 mod forged_messages;
 mod gossip_modes;
 mod incarnations;
-mod split_cluster_merging;
+mod instances_and_key_assignment;
 mod large_clusters;
+mod large_state_transfer;
+mod lookups_during_partitions;
+mod membership_under_faults;
 mod membership_under_stress;
 mod model_checking;
-mod restricted_topologies;
-mod membership_under_faults;
 mod mtu_nat_and_dual_stack;
 mod node_identity;
-mod cpu_overload;
-mod lookups_during_partitions;
-mod planted_faults;
-mod regressions;
 mod node_removal;
+mod planted_faults;
+mod pubsub_topics;
+mod regressions;
 mod restarts;
+mod restricted_topologies;
 mod rumors;
 mod scenario_validation;
 mod service_routing;
-mod instances_and_key_assignment;
-mod write_spread_time;
-mod large_state_transfer;
-mod pubsub_topics;
+mod split_cluster_merging;
+mod watch_events;
 mod write_propagation_tracing;
+mod write_spread_time;
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 use tidings_core::{AddressFamily, Config, EventKind};
 use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, StreamFault};
 
-use crate::{MINUTE, SECOND, config, are_mutually_live, start_cluster, value_text};
+use crate::{MINUTE, SECOND, are_mutually_live, config, start_cluster, value_text};
 
 #[test]
 fn node_shrinks_datagrams_on_a_low_mtu_path() {

@@ -10,8 +10,8 @@ use tidings_core::{
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{
-    MINUTE, SECOND, config, durable_config, live_member_count, member_state, are_mutually_live, start_cluster,
-    value_text,
+    MINUTE, SECOND, are_mutually_live, config, durable_config, live_member_count, member_state,
+    start_cluster, value_text,
 };
 
 /// Returns how many restarts of the node called `name` were reported by `viewer`.
@@ -74,7 +74,8 @@ fn name_conflict_missed_at_startup_is_resolved_later() {
             others.iter().all(|&node| value_text(sim, node, winner, "mine").as_deref() == Some(winner_value))
         })
         .expect("the winner is believed");
-        let restart_counts: Vec<_> = others.iter().map(|&node| count_restart_events(&sim, node, "node-3")).collect();
+        let restart_counts: Vec<_> =
+            others.iter().map(|&node| count_restart_events(&sim, node, "node-3")).collect();
         assert!(restart_counts.iter().all(|&count| count <= 4), "{restart_counts:?}");
         sim.run(2 * MINUTE);
         assert!(sim.core(winner).name_conflict().is_none());

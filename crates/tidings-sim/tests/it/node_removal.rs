@@ -12,7 +12,7 @@ use tidings_core::{
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{
-    MINUTE, SECOND, config, live_member_count, member_state, are_mutually_live, start_cluster, value_text,
+    MINUTE, SECOND, are_mutually_live, config, live_member_count, member_state, start_cluster, value_text,
 };
 
 /// Returns a configuration that forgets unreachable and departed nodes after two minutes.
@@ -186,7 +186,9 @@ fn member_table_shrinks_back_after_two_hundred_transient_nodes() {
     let nodes = start_cluster(&mut sim, 8, &short_forget_after_config());
     for turn in 0..50 {
         let transient_nodes: Vec<_> = (0..4)
-            .map(|offset| sim.start(&format!("guest-{turn}-{offset}"), short_forget_after_config(), &[nodes[0]]))
+            .map(|offset| {
+                sim.start(&format!("guest-{turn}-{offset}"), short_forget_after_config(), &[nodes[0]])
+            })
             .collect();
         sim.run(15 * SECOND);
         for (index, transient) in transient_nodes.into_iter().enumerate() {

@@ -4,8 +4,8 @@
 //! scenario must expose that fault within 1,500 seeds. Test names start with the promise's number.
 
 use tidings_core::{PlantedFault, plant};
-use tidings_sim::invariant_checker::Promise;
-use tidings_sim::scenario::{Scenario, runner};
+use tidings_sim::checker::Promise;
+use tidings_sim::scenario::{Scenario, run};
 use tidings_sim::swarm::generate_scenario;
 
 /// The number of random seeds to try before a fault counts as undetected.

@@ -3,7 +3,7 @@
 //! Each file in `regressions/` is the smallest scenario that violated one of the protocol's invariants before
 //! the bug was fixed. The file also describes what went wrong.
 
-use tidings_sim::scenario::{Scenario, runner};
+use tidings_sim::scenario::{Scenario, run};
 
 fn assert_no_violation(scenario_toml: &str) {
     let scenario = Scenario::parse(scenario_toml).expect("a scenario that was written by a program");

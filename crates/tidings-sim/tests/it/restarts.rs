@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Generation, MemberState, NodeName, Rng};
-use tidings_sim::invariant_checker::Violation;
+use tidings_sim::checker::Violation;
 use tidings_sim::{DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation};
 
 use crate::{
-    MINUTE, SECOND, config, durable_config, live_member_count, member_state, are_mutually_live, start_cluster,
-    value_text,
+    MINUTE, SECOND, are_mutually_live, config, durable_config, live_member_count, member_state,
+    start_cluster, value_text,
 };
 
 const HOUR_MILLIS: i64 = 3_600_000;

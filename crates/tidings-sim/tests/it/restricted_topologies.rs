@@ -10,7 +10,7 @@ use tidings_core::{
 };
 use tidings_sim::{NodeIndex, Simulation};
 
-use crate::{MINUTE, SECOND, config, are_mutually_live};
+use crate::{MINUTE, SECOND, are_mutually_live, config};
 
 const NODE_COUNT: usize = 16;
 
@@ -40,7 +40,11 @@ fn start_topology_with_tracing(seed: u64, links: &AdjacencyList) -> (Simulation,
     start_topology(sim, links, &config())
 }
 
-fn start_topology_with_config(seed: u64, links: &AdjacencyList, config: &Config) -> (Simulation, Vec<NodeIndex>) {
+fn start_topology_with_config(
+    seed: u64,
+    links: &AdjacencyList,
+    config: &Config,
+) -> (Simulation, Vec<NodeIndex>) {
     start_topology(Simulation::new(seed), links, config)
 }
 

@@ -123,7 +123,8 @@ fn partitioned_node_keeps_returning_known_instances() {
                 "after {:?}",
                 sim.now()
             );
-            let resolved = resolve_web_service_nodes(&sim, *isolated, ClientKind::Caller).expect("there is one");
+            let resolved =
+                resolve_web_service_nodes(&sim, *isolated, ClientKind::Caller).expect("there is one");
             assert!(
                 resolved == expected_names
                     || has_local_instance && resolved == node_names(&sim, &[*isolated]),

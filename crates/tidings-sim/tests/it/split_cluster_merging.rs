@@ -3,7 +3,7 @@
 use tidings_core::{Config, SeedRule};
 use tidings_sim::{NodeIndex, PerMille, Simulation};
 
-use crate::{MINUTE, SECOND, config, live_member_count, member_state, are_mutually_live, start_cluster};
+use crate::{MINUTE, SECOND, are_mutually_live, config, live_member_count, member_state, start_cluster};
 
 /// Starts four seeds as two partitioned pairs, heals the partition once both pairs have joined, and returns
 /// whether they merge into one cluster.
@@ -98,7 +98,8 @@ fn isolated_node_rejoins_after_the_partition_heals() {
     let mut sim = Simulation::new(34);
     let nodes = start_cluster(&mut sim, 4, &config());
     sim.network.partition(&nodes[..1], &nodes[1..]);
-    sim.run_until(5 * MINUTE, |sim| live_member_count(sim, nodes[0]) == 1).expect("the node has lost all peers");
+    sim.run_until(5 * MINUTE, |sim| live_member_count(sim, nodes[0]) == 1)
+        .expect("the node has lost all peers");
     sim.run(5 * MINUTE);
     sim.network.heal();
     sim.run_until(MINUTE, |sim| are_mutually_live(sim, &nodes)).expect("the node rejoins");
@@ -128,8 +129,10 @@ fn new_node_joins_through_any_working_seed() {
             assert_eq!(live_member_count(&sim, new_node), 1);
             sim.network.heal();
         }
-        sim.run_until(MINUTE, |sim| live_member_count(sim, new_node) == 5).unwrap_or_else(|| panic!("seed {seed}"));
-        let is_known_to_all = |sim: &Simulation| nodes[1..].iter().all(|&node| live_member_count(sim, node) == 5);
+        sim.run_until(MINUTE, |sim| live_member_count(sim, new_node) == 5)
+            .unwrap_or_else(|| panic!("seed {seed}"));
+        let is_known_to_all =
+            |sim: &Simulation| nodes[1..].iter().all(|&node| live_member_count(sim, node) == 5);
         sim.run_until(MINUTE, is_known_to_all).expect("all nodes see the new node");
     }
 }

@@ -4,8 +4,8 @@
 //! The search runs these checks on every state and on every transition that changes a replica.
 
 use super::Invariant;
-use super::memoized_core::{CompactKeyEntry, CompactReplica};
 use super::key_owner::{KEYS, ModelIncarnation, ModelOwner};
+use super::memoized_core::{CompactKeyEntry, CompactReplica};
 
 /// A violated invariant, with a description of the violation.
 #[derive(Debug, Clone, PartialEq, Eq)]

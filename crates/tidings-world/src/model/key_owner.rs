@@ -203,8 +203,7 @@ impl ModelOwner {
             entries.retain(|(existing_key, _)| *existing_key != key);
             entries.push((key, Entry { expires, ..Entry::new(value, Version(version.into())) }));
         }
-        incarnation.two_key_write_mask |=
-            u16::from(changes.iter().all(Option::is_some)) << version;
+        incarnation.two_key_write_mask |= u16::from(changes.iter().all(Option::is_some)) << version;
         let generation = own_replica.generation();
         let gc_version = own_replica.gc_version();
         next.replica =

@@ -341,8 +341,12 @@ impl MemoizedCore {
         if let Some(mut replica_after) = self.replica(replica).cloned() {
             let changes = replica_after.expire(Self::EXPIRY_TIME);
             result.resulting_replica = self.intern_replica(replica_after);
-            result.violated_invariant =
-                self.find_violated_invariant(replica, DeltaOutcome::Applied, result.resulting_replica, &changes);
+            result.violated_invariant = self.find_violated_invariant(
+                replica,
+                DeltaOutcome::Applied,
+                result.resulting_replica,
+                &changes,
+            );
         }
         self.expiry_cache.insert(replica, result);
         result

@@ -15,16 +15,16 @@
 //! ```
 
 mod invariants;
-mod memoized_core;
 mod key_owner;
-mod state_space_search;
+mod memoized_core;
 mod search_stats;
+mod state_space_search;
 mod transition;
 
 use std::fmt;
 
-pub use state_space_search::explore;
 pub use search_stats::SearchStats;
+pub use state_space_search::explore;
 
 /// The limits on the state space that [`explore`] searches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

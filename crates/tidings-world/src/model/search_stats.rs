@@ -3,8 +3,8 @@
 
 use tidings_core::{Delta, DeltaSpan};
 
-use super::memoized_core::{CompactKeyEntry, CompactReplica, DeltaOutcome};
 use super::key_owner::{KeyChange, OwnerAction};
+use super::memoized_core::{CompactKeyEntry, CompactReplica, DeltaOutcome};
 
 /// Counters of the situations that one run of the model checker encountered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

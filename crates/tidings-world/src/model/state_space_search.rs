@@ -7,10 +7,10 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use super::invariants::{InvariantViolation, check_no_key_lost, check_replica, check_replicas_agree};
+use super::key_owner::{MAX_INCARNATIONS, ModelOwner, OwnerAction};
 use super::memoized_core::{
     DeltaApplyResult, DeltaId, DeltaOutcome, DeterministicBuildHasher, MemoizedCore, ReplicaId, index_to_u32,
 };
-use super::key_owner::{MAX_INCARNATIONS, ModelOwner, OwnerAction};
 use super::transition::{ModelNode, Transition};
 use super::{Bounds, Counterexample, Invariant, SearchResult, SearchStats};
 
@@ -197,7 +197,12 @@ impl BreadthFirstSearch {
         for node in 0..self.bounds.others {
             let result = self.core.expire_values(state.non_owner_replicas[node]);
             if result.resulting_replica != state.non_owner_replicas[node] {
-                steps.push(self.build_replica_update_step(state, node, result, Transition::ExpireValues { node }));
+                steps.push(self.build_replica_update_step(
+                    state,
+                    node,
+                    result,
+                    Transition::ExpireValues { node },
+                ));
             }
             let next_state = state.with_replica(node, ReplicaId(0));
             steps.push(SearchStep {
@@ -215,7 +220,8 @@ impl BreadthFirstSearch {
         result: DeltaApplyResult,
         transition: Transition,
     ) -> SearchStep {
-        let violation = self.find_step_violation(self.owner(state.owner), state.non_owner_replicas[to], result);
+        let violation =
+            self.find_step_violation(self.owner(state.owner), state.non_owner_replicas[to], result);
         SearchStep { transition, next_state: state.with_replica(to, result.resulting_replica), violation }
     }
 

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use tidings_core::{Delta, DeltaSpan};
 
-use super::memoized_core::{CompactKeyEntry, DeltaApplyResult, DeltaId, DeltaOutcome, MemoizedCore};
 use super::key_owner::{KEYS, KeyChange, OwnerAction};
+use super::memoized_core::{CompactKeyEntry, DeltaApplyResult, DeltaId, DeltaOutcome, MemoizedCore};
 use super::state_space_search::MAX_NON_OWNER_NODES;
 
 /// One atomic change from a state of the model to the next.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidings_core::Rng;
 
 use super::{
-    DatagramFaultEffects, PerMille, DatagramMetadata, StreamFault, sample_bernoulli, sample_uniform_duration,
+    DatagramFaultEffects, DatagramMetadata, PerMille, StreamFault, sample_bernoulli, sample_uniform_duration,
 };
 use crate::sim_node::NodeIndex;
 
@@ -213,8 +213,12 @@ mod tests {
         let losses: Vec<bool> = (0..50_000)
             .map(|_| {
                 let mut effects = DatagramFaultEffects::default();
-                let datagram =
-                    DatagramMetadata { sent_at: Duration::ZERO, from: NodeIndex(0), to: NodeIndex(1), len: 100 };
+                let datagram = DatagramMetadata {
+                    sent_at: Duration::ZERO,
+                    from: NodeIndex(0),
+                    to: NodeIndex(1),
+                    len: 100,
+                };
                 rule.apply_to_datagram(&mut rng, datagram, &mut effects);
                 effects.is_lost
             })

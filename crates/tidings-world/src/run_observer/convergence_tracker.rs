@@ -24,7 +24,12 @@ pub(super) struct ConvergenceTracker {
 
 impl ConvergenceTracker {
     pub(super) fn on_disturbance(&mut self, sim: &Simulation, disturbance: Disturbance) {
-        *self = Self { last_disturbance: disturbance, disturbed_at: sim.now(), unconverged_node: None, result: None };
+        *self = Self {
+            last_disturbance: disturbance,
+            disturbed_at: sim.now(),
+            unconverged_node: None,
+            result: None,
+        };
         self.check_converged(sim);
     }
 
@@ -43,10 +48,14 @@ impl ConvergenceTracker {
         // last.
         let (earlier, later) =
             running.split_at(running.partition_point(|&node_index| Some(node_index) < self.unconverged_node));
-        self.unconverged_node =
-            later.iter().chain(earlier).copied().find(|&node_index| is_node_unconverged(sim, node_index, &running));
+        self.unconverged_node = later
+            .iter()
+            .chain(earlier)
+            .copied()
+            .find(|&node_index| is_node_unconverged(sim, node_index, &running));
         if self.unconverged_node.is_none() && !running.is_empty() {
-            self.result = Some(Convergence { after: self.last_disturbance, took: sim.now() - self.disturbed_at });
+            self.result =
+                Some(Convergence { after: self.last_disturbance, took: sim.now() - self.disturbed_at });
         }
     }
 }

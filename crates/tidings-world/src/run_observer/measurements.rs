@@ -14,7 +14,8 @@ pub struct Measurements {
     /// How long the cluster took to converge, or `None` if it did not converge or an invariant violation
     /// ended the run.
     pub convergence: Option<Convergence>,
-    /// The groups of running nodes that did not know each other at the end. Empty if there was only one group.
+    /// The groups of running nodes that did not know each other at the end. Empty if there was only one
+    /// group.
     pub islands: Vec<Vec<NodeIndex>>,
     /// The number of nodes that were running at the end.
     pub running: usize,

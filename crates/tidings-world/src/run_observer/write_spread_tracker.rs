@@ -111,7 +111,8 @@ impl TrackedWrite {
         if replica.generation() == self.generation {
             return replica.max_version() >= self.accepted_write.version;
         }
-        // The owner may have lost the write when it restarted, so versions prove nothing in a later generation.
+        // The owner may have lost the write when it restarted, so versions prove nothing in a later
+        // generation.
         let value = replica.entry(&self.accepted_write.key).and_then(|entry| entry.value.as_ref());
         replica.generation() > self.generation && value == self.accepted_write.value.as_ref()
     }

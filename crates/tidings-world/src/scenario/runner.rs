@@ -13,7 +13,9 @@ use tidings_core::{Config, Mode, NodeId, SeedRule};
 
 use super::{Action, Disturbance, Measurements, Scenario, ScenarioFile, Setup, Step, Topology};
 use crate::RuleId;
-use crate::invariant_checker::{Checker, FaultAssumptions, StarvationCheck, Promise, Violation, max_convergence_rounds};
+use crate::checker::{
+    Checker, FaultAssumptions, Promise, StarvationCheck, Violation, max_convergence_rounds,
+};
 use crate::{DiskAfterCrash, NodeIndex};
 use crate::{Host, HostId, Simulation, TrafficCounts};
 
@@ -432,8 +434,8 @@ impl<'a> ScenarioRunner<'a> {
                 let is_name_in_use =
                     self.sim.running_nodes().into_iter().any(|other| self.sim.id(other) == id);
                 if is_name_in_use {
-                    // Two processes with one name must not start in the same millisecond, or their peers could
-                    // not tell them apart.
+                    // Two processes with one name must not start in the same millisecond, or their peers
+                    // could not tell them apart.
                     self.sim.run(Duration::from_millis(1));
                 }
                 self.sim.restart(node_index, DiskAfterCrash::Kept);

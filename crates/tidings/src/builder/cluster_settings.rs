@@ -41,7 +41,8 @@ impl Builder {
         self
     }
 
-    /// Sets whether this node must meet another node before it counts as [joined](crate::diagnostics::Status::joined).
+    /// Sets whether this node must meet another node before it counts as
+    /// [joined](crate::diagnostics::Status::joined).
     ///
     /// By default, a node whose seeds all lead back to itself counts as joined, unless its data directory
     /// lists other nodes. Enable this if the node is never alone in its cluster, for example when the seed is

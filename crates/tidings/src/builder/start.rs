@@ -11,7 +11,7 @@ use tidings_core::{Config, Gossiper, Identity, MessageCodec, NodeName};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::initial_state::write_initial_state;
-use super::{Builder, choose_advertised_address, bind_sockets};
+use super::{Builder, bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
 use crate::disk::{Disk, RecoveredState};
 use crate::doctor::{self, Diagnosis};
@@ -97,10 +97,14 @@ impl Builder {
         if !are_neighbours {
             core.handle_remembered_peers(peer_addresses);
         }
-        let contact_points =
-            ContactPoints { are_neighbours, resolved: has_seeds.then_some(resolved_seeds), is_node_isolated: isolation };
+        let contact_points = ContactPoints {
+            are_neighbours,
+            resolved: has_seeds.then_some(resolved_seeds),
+            is_node_isolated: isolation,
+        };
         contact_points.apply_to_core(&mut core, clock.now(), seed_addresses);
-        let description = write_initial_state(&mut core, clock.now(), &self.node_description, &self.initial_instances)?;
+        let description =
+            write_initial_state(&mut core, clock.now(), &self.node_description, &self.initial_instances)?;
         for (keys, lifetime) in self.initial_key_batches {
             core.set_with_lifetime(clock.now(), keys, lifetime)?;
         }
@@ -146,7 +150,8 @@ impl Builder {
     /// - [`Error::Name`], [`Error::Config`], [`Error::Seed`] or [`Error::SeedsAndNeighbours`] if a setting is
     ///   invalid.
     /// - [`Error::Bind`] if no socket can be opened to probe from, or if the builder has a
-    ///   [`Transport`](crate::transport::Transport) or a [`Network`](crate::testing::Network), which cannot be diagnosed.
+    ///   [`Transport`](crate::transport::Transport) or a [`Network`](crate::testing::Network), which cannot
+    ///   be diagnosed.
     ///
     /// All other problems are reported in the [`Diagnosis`].
     ///

@@ -80,8 +80,8 @@ impl FakeDisk {
 
     /// Returns the disk images that a power cut could leave after the first `operation_count` operations.
     ///
-    /// An unsynced write yields one image for each partial result from [`possible_torn_writes`]. Unsynced directory
-    /// changes persist in order, up to an arbitrary point.
+    /// An unsynced write yields one image for each partial result from [`possible_torn_writes`]. Unsynced
+    /// directory changes persist in order, up to an arbitrary point.
     pub(super) fn images_after_power_cut(&self, operation_count: usize) -> Vec<DiskImage> {
         let state = self.lock();
         let operations = &state.operations[..operation_count];
@@ -169,7 +169,9 @@ impl FileSystem for FakeDisk {
         let state = &mut *state;
         let file_id = *state.file_ids_by_name.entry(file.to_owned()).or_insert_with(|| {
             state.contents_by_file_id.push(Vec::new());
-            state.operations.push(DiskOperation::Create(file.to_owned(), state.contents_by_file_id.len() - 1));
+            state
+                .operations
+                .push(DiskOperation::Create(file.to_owned(), state.contents_by_file_id.len() - 1));
             state.contents_by_file_id.len() - 1
         });
         let used_bytes = state.used_bytes();

@@ -235,7 +235,10 @@ pub(super) mod tests {
         ]
         .concat();
         assert_eq!(encode_checksummed_file(&encode_state(&node_name(), &saved_state())), golden);
-        assert_eq!(decode_checksummed_file(&golden).and_then(decode_state), Some((node_name(), saved_state())));
+        assert_eq!(
+            decode_checksummed_file(&golden).and_then(decode_state),
+            Some((node_name(), saved_state()))
+        );
     }
 
     /// The slot format must not change between releases. Bytes after the slot's checksum are ignored.

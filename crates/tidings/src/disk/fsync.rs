@@ -16,8 +16,9 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
 
 /// Flushes the entries of `dir`, so that created and renamed files survive a power cut.
 ///
-/// Succeeds without flushing where there is no way to do it: some network and FUSE file systems can't sync a directory,
-/// and a process may be allowed to write to a directory but not to open it. PostgreSQL ignores the same errors.
+/// Succeeds without flushing where there is no way to do it: some network and FUSE file systems can't sync a
+/// directory, and a process may be allowed to write to a directory but not to open it. PostgreSQL ignores the
+/// same errors.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     let dir = match File::open(dir) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),

@@ -14,8 +14,8 @@ use std::io;
 
 use tidings_core::{SavedChanges, SavedState};
 
-use super::file_system::FileSystem;
 use super::file_formats;
+use super::file_system::FileSystem;
 
 pub(super) const JOURNAL_FILE: &str = "journal";
 pub(super) const RECORD_COUNT_FILE: &str = "journal.count";
@@ -95,8 +95,10 @@ impl Journal {
     /// Writes the record count to its file. A failure is only logged, because the records are already durable
     /// and a count that is too low only makes damage harder to detect.
     fn save_record_count(&self, files: &dyn FileSystem) {
-        let count_bytes =
-            file_formats::encode_checksummed_file(&file_formats::encode_record_count(self.snapshot_sequence, self.record_count));
+        let count_bytes = file_formats::encode_checksummed_file(&file_formats::encode_record_count(
+            self.snapshot_sequence,
+            self.record_count,
+        ));
         if let Err(error) = files.write_unsynced(RECORD_COUNT_FILE, &count_bytes) {
             tracing::debug!(%error, "the journal's record count could not be saved");
         }
@@ -107,7 +109,8 @@ impl Journal {
 /// or `None` if no valid count exists for that state.
 fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
     let bytes = files.read(RECORD_COUNT_FILE).ok()??;
-    let (counted_sequence, record_count) = file_formats::decode_record_count(file_formats::decode_checksummed_file(&bytes)?)?;
+    let (counted_sequence, record_count) =
+        file_formats::decode_record_count(file_formats::decode_checksummed_file(&bytes)?)?;
     (counted_sequence == sequence).then_some(record_count)
 }
 
@@ -149,7 +152,8 @@ pub(super) fn replay(
     // Records are written in order, so a record after the damaged one proves that the damaged one was once
     // intact.
     let is_later_record = |block: &[u8]| {
-        file_formats::decode_record_header(block).is_some_and(|header| header.0 == sequence && header.1 > index)
+        file_formats::decode_record_header(block)
+            .is_some_and(|header| header.0 == sequence && header.1 > index)
     };
     // Without a count, the only sign of truncation is a file that is below its preallocated size and ends
     // with its last record.

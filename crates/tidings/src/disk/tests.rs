@@ -162,7 +162,8 @@ fn one_damaged_state_file_loses_no_data() {
         disk.save(saved).unwrap();
         let image = fake_disk.images_after_power_cut(fake_disk.operation_count()).pop().unwrap();
         for slot in STATE_SLOT_FILES {
-            let slot_len = file_formats::decode_state_slot(&image[slot]).map_or(0, |(_, body)| body.len() + 24);
+            let slot_len =
+                file_formats::decode_state_slot(&image[slot]).map_or(0, |(_, body)| body.len() + 24);
             for bit in 0..8 * slot_len {
                 let mut image = image.clone();
                 image.get_mut(slot).unwrap()[bit / 8] ^= 1 << (bit % 8);
@@ -397,7 +398,10 @@ fn ignores_a_stale_journal_record_count() {
     for slot in STATE_SLOT_FILES {
         image.insert(
             slot.to_owned(),
-            file_formats::encode_state_slot(2, &file_formats::encode_state(&node_name(), &sample_state(6, 9, 9))),
+            file_formats::encode_state_slot(
+                2,
+                &file_formats::encode_state(&node_name(), &sample_state(6, 9, 9)),
+            ),
         );
     }
     assert_eq!(recover_version_and_damage(&image), (9, vec![]));
@@ -446,7 +450,10 @@ fn retries_a_failed_read_of_the_journal() {
     fake_disk.fail_next_read(JOURNAL_FILE);
     let recovered = open_fake_disk(&fake_disk).1;
     assert_eq!(recovered.saved_state.unwrap().max, Version(4));
-    assert!(matches!(recovered.damage.recoverable_damage[..], [RecoverableDamage::JournalReadRetried { .. }]));
+    assert!(matches!(
+        recovered.damage.recoverable_damage[..],
+        [RecoverableDamage::JournalReadRetried { .. }]
+    ));
 }
 
 #[test]

@@ -21,9 +21,9 @@ use super::probe_target::{ProbeKind, ProbeTarget};
 use crate::clock::wall_clock_now;
 use crate::encryption::Encryptor;
 use crate::error::Error;
+use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::seeds::{canonical_address, map_to_socket_family};
 use crate::socket::StreamConnector;
-use crate::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent, PeerStreams};
 
 /// The interval between two ticks. On each tick, unanswered probes are sent again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -315,8 +315,10 @@ impl Prober {
         self.opened_streams.push((target_index, is_encrypted));
         self.streams.open(stream, self.targets[target_index].address, is_encrypted);
         let body = Body::Fetch(Fetch { lines: Vec::new(), window: None });
-        self.streams
-            .send(stream, &Message { sender: probe_sender_header(self.anonymous_sender_id), exchange: 0, body });
+        self.streams.send(
+            stream,
+            &Message { sender: probe_sender_header(self.anonymous_sender_id), exchange: 0, body },
+        );
     }
 
     fn on_stream_event(&mut self, StreamId(stream): StreamId, event: &StreamEvent) {
@@ -331,7 +333,11 @@ impl Prober {
             _ => StreamDiagnosis::Opened,
         };
         let has_ended = matches!(event, StreamEvent::Closed(_));
-        if has_ended && target.stream_diagnosis == StreamDiagnosis::Opened && is_encrypted && self.accepts_plaintext {
+        if has_ended
+            && target.stream_diagnosis == StreamDiagnosis::Opened
+            && is_encrypted
+            && self.accepts_plaintext
+        {
             // The other node may have no keys, and this node accepts plaintext, so the stream is retried
             // unencrypted.
             self.open_stream(target_index, false);

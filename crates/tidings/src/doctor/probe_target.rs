@@ -55,8 +55,8 @@ const FALLBACK_PROBE_SIZES: [usize; 10] = [550, 600, 700, 800, 900, 1_000, 1_100
 /// The number of retry ticks after which an unanswered datagram of the maximum size counts as lost. Smaller
 /// sizes are tried from then on.
 const TICKS_BEFORE_SMALLER_PROBES: u32 = 2;
-/// The number of retry ticks after which a node that has answered no `CheckDatagramSize` probe is assumed not to
-/// support that kind of probe.
+/// The number of retry ticks after which a node that has answered no `CheckDatagramSize` probe is assumed not
+/// to support that kind of probe.
 const MAX_SIZE_PROBE_TICKS: u32 = 5;
 /// The number of retry ticks after which a node that has not answered is also probed without encryption. This
 /// comes late, because a node with encryption keys warns about unencrypted datagrams.
@@ -122,7 +122,8 @@ impl ProbeTarget {
         if self.diagnostic_reply.is_some() && self.largest_answered_probe_bytes < max_datagram_bytes {
             probes.push(ProbeKind::CheckDatagramSize(max_datagram_bytes));
             let fallback_sizes = FALLBACK_PROBE_SIZES.into_iter().filter(|size| {
-                tick >= TICKS_BEFORE_SMALLER_PROBES && (self.largest_answered_probe_bytes + 1..max_datagram_bytes).contains(size)
+                tick >= TICKS_BEFORE_SMALLER_PROBES
+                    && (self.largest_answered_probe_bytes + 1..max_datagram_bytes).contains(size)
             });
             probes.extend(fallback_sizes.map(ProbeKind::CheckDatagramSize));
         }
@@ -131,7 +132,10 @@ impl ProbeTarget {
 
     /// Returns whether a TCP stream to this target still has to be tested.
     pub(super) fn should_open_stream(&self) -> bool {
-        self.is_seed && self.is_ip_version_supported && !self.routes_back_to_self && !self.is_stream_check_done
+        self.is_seed
+            && self.is_ip_version_supported
+            && !self.routes_back_to_self
+            && !self.is_stream_check_done
     }
 
     /// Returns whether all checks of this target have finished, or cannot succeed.

@@ -16,9 +16,9 @@ use crate::clock::Clock;
 use crate::encryption::{Encryptor, KeyReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
 use crate::key_file::KeyChange;
-use crate::status_builder::DriverStats;
-use crate::status_builder::DriverStateView;
 use crate::peer_streams::PeerStreams;
+use crate::status_builder::DriverStateView;
+use crate::status_builder::DriverStats;
 use std::sync::Arc;
 use tidings_core::Event;
 use tidings_core::Gossiper;
@@ -227,7 +227,9 @@ impl KeyringManager<'_> {
             return;
         }
         let has_failed = self.stats.keyring_save_error.is_some();
-        if self.own_description.keys_unsaved != has_failed || self.own_description.keys_save_failed != has_failed {
+        if self.own_description.keys_unsaved != has_failed
+            || self.own_description.keys_save_failed != has_failed
+        {
             self.own_description.keys_unsaved = has_failed;
             self.own_description.keys_save_failed = has_failed;
             publish_own_description(self.core, self.clock.now(), self.own_description);

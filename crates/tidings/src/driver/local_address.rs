@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::keyring_manager::publish_own_description;
 use super::{Driver, SeedRetrySocket};
-use crate::builder::{choose_advertised_address, bind_sockets};
+use crate::builder::{bind_sockets, choose_advertised_address};
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::net;
@@ -188,14 +188,17 @@ impl AddressUpdater<'_> {
     /// Returns `None` if the node should stay, or if the user configured its address.
     fn choose_new_address(&mut self, listen_address: SocketAddr, is_lost: bool) -> Option<SocketAddr> {
         let [(_, live_count), ..] = self.core.member_counts();
-        self.local_address.address_lost_at = is_lost.then(|| self.local_address.address_lost_at.unwrap_or_else(Instant::now));
+        self.local_address.address_lost_at =
+            is_lost.then(|| self.local_address.address_lost_at.unwrap_or_else(Instant::now));
         let may_move = self.local_address.is_auto_selected && !listen_address.ip().is_loopback();
         let is_address_working = !is_lost && live_count > 1;
         if !may_move || is_address_working {
             return None;
         }
-        let is_lost_for_long =
-            self.local_address.address_lost_at.is_some_and(|lost_at| lost_at.elapsed() >= IP_VERSION_SWITCH_DELAY);
+        let is_lost_for_long = self
+            .local_address
+            .address_lost_at
+            .is_some_and(|lost_at| lost_at.elapsed() >= IP_VERSION_SWITCH_DELAY);
         let started_on_ipv4 = self.local_address.started_on_ipv4;
         let remote_addresses = self.seed_and_peer_addresses();
         let mut ip_versions = vec![started_on_ipv4];
@@ -268,7 +271,8 @@ impl AddressUpdater<'_> {
     pub(super) fn advertise(&mut self, address: SocketAddr) -> Result<(), Error> {
         let previous_candidates =
             std::mem::replace(&mut self.local_address.advertise_candidates, vec![address]);
-        self.publish_address_if_changed().inspect_err(|_| self.local_address.advertise_candidates = previous_candidates)
+        self.publish_address_if_changed()
+            .inspect_err(|_| self.local_address.advertise_candidates = previous_candidates)
     }
 
     /// Announces the node's advertised address to the cluster, if that address has changed.

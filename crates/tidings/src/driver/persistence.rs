@@ -145,7 +145,8 @@ impl StateSaver<'_> {
     /// Starts the next save that the core requests, unless a save of the state is still running.
     pub(super) fn start_next_save(&mut self) {
         let (Some(disk), None) = (&self.disk, &self.state_save_task) else { return };
-        if let Some(SaveRequest { mark, what: payload }) = self.core.poll_save(disk.remaining_journal_bytes()) {
+        if let Some(SaveRequest { mark, what: payload }) = self.core.poll_save(disk.remaining_journal_bytes())
+        {
             let disk = Arc::clone(disk);
             self.pending_save.start(mark);
             let save = move || {

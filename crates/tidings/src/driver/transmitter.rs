@@ -14,12 +14,12 @@ use super::seed_retry_socket::SeedRetrySocket;
 use super::{Driver, map_to_socket_family};
 use crate::clock::Clock;
 use crate::encryption::Encryptor;
-use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::fault_injection::{FaultAction, FaultInjector};
-use crate::socket::DatagramSocket;
-use crate::status_builder::DriverStats;
-use crate::status_builder::DriverStateView;
+use crate::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::peer_streams::PeerStreams;
+use crate::socket::DatagramSocket;
+use crate::status_builder::DriverStateView;
+use crate::status_builder::DriverStats;
 use tidings_core::Gossiper;
 use tidings_core::MessageCodec;
 

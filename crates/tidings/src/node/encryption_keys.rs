@@ -19,7 +19,8 @@ const KEY_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// # Encryption keys
 ///
 /// Reload this node's key file, and rotate the keys of the whole cluster. A cancelled call can leave a
-/// rotation between two steps. All nodes can still talk to each other then, and repeating the call resumes it.
+/// rotation between two steps. All nodes can still talk to each other then, and repeating the call resumes
+/// it.
 impl Node {
     /// Reads this node's key file again and switches to its keys. Returns whether the keys changed. Does
     /// nothing if the node has no key file.

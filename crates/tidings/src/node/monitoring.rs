@@ -8,10 +8,10 @@ use std::time::Duration;
 use tidings_core::{NodeName, Request};
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
+use crate::cluster_queries::{self, ClusterViews, Trace};
 use crate::driver::Command;
 use crate::error::Error;
 use crate::gossip_exchange_log::Exchange;
-use crate::cluster_queries::{self, ClusterViews, Trace};
 use crate::status::{Contact, Counters, SeedContact, Status};
 
 /// # Diagnostics
@@ -144,7 +144,9 @@ impl Node {
         let views = replies.collect_membership_views().await;
         let responders = views.iter().map(|view| view.node.clone()).collect();
         let (silent, older) = self
-            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| {
+                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+            })
             .await?;
         Ok(ClusterViews { views, silent, older })
     }
@@ -187,7 +189,9 @@ impl Node {
         let responders =
             arrivals.iter().map(|arrival| arrival.node.clone()).chain(not_understood.clone()).collect();
         let (silent, mut older) = self
-            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| {
+                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+            })
             .await?;
         older.extend(not_understood);
         older.sort_unstable();

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tidings_core::{PublisherSummary, Topic, Value};
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
+use crate::cluster_queries::{self, Answers};
 use crate::driver::Command;
 use crate::error::Error;
-use crate::cluster_queries::{self, Answers};
 use crate::topics::{StartPosition, Subscription};
 
 /// # Topics and queries
@@ -60,8 +60,8 @@ impl Node {
 
     /// Subscribes to the messages that any node publishes on `topic` from now on.
     ///
-    /// The subscription delivers each message once, in its publisher's order, and a [`Gap`](crate::topics::Gap) in
-    /// place of messages that were lost. See [`Subscription`] for an example.
+    /// The subscription delivers each message once, in its publisher's order, and a
+    /// [`Gap`](crate::topics::Gap) in place of messages that were lost. See [`Subscription`] for an example.
     ///
     /// # Errors
     /// Returns [`Error::Topic`] if the topic is invalid, and [`Error::Stopped`] if the node has stopped.
@@ -168,7 +168,9 @@ impl Node {
         let replies = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
         let (answers, responders) = replies.collect_answers().await;
         let (silent, older) = self
-            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| {
+                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+            })
             .await?;
         Ok(Answers { silent, older, ..answers })
     }

@@ -12,11 +12,11 @@ use tidings_services::{
 
 use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::balancer::Balancer;
-use crate::service_drain::DrainReport;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::live_service::LiveService;
 use crate::rate_limit::RateLimit;
+use crate::service_drain::DrainReport;
 use crate::services::Services;
 
 /// # Services

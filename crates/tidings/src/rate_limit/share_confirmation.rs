@@ -11,10 +11,10 @@ use std::time::Duration;
 use tidings_core::NodeView;
 use tokio::task::JoinHandle;
 
+use crate::cluster_queries;
 use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
-use crate::cluster_queries;
 use crate::rate_limit::SharedRateLimit;
 
 /// How long to wait for all nodes to confirm a newly claimed share of a rate limit. After that time, the
@@ -51,7 +51,9 @@ impl ShareConfirmationQuery {
         let up_to_date = views.into_iter().filter(|view| !view.behind.contains_key(node.name()));
         let responders = up_to_date.map(|view| view.node).collect();
         let (silent_nodes, older_nodes) = node
-            .inspect_state(move |view| cluster_queries::classify_non_responders(view.core, view.now, &responders))
+            .inspect_state(move |view| {
+                cluster_queries::classify_non_responders(view.core, view.now, &responders)
+            })
             .await?;
         if silent_nodes.is_empty() && older_nodes.is_empty() {
             for limit in self.limits.iter().filter_map(Weak::upgrade) {

@@ -142,7 +142,11 @@ impl RateLimitSyncTask {
             let is_complete = members.iter().all(|member| {
                 member.standing != MemberState::Live || descriptions.contains_key(&member.name)
             });
-            if is_complete { ClusterSizeOutcome::Known(members.len()) } else { ClusterSizeOutcome::NotYetKnown }
+            if is_complete {
+                ClusterSizeOutcome::Known(members.len())
+            } else {
+                ClusterSizeOutcome::NotYetKnown
+            }
         })
         .await
     }
@@ -154,8 +158,9 @@ impl RateLimitSyncTask {
             return Ok(());
         }
         let mut claiming_limits = limits.active_limits();
-        claiming_limits
-            .retain(|limit| limit.lock_state().local_quota.as_ref().is_some_and(Quota::has_unconfirmed_claim));
+        claiming_limits.retain(|limit| {
+            limit.lock_state().local_quota.as_ref().is_some_and(Quota::has_unconfirmed_claim)
+        });
         if claiming_limits.is_empty() {
             return Ok(());
         }
@@ -227,8 +232,8 @@ impl RateLimitSyncTask {
         }
     }
 
-    /// Updates each limit from the other nodes' shares, and collects the changes to publish. Returns whether a limit needs
-    /// another update soon.
+    /// Updates each limit from the other nodes' shares, and collects the changes to publish. Returns whether
+    /// a limit needs another update soon.
     async fn update_limits(
         &mut self,
         limits: &RateLimitRegistry,
@@ -261,7 +266,9 @@ impl RateLimitSyncTask {
                 // The limit was created during this step, and has already woken the task for another step.
                 ClusterSizeOutcome::NotNeeded if is_new => continue,
                 ClusterSizeOutcome::Known(node_count) if is_new => quota.enable_fast_start(node_count),
-                ClusterSizeOutcome::NotNeeded | ClusterSizeOutcome::NotYetKnown | ClusterSizeOutcome::Known(_) => {}
+                ClusterSizeOutcome::NotNeeded
+                | ClusterSizeOutcome::NotYetKnown
+                | ClusterSizeOutcome::Known(_) => {}
             }
             if let Some(ledger) = quota.update(&peer_share_ledgers, unreachable_share_ttl, now) {
                 self.unpublished_share_ledgers.insert(key, Some(ledger.to_value()));

@@ -29,8 +29,13 @@ pub(super) fn is_srv_name(name: &str) -> bool {
 pub(super) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     // The files are read for every lookup, because a machine's DNS servers can change.
     let files = tokio::task::spawn_blocking(SystemDnsConfig::read).await?;
-    resolve_with_resolver(&StubResolver::from_conf(files.resolv_conf), &files.hosts_file_text, resolve_host, name)
-        .await
+    resolve_with_resolver(
+        &StubResolver::from_conf(files.resolv_conf),
+        &files.hosts_file_text,
+        resolve_host,
+        name,
+    )
+    .await
 }
 
 async fn resolve_host(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
@@ -52,8 +57,8 @@ where
     let mut last_error = None;
     let mut lookups = JoinSet::new();
     for (host, port) in search_srv_targets(resolver, name).await?.into_iter().take(MAX_SRV_TARGETS) {
-        // A target is an absolute name: without its final dot, the C library may try the search domains first. With the
-        // dot, however, it recognizes neither IP addresses nor the names in the hosts file.
+        // A target is an absolute name: without its final dot, the C library may try the search domains
+        // first. With the dot, however, it recognizes neither IP addresses nor the names in the hosts file.
         let static_ips =
             host.parse::<IpAddr>().map_or_else(|_| hosts_file_addresses(hosts_file, &host), |ip| vec![ip]);
         if static_ips.is_empty() {
@@ -194,7 +199,9 @@ mod tests {
     async fn does_not_apply_search_domains_to_srv_targets() {
         let resolver = resolver_with_records(&[("node-1.example.org", 7), ("gone.example.org", 8)]).await;
         let resolved =
-            resolve_with_resolver(&resolver, "", resolve_with_wildcard_domain, "_gossip._udp.east").await.unwrap();
+            resolve_with_resolver(&resolver, "", resolve_with_wildcard_domain, "_gossip._udp.east")
+                .await
+                .unwrap();
         assert_eq!(resolved, [SocketAddr::from(([127, 0, 0, 7], 7))]);
     }
 }

@@ -47,7 +47,8 @@ impl SeedWarningLogThrottle {
 }
 
 impl DriverStateView<'_> {
-    /// Returns whether this node has joined its cluster. See [`Status::joined`](crate::diagnostics::Status::joined).
+    /// Returns whether this node has joined its cluster. See
+    /// [`Status::joined`](crate::diagnostics::Status::joined).
     pub(crate) fn has_joined(&self) -> bool {
         self.stats.seeds.is_none() || self.core.has_joined() || self.is_first_node_of_cluster()
     }

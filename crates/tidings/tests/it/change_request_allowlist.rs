@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use tidings::change_requests::RequestOutcome;
+use tidings::requests::RequestOutcome;
 use tidings::testing::Network;
 use tidings::{Error, Node, WriteError};
 

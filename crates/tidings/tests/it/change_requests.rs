@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidings::change_requests::{Request, RequestOutcome};
+use tidings::requests::{Request, RequestOutcome};
 use tidings::{Builder, Error, Key, Node, WriteError};
 use tokio::runtime::Handle;
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidings::custom_transport::{ByteStream, Transport};
+use tidings::transport::{ByteStream, Transport};
 use tidings::{Error, Node};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, duplex, split};
 use tokio::sync::Mutex as AsyncMutex;
@@ -113,7 +113,8 @@ async fn replicate_large_value_and_crash_a_node(has_streams: bool) -> (Vec<Node>
     let hub = Arc::default();
     let mut nodes = Vec::new();
     for (last_octet, name) in [(1, "ann"), (2, "bob"), (3, "cyd")] {
-        let builder = Node::builder(name).transport(LossyNetworkTransport::new(&hub, last_octet, has_streams));
+        let builder =
+            Node::builder(name).transport(LossyNetworkTransport::new(&hub, last_octet, has_streams));
         nodes.push(builder.seeds(["10.0.0.1:1"]).start().await.unwrap());
     }
     let large_value = vec![7; 64 << 10];
@@ -197,7 +198,8 @@ impl Transport for FaultyTransport {
 async fn start_with_faulty_transport(faulty_operation: FaultyOperation) -> (Node, Node, Arc<()>) {
     let hub = Arc::default();
     let drop_token = Arc::new(());
-    let ann = Node::builder("ann").transport(LossyNetworkTransport::new(&hub, 1, true)).start().await.unwrap();
+    let ann =
+        Node::builder("ann").transport(LossyNetworkTransport::new(&hub, 1, true)).start().await.unwrap();
     ann.set("large", vec![7; 64 << 10]).await.unwrap();
     let transport = FaultyTransport {
         inner: LossyNetworkTransport::new(&hub, 2, true),
@@ -257,8 +259,10 @@ async fn custom_transport_rejects_reuse_diagnosis_and_port_zero() {
     assert_eq!(error.suggested_fix().unwrap(), "make another transport for each start");
     let error = builder.diagnose().await.expect_err("there is no UDP");
     assert!(matches!(error, Error::Bind { .. }) && error.to_string().contains("only UDP and TCP"), "{error}");
-    let portless_transport =
-        LossyNetworkTransport { address: ([10, 0, 0, 1], 0).into(), ..LossyNetworkTransport::new(&hub, 1, false) };
+    let portless_transport = LossyNetworkTransport {
+        address: ([10, 0, 0, 1], 0).into(),
+        ..LossyNetworkTransport::new(&hub, 1, false)
+    };
     let error = Node::builder("ann").transport(portless_transport).start().await.unwrap_err();
     assert!(matches!(error, Error::Advertise { .. }));
 }
@@ -305,7 +309,8 @@ impl Transport for ThrottledTransport {
 /// Joins bob to ann, who has a 64 KiB value, over throttled streams. Returns bob's status once he has joined.
 async fn join_over_throttled_streams(pause: Duration) -> tidings::diagnostics::Status {
     let hub = Arc::default();
-    let ann = Node::builder("ann").transport(LossyNetworkTransport::new(&hub, 1, true)).start().await.unwrap();
+    let ann =
+        Node::builder("ann").transport(LossyNetworkTransport::new(&hub, 1, true)).start().await.unwrap();
     ann.set("large", vec![7; 64 << 10]).await.unwrap();
     let transport = ThrottledTransport(LossyNetworkTransport::new(&hub, 2, true), pause);
     let bob = Node::builder("bob").transport(transport).seeds(["10.0.0.1:1"]).start().await.unwrap();

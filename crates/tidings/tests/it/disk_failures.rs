@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use tidings::diagnostics::DiskHealth;
-use tidings::change_requests::{ABSENT_REVISION, Request};
-use tidings::service_discovery::{Health, Registration};
+use tidings::requests::{ABSENT_REVISION, Request};
+use tidings::services::{Health, Registration};
 use tidings::{Error, EventKind, Lifetime, Node, Notice};
 
 mod corruption_recovery;

@@ -10,9 +10,9 @@ use tidings::diagnostics::{Encryption, StreamDiagnosis};
 use tidings::testing::Network;
 use tidings::{Builder, Error, EventKind, Node, Notice};
 
-mod rotation_with_departed_nodes;
 #[cfg(unix)]
 mod hung_key_file;
+mod rotation_with_departed_nodes;
 
 /// A test key, in base64.
 const FIRST_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";

@@ -87,7 +87,11 @@ fn assert_kv_values_survive_signal_to_one_node(signal: &str) {
     for index in 0..40 {
         let survivor = &processes[[0, 1, 3, 4][index % 4]];
         let started_at = Instant::now();
-        assert_eq!(survivor.http_get_value(&key_name(index)), Some(format!("value {index}")), "{index} after {signal}");
+        assert_eq!(
+            survivor.http_get_value(&key_name(index)),
+            Some(format!("value {index}")),
+            "{index} after {signal}"
+        );
         assert!(started_at.elapsed() < Duration::from_secs(2), "{index} took {:?}", started_at.elapsed());
     }
 }

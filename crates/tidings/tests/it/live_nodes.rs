@@ -204,7 +204,7 @@ async fn public_state_types_serialise_to_the_expected_json() {
     let snapshot = ann.snapshot().await.unwrap();
     let snapshot_json = serde_json::to_string(&snapshot).unwrap();
     assert_eq!(serde_json::from_str::<Snapshot>(&snapshot_json).unwrap(), snapshot);
-    ann.register("web", "1", &tidings::service_discovery::Registration::new(80).with_zone("a")).await.unwrap();
+    ann.register("web", "1", &tidings::services::Registration::new(80).with_zone("a")).await.unwrap();
     let instances_json = serde_json::to_value(&*ann.live_service("web").await.unwrap().instances()).unwrap();
     let expected = json!([{
         "service": "web", "id": "1", "node": "ann", "address": "10.0.0.1", "port": 80, "tags": {}, "weight": 1, "zone": "a",

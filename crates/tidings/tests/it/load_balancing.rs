@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tidings::membership::{LiveNode, LiveNodes};
-use tidings::service_discovery::{Balancer, BalancingStrategy, LookupError, Registration, ZonePreference};
+use tidings::services::{Balancer, BalancingStrategy, LookupError, Registration, ZonePreference};
 use tidings::testing::Network;
 use tidings::{Builder, Error, Node};
 
@@ -52,7 +52,7 @@ async fn balancer_prefers_the_local_zone_while_capacity_suffices() {
         Node::builder("fay").network(&network).seeds(["ann"]).zone("a").start().await.unwrap(),
     ];
     let has_new_instances =
-        |instances: &[tidings::service_discovery::Instance]| instances.len() == 2 && instances[1].weight == 2;
+        |instances: &[tidings::services::Instance]| instances.len() == 2 && instances[1].weight == 2;
     nodes[0].live_service("web").await.unwrap().wait_for(has_new_instances).await.unwrap();
     nodes[0].live_nodes().await.unwrap().wait_for(|nodes| nodes.len() == 6).await.unwrap();
     let counts = count_requests_by_node(&balancer, 1_000).await;

@@ -2,22 +2,22 @@
 //! in-memory network.
 
 mod change_request_allowlist;
-mod join_and_replication;
-mod disk_failures;
+mod change_requests;
 mod connectivity_diagnosis;
-mod service_drain;
+mod custom_transport;
+mod disk_failures;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod example_programs;
 mod face;
 mod fault_injection;
+mod join_and_replication;
 mod live_nodes;
-mod topic_queries;
-mod rate_limit;
-mod change_requests;
 mod load_balancing;
-mod service_discovery;
-mod unresponsive_nodes;
 mod pubsub;
-mod custom_transport;
+mod rate_limit;
+mod service_discovery;
+mod service_drain;
 mod state_watch;
+mod topic_queries;
+mod unresponsive_nodes;

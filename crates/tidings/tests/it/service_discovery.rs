@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use tidings::service_discovery::{BalancingStrategy, Instance, Registration};
+use tidings::services::{BalancingStrategy, Instance, Registration};
 use tidings::testing::Network;
 use tidings::{Builder, Error, Lifetime, Node};
 

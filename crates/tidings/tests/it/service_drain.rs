@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings::service_discovery::{DrainReport, Health, Instance, Registration};
+use tidings::services::{DrainReport, Health, Instance, Registration};
 use tidings::testing::{Network, NetworkFaults};
 use tidings::{Lifetime, Node};
 use tokio::time::Instant;

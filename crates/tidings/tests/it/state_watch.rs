@@ -69,7 +69,10 @@ async fn prefix_filter_does_not_hide_membership_changes() {
     let ann = node_builder("ann", &[]).start().await.unwrap();
     let mut watch = ann.watch("none/").await.unwrap();
     let bob = node_builder("bob", &[ann.address()]).start().await.unwrap();
-    assert_eq!(next_event_summaries(&mut watch, 4).await, ["ann joined", "ann live", "bob joined", "bob live"]);
+    assert_eq!(
+        next_event_summaries(&mut watch, 4).await,
+        ["ann joined", "ann live", "bob joined", "bob live"]
+    );
     let mut later_watch = ann.watch("none/").await.unwrap();
     assert_eq!(
         next_event_summaries(&mut later_watch, 4).await,

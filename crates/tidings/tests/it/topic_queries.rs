@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings::pubsub::{Delivery, Subscription};
+use tidings::topics::{Delivery, Subscription};
 use tidings::{Builder, Error, Node};
 
 fn node_builder(name: &str, seeds: &[SocketAddr]) -> Builder {

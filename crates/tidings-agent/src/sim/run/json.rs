@@ -85,7 +85,8 @@ fn crash_detection_json(crash: &CrashDetection) -> Value {
 }
 
 fn traffic_json(traffic: &Traffic) -> Value {
-    let messages = datagram_counts_by_kind(traffic).map(|(kind, count)| (kind.to_lowercase(), Value::from(count)));
+    let messages =
+        datagram_counts_by_kind(traffic).map(|(kind, count)| (kind.to_lowercase(), Value::from(count)));
     let targets = traffic.targets;
     json!({
         "rounds": targets.rounds,

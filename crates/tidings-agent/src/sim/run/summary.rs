@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_core::{RequestOutcome, UnansweredReason};
 use tidings_sim::NodeIndex;
-use tidings_sim::invariant_checker::Promise;
+use tidings_sim::checker::Promise;
 use tidings_sim::scenario::{
     CrashDetection, Disturbance, Measurements, Outcome, RequestResult, Scenario, Traffic, WriteSpread,
 };
@@ -59,7 +59,8 @@ pub(super) fn summarise_traffic(measurements: &Measurements) -> Vec<String> {
         format!("Messages: The nodes sent {}.", format_message_counts(traffic)),
     ];
     lines.extend(
-        format_traffic_rates(traffic).map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")),
+        format_traffic_rates(traffic)
+            .map(|rates| format!("Cost: Over the whole run, each node sent {rates}.")),
     );
     let idle_rates = measurements.at_rest.as_ref().and_then(format_traffic_rates);
     lines.extend(

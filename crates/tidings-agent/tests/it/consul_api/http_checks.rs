@@ -301,7 +301,9 @@ fn running_out_of_file_descriptors_does_not_fail_a_check() {
         assert_eq!(result["Status"], "warning", "{location}: {result}");
 
         send_redirect(second_connection);
-        let result = &repeat_blocking_query_until(&agent, "health/checks/web", |checks| checks[0]["Status"] != "warning")[0];
+        let result = &repeat_blocking_query_until(&agent, "health/checks/web", |checks| {
+            checks[0]["Status"] != "warning"
+        })[0];
         let output = result["Output"].as_str().expect("an output");
         assert!(output.contains(later_output) && !output.contains("open files"), "{location}: {output}");
     }

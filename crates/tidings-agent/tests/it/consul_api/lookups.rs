@@ -6,7 +6,10 @@ use std::thread;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::{CONSUL_FLAGS, array_len, consul_get, consul_index, consul_put, consul_request, repeat_blocking_query_until};
+use super::{
+    CONSUL_FLAGS, array_len, consul_get, consul_index, consul_put, consul_request,
+    repeat_blocking_query_until,
+};
 use crate::harness::Agent;
 
 /// Returns the sorted IDs of the instances, checks, nodes or services in a response body.
@@ -88,7 +91,9 @@ fn filter_expressions_select_the_same_items_as_in_consul() {
         consul_put(&agent, "agent/service/register", &instance);
     }
     consul_put(&agent, "agent/service/register", &json!({"Name": "web", "Port": 2}));
-    repeat_blocking_query_until(&agent, "catalog/services", |services| sorted_ids(services) == ["api", "web"]);
+    repeat_blocking_query_until(&agent, "catalog/services", |services| {
+        sorted_ids(services) == ["api", "web"]
+    });
     for (route, filter, expected) in [
         ("health/service/api", "not (Checks.Status == critical)", &["a1", "a3"][..]),
         ("health/service/api", "Checks.Status == critical", &["a2"]),
@@ -119,7 +124,8 @@ fn filter_expressions_select_the_same_items_as_in_consul() {
         assert_eq!(consul_get(&agent, &format!("{route}?node-meta=rack:1")), json!([]), "{route}");
     }
     for route in ["health/service/api", "health/service/none", "catalog/services", "catalog/node/n"] {
-        let response = consul_request(&agent, "GET", &path_with_filter(route, "Service.Nope != 1"), &Value::Null);
+        let response =
+            consul_request(&agent, "GET", &path_with_filter(route, "Service.Nope != 1"), &Value::Null);
         assert!(
             response.status == 400 && response.body.contains("is not valid"),
             "{route}: {}",

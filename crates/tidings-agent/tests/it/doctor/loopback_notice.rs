@@ -1,5 +1,6 @@
 //! Tests the message that tells the user that other machines cannot join an agent that listens on loopback.
-//! Testing the default listen address needs separate hosts, and is done in `hosts/first_cluster.rs`.
+//! Testing the default listen address needs separate hosts, and is done in
+//! `multiple_hosts/first_time_setup.rs`.
 
 use serde_json::json;
 use tempfile::TempDir;

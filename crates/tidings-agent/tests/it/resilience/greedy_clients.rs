@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{agent_launch_script, metric_value, open_connections, assert_exits_on_sigterm, try_get};
+use super::{agent_launch_script, assert_exits_on_sigterm, metric_value, open_connections, try_get};
 use crate::harness::Agent;
 
 #[cfg(target_os = "linux")]

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{agent_launch_script, metric_value, assert_exits_on_sigterm, try_get};
+use super::{agent_launch_script, assert_exits_on_sigterm, metric_value, try_get};
 use crate::harness::Agent;
 
 /// Makes the agent log until it has dropped more than `lost_before` lines in total, and returns the new

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::crash_recovery::{DataDir, status_problems, sleep_until_ttl_expires};
+use super::crash_recovery::{DataDir, sleep_until_ttl_expires, status_problems};
 use crate::harness::{Agent, HttpResponse, http_request, reserve_address};
 
 const CONSUL_FLAGS: [&str; 2] = ["--consul", "127.0.0.1:0"];
@@ -168,7 +168,11 @@ fn legacy_ttl_heartbeat_record_keeps_the_check_passing() {
 fn ttl_expires_for_all_instances_sharing_a_check_id() {
     let agent = Agent::start("a", &CONSUL_FLAGS);
     for name in ["one", "two"] {
-        register_service_with_check(&agent, name, &json!({"CheckID": "alive", "TTL": "1s", "Status": "passing"}));
+        register_service_with_check(
+            &agent,
+            name,
+            &json!({"CheckID": "alive", "TTL": "1s", "Status": "passing"}),
+        );
     }
     for name in ["one", "two"] {
         wait_for_health(&agent, name, "failing");

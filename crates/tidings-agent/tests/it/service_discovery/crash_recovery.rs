@@ -308,7 +308,9 @@ fn frequent_registrations_do_not_postpone_a_check() {
     agent.poll_json_until("/v1/services/web", |instances| instances[0]["health"] == "passing");
     drop(server);
     let mut weights = 2..3_000;
-    while register_service(&agent, "1", &body(weights.next().expect("the instance fails")))["health"] == "passing" {
+    while register_service(&agent, "1", &body(weights.next().expect("the instance fails")))["health"]
+        == "passing"
+    {
         sleep_between_polls();
     }
 }

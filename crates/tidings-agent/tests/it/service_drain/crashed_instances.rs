@@ -3,7 +3,9 @@
 
 use serde_json::json;
 
-use super::{DRAINED_HEALTH, IN_SERVICE_HEALTH, health_and_reason, listen_on, register_web_service, remote_address};
+use super::{
+    DRAINED_HEALTH, IN_SERVICE_HEALTH, health_and_reason, listen_on, register_web_service, remote_address,
+};
 use crate::harness::{Agent, reserve_address};
 
 /// systemd runs a unit's `ExecStop` command, which drains the instance, even if the process has already
@@ -26,7 +28,11 @@ fn draining_a_crashed_instance_ends_when_the_port_reopens() {
 fn one_refused_connection_marks_a_drained_process_as_exited() {
     let agent = Agent::start("a", &[]);
     let (listener, address) = listen_on(reserve_address());
-    register_web_service(&agent, remote_address(), &["--check", &format!("tcp://{address}"), "--every", "20s"]);
+    register_web_service(
+        &agent,
+        remote_address(),
+        &["--check", &format!("tcp://{address}"), "--every", "20s"],
+    );
     agent.poll_json_until("/v1/services/web", |instances| health_and_reason(instances) == IN_SERVICE_HEALTH);
     drop(listener);
     // Binding again waits until no child process of another test holds a copy of the socket.

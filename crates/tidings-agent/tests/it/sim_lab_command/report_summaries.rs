@@ -16,7 +16,8 @@ fn scenario_path(name: &str) -> String {
 /// Runs a scenario from `scenarios/`, asserts that it violates none of the protocol's promises (invariants),
 /// and returns its JSON report.
 fn run_bundled_scenario(name: &str, seed: u64) -> Value {
-    let output = run_tidings(&["sim", "run", &scenario_path(name), "--seed", &seed.to_string(), "-o", "json"]);
+    let output =
+        run_tidings(&["sim", "run", &scenario_path(name), "--seed", &seed.to_string(), "-o", "json"]);
     assert_eq!(output.exit_code, Some(0), "{name}, seed {seed}: {}", output.stderr);
     serde_json::from_str(&output.stdout).expect("a JSON report")
 }

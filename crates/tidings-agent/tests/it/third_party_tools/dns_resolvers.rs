@@ -9,7 +9,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::doc_example_parser;
-use crate::simulated_machines::{SimulatedMachines, ShellOutput};
+use crate::simulated_machines::{ShellOutput, SimulatedMachines};
 
 /// Returns the only example in `docs/services.md` that contains `marker`.
 pub(super) fn documented_config(marker: &str) -> String {

@@ -229,7 +229,15 @@ fn rolling_restart_with_drain_fails_no_requests() {
             instances.insert(index, instance);
             let register = move || {
                 let check_url = format!("http://{address}/");
-                agent.run_cli_ok(&["service", "register", "web", "--address", &address, "--check", &check_url])
+                agent.run_cli_ok(&[
+                    "service",
+                    "register",
+                    "web",
+                    "--address",
+                    &address,
+                    "--check",
+                    &check_url,
+                ])
             };
             tokio::task::spawn_blocking(register).await.expect("it is registered");
         }
@@ -250,7 +258,9 @@ fn rolling_restart_with_drain_fails_no_requests() {
         for procedure in procedures {
             let mut clients = JoinSet::new();
             let should_stop = Arc::new(AtomicBool::new(false));
-            for method in methods.iter().flat_map(|method| std::iter::repeat_n(method, CLIENTS_PER_DISCOVERY_METHOD)) {
+            for method in
+                methods.iter().flat_map(|method| std::iter::repeat_n(method, CLIENTS_PER_DISCOVERY_METHOD))
+            {
                 clients.spawn(run_client(method.clone(), Arc::clone(&should_stop)));
             }
             let duration = rolling_restart(&agents, &mut instances, procedure).await;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use crate::state::cluster::Cluster;
 use crate::types::digest_entry::DigestEntry;
+use crate::types::digest_summary::Summary;
 use crate::types::key_value::Value;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
-use crate::types::digest_summary::Summary;
 use crate::wire::{Reader, WireError, Writer, read_digest_entries, size, write_digest_entries};
 
 /// One node's view of the cluster, compared with the requester's state at the time of the query.

@@ -11,12 +11,12 @@ use crate::programs::query::cluster_views::ClusterViewBaseline;
 use crate::programs::query::incoming_replies::QueryKind;
 use crate::programs::query::outgoing_replies::{ReceivedQuery, ReplyPathParams};
 use crate::programs::query::received_queries::{
-    QueueAnswerOutcome, INITIAL_REPLY_ACK_TIMEOUT, MIN_REPLY_ACK_TIMEOUT, NewQuery,
+    INITIAL_REPLY_ACK_TIMEOUT, MIN_REPLY_ACK_TIMEOUT, NewQuery, QueueAnswerOutcome,
 };
 use crate::programs::query::write_tracing::TraceReport;
 use crate::programs::query::{QueriesState, Query, QueryEntry, QueryPayload, QueryReply};
-use crate::programs::write_request::Request;
 use crate::programs::topic::{PublishError, Topic};
+use crate::programs::write_request::Request;
 use crate::types::key_value::{Entry, Key, Value, WriteError};
 use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, Time};

@@ -2,7 +2,7 @@
 //!
 //! Cursors are encoded into a reader's position, so that reading can resume on any node.
 
-use super::CleanShutdowns;
+use super::CleanShutdownHistory;
 use crate::types::time::WallClock;
 use crate::types::version::Generation;
 use crate::wire::{Reader, WireError, Writer};
@@ -26,7 +26,7 @@ impl TopicCursor {
     /// Sets the cursor's generation when reading starts from a publisher that is in `generation`. If the
     /// cursor's sequence range belongs to an earlier incarnation that crashed, the cursor gets generation 0
     /// instead. The reader is then told that messages may have been lost.
-    pub(super) fn init_generation(&mut self, clean_shutdowns: &CleanShutdowns, generation: Generation) {
+    pub(super) fn init_generation(&mut self, clean_shutdowns: &CleanShutdownHistory, generation: Generation) {
         self.generation = if self.range_start_seq < clean_shutdowns.clean_streak_start(generation).0 {
             Generation(0)
         } else {
@@ -40,8 +40,9 @@ impl TopicCursor {
     /// Encodes the cursor, with its sequence number as an offset from `base_seq`.
     pub(super) fn encode(&self, base_seq: u64, writer: &mut Writer) {
         writer.write_varint(self.last_read_seq - base_seq);
-        writer
-            .write_varint((self.last_read_seq + 1 - self.range_start_seq) << 1 | u64::from(self.is_gap_reported));
+        writer.write_varint(
+            (self.last_read_seq + 1 - self.range_start_seq) << 1 | u64::from(self.is_gap_reported),
+        );
         writer.write_varint(self.generation.0);
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{CleanShutdowns, PublicationEntry, PublishError, SequenceRange, Topic};
+use super::{CleanShutdownHistory, PublicationEntry, PublishError, SequenceRange, Topic};
 use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
@@ -77,14 +77,15 @@ impl Publisher {
         let mut publisher = Self::default();
         // Earlier releases recorded the last clean shutdown under the key that lists all of them, so both
         // keys are checked.
-        let is_shutdown_entry =
-            |(key, _): &&(Key, Entry)| [Key::TOPIC_SEQUENCE_PREFIX, Key::CLEAN_SHUTDOWN_KEY].contains(&key.as_str());
+        let is_shutdown_entry = |(key, _): &&(Key, Entry)| {
+            [Key::TOPIC_SEQUENCE_PREFIX, Key::CLEAN_SHUTDOWN_KEY].contains(&key.as_str())
+        };
         let mut shutdown_values =
             entries.iter().filter(is_shutdown_entry).filter_map(|(_, entry)| entry.value.clone());
         let ends_with_saved_generation =
-            |shutdowns: CleanShutdowns| shutdowns.0.first() == Some(&saved.generation);
+            |shutdowns: CleanShutdownHistory| shutdowns.0.first() == Some(&saved.generation);
         let clean_shutdowns = shutdown_values
-            .rfind(|value| CleanShutdowns::decode(value).is_ok_and(ends_with_saved_generation));
+            .rfind(|value| CleanShutdownHistory::decode(value).is_ok_and(ends_with_saved_generation));
         entries.retain(|(key, _)| key.as_str() != Key::CLEAN_SHUTDOWN_KEY);
         for (key, entry) in &entries {
             publisher.restore_entry(key, entry);
@@ -95,9 +96,12 @@ impl Publisher {
             // Version 1 is replicated first, so peers know from the start that the ranges continue.
             entries.retain(|(key, _)| key.as_str() != Key::TOPIC_SEQUENCE_PREFIX);
             publisher.clean_shutdowns_bytes =
-                key_value_bytes(&CleanShutdowns::key(), Some(&encoded_shutdowns));
+                key_value_bytes(&CleanShutdownHistory::key(), Some(&encoded_shutdowns));
             let index = entries.partition_point(|(key, _)| key.as_str() < Key::TOPIC_SEQUENCE_PREFIX);
-            entries.insert(index, (CleanShutdowns::key(), Entry::new(Some(encoded_shutdowns), Version(1))));
+            entries.insert(
+                index,
+                (CleanShutdownHistory::key(), Entry::new(Some(encoded_shutdowns), Version(1))),
+            );
         } else {
             entries.retain(|(key, _)| !key.as_str().starts_with(Key::TOPIC_SEQUENCE_PREFIX));
             publisher.total_bytes -=
@@ -302,9 +306,9 @@ impl Publisher {
         if self.topics.is_empty() {
             return Vec::new();
         }
-        let mut shutdowns = CleanShutdowns::from_replica(own_replica);
+        let mut shutdowns = CleanShutdownHistory::from_replica(own_replica);
         shutdowns.0.insert(0, own_replica.generation());
-        shutdowns.0.truncate(CleanShutdowns::MAX_GENERATIONS);
+        shutdowns.0.truncate(CleanShutdownHistory::MAX_GENERATIONS);
         vec![(
             Key::new_reserved(Key::CLEAN_SHUTDOWN_KEY),
             Entry::new_unversioned(Some(shutdowns.encode()), Lifetime::default(), now),
@@ -327,8 +331,9 @@ mod tests {
             [(Some(Key::TOPIC_SEQUENCE_PREFIX), true), (Some(Key::CLEAN_SHUTDOWN_KEY), true), (None, false)]
         {
             let saved = SavedState { generation: Generation(4), ..SavedState::default() };
-            let shutdown_entry = key
-                .map(|key| (Key::new_reserved(key), new_entry(CleanShutdowns(vec![Generation(4)]).encode())));
+            let shutdown_entry = key.map(|key| {
+                (Key::new_reserved(key), new_entry(CleanShutdownHistory(vec![Generation(4)]).encode()))
+            });
             let mut entries: Vec<_> = shutdown_entry.into_iter().collect();
             entries.push((topic.sequence_key().clone(), new_entry(encoded_range.clone())));
             let (mut publisher, entries) = Publisher::from_saved(&saved, entries, Generation(6));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cursor::{DeliveryCursor, TopicCursor};
-use super::{CleanShutdowns, Publication, PublicationEntry, SequenceRange, Topic};
+use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic};
 use crate::state::replica::Replica;
 use crate::types::key_value::Entry;
 use crate::types::node_name::{NodeId, NodeName};
@@ -198,7 +198,7 @@ impl TopicReader {
             last_read_at: self.started_at.wall,
             ..TopicCursor::default()
         };
-        cursor.init_generation(&CleanShutdowns::from_replica(replica), replica.generation());
+        cursor.init_generation(&CleanShutdownHistory::from_replica(replica), replica.generation());
         self.publishers.insert(id, PublisherProgress { cursor, ..PublisherProgress::default() });
     }
 
@@ -232,17 +232,18 @@ impl TopicReader {
         if progress.is_none() && range.is_none() && publications.is_empty() {
             return Vec::new();
         }
-        let PublisherProgress { cursor, is_first_read: is_unread, .. } = progress.unwrap_or_else(|| PublisherProgress {
-            cursor: TopicCursor { generation, ..TopicCursor::default() },
-            // Nothing is skipped for a node that had not published when the reader was created.
-            is_first_read: self.initial_non_publishers.binary_search(&id).is_err(),
-            ..PublisherProgress::default()
-        });
+        let PublisherProgress { cursor, is_first_read: is_unread, .. } =
+            progress.unwrap_or_else(|| PublisherProgress {
+                cursor: TopicCursor { generation, ..TopicCursor::default() },
+                // Nothing is skipped for a node that had not published when the reader was created.
+                is_first_read: self.initial_non_publishers.binary_search(&id).is_err(),
+                ..PublisherProgress::default()
+            });
         let mut collector = DeliveryCollector {
             publisher: name,
             cursor,
             is_first_read: is_unread,
-            clean_shutdowns: CleanShutdowns::from_replica(replica),
+            clean_shutdowns: CleanShutdownHistory::from_replica(replica),
             now,
             deliveries: Vec::new(),
         };
@@ -279,8 +280,14 @@ impl TopicReader {
             None => {}
         }
         let DeliveryCollector { cursor, is_first_read: is_unread, deliveries, .. } = collector;
-        self.publishers
-            .insert(id, PublisherProgress { cursor, last_scanned_version: replica.max_version(), is_first_read: is_unread });
+        self.publishers.insert(
+            id,
+            PublisherProgress {
+                cursor,
+                last_scanned_version: replica.max_version(),
+                is_first_read: is_unread,
+            },
+        );
         deliveries
     }
 
@@ -318,7 +325,7 @@ struct DeliveryCollector<'a> {
     cursor: TopicCursor,
     is_first_read: bool,
     /// The publisher's earlier incarnations that shut down cleanly.
-    clean_shutdowns: CleanShutdowns,
+    clean_shutdowns: CleanShutdownHistory,
     now: Time,
     deliveries: Vec<Delivery>,
 }
@@ -341,7 +348,9 @@ impl DeliveryCollector<'_> {
         is_in_replay_window: bool,
         may_have_expired: bool,
     ) {
-        if (publication.first_seq, publication.seq) <= (self.cursor.range_start_seq, self.cursor.last_read_seq) {
+        if (publication.first_seq, publication.seq)
+            <= (self.cursor.range_start_seq, self.cursor.last_read_seq)
+        {
             return;
         }
         if self.is_first_read && !is_in_replay_window {

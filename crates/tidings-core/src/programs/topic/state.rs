@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::publisher::Publisher;
-use super::{CleanShutdowns, Delivery, PublicationEntry, PublishError, Topic, TopicReader};
+use super::{CleanShutdownHistory, Delivery, PublicationEntry, PublishError, Topic, TopicReader};
 use crate::state::cluster::Cluster;
 use crate::state::owner::{SavedState, WriteBatch};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
+use crate::types::counter_plausibility;
 use crate::types::key_value::{Entry, Key, Value, WriteError};
 use crate::types::node_name::NodeId;
-use crate::types::counter_plausibility;
 use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Generation, Version};
@@ -188,9 +188,12 @@ impl TopicsState {
         let Some(replica) = cluster.endpoint(id).map(|endpoint| endpoint.replica()) else {
             return Vec::new();
         };
-        if CleanShutdowns::from_replica(replica).0.first() == Some(&replica.generation()) {
+        if CleanShutdownHistory::from_replica(replica).0.first() == Some(&replica.generation()) {
             return Vec::new();
         }
-        replica.entries_with_prefix(Key::TOPIC_SEQUENCE_PREFIX).filter_map(|(key, _)| Topic::from_key(key)).collect()
+        replica
+            .entries_with_prefix(Key::TOPIC_SEQUENCE_PREFIX)
+            .filter_map(|(key, _)| Topic::from_key(key))
+            .collect()
     }
 }

@@ -160,7 +160,9 @@ impl Acknowledgement {
 fn sanitize_reason(reason: &str) -> String {
     let printable: String =
         reason.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
-    let end = (0..=MAX_REFUSAL_REASON_BYTES.min(printable.len())).rev().find(|&end| printable.is_char_boundary(end));
+    let end = (0..=MAX_REFUSAL_REASON_BYTES.min(printable.len()))
+        .rev()
+        .find(|&end| printable.is_char_boundary(end));
     printable[..end.unwrap_or(0)].to_owned()
 }
 

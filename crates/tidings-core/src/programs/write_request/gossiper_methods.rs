@@ -149,8 +149,11 @@ impl ProgramKernel<'_, RequestsState> {
         let ProgramContext { cluster, own_replica, state: requests, .. } = self.context();
         let Some((requester, pending_requests)) = requests_from(cluster, requester_id, wall) else { return };
         let mut acknowledgement = Acknowledgement::find(own_replica, &requester).unwrap_or_default();
-        let watermark =
-            if planted!(IgnoresRequestWatermark) { RequestId::default() } else { acknowledgement.highest_answered_id };
+        let watermark = if planted!(IgnoresRequestWatermark) {
+            RequestId::default()
+        } else {
+            acknowledgement.highest_answered_id
+        };
         let unanswered_range = (Bound::Excluded(watermark), Bound::Unbounded);
         let is_partially_synced = requests.incoming.is_partially_synced(cluster, requester_id);
         let is_still_pending = |request_id| is_partially_synced || pending_requests.contains_key(&request_id);
@@ -306,7 +309,8 @@ impl ProgramKernel<'_, RequestsState> {
             return;
         }
         let has_outcomes = |value| {
-            Acknowledgement::decode(value).is_ok_and(|acknowledgement| acknowledgement.has_retained_outcomes())
+            Acknowledgement::decode(value)
+                .is_ok_and(|acknowledgement| acknowledgement.has_retained_outcomes())
         };
         if value.is_some_and(has_outcomes)
             && let Ok(name) = NodeName::new(requester)

@@ -9,10 +9,10 @@ use super::acknowledgement::Acknowledgement;
 use super::{IncomingRequest, MAX_REQUESTERS, Request, RequestEntry, RequestId, RequestOutcome};
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
+use crate::types::change_request_policy::RequestPolicy;
 use crate::types::config::Config;
 use crate::types::key_value::{Entry, Key, Value, WriteError};
 use crate::types::node_name::{NodeId, NodeName, drain_ids};
-use crate::types::change_request_policy::RequestPolicy;
 use crate::types::time::WallClock;
 use crate::types::version::Version;
 use crate::types::{counter_plausibility, state_size};
@@ -135,8 +135,10 @@ impl IncomingRequests {
         decision: Result<(), String>,
     ) {
         let id = incoming_request.requester.id();
-        let pending =
-            self.application_decisions.get_mut(&id).filter(|(pending_id, _)| *pending_id == incoming_request.id);
+        let pending = self
+            .application_decisions
+            .get_mut(&id)
+            .filter(|(pending_id, _)| *pending_id == incoming_request.id);
         if let Some((_, recorded)) = pending {
             *recorded = Some(decision);
             self.changed_requesters.insert(id);
@@ -192,7 +194,8 @@ pub(super) fn requester_eviction_tombstone(
             key.as_str().strip_prefix(Key::CHANGE_RESPONSE_PREFIX).and_then(|name| NodeName::new(name).ok());
         let is_known = name.is_some_and(|name| cluster.endpoint(name.id()).is_some());
         !is_known
-            && !Acknowledgement::decode(value).is_ok_and(|acknowledgement| acknowledgement.has_retained_outcomes())
+            && !Acknowledgement::decode(value)
+                .is_ok_and(|acknowledgement| acknowledgement.has_retained_outcomes())
     };
     let (key, _) = acknowledgements().find(is_evictable).ok_or(error)?;
     Ok(Some((key.clone(), Entry::new_tombstone())))

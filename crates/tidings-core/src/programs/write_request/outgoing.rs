@@ -14,9 +14,9 @@ use super::{
 use crate::state::cluster::Cluster;
 use crate::state::owner::WriteBatch;
 use crate::state::replica::Replica;
+use crate::types::counter_plausibility;
 use crate::types::key_value::{Entry, Key, Lifetime, Value, WriteError};
 use crate::types::node_name::{NodeId, NodeName, drain_ids};
-use crate::types::counter_plausibility;
 use crate::types::time::{Moment, Time};
 use crate::types::version::Generation;
 
@@ -127,7 +127,9 @@ impl OwnRequests {
         let answer = |(&slot, pending): (&u8, &PendingRequest)| match acknowledgement.outcome(pending.id) {
             Some(outcome) => Some((slot, Ok(outcome.clone()))),
             // The watermark has passed this request, but its outcome is no longer held.
-            None if pending.id <= acknowledgement.highest_answered_id => Some((slot, Err(UnansweredReason::Late))),
+            None if pending.id <= acknowledgement.highest_answered_id => {
+                Some((slot, Err(UnansweredReason::Late)))
+            }
             None => None,
         };
         self.pending.iter().filter(|(_, pending)| pending.owner == owner).filter_map(answer).collect()

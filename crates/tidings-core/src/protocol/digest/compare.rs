@@ -10,13 +10,13 @@ use std::collections::btree_map::Entry;
 
 use super::fingerprints;
 use crate::state::cluster::Cluster;
-use crate::state::cluster::recent_changes::{self, RecentChange};
 use crate::state::cluster::digest_sketch::SketchDifference;
+use crate::state::cluster::recent_changes::{self, RecentChange};
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
+use crate::types::digest_summary::Summary;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
-use crate::types::digest_summary::Summary;
 use crate::types::version::Version;
 use crate::wire::message::{Ack, DigestWindow, Syn};
 
@@ -93,7 +93,11 @@ pub(crate) fn infer_unlisted_differences(
 
 /// Returns the difference between the local summary and `peer_summary` that the entries in `peer_digest` do
 /// not account for.
-fn unexplained_summary_difference(cluster: &Cluster, peer_summary: Summary, peer_digest: &PeerDigest) -> Summary {
+fn unexplained_summary_difference(
+    cluster: &Cluster,
+    peer_summary: Summary,
+    peer_digest: &PeerDigest,
+) -> Summary {
     let total_difference = cluster.summary().minus(peer_summary);
     peer_digest.values().fold(total_difference, |difference, peer_entry| {
         difference.minus(summary_difference_for_owner(cluster, peer_entry))

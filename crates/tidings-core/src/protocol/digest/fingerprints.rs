@@ -11,8 +11,8 @@ use super::compare::{PeerDigest, digest_entry_before_change, insert_if_absent};
 use crate::state::cluster::Cluster;
 use crate::state::cluster::recent_changes::RecentChange;
 use crate::types::digest_entry::DigestEntry;
-use crate::types::node_name::NodeId;
 use crate::types::digest_summary::Summary;
+use crate::types::node_name::NodeId;
 use crate::wire::message::{Ack, DigestFingerprints};
 use crate::wire::size;
 

@@ -4,8 +4,8 @@
 //! node marks no individual node as unreachable. If the isolation lasts, it marks all of them together.
 
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
 use crate::protocol::failure::detection_rules::SILENCE_THRESHOLD_INTERVALS;
+use crate::protocol::failure::indirect_probes::MAX_REPORTED_FAILURES;
 use crate::protocol::failure::verdict::Verdict;
 use crate::state::event::{EventKind, UnreachableCause};
 use crate::types::node_name::NodeId;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::detection_rules::DetectionRules;
+use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::state::cluster::Cluster;
 use crate::state::event::EventKind;

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::protocol::failure::detection_rules::{max_heartbeat_rate, min_heartbeat_rate};
 use crate::protocol::failure::local_health::LocalHealth;
 use crate::protocol::failure::recent_contacts::RecentContacts;
-use crate::protocol::failure::detection_rules::{max_heartbeat_rate, min_heartbeat_rate};
 use crate::state::phi_accrual::ProbeLossEstimate;
 use crate::types::config::Config;
 use crate::types::node_name::NodeId;

@@ -143,11 +143,8 @@ impl FailureDetection<'_> {
         let suspect_count = self.detector.locally_suspected.len();
         let answer_count = std::mem::take(&mut self.detector.probe_responses_this_round);
         let is_small_cluster = self.rules().has_frequent_heartbeats();
-        let min_suspects = if is_small_cluster {
-            QUIET_PROBING_MIN_SUSPECTS - 1
-        } else {
-            QUIET_PROBING_MIN_SUSPECTS
-        };
+        let min_suspects =
+            if is_small_cluster { QUIET_PROBING_MIN_SUSPECTS - 1 } else { QUIET_PROBING_MIN_SUSPECTS };
         if suspect_count < min_suspects || 3 * suspect_count < answer_count as usize {
             return Vec::new();
         }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crate::protocol::digest::unreachable_xor_sums;
 use crate::protocol::failure::detection::FailureDetection;
-use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::detection_rules::{DetectionRules, INDIRECT_PROBE_HELPERS, MAX_FAST_PROBES};
+use crate::protocol::failure::detector_state::DetectorState;
 use crate::protocol::failure::verdict::FLAP_DAMPING_INTERVALS;
 use crate::state::cluster::recent_changes;
 use crate::state::outbox::AliveReport;
@@ -425,8 +425,8 @@ impl FailureDetection<'_> {
 
 impl DetectionRules<'_> {
     /// Returns the failed probes of the node `id` in the form in which they are sent to other nodes, or
-    /// `None` if there are none. Includes the counts of at most [`INDIRECT_PROBE_HELPERS`] probing nodes: helpers
-    /// first, and then the nodes with the most failures.
+    /// `None` if there are none. Includes the counts of at most [`INDIRECT_PROBE_HELPERS`] probing nodes:
+    /// helpers first, and then the nodes with the most failures.
     pub(super) fn evidence_against(&self, id: NodeId) -> Option<Evidence> {
         let endpoint = self.cluster.endpoint(id)?;
         let suspicion = endpoint.heartbeat_history.suspicion.as_ref()?;

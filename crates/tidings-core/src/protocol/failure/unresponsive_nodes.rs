@@ -45,8 +45,8 @@ impl UnresponsiveNodes {
         self.nodes.binary_search(name).is_ok() && self.within_patience.binary_search(name).is_err()
     }
 
-    /// Returns whether the keys of the node `name` can't be relied on, because the node is [rejected](Self::rejected) or
-    /// [outdated](Self::outdated).
+    /// Returns whether the keys of the node `name` can't be relied on, because the node is
+    /// [rejected](Self::rejected) or [outdated](Self::outdated).
     #[must_use]
     pub fn is_stale(&self, name: &NodeName) -> bool {
         self.rejected.binary_search(name).is_ok() || self.outdated.binary_search(name).is_ok()

@@ -390,7 +390,9 @@ mod tests {
 
     /// Applies `modify` to [`unreachable_node_input`], and returns the verdict and the probe phi that users
     /// would see.
-    fn verdict_for_modified_input(modify: impl FnOnce(&mut VerdictInput, &mut FailedProbes)) -> (Verdict, f64) {
+    fn verdict_for_modified_input(
+        modify: impl FnOnce(&mut VerdictInput, &mut FailedProbes),
+    ) -> (Verdict, f64) {
         let mut input = unreachable_node_input();
         let mut probes = input.failed_probes.unwrap();
         modify(&mut input, &mut probes);
@@ -406,18 +408,22 @@ mod tests {
             evidence_since: FIRST_FAILURE_AT,
         };
         assert_eq!(verdict_for_modified_input(|_, _| {}), (verdict, 9.0));
-        assert_eq!(verdict_for_modified_input(|_, probes| probes.probe_phi.from_self_and_helpers = 8.0 - 1e-12).0, {
-            Verdict::Unreachable {
-                displayed_phi: 8.0 - 1e-12,
-                cause: UnreachableCause::Attempts,
-                evidence_since: FIRST_FAILURE_AT,
+        assert_eq!(
+            verdict_for_modified_input(|_, probes| probes.probe_phi.from_self_and_helpers = 8.0 - 1e-12).0,
+            {
+                Verdict::Unreachable {
+                    displayed_phi: 8.0 - 1e-12,
+                    cause: UnreachableCause::Attempts,
+                    evidence_since: FIRST_FAILURE_AT,
+                }
             }
-        });
+        );
     }
 
     #[test]
     fn verdict_explains_why_failed_probes_are_insufficient() {
-        let too_few_helpers = verdict_for_modified_input(|_, probes| probes.probe_phi.from_self_and_helpers = 7.0);
+        let too_few_helpers =
+            verdict_for_modified_input(|_, probes| probes.probe_phi.from_self_and_helpers = 7.0);
         assert_eq!(too_few_helpers, (Verdict::BelowPhiThreshold, 7.0), "the others are no helpers");
         let short_stall = verdict_for_modified_input(|_, probes| probes.have_outlasted_patience = false);
         assert_eq!(short_stall, (Verdict::ProbeFailuresTooRecent, 0.0));
@@ -444,7 +450,10 @@ mod tests {
             probes.are_most_suspects_responsive = true;
         });
         assert_eq!(with_neighbours, verdict_for_modified_input(|_, _| {}), "no neighbour is only a helper");
-        assert_eq!(verdict_for_modified_input(|input, _| input.failed_probes = None), (Verdict::BelowPhiThreshold, 0.0));
+        assert_eq!(
+            verdict_for_modified_input(|input, _| input.failed_probes = None),
+            (Verdict::BelowPhiThreshold, 0.0)
+        );
     }
 
     /// A node is marked as unreachable for missing heartbeats, even if its failed probes are disregarded.
@@ -480,9 +489,13 @@ mod tests {
             verdict_for_modified_input(|input, _| input.are_verdicts_suspended = true).0,
             Verdict::VerdictsSuspended
         );
-        assert_eq!(verdict_for_modified_input(|input, _| input.is_flap_damped = true).0, Verdict::RecentlyRecovered);
-        let with_witness_contact =
-            |contact_at| verdict_for_modified_input(|input, _| input.last_third_node_contact_at = contact_at).0;
+        assert_eq!(
+            verdict_for_modified_input(|input, _| input.is_flap_damped = true).0,
+            Verdict::RecentlyRecovered
+        );
+        let with_witness_contact = |contact_at| {
+            verdict_for_modified_input(|input, _| input.last_third_node_contact_at = contact_at).0
+        };
         assert_eq!(with_witness_contact(Some(Moment::from_micros(6))), Verdict::LocalNodePossiblyIsolated);
         assert_eq!(
             [with_witness_contact(None), with_witness_contact(Some(FIRST_FAILURE_AT))],

@@ -129,7 +129,9 @@ impl AddressBook {
     }
 
     pub(crate) fn block_self_address(&mut self, address: SocketAddr, blocked_until: Moment) {
-        if self.self_addresses_blocked_until.len() >= Self::MAX_REMEMBERED_ADDRESSES && !self.self_addresses_blocked_until.contains_key(&address) {
+        if self.self_addresses_blocked_until.len() >= Self::MAX_REMEMBERED_ADDRESSES
+            && !self.self_addresses_blocked_until.contains_key(&address)
+        {
             self.self_addresses_blocked_until.pop_first();
         }
         self.self_addresses_blocked_until.insert(address, blocked_until);

@@ -144,7 +144,8 @@ impl AddressValidator {
             self.window_started_at = now;
         }
         let address_key = PackedSocketAddr::from_address(address);
-        if self.request_cost_by_source.len() >= self.max_addresses && !self.request_cost_by_source.contains_key(&address_key)
+        if self.request_cost_by_source.len() >= self.max_addresses
+            && !self.request_cost_by_source.contains_key(&address_key)
         {
             return true;
         }

@@ -119,7 +119,9 @@ impl NameConflictDetector {
     pub(crate) fn conflict(&self) -> Option<NameConflict> {
         match self.stage {
             NameAcquisitionStage::NameLost(conflict) => Some(conflict),
-            NameAcquisitionStage::NotStarted | NameAcquisitionStage::QueryingUntil(_) | NameAcquisitionStage::NameAcquired => None,
+            NameAcquisitionStage::NotStarted
+            | NameAcquisitionStage::QueryingUntil(_)
+            | NameAcquisitionStage::NameAcquired => None,
         }
     }
 
@@ -144,8 +146,8 @@ impl NameConflictDetector {
         self.gossip_interval.clamp(Duration::from_secs(1), Duration::from_secs(2))
     }
 
-    /// Returns when [`advance_startup_search`](Self::advance_startup_search) must be called next, or `Moment::NEVER` once the
-    /// search is over.
+    /// Returns when [`advance_startup_search`](Self::advance_startup_search) must be called next, or
+    /// `Moment::NEVER` once the search is over.
     pub(crate) fn next_deadline(&self, now: Moment) -> Moment {
         match self.stage {
             NameAcquisitionStage::NotStarted => now,
@@ -191,9 +193,9 @@ impl NameConflictDetector {
                     self.pending_queries.iter().filter(|(_, query)| query.expires_at > now);
                 unexpired_queries.map(|(&exchange_id, query)| (exchange_id, query.destination)).collect()
             }
-            NameAcquisitionStage::QueryingUntil(_) | NameAcquisitionStage::NameAcquired | NameAcquisitionStage::NameLost(_) => {
-                Vec::new()
-            }
+            NameAcquisitionStage::QueryingUntil(_)
+            | NameAcquisitionStage::NameAcquired
+            | NameAcquisitionStage::NameLost(_) => Vec::new(),
         }
     }
 
@@ -221,8 +223,10 @@ impl NameConflictDetector {
         }
         #[allow(clippy::cast_possible_truncation)] // Any 32 bits of a random number are random.
         let exchange_id = rng.next_u64() as u32;
-        self.pending_queries
-            .insert(exchange_id, PendingNameQuery { destination: address, expires_at: now + self.query_timeout() });
+        self.pending_queries.insert(
+            exchange_id,
+            PendingNameQuery { destination: address, expires_at: now + self.query_timeout() },
+        );
         Some((exchange_id, address))
     }
 
@@ -286,9 +290,9 @@ impl NameConflictDetector {
             {
                 NameHolder::Me(self.process_id)
             }
-            NameAcquisitionStage::NotStarted | NameAcquisitionStage::QueryingUntil(_) | NameAcquisitionStage::NameLost(_) => {
-                NameHolder::Nobody
-            }
+            NameAcquisitionStage::NotStarted
+            | NameAcquisitionStage::QueryingUntil(_)
+            | NameAcquisitionStage::NameLost(_) => NameHolder::Nobody,
         }
     }
 

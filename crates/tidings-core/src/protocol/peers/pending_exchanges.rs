@@ -6,9 +6,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::types::digest_summary::Summary;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
-use crate::types::digest_summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Version};
 

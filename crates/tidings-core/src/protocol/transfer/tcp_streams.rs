@@ -122,7 +122,8 @@ impl InboundStream {
             self.first_response_at = Some(now);
             self.close_deadline = now + MAX_STREAM_DURATION;
         }
-        self.close_deadline = self.close_deadline + Duration::from_millis(len as u64 * 1_000 / MIN_BYTES_PER_SECOND);
+        self.close_deadline =
+            self.close_deadline + Duration::from_millis(len as u64 * 1_000 / MIN_BYTES_PER_SECOND);
     }
 }
 

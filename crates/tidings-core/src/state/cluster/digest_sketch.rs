@@ -10,8 +10,8 @@
 //! to windows of digest entries. Decoded entries are only hints, like any other digest entry.
 
 use crate::types::digest_entry::{DigestEntry, SketchCell};
-use crate::types::node_name::NodeId;
 use crate::types::digest_summary::Summary;
+use crate::types::node_name::NodeId;
 use crate::types::version::{Generation, Version};
 
 /// The first cells of the rateless invertible Bloom lookup table over all of a node's digest entries.

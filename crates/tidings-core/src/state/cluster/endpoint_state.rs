@@ -9,10 +9,10 @@ use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::Replica;
 use crate::types::delta::Introduction;
 use crate::types::digest_entry::{DigestEntry, HeartbeatEntry};
+use crate::types::digest_summary::Summary;
 use crate::types::key_value::Key;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState;
-use crate::types::digest_summary::Summary;
 use crate::types::time::Moment;
 use crate::types::version::{Generation, Heartbeat, HeartbeatState, Version};
 
@@ -45,7 +45,13 @@ impl EndpointState {
     ) -> Self {
         let record = Arc::new(record);
         let list_position = MemberListPosition::default();
-        Self { record, heartbeat, heartbeat_authored_at, heartbeat_history, member_list_position: list_position }
+        Self {
+            record,
+            heartbeat,
+            heartbeat_authored_at,
+            heartbeat_history,
+            member_list_position: list_position,
+        }
     }
 
     /// Returns the heartbeat to put in a death certificate for the node. This is the newest known heartbeat.

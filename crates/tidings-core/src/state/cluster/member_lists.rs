@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use crate::state::cluster::endpoint_state::MemberListPosition;
 use crate::state::cluster::endpoint_map::EndpointMap;
+use crate::state::cluster::endpoint_state::MemberListPosition;
 use crate::state::phi_accrual::HeartbeatHistory;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
@@ -15,9 +15,9 @@ use crate::types::time::Moment;
 
 /// The ids of all other nodes, grouped by member state, and the queue of their scheduled liveness checks.
 ///
-/// Invariants: each node's `member_list_position` gives the only list that contains the node, and its index there.
-/// Each live node is in `scheduled_liveness_checks` at the `next_liveness_check_at` of its heartbeat history.
-/// All other entries of that queue are stale.
+/// Invariants: each node's `member_list_position` gives the only list that contains the node, and its index
+/// there. Each live node is in `scheduled_liveness_checks` at the `next_liveness_check_at` of its heartbeat
+/// history. All other entries of that queue are stale.
 #[derive(Debug, Default)]
 pub(crate) struct MemberLists {
     live: Vec<NodeId>,
@@ -104,8 +104,10 @@ impl MemberLists {
     /// Adds the new node `id` to the live list, and schedules its liveness check for `check_at`. Returns the
     /// node's list position.
     pub(crate) fn push_live_member(&mut self, id: NodeId, check_at: Moment) -> MemberListPosition {
-        let list_position =
-            MemberListPosition { member_state: Some(MemberState::Live), index: to_list_index(self.live.len()) };
+        let list_position = MemberListPosition {
+            member_state: Some(MemberState::Live),
+            index: to_list_index(self.live.len()),
+        };
         self.live.push(id);
         self.scheduled_liveness_checks.push(Reverse((check_at, id)));
         list_position
@@ -203,7 +205,10 @@ mod tests {
         assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(4)]);
         assert_eq!(lists.members_in(MemberState::Unreachable), [NodeId(2)]);
         assert_eq!(lists.members_in(MemberState::Departed), [NodeId(1)]);
-        assert_eq!(endpoints.get(NodeId(3)).unwrap().member_list_position.member_state(), Some(MemberState::Live));
+        assert_eq!(
+            endpoints.get(NodeId(3)).unwrap().member_list_position.member_state(),
+            Some(MemberState::Live)
+        );
         assert!(lists.set_member_state(&mut endpoints, NodeId(2), MemberState::Live));
         assert_eq!(lists.members_in(MemberState::Live), [NodeId(3), NodeId(4), NodeId(2)]);
     }

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use crate::state::cluster::endpoint_state::{EndpointState, NodeRecord};
-use crate::types::node_name::NodeId;
 use crate::types::digest_summary::Summary;
+use crate::types::node_name::NodeId;
 use crate::types::version::Heartbeat;
 
 /// A pool that deduplicates equal node records. It saves memory in simulations, where thousands of nodes in

@@ -11,8 +11,8 @@ use super::incremental_save::{SavePayload, SaveRequest, SavedChanges, should_per
 use super::{PersistMark, SavedState, WriteBatch};
 use crate::state::cluster::Cluster;
 use crate::state::replica::Replica;
-use crate::types::key_value::{Entry, Key};
 use crate::types::counter_plausibility;
+use crate::types::key_value::{Entry, Key};
 use crate::types::time::{Moment, Time, WallClock};
 use crate::types::version::{Generation, Version};
 
@@ -410,7 +410,8 @@ impl PersistQueue {
             first_pending.0.saturating_sub(replica.next_version().0) >= RESERVED_VERSION_GAP / 2;
         let (releasable, mut waiting) = self.partition_releasable_changes();
         let is_renumbering_unnecessary = has_version_gap && releasable.is_empty();
-        if is_renumbering_unnecessary || highest_new_version > counter_plausibility::max_plausible_version(wall_clock)
+        if is_renumbering_unnecessary
+            || highest_new_version > counter_plausibility::max_plausible_version(wall_clock)
         {
             self.pending_changes = merge_by_version(releasable, waiting);
             return SlowDiskOutcome::default();

@@ -1,7 +1,8 @@
 //! The snapshot of the state that an event stream starts with.
 //!
-//! Readers connect at different times, so each needs its own snapshot, but consecutive snapshots are nearly equal. They
-//! are therefore split into chunks at content-defined boundaries, and readers share every chunk that has not changed.
+//! Readers connect at different times, so each needs its own snapshot, but consecutive snapshots are nearly
+//! equal. They are therefore split into chunks at content-defined boundaries, and readers share every chunk
+//! that has not changed.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

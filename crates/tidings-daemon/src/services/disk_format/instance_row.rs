@@ -80,7 +80,8 @@ impl InstanceRow {
     pub(super) fn into_instance(self) -> Option<LocalInstance> {
         let check = match self.check.as_deref().map(HealthCheck::parse).transpose().ok()? {
             Some(check) if check.is_allowed_via_api() => Some(check),
-            // Commands are taken only from the configuration file, which replaces or removes this instance at each start.
+            // Commands are taken only from the configuration file, which replaces or removes this instance at
+            // each start.
             Some(_) if self.from != RegistrationSource::File => return None,
             Some(_) | None => None,
         };

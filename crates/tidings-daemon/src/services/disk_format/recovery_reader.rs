@@ -77,7 +77,8 @@ impl RecoveryReader {
         }
     }
 
-    /// Applies the journal. Each line holds the whole state of one instance, so the lines after a damaged one still apply.
+    /// Applies the journal. Each line holds the whole state of one instance, so the lines after a damaged one
+    /// still apply.
     pub(super) fn read_journal(&mut self, bytes: &[u8]) {
         let mut lines = bytes.split_inclusive(|byte| *byte == b'\n');
         let Some(first_line) = lines.next() else { return };
@@ -96,7 +97,8 @@ impl RecoveryReader {
         let is_for_other_snapshot =
             self.snapshot_written_at_micros.is_some_and(|written_at| journal_timestamp != Some(written_at));
         if journal_timestamp.is_none() || is_for_other_snapshot {
-            // A crash while `services` was replaced leaves the previous journal, whose changes are already in the new file.
+            // A crash while `services` was replaced leaves the previous journal, whose changes are already in
+            // the new file.
             let is_stale = journal_timestamp.is_some()
                 && (is_legacy || lines.clone().all(|line| parse_record(line).is_none()));
             if is_stale {

@@ -7,9 +7,9 @@ use tidings::services::{Health, Registration};
 
 use super::*;
 use crate::services::definition::RegistrationSource;
+use crate::services::disk_store::InstanceStore;
 use crate::services::health_check::{CheckSchedule, HealthCheck};
 use crate::services::restart_detection::DrainedProcessState;
-use crate::services::disk_store::InstanceStore;
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 
 fn instance_with_check(id: &str, check: &str) -> LocalInstance {
@@ -266,7 +266,8 @@ fn loads_the_files_of_earlier_releases_without_loss() {
 
 #[test]
 fn reports_damage_in_a_legacy_journal() {
-    let loaded = load_from_text(LEGACY_SNAPSHOT, Some(&LEGACY_JOURNAL.replace("{\"registered", "#\"registered")));
+    let loaded =
+        load_from_text(LEGACY_SNAPSHOT, Some(&LEGACY_JOURNAL.replace("{\"registered", "#\"registered")));
     assert_eq!(
         disk_health_and_service_names(&loaded),
         (DiskHealth::Damaged, vec!["job", "web"]),
@@ -280,7 +281,8 @@ fn reports_damage_in_a_legacy_journal() {
     );
 }
 
-/// Earlier releases parse `services` as one JSON document, and each line of the journal as an object with one field.
+/// Earlier releases parse `services` as one JSON document, and each line of the journal as an object with one
+/// field.
 #[test]
 fn earlier_releases_can_still_parse_the_saved_files() {
     let dir = tempfile::tempdir().expect("a directory");

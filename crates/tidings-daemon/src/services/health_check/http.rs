@@ -31,7 +31,8 @@ use super::{CheckDeadline, CheckError, tcp, tls};
 
 /// The maximum number of bytes read from a response body.
 const MAX_BODY_BYTES: usize = 4 << 10;
-/// How long to wait for the body. The status alone decides the check, so a body that stays open must not delay the result.
+/// How long to wait for the body. The status alone decides the check, so a body that stays open must not
+/// delay the result.
 const BODY_READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// The only request headers that are kept when following a redirect to another origin.
 const CROSS_ORIGIN_SAFE_HEADERS: [HeaderName; 2] = [header::ACCEPT, header::USER_AGENT];
@@ -149,7 +150,8 @@ impl CheckRequest {
             self.remove_body();
         }
         if !may_share_credentials(&from_url, &to_url) {
-            // Any other header may be a credential, as may the body, and a `Host` override was meant for the first host.
+            // Any other header may be a credential, as may the body, and a `Host` override was meant for the
+            // first host.
             let safe_headers =
                 self.headers.iter().filter(|(name, _)| CROSS_ORIGIN_SAFE_HEADERS.contains(name));
             self.headers = safe_headers.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -218,8 +220,8 @@ fn host_and_port(uri: &Uri) -> String {
     format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(default_port))
 }
 
-/// The tasks that drive the connections of one check. They are aborted with the check, so a server that hangs cannot hold on
-/// to the agent's file descriptors.
+/// The tasks that drive the connections of one check. They are aborted with the check, so a server that hangs
+/// cannot hold on to the agent's file descriptors.
 #[derive(Clone, Default)]
 struct ConnectionTasks(Arc<Mutex<JoinSet<()>>>);
 

@@ -17,10 +17,10 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::{InstanceKey, RegistryEntries, ServiceRegistry};
+use crate::services::background_saver::BackgroundSaver;
 use crate::services::definition::{LocalInstance, RegistrationSource};
 use crate::services::detached_tasks::DetachedTasks;
 use crate::services::remote_check_results::serve_check_queries;
-use crate::services::background_saver::BackgroundSaver;
 use crate::services::startup_instances::StartupInstances;
 
 /// How often to look up whether an instance is still published, after its health check definition was lost
@@ -141,7 +141,11 @@ impl ServiceRegistry {
     }
 }
 
-async fn report_damaged_files(node: &Node, disk_health: DiskHealth, damage_reports: &[String]) -> Result<(), Error> {
+async fn report_damaged_files(
+    node: &Node,
+    disk_health: DiskHealth,
+    damage_reports: &[String],
+) -> Result<(), Error> {
     if disk_health == DiskHealth::Recovered {
         tracing::warn!(
             "`services.journal` ends in the middle of a change. That is normal after a power cut; otherwise check the disk"

@@ -63,11 +63,15 @@ async fn admitted_in_first_second(nodes: &[Node], name: &str, rate: u32, users: 
 async fn a_simultaneously_created_limit_admits_requests_immediately() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
     for stagger_ms in [0, 10, 40] {
-        let users =
-            [0, 1, 2, 3].map(|index| NodeWorkload { limit_created_at_ms: index * stagger_ms, requests_per_second: 250 });
-        let admitted =
-            admitted_in_first_second(&nodes, &format!("{stagger_ms} ms apart"), RATE_LIMIT_PER_SECOND, &users)
-                .await;
+        let users = [0, 1, 2, 3]
+            .map(|index| NodeWorkload { limit_created_at_ms: index * stagger_ms, requests_per_second: 250 });
+        let admitted = admitted_in_first_second(
+            &nodes,
+            &format!("{stagger_ms} ms apart"),
+            RATE_LIMIT_PER_SECOND,
+            &users,
+        )
+        .await;
         assert!(admitted >= 440, "{stagger_ms} ms apart: {admitted} of {RATE_LIMIT_PER_SECOND}");
     }
 }
@@ -75,7 +79,8 @@ async fn a_simultaneously_created_limit_admits_requests_immediately() {
 #[tokio::test(start_paused = true)]
 async fn a_low_request_rate_at_one_node_is_admitted() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
-    let users = [20, 0, 0, 0].map(|demand| NodeWorkload { limit_created_at_ms: 0, requests_per_second: demand });
+    let users =
+        [20, 0, 0, 0].map(|demand| NodeWorkload { limit_created_at_ms: 0, requests_per_second: demand });
     assert_eq!(admitted_in_first_second(&nodes, "all create it", 100, &users).await, 20);
     assert_eq!(admitted_in_first_second(&nodes, "one creates it", 100, &users[..1]).await, 20);
 }
@@ -83,7 +88,8 @@ async fn a_low_request_rate_at_one_node_is_admitted() {
 #[tokio::test(start_paused = true)]
 async fn a_high_request_rate_at_one_node_is_mostly_admitted() {
     let nodes = start_cluster(4, Duration::from_millis(1)).await;
-    let users = [400, 0, 0, 0].map(|demand| NodeWorkload { limit_created_at_ms: 0, requests_per_second: demand });
+    let users =
+        [400, 0, 0, 0].map(|demand| NodeWorkload { limit_created_at_ms: 0, requests_per_second: demand });
     let admitted = admitted_in_first_second(&nodes, "all create it", RATE_LIMIT_PER_SECOND, &users).await;
     assert!(admitted >= 280, "{admitted} of 400");
 }
@@ -107,7 +113,10 @@ async fn staggered_creation_does_not_exceed_the_rate_limit() {
         for start_ms in (0..1_400).step_by(70) {
             for other_count in [1, 3] {
                 let mut users = vec![NodeWorkload { limit_created_at_ms: 0, requests_per_second: 1_000 }];
-                users.extend(vec![NodeWorkload { limit_created_at_ms: start_ms, requests_per_second: 1_000 }; other_count]);
+                users.extend(vec![
+                    NodeWorkload { limit_created_at_ms: start_ms, requests_per_second: 1_000 };
+                    other_count
+                ]);
                 let name = format!("{other_count} more after {start_ms} ms with a delay of {delay_ms} ms");
                 admitted_in_first_second(&nodes, &name, RATE_LIMIT_PER_SECOND, &users).await;
             }
@@ -121,8 +130,9 @@ async fn staggered_creation_does_not_exceed_the_rate_limit() {
 async fn the_limit_is_never_exceeded_while_shares_are_transferred() {
     let nodes = start_cluster(5, Duration::from_millis(1)).await;
     for start_ms in (496..700).step_by(31) {
-        let users = [(0, 0), (start_ms / 2, 1_000), (start_ms, 1_000)]
-            .map(|(start_ms, demand)| NodeWorkload { limit_created_at_ms: start_ms, requests_per_second: demand });
+        let users = [(0, 0), (start_ms / 2, 1_000), (start_ms, 1_000)].map(|(start_ms, demand)| {
+            NodeWorkload { limit_created_at_ms: start_ms, requests_per_second: demand }
+        });
         admitted_in_first_second(
             &nodes,
             &format!("the last after {start_ms} ms"),

@@ -165,7 +165,8 @@ fn doctor_recommends_a_valid_datagram_size() {
     });
     let address_flags = ["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"];
     let report =
-        run_tidings(&[&["doctor", "--name", "new", "--seed", &relay_address][..], &address_flags].concat()).stdout;
+        run_tidings(&[&["doctor", "--name", "new", "--seed", &relay_address][..], &address_flags].concat())
+            .stdout;
     let advised_setting =
         report.split('`').find(|text| text.starts_with("datagram = ")).unwrap_or_else(|| panic!("{report}"));
     let dir = TempDir::new().expect("a directory");

@@ -44,18 +44,18 @@
 //! when L1 to L3 may take longer. For example, when nodes gossip only with their neighbours, R grows with the
 //! diameter of the cluster.
 
-mod disk_bypassing_writes;
 mod change_requests;
 mod convergence;
 mod crash_detection;
 mod departures;
+mod disk_bypassing_writes;
 mod event_replay;
+mod ground_truth;
 mod heartbeat_and_generation;
 mod join_completion;
 mod link_fault_history;
 mod membership_events;
 mod name_conflicts;
-mod ground_truth;
 mod replicas;
 mod replication_progress;
 mod resource_bounds;
@@ -233,7 +233,9 @@ impl Checker {
     pub(crate) fn check_after_step(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
         let Some(core) = &node.core else { return };
         let previous_revision = (
-            self.node_observations_mut(node_index).last_checked_heartbeat.map(|heartbeat| heartbeat.generation),
+            self.node_observations_mut(node_index)
+                .last_checked_heartbeat
+                .map(|heartbeat| heartbeat.generation),
             self.node_observations_mut(node_index).own_max_version,
         );
         self.check_own_state(now, node.local_monotonic_time(now), node_index, core);

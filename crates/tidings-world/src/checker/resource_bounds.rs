@@ -179,7 +179,13 @@ impl Checker {
     ///
     /// The check tolerates a node that sends a quarter of a second's allowance in advance, and RUMORs that
     /// are replies. Updates that consist only of topic messages have a separate limit.
-    fn check_rumor_rate_limits(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode, message: &Message) {
+    fn check_rumor_rate_limits(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        node: &SimNode,
+        message: &Message,
+    ) {
         let rumor_budget = node.config.rumor_datagrams;
         let topic_budget = node.config.topic_datagrams;
         let rates = &mut self.node_observations_mut(node_index).send_rates;

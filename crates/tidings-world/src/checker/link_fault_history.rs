@@ -54,7 +54,8 @@ impl Checker {
         id: NodeId,
         duration: Duration,
     ) -> bool {
-        let (Some(own_id), Some(history)) = (self.node_observations[node_index.0].node_id, self.owner_history(id))
+        let (Some(own_id), Some(history)) =
+            (self.node_observations[node_index.0].node_id, self.owner_history(id))
         else {
             return false;
         };

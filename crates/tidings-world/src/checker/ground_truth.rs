@@ -435,9 +435,10 @@ impl Checker {
         history.max_concurrent_processes = history
             .max_concurrent_processes
             .max(u32::try_from(history.running_processes.len()).unwrap_or(u32::MAX));
-        history
-            .incarnations
-            .insert(generation, IncarnationHistory::from_replica(replica, now, node.local_monotonic_time(now)));
+        history.incarnations.insert(
+            generation,
+            IncarnationHistory::from_replica(replica, now, node.local_monotonic_time(now)),
+        );
         let max_version = replica.max_version();
         if let Some(key) = unexplained_key {
             self.record_violation(
@@ -515,9 +516,10 @@ impl Checker {
         write: WriteBatch,
         is_announced: bool,
     ) {
-        let (Some(own_id), Some(own_heartbeat)) =
-            (self.node_observations_mut(node_index).node_id, self.node_observations_mut(node_index).last_checked_heartbeat)
-        else {
+        let (Some(own_id), Some(own_heartbeat)) = (
+            self.node_observations_mut(node_index).node_id,
+            self.node_observations_mut(node_index).last_checked_heartbeat,
+        ) else {
             return;
         };
         self.node_observations_mut(node_index).needs_own_state_check = true;
@@ -552,7 +554,9 @@ impl Checker {
         new_versions: &BTreeMap<Version, Version>,
     ) {
         let record = self.node_observations_mut(node_index);
-        let (Some(own_id), Some(own_heartbeat)) = (record.node_id, record.last_checked_heartbeat) else { return };
+        let (Some(own_id), Some(own_heartbeat)) = (record.node_id, record.last_checked_heartbeat) else {
+            return;
+        };
         let Some(history) = self.owner_histories.get_mut(&own_id) else { return };
         let Some(incarnation) = history.incarnations.get_mut(&own_heartbeat.generation) else { return };
         for staged in &mut incarnation.staged_writes {
@@ -576,7 +580,9 @@ impl Checker {
     pub(crate) fn on_save_failed(&mut self, node_index: NodeIndex) {
         self.topic_oracle.on_disk_failure(node_index);
         let record = self.node_observations_mut(node_index);
-        let (Some(own_id), Some(own_heartbeat)) = (record.node_id, record.last_checked_heartbeat) else { return };
+        let (Some(own_id), Some(own_heartbeat)) = (record.node_id, record.last_checked_heartbeat) else {
+            return;
+        };
         if let Some(incarnation) = self
             .owner_histories
             .get_mut(&own_id)
@@ -592,9 +598,15 @@ impl Checker {
 
     /// Returns whether another process with the same name runs in `generation`. This happens if two processes
     /// start in the same millisecond, and peers cannot tell them apart until one yields the name.
-    fn has_process_sharing_generation(&self, node_index: NodeIndex, id: NodeId, generation: Generation) -> bool {
-        let process_heartbeat =
-            |process: &NodeIndex| self.node_observations.get(process.0).and_then(|record| record.last_checked_heartbeat);
+    fn has_process_sharing_generation(
+        &self,
+        node_index: NodeIndex,
+        id: NodeId,
+        generation: Generation,
+    ) -> bool {
+        let process_heartbeat = |process: &NodeIndex| {
+            self.node_observations.get(process.0).and_then(|record| record.last_checked_heartbeat)
+        };
         let shares_generation = |process: &NodeIndex| {
             *process != node_index
                 && process_heartbeat(process).is_some_and(|heartbeat| heartbeat.generation == generation)

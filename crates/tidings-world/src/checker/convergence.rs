@@ -192,8 +192,9 @@ impl Simulation {
         // a while.
         for _ in 0..2 * MAX_INTERVALS_TO_REFUTE_SUSPICION {
             let has_recent_suspicion = |&node_index: &NodeIndex| {
-                let stats =
-                    self.core(node_index).bookkeeping_stats(self.nodes[node_index.0].local_monotonic_time(self.now));
+                let stats = self
+                    .core(node_index)
+                    .bookkeeping_stats(self.nodes[node_index.0].local_monotonic_time(self.now));
                 stats.accused + stats.acquitted > 0
             };
             if !self.running_nodes().iter().any(has_recent_suspicion) {
@@ -271,7 +272,8 @@ impl Simulation {
     /// Nodes may still mark peers as unreachable whose heartbeats stopped long ago, and forget peers that
     /// have been gone for long. Each such change restarts the count.
     fn run_until_membership_stable(&mut self, down_nodes: &BTreeSet<NodeId>, interval: Duration) -> u32 {
-        let required_intervals = STABLE_MEMBERSHIP_INTERVALS.max(whole_intervals(EXTRA_TIME_FOR_STREAMS, interval) + 1);
+        let required_intervals =
+            STABLE_MEMBERSHIP_INTERVALS.max(whole_intervals(EXTRA_TIME_FOR_STREAMS, interval) + 1);
         let mut stable_intervals = 0;
         // With short intervals, `required_intervals` is large, and each late membership change restarts the
         // count.
@@ -346,10 +348,15 @@ impl Simulation {
     /// All running nodes must know each other (L2), consider each other live (L3), and hold each other's
     /// complete state (L1).
     fn find_convergence_violation(&self) -> Option<(Promise, NodeIndex, String)> {
-        self.groups_required_to_converge().iter().find_map(|group| self.find_convergence_violation_among(group))
+        self.groups_required_to_converge()
+            .iter()
+            .find_map(|group| self.find_convergence_violation_among(group))
     }
 
-    fn find_convergence_violation_among(&self, running: &[NodeIndex]) -> Option<(Promise, NodeIndex, String)> {
+    fn find_convergence_violation_among(
+        &self,
+        running: &[NodeIndex],
+    ) -> Option<(Promise, NodeIndex, String)> {
         for &node_index in running {
             let core = self.core(node_index);
             if !core.has_started() {

@@ -61,7 +61,10 @@ impl Checker {
         let is_replacement = record.name_takeover.is_replacement();
         let own_generation = core.generation();
         let process_generation = |process: &NodeIndex| {
-            self.node_observations.get(process.0)?.last_checked_heartbeat.map(|heartbeat| heartbeat.generation)
+            self.node_observations
+                .get(process.0)?
+                .last_checked_heartbeat
+                .map(|heartbeat| heartbeat.generation)
         };
         let processes = self.owner_history(id).into_iter().flat_map(|history| &history.running_processes);
         let latest_rival_generation: Option<Generation> =

@@ -56,7 +56,9 @@ impl Checker {
     /// Returns whether any node has received a message that attributes to it a later generation or a higher
     /// version than it really has.
     pub(super) fn has_any_peer_claimed_newer_state(&self) -> bool {
-        self.node_observations.iter().any(|record| record.generation_claims.highest_claimed_generation.is_some())
+        self.node_observations
+            .iter()
+            .any(|record| record.generation_claims.highest_claimed_generation.is_some())
     }
 
     /// Records the generation, heartbeat and version that `message` attributes to its receiver, just before

@@ -153,8 +153,13 @@ impl Checker {
     /// incarnation. It may also reappear with a higher heartbeat than its death certificate records, provided
     /// that it has really run since it was forgotten.
     fn check_no_resurrection(&mut self, now: Moment, node_index: NodeIndex, core: &Gossiper, id: NodeId) {
-        let certificate =
-            self.node_observations_mut(node_index).observed_members.entry(id).or_default().death_certificate.take();
+        let certificate = self
+            .node_observations_mut(node_index)
+            .observed_members
+            .entry(id)
+            .or_default()
+            .death_certificate
+            .take();
         let Some((certificate_heartbeat, created_at, _)) =
             certificate.filter(|(.., expires_at)| now < *expires_at)
         else {
@@ -164,7 +169,8 @@ impl Checker {
         let heartbeat = core.heartbeat_state(id).unwrap_or_default();
         // A message may have been in flight when the node was forgotten, or may have waited for a paused
         // receiver.
-        let max_message_delay = 3 * self.node_observations_mut(node_index).gossip_interval + self.longest_pause;
+        let max_message_delay =
+            3 * self.node_observations_mut(node_index).gossip_interval + self.longest_pause;
         let has_run = self.owner_history(id).is_none_or(|history| {
             !history.running_processes.is_empty()
                 || history

@@ -98,8 +98,9 @@ impl Checker {
             && last_member_ack_at.is_none_or(|acked_at| {
                 now.since(acked_at) >= node.config.interval * BOOTSTRAP_DELAY_INTERVALS * 9 / 10
             });
-        let has_fetched_state =
-            offered_digests.values().any(|digest| holds_all_revisions(core, node.local_monotonic_time(now), digest));
+        let has_fetched_state = offered_digests
+            .values()
+            .any(|digest| holds_all_revisions(core, node.local_monotonic_time(now), digest));
         if are_claims_plausible && !(has_no_seeds || is_cold_start || has_fetched_state) {
             let description = format_args!(
                 "has joined without the state of any of {} informed nodes",

@@ -35,7 +35,8 @@ impl Checker {
                 })
                 && !record.has_left
         };
-        let staying_nodes: Vec<_> = (0..self.node_observations.len()).map(NodeIndex).filter(is_staying).collect();
+        let staying_nodes: Vec<_> =
+            (0..self.node_observations.len()).map(NodeIndex).filter(is_staying).collect();
         if core.is_departure_confirmed() {
             let departed_ids = core
                 .node_ids()

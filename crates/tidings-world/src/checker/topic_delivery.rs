@@ -174,8 +174,10 @@ impl TopicOracle {
         };
         let expected_count = skipped.iter().copied().filter(must_be_reported).count();
         // The lost messages may lie between messages that were received after the gap.
-        let has_read_past =
-            |gap_at| progress.next_publication_index > 0 && publications[progress.next_publication_index - 1].published_at > gap_at;
+        let has_read_past = |gap_at| {
+            progress.next_publication_index > 0
+                && publications[progress.next_publication_index - 1].published_at > gap_at
+        };
         let is_exact = progress.has_received_message
             && !progress.is_publisher_forgotten
             && progress.last_gap_of_unknown_size_at.is_none_or(has_read_past);
@@ -220,9 +222,10 @@ impl Checker {
         seq: u64,
         value: Value,
     ) {
-        let (Some(own_id), Some(own_heartbeat)) =
-            (self.node_observations_mut(node_index).node_id, self.node_observations_mut(node_index).last_checked_heartbeat)
-        else {
+        let (Some(own_id), Some(own_heartbeat)) = (
+            self.node_observations_mut(node_index).node_id,
+            self.node_observations_mut(node_index).last_checked_heartbeat,
+        ) else {
             return;
         };
         let publication = PublicationRecord {

@@ -83,7 +83,7 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
     results.into_iter().map(|result| result.expect("every job has run")).collect()
 }
 
-/// The false-positives workload. The manual's benchmark page shows the chart after this workload's section.
+/// The workload that counts false positives. The report adds a chart of its results.
 pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.

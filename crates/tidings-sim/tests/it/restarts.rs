@@ -77,8 +77,8 @@ fn events_since(sim: &Simulation, viewer: NodeIndex, name: &str, start_time: Dur
     events.map(|(_, event)| event.kind.clone()).collect()
 }
 
-/// A node restarts right after leaving. Only one of its two seeds knows that it left, and one of them replies
-/// late.
+/// A node restarts right after leaving. Only one of its two seeds knows that it left, and the replies of one
+/// seed are delayed. The test tries delaying each of the two.
 #[test]
 fn departed_node_rejoins_despite_disagreeing_seeds() {
     for (seed, disk) in

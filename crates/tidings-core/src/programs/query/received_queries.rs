@@ -265,7 +265,7 @@ impl ReceivedQueries {
         }
     }
 
-    /// Drops the queries that have timed out, and the traced writes that belong to them.
+    /// Drops the queries that have timed out, and stops counting the copies of the writes that they traced.
     pub(crate) fn expire(&mut self, now: Moment) {
         self.open_queries.retain(|_, query| query.deadline > now);
         self.traced_writes.retain(|(_, id), _| self.open_queries.contains_key(id));

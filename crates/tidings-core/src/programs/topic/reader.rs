@@ -331,8 +331,8 @@ struct DeliveryCollector<'a> {
 }
 
 impl DeliveryCollector<'_> {
-    /// Moves the cursor to the publisher's `generation`. If the cursor was in another generation, that
-    /// incarnation did not shut down cleanly, so a gap is reported.
+    /// Moves the cursor to the publisher's `generation`. Reports a gap if the cursor was still in another
+    /// generation, because the publisher did not end that generation with a clean shutdown.
     fn advance_generation(&mut self, generation: Generation) {
         if self.cursor.generation != generation {
             self.cursor.generation = generation;

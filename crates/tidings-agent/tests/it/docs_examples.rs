@@ -10,15 +10,14 @@ use crate::doc_example_parser::{self, ConsoleCommand, DocCodeBlock};
 use crate::simulated_machines::{MACHINE_NAMES, SimulatedMachines};
 
 /// The prefixes of commands that cannot run in this test, each with the reason. Only their syntax is checked.
-const UNRUNNABLE_COMMANDS: [(&str, &str); 8] = [
+const UNRUNNABLE_COMMANDS: [(&str, &str); 7] = [
     ("cargo ", "builds the project"),
-    ("ssh ", "needs a server of SSH"),
+    ("ssh ", "needs an SSH server"),
     ("systemctl ", "needs systemd"),
     ("install ", "writes into the system"),
     ("tidings sim fuzz ", "takes minutes"),
-    ("tidings sim lab mongering", "takes minutes"),
     ("pip ", "needs the internet"),
-    ("openapi-python-client ", "is a program of others"),
+    ("openapi-python-client ", "is a third-party program"),
 ];
 
 /// The shell command that starts an agent without seeds.
@@ -300,7 +299,6 @@ page_tests! {
     readme_examples_work "README.md"
     command_line_examples_work "docs/command-line.md"
     configuration_examples_work "docs/configuration.md"
-    figures_examples_work "docs/figures.md"
     getting_started_examples_work "docs/getting-started.md"
     gossip_introduction_examples_work "docs/how-gossip-works.md"
     http_examples_work "docs/http.md"

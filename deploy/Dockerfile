@@ -1,4 +1,7 @@
-# The agent in a container. From the checkout: docker build -f deploy/Dockerfile -t tidings .
+# Container image of the Tidings agent. Build it from the root of the repository:
+#   docker build -f deploy/Dockerfile -t tidings .
+#
+# This file has never been run on a real container engine. Test it before you rely on it.
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
 COPY . .

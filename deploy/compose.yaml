@@ -1,14 +1,17 @@
-# Three nodes on one host, to try it: docker compose -f deploy/compose.yaml up --build
+# A three-node cluster on one host, for trying out Tidings:
+#   docker compose -f deploy/compose.yaml up --build
+#
+# This file has never been run on a real container engine. Test it before you rely on it.
 x-node: &node
   image: tidings
   build:
     context: ..
     dockerfile: deploy/Dockerfile
   environment:
-    # The same list for all: a node may be its own seed. Its name is the host's.
+    # All nodes use the same list, because a node may be its own seed. Node names default to the hostnames.
     TIDINGS_SEED: node-1,node-2,node-3
   restart: unless-stopped
-  # All nodes learn that the node's services are drained, and then that it leaves: eight seconds at most.
+  # The agent needs up to eight seconds to drain its services and announce its departure.
   stop_grace_period: 15s
 
 services:

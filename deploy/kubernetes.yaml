@@ -1,5 +1,8 @@
-# Three nodes, each with its own name and disk: kubectl apply -f deploy/kubernetes.yaml
-# `image` is the image of deploy/Dockerfile, in a registry that the cluster reads.
+# A three-node Tidings cluster in which each node has a stable name and its own volume.
+# Build deploy/Dockerfile, push the image to a registry that your cluster can pull from, set `image` below, and run:
+#   kubectl apply -f deploy/kubernetes.yaml
+#
+# These manifests have never been run on a real Kubernetes cluster. Test them before you rely on them.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +10,7 @@ metadata:
   labels: {app.kubernetes.io/name: tidings}
 spec:
   clusterIP: None
-  # Nodes find each other before they are ready: they are ready once they have.
+  # A pod becomes ready only after it has found its peers, so DNS must also list pods that are not ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: tidings}
   ports:
@@ -32,7 +35,7 @@ metadata:
 spec:
   serviceName: tidings
   replicas: 3
-  # The first one is not ready before it has met another one.
+  # Start all pods together, because the first pod does not become ready until it has found a peer.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: tidings}
@@ -40,9 +43,9 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: tidings}
     spec:
-      # All nodes learn that the node's services are drained, and then that it leaves: eight seconds at most.
+      # The agent needs up to eight seconds to drain its services and announce its departure.
       terminationGracePeriodSeconds: 20
-      # No variables TIDINGS_PORT and the like, which are no settings.
+      # Stop Kubernetes from injecting variables such as TIDINGS_PORT, which look like agent settings but are not.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -58,15 +61,16 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            # In brackets, an address of either family is understood.
+            # The agent accepts both IPv4 and IPv6 addresses in brackets.
             - {name: TIDINGS_LISTEN, value: "[$(POD_IP)]:8434"}
             - {name: TIDINGS_SEED, value: "tidings:8434"}
-            # A node that finds nobody must not take the place of one that has the state. With `replicas: 1`, set "0s".
+            # A pod that finds no peers must stay unready, so that a rolling update does not go on to replace the
+            # pods that have the cluster's state. With `replicas: 1`, set this to "0s".
             - {name: TIDINGS_READY_ALONE_AFTER, value: never}
           ports:
             - {name: gossip, containerPort: 8434, protocol: UDP}
             - {name: gossip-streams, containerPort: 8434, protocol: TCP}
-          # By commands: the API has no password, so that it is served inside the pod alone.
+          # The probes run commands instead of using HTTP, because the API has no token and so listens on loopback only.
           readinessProbe:
             exec: {command: [tidings, wait, --ready, --timeout, 1s]}
             periodSeconds: 5
@@ -78,7 +82,7 @@ spec:
             timeoutSeconds: 10
           lifecycle:
             preStop:
-              # The other containers of the pod may still ask the agent while they end.
+              # Keep the agent running briefly, because other containers in the pod may query it while they shut down.
               exec: {command: [sleep, "2"]}
           resources:
             requests: {cpu: 20m, memory: 32Mi}

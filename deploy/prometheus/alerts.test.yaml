@@ -3,7 +3,7 @@ rule_files:
   - alerts.yaml
 evaluation_interval: 1m
 tests:
-  - name: three agents that are well raise nothing
+  - name: healthy agents raise no alerts
     interval: 1m
     input_series:
       - {series: 'up{job="tidings", instance="a"}', values: "1x30"}
@@ -30,7 +30,7 @@ tests:
       - {eval_time: 30m, alertname: TidingsReadersFull}
       - {eval_time: 12m, alertname: TidingsServiceFailing}
 
-  - name: what is wrong is told, and not before it lasts
+  - name: each problem raises its alert, but only once it has persisted
     interval: 1m
     input_series:
       - {series: 'up{job="tidings", instance="c"}', values: "1x4 0x30"}
@@ -52,68 +52,68 @@ tests:
         exp_alerts:
           - exp_labels: {job: tidings, instance: c, severity: critical}
             exp_annotations:
-              summary: "The agent c does not answer"
-              description: "Look at its log, and start it again."
+              summary: "Prometheus cannot scrape the Tidings agent c"
+              description: "Check the agent's log, and restart the agent if it has stopped."
       - eval_time: 20m
         alertname: TidingsNodeUnreachable
         exp_alerts:
           - exp_labels: {job: tidings, severity: warning}
             exp_annotations:
-              summary: "1 of the nodes can't be reached"
-              description: "`tidings members` says which, and `tidings why NODE` why. One that is gone for good: `tidings remove NODE`."
+              summary: "1 node(s) are unreachable"
+              description: "Run `tidings members` to list the unreachable nodes, and `tidings why NODE` to see the cause. If a node will never return, remove it with `tidings remove NODE`."
       - eval_time: 20m
         alertname: TidingsClusterSplit
         exp_alerts:
           - exp_labels: {job: tidings, severity: critical}
             exp_annotations:
-              summary: "Nodes disagree about who is live"
-              description: "Some can't reach the others. Compare `tidings members` on two of them, and look at the network between them."
+              summary: "Agents disagree about the number of live nodes"
+              description: "The network may be partitioned. Compare the output of `tidings members` on two agents that disagree, and check the network between their machines."
       - eval_time: 20m
         alertname: TidingsNotJoined
         exp_alerts:
           - exp_labels: {job: tidings, instance: a, severity: critical}
             exp_annotations:
               summary: "a has not joined its cluster"
-              description: "`tidings status` there says which seeds do not answer."
+              description: "Run `tidings status` on that machine to see which seeds are not replying."
       - eval_time: 20m
         alertname: TidingsNotWell
         exp_alerts:
           - exp_labels: {job: tidings, instance: a, severity: warning}
             exp_annotations:
               summary: "a reports 1 problem(s)"
-              description: "`tidings status` there lists each, and what to do."
+              description: "Run `tidings status` on that machine to see each problem and how to fix it."
       - eval_time: 1m
         alertname: TidingsDiskFailing
         exp_alerts:
           - exp_labels: {job: tidings, instance: a, severity: critical}
             exp_annotations:
-              summary: "a can't save its state"
-              description: "It refuses writes until it can. `tidings status` says why."
+              summary: "a cannot save its state to its data directory"
+              description: "The agent refuses writes until it can save again. Run `tidings status` on that machine to see the disk error."
       - eval_time: 20m
         alertname: TidingsLagging
         exp_alerts:
           - exp_labels: {job: tidings, instance: a, severity: warning}
             exp_annotations:
-              summary: "a has lacked updates for 20m 0s"
-              description: "More is written than the network carries, or it loses most datagrams. Look at the writes and the drops."
+              summary: "a has been missing updates from other nodes for 20m 0s"
+              description: "Either keys are written faster than gossip can spread them, or the network is losing most UDP datagrams. Check the write rate and packet loss."
       - eval_time: 20m
         alertname: TidingsFlapping
         exp_alerts:
           - exp_labels: {job: tidings, instance: a, cause: silence, severity: warning}
             exp_annotations:
-              summary: "a declared 15 nodes unreachable in 15 minutes"
-              description: "Nodes crash again and again, or a network comes and goes. The log has a line for each."
+              summary: "a declared a node unreachable 15 times in 15 minutes"
+              description: "Either nodes are crashing repeatedly, or the network is unstable. The agent's log names the affected nodes."
       - eval_time: 20m
         alertname: TidingsReadersFull
         exp_alerts:
           - exp_labels: {job: tidings, instance: a, severity: warning}
             exp_annotations:
-              summary: "a has hardly room for more readers of events"
-              description: "Lead some to other agents, or allow this one more open files."
+              summary: "a is close to its limit of event streams, topic subscriptions and blocking queries"
+              description: "Move some clients to other agents, or raise this agent's open file limit."
       - eval_time: 20m
         alertname: TidingsServiceFailing
         exp_alerts:
           - exp_labels: {job: tidings, instance: a, service: web, id: "8080", severity: warning}
             exp_annotations:
-              summary: "web 8080 fails at a"
-              description: "`tidings services` says why."
+              summary: "Service web (ID 8080) is failing on a"
+              description: "Run `tidings services web --checks` to see the output of the health check."

@@ -1,4 +1,5 @@
-# Alerts for a cluster of Tidings, for `rule_files` of Prometheus. They expect the agents in a job named tidings.
+# Prometheus alerting rules for a Tidings cluster. List this file under `rule_files`.
+# The rules assume that the agents are scraped by a job named "tidings".
 groups:
   - name: tidings
     rules:
@@ -8,8 +9,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The agent {{ $labels.instance }} does not answer"
-          description: "Look at its log, and start it again."
+          summary: "Prometheus cannot scrape the Tidings agent {{ $labels.instance }}"
+          description: "Check the agent's log, and restart the agent if it has stopped."
 
       - alert: TidingsNodeUnreachable
         expr: max by (job) (tidings_members{state="unreachable"}) > 0
@@ -17,8 +18,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} of the nodes can't be reached"
-          description: "`tidings members` says which, and `tidings why NODE` why. One that is gone for good: `tidings remove NODE`."
+          summary: "{{ $value }} node(s) are unreachable"
+          description: "Run `tidings members` to list the unreachable nodes, and `tidings why NODE` to see the cause. If a node will never return, remove it with `tidings remove NODE`."
 
       - alert: TidingsClusterSplit
         expr: max by (job) (tidings_members{state="live"}) != min by (job) (tidings_members{state="live"})
@@ -26,8 +27,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Nodes disagree about who is live"
-          description: "Some can't reach the others. Compare `tidings members` on two of them, and look at the network between them."
+          summary: "Agents disagree about the number of live nodes"
+          description: "The network may be partitioned. Compare the output of `tidings members` on two agents that disagree, and check the network between their machines."
 
       - alert: TidingsNotJoined
         expr: tidings_joined == 0
@@ -36,7 +37,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has not joined its cluster"
-          description: "`tidings status` there says which seeds do not answer."
+          description: "Run `tidings status` on that machine to see which seeds are not replying."
 
       - alert: TidingsNotWell
         expr: tidings_reasons > 0
@@ -45,15 +46,15 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} reports {{ $value }} problem(s)"
-          description: "`tidings status` there lists each, and what to do."
+          description: "Run `tidings status` on that machine to see each problem and how to fix it."
 
       - alert: TidingsDiskFailing
         expr: tidings_disk_ok == 0
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} can't save its state"
-          description: "It refuses writes until it can. `tidings status` says why."
+          summary: "{{ $labels.instance }} cannot save its state to its data directory"
+          description: "The agent refuses writes until it can save again. Run `tidings status` on that machine to see the disk error."
 
       - alert: TidingsLagging
         expr: tidings_lag_seconds > 60
@@ -61,16 +62,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has lacked updates for {{ $value | humanizeDuration }}"
-          description: "More is written than the network carries, or it loses most datagrams. Look at the writes and the drops."
+          summary: "{{ $labels.instance }} has been missing updates from other nodes for {{ $value | humanizeDuration }}"
+          description: "Either keys are written faster than gossip can spread them, or the network is losing most UDP datagrams. Check the write rate and packet loss."
 
       - alert: TidingsFlapping
         expr: increase(tidings_convictions_total[15m]) > 10
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} declared {{ $value | humanize }} nodes unreachable in 15 minutes"
-          description: "Nodes crash again and again, or a network comes and goes. The log has a line for each."
+          summary: "{{ $labels.instance }} declared a node unreachable {{ $value | humanize }} times in 15 minutes"
+          description: "Either nodes are crashing repeatedly, or the network is unstable. The agent's log names the affected nodes."
 
       - alert: TidingsReadersFull
         expr: tidings_event_readers >= 0.9 * tidings_event_readers_max
@@ -78,8 +79,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has hardly room for more readers of events"
-          description: "Lead some to other agents, or allow this one more open files."
+          summary: "{{ $labels.instance }} is close to its limit of event streams, topic subscriptions and blocking queries"
+          description: "Move some clients to other agents, or raise this agent's open file limit."
 
       - alert: TidingsServiceFailing
         expr: tidings_service_failing == 1
@@ -87,5 +88,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.service }} {{ $labels.id }} fails at {{ $labels.instance }}"
-          description: "`tidings services` says why."
+          summary: "Service {{ $labels.service }} (ID {{ $labels.id }}) is failing on {{ $labels.instance }}"
+          description: "Run `tidings services {{ $labels.service }} --checks` to see the output of the health check."

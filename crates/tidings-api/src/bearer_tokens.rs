@@ -40,16 +40,19 @@ pub fn read_token_file(path: &Path) -> Result<Vec<Token>, CliError> {
         CliError::new(ExitKind::Failed, format!("the token file {} {message}", path.display()), fix)
     };
     let bytes = fs::read(path).map_err(|error| {
-        file_error(format!("can't be read: {error}"), "name a file with a token that this user may read")
+        file_error(
+            format!("cannot be read: {error}"),
+            "check that the file exists and that this user can read it",
+        )
     })?;
     let text = decode_text_file(bytes)
-        .map_err(|reason| file_error(format!("is not text: {reason}"), INVALID_TOKEN_FILE_HINT))?;
+        .map_err(|reason| file_error(format!("is not a text file: {reason}"), INVALID_TOKEN_FILE_HINT))?;
     parse_tokens(&text).map_err(|reason| file_error(reason, INVALID_TOKEN_FILE_HINT))
 }
 
 /// The suggested fix for a file that has no valid token.
-const INVALID_TOKEN_FILE_HINT: &str =
-    "write a line of 16 or more random characters into it, as by: (umask 077; openssl rand -hex 32 >FILE)";
+const INVALID_TOKEN_FILE_HINT: &str = "put a token of at least 16 random characters in the file, for \
+     example with: (umask 077; openssl rand -hex 32 >FILE)";
 
 /// Parses one token per line, skipping blank lines and `#` comments. The error describes the problem without
 /// revealing any part of a token.
@@ -61,26 +64,26 @@ fn parse_tokens(text: &str) -> Result<Vec<Token>, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let line_error = |reason: &str| Err(format!("is wrong in line {}: {reason}", line_index + 1));
+        let line_error = |reason: &str| Err(format!("is invalid at line {}: {reason}", line_index + 1));
         let (token, rest) = line.split_once(is_padding).unwrap_or((line, "#"));
         if !rest.trim_start_matches(is_padding).starts_with('#') {
-            return line_error("there is a space in the token");
+            return line_error("the token contains a space");
         }
         if !token.chars().all(|c| c.is_ascii_graphic()) {
-            return line_error("a token has only visible ASCII characters");
+            return line_error("a token may contain only printable ASCII characters");
         }
         if !(MIN_TOKEN_LEN..=MAX_TOKEN_LEN).contains(&token.len()) {
             let len = token.len();
             return line_error(&format!(
-                "the token has {len} characters, and has to have {MIN_TOKEN_LEN} to {MAX_TOKEN_LEN}"
+                "the token has {len} characters, but must have {MIN_TOKEN_LEN} to {MAX_TOKEN_LEN}"
             ));
         }
         tokens.push(Token(token.to_owned()));
     }
     match tokens.len() {
-        0 => Err("has no token".to_owned()),
+        0 => Err("contains no token".to_owned()),
         count if count > MAX_TOKENS => {
-            Err(format!("has {count} tokens, and at most {MAX_TOKENS} are allowed"))
+            Err(format!("contains {count} tokens, but at most {MAX_TOKENS} are allowed"))
         }
         _ => Ok(tokens),
     }
@@ -117,18 +120,15 @@ mod tests {
     #[test]
     fn errors_name_the_line_without_revealing_the_token() {
         for (text, expected) in [
-            (String::new(), "has no token"),
-            ("\n # none\r\n".to_owned(), "has no token"),
-            (
-                "\n0123456789abcde".to_owned(),
-                "line 2: the token has 15 characters, and has to have 16 to 4096",
-            ),
+            (String::new(), "contains no token"),
+            ("\n # none\r\n".to_owned(), "contains no token"),
+            ("\n0123456789abcde".to_owned(), "line 2: the token has 15 characters, but must have 16 to 4096"),
             ("x".repeat(4_097), "line 1: the token has 4097 characters"),
-            (format!("Bearer {FIRST_TOKEN}"), "line 1: there is a space in the token"),
-            (format!("{FIRST_TOKEN}é"), "line 1: a token has only visible ASCII characters"),
+            (format!("Bearer {FIRST_TOKEN}"), "line 1: the token contains a space"),
+            (format!("{FIRST_TOKEN}é"), "line 1: a token may contain only printable ASCII characters"),
             (
                 format!("{FIRST_TOKEN}\n{SECOND_TOKEN}\n{FIRST_TOKEN}x"),
-                "has 3 tokens, and at most 2 are allowed",
+                "contains 3 tokens, but at most 2 are allowed",
             ),
         ] {
             let error = parse_secrets(&text).expect_err("the file is invalid");

@@ -51,12 +51,16 @@ pub fn load_identity(certificate_path: &Path, key_path: &Path) -> Result<TlsIden
         let certificate_path = certificate_path.display();
         let key_path = key_path.display();
         if let rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) = error {
-            let message = format!("the key {key_path} does not fit the certificate {certificate_path}");
-            let suggested_fix = "give the key that the certificate was made for; where a file has several certificates, the agent's own comes first";
+            let message =
+                format!("the private key {key_path} does not match the certificate {certificate_path}");
+            let suggested_fix = "use the private key that the certificate was issued for; if the \
+                 certificate file contains a chain, put the agent's own certificate first";
             return CliError::new(ExitKind::Failed, message, suggested_fix);
         }
-        let message = format!("the certificate {certificate_path} with the key {key_path} can't be used: {error}");
-        CliError::new(ExitKind::Failed, message, "make a key of ECDSA or RSA, and a certificate for it")
+        let message =
+            format!("cannot use the certificate {certificate_path} with the private key {key_path}: {error}");
+        let suggested_fix = "create an ECDSA or RSA private key and a certificate for that key";
+        CliError::new(ExitKind::Failed, message, suggested_fix)
     })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(TlsIdentity {
@@ -69,36 +73,39 @@ pub fn load_identity(certificate_path: &Path, key_path: &Path) -> Result<TlsIden
 /// Reads all certificates in the PEM file at `path`. Fails if the file has none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
     let file_error = |message: String| {
-        let suggested_fix = "give a PEM file, which has a line -----BEGIN CERTIFICATE-----";
+        let suggested_fix = "use a readable PEM file that contains the line -----BEGIN CERTIFICATE-----";
         CliError::new(
             ExitKind::Failed,
             format!("the certificate file {} {message}", path.display()),
             suggested_fix,
         )
     };
-    let pem = fs::read(path).map_err(|error| file_error(format!("can't be read: {error}")))?;
+    let pem = fs::read(path).map_err(|error| file_error(format!("cannot be read: {error}")))?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(strip_bom(&pem)).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(file_error("has no certificate in PEM".to_owned())),
+        Ok(_) => Err(file_error("contains no PEM certificate".to_owned())),
         Err(error) => Err(file_error(format!("is damaged: {error}"))),
     }
 }
 
 fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, CliError> {
     let file_error = |message: String, fix: &str| {
-        CliError::new(ExitKind::Failed, format!("the key file {} {message}", path.display()), fix)
+        CliError::new(ExitKind::Failed, format!("the TLS private key file {} {message}", path.display()), fix)
     };
     let pem = fs::read(path).map_err(|error| {
-        file_error(format!("can't be read: {error}"), "name a file that the agent's user may read")
+        file_error(
+            format!("cannot be read: {error}"),
+            "check that the file exists and that the agent's user can read it",
+        )
     })?;
     if pem.windows(ENCRYPTED_KEY_MARKER.len()).any(|window| window == ENCRYPTED_KEY_MARKER) {
-        let suggested_fix = "write it without a passphrase: openssl pkey -in FILE -out NEW-FILE";
-        return Err(file_error("is encrypted".to_owned(), suggested_fix));
+        let suggested_fix = "remove the passphrase with: openssl pkey -in FILE -out NEW-FILE";
+        return Err(file_error("is protected by a passphrase".to_owned(), suggested_fix));
     }
     PrivateKeyDer::from_pem_slice(strip_bom(&pem)).map_err(|error| {
-        let suggested_fix = "give a PEM file, which has a line -----BEGIN PRIVATE KEY-----";
-        file_error(format!("is not a private key: {error}"), suggested_fix)
+        let suggested_fix = "use a PEM file that contains the line -----BEGIN PRIVATE KEY-----";
+        file_error(format!("contains no valid private key: {error}"), suggested_fix)
     })
 }
 

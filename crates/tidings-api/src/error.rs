@@ -68,8 +68,8 @@ impl From<io::Error> for CliError {
         }
         Self::new(
             ExitKind::Failed,
-            format!("the output can't be written: {error}"),
-            "look at what stdout is connected to",
+            format!("cannot write the output: {error}"),
+            "check the file or pipe that stdout is redirected to",
         )
     }
 }

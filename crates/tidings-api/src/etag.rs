@@ -53,7 +53,7 @@ impl FromStr for ETag {
         let etag = text.split_once(':').and_then(|(generation, version)| {
             Some(Self((Generation(generation.parse().ok()?), Version(version.parse().ok()?))))
         });
-        etag.ok_or("give GENERATION:VERSION, as `tidings get KEY -o json` prints them")
+        etag.ok_or("expected GENERATION:VERSION; `tidings get KEY -o json` prints both numbers")
     }
 }
 

@@ -30,33 +30,34 @@ impl fmt::Display for InstanceDefinitionError {
 
 impl From<LabelError> for InstanceDefinitionError {
     fn from(error: LabelError) -> Self {
-        let prefix = "the name of a service, or the ID of an instance, can't";
+        let prefix = "a service name or instance ID cannot";
         let message = match error {
             LabelError::Empty => format!("{prefix} be empty"),
-            LabelError::TooLong(len) => format!("{prefix} have {len} characters"),
-            LabelError::Character(character) => format!("{prefix} have {character:?}"),
+            LabelError::TooLong(len) => format!("{prefix} be {len} characters long"),
+            LabelError::Character(character) => format!("{prefix} contain {character:?}"),
         };
-        Self::new(message, "use 1 to 63 of a-z, 0-9 and -")
+        Self::new(message, "use 1 to 63 characters from a-z, 0-9 and -")
     }
 }
 
 impl From<InvalidRegistration> for InstanceDefinitionError {
     fn from(error: InvalidRegistration) -> Self {
         match error {
-            InvalidRegistration::NoPort => Self::new("0 is no port", "give 1 to 65535"),
+            InvalidRegistration::NoPort => Self::new("invalid port 0", "use a port from 1 to 65535"),
             InvalidRegistration::Nowhere(ip) => Self::new(
-                format!("no client can reach {ip}"),
-                "give the instance's own address, or :PORT for that of its node",
+                format!("{ip} is not an address that clients can connect to"),
+                "use the instance's own IP address, or write :PORT to use the node's IP address",
             ),
-            InvalidRegistration::NoWeight => {
-                Self::new("the weight is 0", "give 1 to 65535; maintenance takes an instance out of service")
-            }
+            InvalidRegistration::NoWeight => Self::new(
+                "an instance's weight cannot be 0",
+                "use a weight from 1 to 65535; to take an instance out of service, put it in maintenance",
+            ),
             InvalidRegistration::TooManyTags(count) => {
-                Self::new(format!("there are {count} tags"), "give 32 at most")
+                Self::new(format!("the instance has too many tags ({count})"), "use at most 32 tags")
             }
             InvalidRegistration::Text(text) => Self::new(
-                format!("{text:?} can't be a tag or a zone"),
-                "give text without control characters, 128 bytes at most, or 63 for a zone",
+                format!("invalid tag or zone {text:?}"),
+                "use text without control characters, of at most 128 bytes for a tag or 63 bytes for a zone",
             ),
         }
     }
@@ -80,8 +81,8 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), In
             ADDRESS_EXAMPLES
         };
         return Err(InstanceDefinitionError::new(
-            format!("{text:?} is a URL, and an address has no scheme"),
-            format!("give {suggestion}"),
+            format!("the instance's address must be HOST:PORT, but {text:?} is a URL"),
+            format!("use {suggestion}"),
         ));
     }
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
@@ -94,7 +95,7 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), In
     };
     if host.parse::<Ipv6Addr>().is_ok() {
         return Err(InstanceDefinitionError::new(
-            format!("{text:?} has an IPv6 address without brackets"),
+            format!("the IPv6 address in {text:?} must be in square brackets"),
             address_syntax_hint(text),
         ));
     }
@@ -114,8 +115,8 @@ pub fn parse_host_and_port(text: &str) -> Result<(Option<Host>, Option<u16>), In
             Ok((Some(Host::Hostname(host.to_owned())), port))
         }
         Err(_) => Err(InstanceDefinitionError::new(
-            format!("{host:?} is no host"),
-            format!("give {ADDRESS_EXAMPLES}"),
+            format!("{host:?} is not a valid host name or IP address"),
+            format!("use {ADDRESS_EXAMPLES}"),
         )),
     }
 }
@@ -129,7 +130,10 @@ pub fn parse_required_port(address: &str) -> Result<u16, InstanceDefinitionError
 pub fn missing_port_error(address: &str) -> InstanceDefinitionError {
     let address = address.trim();
     if address.is_empty() {
-        return InstanceDefinitionError::new("the port is missing", format!("give {ADDRESS_EXAMPLES}"));
+        return InstanceDefinitionError::new(
+            "the instance's port is missing",
+            format!("use {ADDRESS_EXAMPLES}"),
+        );
     }
     InstanceDefinitionError::new(format!("the address {address} has no port"), address_syntax_hint(address))
 }
@@ -137,17 +141,20 @@ pub fn missing_port_error(address: &str) -> InstanceDefinitionError {
 /// Suggests how to correct an address that lacks a port, or lacks the brackets around an IPv6 address.
 fn address_syntax_hint(text: &str) -> String {
     add_missing_ipv6_brackets(text).map_or_else(
-        || format!("give {ADDRESS_EXAMPLES}"),
-        |address| format!("give {address}, with brackets"),
+        || format!("use {ADDRESS_EXAMPLES}"),
+        |address| format!("use {address}, with the square brackets"),
     )
 }
 
 /// Examples of valid addresses, for error messages.
-const ADDRESS_EXAMPLES: &str = "10.0.0.7:8080, [::1]:8080, or :8080 for the node's own address";
+const ADDRESS_EXAMPLES: &str =
+    "an address such as 10.0.0.7:8080 or [::1]:8080, or just :8080 for the node's own IP address";
 
 pub fn parse_port(text: &str) -> Result<u16, InstanceDefinitionError> {
     let port = text.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| InstanceDefinitionError::new(format!("{text:?} is no port"), "give 1 to 65535"))
+    port.ok_or_else(|| {
+        InstanceDefinitionError::new(format!("invalid port {text:?}"), "use a port from 1 to 65535")
+    })
 }
 
 impl Host {
@@ -158,14 +165,20 @@ impl Host {
             Self::Ip(ip) => return Ok(ip),
             Self::Hostname(name) => name,
         };
-        let suggested_fix = "give a name that this machine finds, or an IP address";
+        let suggested_fix = "use a host name that this machine can resolve, or an IP address";
         let addresses = (name.as_str(), 0).to_socket_addrs();
         let addresses = addresses.map_err(|error| {
-            InstanceDefinitionError::new(format!("the host {name} is not found ({error})"), suggested_fix)
+            InstanceDefinitionError::new(
+                format!("cannot resolve the host name {name} ({error})"),
+                suggested_fix,
+            )
         })?;
         let preferred_ip = addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
         preferred_ip.ok_or_else(|| {
-            InstanceDefinitionError::new(format!("the host {name} has no address"), suggested_fix)
+            InstanceDefinitionError::new(
+                format!("the host name {name} resolves to no IP address"),
+                suggested_fix,
+            )
         })
     }
 }

@@ -124,6 +124,7 @@ pub struct InstanceBody {
     pub port: u16,
     pub tags: BTreeMap<String, String>,
     pub weight: u16,
+    /// The instance's own zone, or else the zone of its node.
     pub zone: Option<String>,
     /// The instance's health: `passing`, `failing` or `maintenance`.
     pub health: String,
@@ -182,7 +183,7 @@ pub struct InstanceName {
 impl fmt::Display for InstanceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { service, id, node } = self;
-        write!(f, "{service} {id} of {node}")
+        write!(f, "{service} (ID {id}) on {node}")
     }
 }
 
@@ -304,8 +305,8 @@ impl JsonSchema for ValueBody {
         json_schema!({
             "type": "object",
             "properties": {
-                "value": {"type": "string", "description": "The value, if it is text in UTF-8."},
-                "value_base64": {"type": "string", "description": "The value as base64, if it is not."},
+                "value": {"type": "string", "description": "The value, if it is valid UTF-8."},
+                "value_base64": {"type": "string", "description": "The value encoded as base64, if it is not valid UTF-8."},
             },
         })
     }
@@ -679,11 +680,11 @@ pub fn unhealthy_reasons(
         reasons.push(match unreachable_names.first() {
             Some(first_name) => {
                 format!(
-                    "{node_count} unreachable: {}; see why with `tidings why {first_name}`",
+                    "{node_count} unreachable ({}): run `tidings why {first_name}` to find out why",
                     format_truncated_list(unreachable_names, MAX_LISTED_UNREACHABLE_NODES)
                 )
             }
-            None => format!("{node_count} unreachable: see which with `tidings members`"),
+            None => format!("{node_count} unreachable: run `tidings members` to see which"),
         });
     }
     reasons

@@ -122,7 +122,7 @@ pub fn parse_loss_rate(text: &str) -> Result<f64, String> {
         None => text.parse(),
     };
     let rate = parsed.ok().filter(|rate| (0.0..=0.9).contains(rate));
-    rate.ok_or_else(|| "give a share from 0 to 0.9, or from 0% to 90%".to_owned())
+    rate.ok_or_else(|| "expected a fraction from 0 to 0.9, or a percentage from 0% to 90%".to_owned())
 }
 
 #[cfg(test)]

@@ -165,15 +165,21 @@ impl EvidenceBody {
             phrases.push(format!("last contact {:.1} s earlier", quiet_ms as f64 / 1_000.0));
         }
         match self.heard_through.as_deref() {
-            Some(witness) if witness == node => phrases.push("it answered".to_owned()),
-            Some(witness) => phrases.push(format!("{} had contact with it", escape_for_terminal(witness))),
+            Some(witness) if witness == node => {
+                phrases.push(format!("{} replied directly", escape_for_terminal(node)));
+            }
+            Some(witness) => phrases.push(format!(
+                "{} had contact with {}",
+                escape_for_terminal(witness),
+                escape_for_terminal(node)
+            )),
             None => {}
         }
         if verbose || phrases.is_empty() {
             phrases.extend(
                 self.cause
                     .as_deref()
-                    .map(|cause| format!("decided by {}", describe_unreachable_cause(cause))),
+                    .map(|cause| format!("detected by {}", describe_unreachable_cause(cause))),
             );
             phrases.extend(self.phi.map(|phi| format!("phi {phi:.1}")));
         }
@@ -182,10 +188,12 @@ impl EvidenceBody {
 }
 
 /// Converts the reason why a node was declared unreachable to the wording that users see. The JSON API and
-/// the metrics still say "unanswered attempts" where the manual says "failed probes".
+/// the metrics still say "unanswered attempts" for failed probes, and "silence" for missed heartbeats.
 pub fn describe_unreachable_cause(cause: &str) -> String {
     if cause == UnreachableCause::Attempts.to_string() {
         "failed probes".to_owned()
+    } else if cause == UnreachableCause::Silence.to_string() {
+        "missed heartbeats".to_owned()
     } else {
         escape_for_terminal(cause)
     }

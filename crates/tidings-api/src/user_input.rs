@@ -24,20 +24,22 @@ pub fn decode_text_file(bytes: Vec<u8>) -> Result<String, String> {
             .map(|pair| unit_from_bytes([pair[0], pair.get(1).copied().unwrap_or_default()]));
         char::decode_utf16(code_units)
             .collect::<Result<String, _>>()
-            .map_err(|_| "it is damaged UTF-16".to_owned())
+            .map_err(|_| "the file starts with a UTF-16 byte order mark but is not valid UTF-16".to_owned())
     };
     match bytes.as_slice() {
         [0xff, 0xfe, ..] => return decode_utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] => return decode_utf16(u16::from_be_bytes),
         _ if bytes.contains(&0) => {
-            return Err("it is UTF-16 without a mark, or not text: save it as UTF-8".to_owned());
+            return Err(
+                "the file is binary, or UTF-16 without a byte order mark: save it as UTF-8".to_owned()
+            );
         }
         _ => {}
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid_len = error.utf8_error().valid_up_to();
         let line_number = error.as_bytes()[..valid_len].iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line_number} is not UTF-8: save it as UTF-8")
+        format!("line {line_number} is not valid UTF-8: save the file as UTF-8")
     })
 }
 

@@ -131,7 +131,7 @@ impl<'a> Reader<'a> {
         let ip: IpAddr = match len {
             6 => self.read_array::<4>()?.into(),
             18 => self.read_array::<16>()?.into(),
-            _ => return Err(DecodeError::Malformed("an address of that length")),
+            _ => return Err(DecodeError::Malformed("invalid address length")),
         };
         Ok((ip, u16::from_be_bytes(self.read_array()?)).into())
     }
@@ -146,7 +146,7 @@ impl<'a> Reader<'a> {
         read_item: impl Fn(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
         let count =
-            usize::try_from(self.read_i32()?).map_err(|_| DecodeError::Malformed("a negative count"))?;
+            usize::try_from(self.read_i32()?).map_err(|_| DecodeError::Malformed("negative item count"))?;
         if count > self.0.len() / min_item_bytes {
             return Err(DecodeError::Truncated);
         }

@@ -196,6 +196,6 @@ fn decompress(compressed: &[u8], uncompressed_len: usize) -> Result<Vec<u8>, Dec
     let mut uncompressed = vec![0; uncompressed_len];
     match lz4_flex::block::decompress_into(compressed, &mut uncompressed) {
         Ok(written_len) if written_len == uncompressed_len => Ok(uncompressed),
-        _ => Err(DecodeError::Malformed("a frame that can't be decompressed")),
+        _ => Err(DecodeError::Malformed("cannot decompress a frame")),
     }
 }

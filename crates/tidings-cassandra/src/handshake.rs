@@ -74,10 +74,10 @@ impl Initiate {
     /// Fails if `prefix` is not the start of a Cassandra handshake.
     pub fn remaining_len(prefix: &[u8; Self::PREFIX_LEN]) -> Result<usize, DecodeError> {
         if !prefix.starts_with(&PROTOCOL_MAGIC) {
-            return Err(DecodeError::Malformed("no handshake"));
+            return Err(DecodeError::Malformed("not a Cassandra handshake"));
         }
         if ![6, 18].contains(&prefix[8]) {
-            return Err(DecodeError::Malformed("an address of that length"));
+            return Err(DecodeError::Malformed("invalid address length"));
         }
         Ok(usize::from(prefix[8]) + 4)
     }
@@ -105,17 +105,17 @@ impl Initiate {
         let (checked_bytes, checksum) = bytes.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let mut reader = Reader(checked_bytes);
         if reader.read_array()? != PROTOCOL_MAGIC {
-            return Err(DecodeError::Malformed("no handshake"));
+            return Err(DecodeError::Malformed("not a Cassandra handshake"));
         }
         let [highest, lowest, requested, flags] = reader.read_array()?;
         let framing = match flags & 0b1_0100 {
             0 => Framing::Unprotected,
             0b0_0100 => Framing::Lz4,
             0b1_0000 => Framing::Crc,
-            _ => return Err(DecodeError::Malformed("an unknown framing")),
+            _ => return Err(DecodeError::Malformed("unknown framing type")),
         };
         if flags & 0b1110_1000 != 0 {
-            return Err(DecodeError::Malformed("a connection for a stream of data"));
+            return Err(DecodeError::Malformed("streaming connections are not supported"));
         }
         let initiator_address = reader.read_address()?;
         if crc32(checked_bytes) != u32::from_be_bytes(*checksum) {
@@ -168,7 +168,7 @@ impl Accept {
     /// support.
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<Self, DecodeError> {
         let [0, 0, 0, highest, 0, 0, 0, version, checksum @ ..] = *bytes else {
-            return Err(DecodeError::Malformed("no answer to a handshake"));
+            return Err(DecodeError::Malformed("not a handshake reply"));
         };
         if crc32(&bytes[..8]) != u32::from_be_bytes(checksum) {
             return Err(DecodeError::Checksum);

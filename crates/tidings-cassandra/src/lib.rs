@@ -32,19 +32,19 @@ pub use compat::*;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends in the middle of a value.
-    #[error("the bytes end too early")]
+    #[error("the data is truncated")]
     Truncated,
     /// A checksum does not match the data, so the bytes were corrupted in transit.
-    #[error("the checksum is wrong")]
+    #[error("the checksum does not match the data")]
     Checksum,
     /// A message exceeds the size limit, or the size that its header declared.
-    #[error("a message is too long")]
+    #[error("a message exceeds its size limit")]
     TooLong,
     /// The input violates the format. The string describes the violation.
-    #[error("it breaks the format: {0}")]
+    #[error("malformed data: {0}")]
     Malformed(&'static str),
     /// The peer supports none of the messaging versions that an observer supports.
-    #[error("no common messaging version: the other side has {lowest} to {highest}")]
+    #[error("no common messaging version: the Cassandra node supports versions {lowest} to {highest}")]
     Version {
         /// The lowest messaging version that the peer supports.
         lowest: u8,

@@ -237,7 +237,11 @@ impl Body {
             VERB_SCHEMA_RESPONSE => Self::SchemaResponse(reader.read_array()?),
             _ => Self::Other { verb, payload: reader.read_bytes(payload.len())?.to_vec() },
         };
-        if reader.0.is_empty() { Ok(body) } else { Err(DecodeError::Malformed("bytes after the end")) }
+        if reader.0.is_empty() {
+            Ok(body)
+        } else {
+            Err(DecodeError::Malformed("unexpected bytes after the end of the message"))
+        }
     }
 
     fn encode(&self, messaging_version: u8) -> (u64, Vec<u8>) {

@@ -122,9 +122,9 @@ impl Check {
         let invalid_check = |reason: &str| RequestError::bad_request(format!("Invalid check: {reason}"));
         if ["script", "args", "scriptargs", "dockercontainerid"].iter().any(|name| fields.has_non_empty(name))
         {
-            let reason =
-                "scripts are disabled on this agent, since whoever reaches its port could run anything";
-            return Err(invalid_check(&format!("{reason}: use TTL, HTTP or TCP")));
+            let reason = "scripts are disabled on this agent, because anyone who can reach its Consul API \
+                 could run any command";
+            return Err(invalid_check(&format!("{reason}: use a TTL, HTTP or TCP check")));
         }
         let ttl = fields.take_duration("ttl")?;
         let interval = fields.take_duration("interval")?;
@@ -133,13 +133,16 @@ impl Check {
         let kind = match (ttl, url.is_empty(), tcp.is_empty()) {
             (Some(_), true, true) => CheckKind::Ttl,
             (None, false, true) => CheckKind::Http(parse_http_request(url, &mut fields)?),
-            (None, true, false) => {
-                CheckKind::Tcp(parse_host_port(&tcp).ok_or_else(|| invalid_check("TCP is no HOST:PORT"))?)
-            }
+            (None, true, false) => CheckKind::Tcp(
+                parse_host_port(&tcp)
+                    .ok_or_else(|| invalid_check("the TCP field must have the form HOST:PORT"))?,
+            ),
             (None, true, true) => {
-                return Err(invalid_check("give TTL, HTTP or TCP: this agent has no other checks"));
+                return Err(invalid_check(
+                    "Tidings supports only TTL, HTTP and TCP checks: set one of these fields",
+                ));
             }
-            _ => return Err(invalid_check("give one of TTL, HTTP and TCP")),
+            _ => return Err(invalid_check("set only one of the fields TTL, HTTP and TCP")),
         };
         let Some(interval) = ttl.or(interval) else {
             return Err(invalid_check(
@@ -262,7 +265,9 @@ impl fmt::Display for Check {
 fn parse_http_request(url: String, fields: &mut JsonFields) -> Result<HttpCheckRequest, RequestError> {
     let lowercase_url = url.to_ascii_lowercase();
     if !lowercase_url.starts_with("http://") && !lowercase_url.starts_with("https://") {
-        return Err(RequestError::bad_request("Invalid check: HTTP is no URL with http:// or https://"));
+        return Err(RequestError::bad_request(
+            "Invalid check: the HTTP field must be a URL that starts with http:// or https://",
+        ));
     }
     let method = Some(fields.take_string("method")?).filter(|method| !method.is_empty());
     let headers = fields.take_string_multimap("header")?;

@@ -37,7 +37,7 @@ impl JsonFields {
                 Ok(Self(object.into_iter().map(normalize_name).collect()))
             }
             Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-                Err(decode_error(&format!("{description} is no object, but {value}")))
+                Err(decode_error(&format!("{description} must be an object, not {value}")))
             }
         }
     }
@@ -53,7 +53,7 @@ impl JsonFields {
             None => Ok(String::new()),
             Some(Value::String(text)) => Ok(text),
             Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
-            Some(other) => Err(decode_error(&format!("{name} is no text, but {other}"))),
+            Some(other) => Err(decode_error(&format!("{name} must be a string, not {other}"))),
         }
     }
 
@@ -78,7 +78,7 @@ impl JsonFields {
         }
         text.trim()
             .parse()
-            .map_err(|_| decode_error(&format!("{name} is no number from 0 to 65535, but {text}")))
+            .map_err(|_| decode_error(&format!("{name} must be a number from 0 to 65535, not {text}")))
     }
 
     /// Removes the field `name` and parses it as a boolean. Returns `false` if the field is missing.
@@ -87,8 +87,7 @@ impl JsonFields {
         if text.is_empty() {
             return Ok(false);
         }
-        parse_go_bool(&text)
-            .ok_or_else(|| decode_error(&format!("{name} is neither true nor false, but {text}")))
+        parse_go_bool(&text).ok_or_else(|| decode_error(&format!("{name} must be true or false, not {text}")))
     }
 
     /// Removes the field `name` and parses it as a Go duration. Returns `None` if the field is missing, empty
@@ -102,8 +101,8 @@ impl JsonFields {
             Some(Value::String(text)) => parse_go_duration(&text),
             Some(_) => None,
         };
-        let duration =
-            duration.ok_or_else(|| decode_error(&format!("{name} is no duration as 10s or 1m30s")))?;
+        let duration = duration
+            .ok_or_else(|| decode_error(&format!("{name} must be a duration such as 10s or 1m30s")))?;
         Ok(Some(duration).filter(|duration| !duration.is_zero()))
     }
 
@@ -111,7 +110,7 @@ impl JsonFields {
         match self.take_non_null(name) {
             None => Ok(Vec::new()),
             Some(value) => serde_json::from_value(value)
-                .map_err(|error| decode_error(&format!("{name} is no list of texts: {error}"))),
+                .map_err(|error| decode_error(&format!("{name} must be a list of strings: {error}"))),
         }
     }
 
@@ -124,7 +123,7 @@ impl JsonFields {
             Some(Value::Object(object)) => {
                 Ok(object.into_iter().map(|(name, value)| (name, to_text(value))).collect())
             }
-            Some(other) => Err(decode_error(&format!("{name} is no object, but {other}"))),
+            Some(other) => Err(decode_error(&format!("{name} must be an object, not {other}"))),
         }
     }
 
@@ -135,13 +134,16 @@ impl JsonFields {
         name: &str,
     ) -> Result<BTreeMap<String, Vec<String>>, RequestError> {
         let Some(value) = self.take_non_null(name) else { return Ok(BTreeMap::new()) };
-        let Value::Object(object) = value else { return Err(decode_error(&format!("{name} is no object"))) };
+        let Value::Object(object) = value else {
+            return Err(decode_error(&format!("{name} must be an object")));
+        };
         let to_string_list = |value: Value| {
             if let Value::String(text) = value {
                 return Ok(vec![text]);
             }
-            serde_json::from_value(value)
-                .map_err(|error| decode_error(&format!("{name} has no list of texts: {error}")))
+            serde_json::from_value(value).map_err(|error| {
+                decode_error(&format!("each value in {name} must be a list of strings: {error}"))
+            })
         };
         object.into_iter().map(|(key, value)| Ok((key, to_string_list(value)?))).collect()
     }
@@ -156,14 +158,16 @@ impl JsonFields {
     /// fields.
     pub(crate) fn take_object_map(&mut self, name: &str) -> Result<Vec<(String, Self)>, RequestError> {
         let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
-        let Value::Object(object) = value else { return Err(decode_error(&format!("{name} is no object"))) };
+        let Value::Object(object) = value else {
+            return Err(decode_error(&format!("{name} must be an object")));
+        };
         object.into_iter().map(|(key, value)| Ok((key, Self::from_value(value, name)?))).collect()
     }
 
     /// Removes the field `name`, which must be a list of objects, and returns each object's fields.
     pub(crate) fn take_object_list(&mut self, name: &str) -> Result<Vec<Self>, RequestError> {
         let Some(value) = self.take_non_null(name) else { return Ok(Vec::new()) };
-        let Value::Array(items) = value else { return Err(decode_error(&format!("{name} is no list"))) };
+        let Value::Array(items) = value else { return Err(decode_error(&format!("{name} must be a list"))) };
         items.into_iter().map(|value| Self::from_value(value, name)).collect()
     }
 

@@ -200,7 +200,8 @@ impl ApiRequest {
 
 fn unknown_route_error(method: &str, path: &[String]) -> RequestError {
     let text = format!(
-        "this agent of Tidings has no {method} /v1/{}: it serves Consul's API of services",
+        "Tidings does not implement {method} /v1/{}: it supports only the service discovery part \
+         of Consul's API",
         path.join("/")
     );
     RequestError::new(404, text)
@@ -212,14 +213,20 @@ fn reject_unsupported_route(method: &str, segments: &[&str]) -> Result<(), Reque
     let is_read = method == "GET";
     let reason = match *segments {
         ["kv", ..] if !is_read => {
-            "Tidings has no store with one order of writes: keep configuration elsewhere".to_owned()
+            "Tidings does not support writes to Consul's KV store, because it has no strongly \
+             consistent storage: keep this data in another system"
+                .to_owned()
         }
         ["session", ..] if is_read => return Ok(()),
         ["session" | "txn", ..] => {
-            "Tidings has no locks, sessions and transactions, since no node leads".to_owned()
+            "Tidings does not support locks, sessions or transactions, because a Tidings cluster \
+             has no leader"
+                .to_owned()
         }
         ["catalog", "register" | "deregister"] => {
-            "only the agent of a node changes its services: use /v1/agent/service/ there".to_owned()
+            "Tidings does not support writing to the catalog directly: use /v1/agent/service/ on \
+             the agent of the node that runs the service"
+                .to_owned()
         }
         [
             feature @ ("acl" | "connect" | "config" | "discovery-chain" | "event" | "exported-services"
@@ -232,7 +239,7 @@ fn reject_unsupported_route(method: &str, segments: &[&str]) -> Result<(), Reque
             | "token"),
             ..,
         ] => {
-            format!("Tidings serves no {feature}")
+            format!("Tidings does not support Consul's `{feature}` API")
         }
         _ => return Ok(()),
     };

@@ -334,7 +334,8 @@ pub fn parse_check_service_id(body: &[u8]) -> Result<String, RequestError> {
     let id = JsonFields::from_body(body)?.take_string("serviceid")?;
     if id.is_empty() {
         return Err(RequestError::bad_request(
-            "Invalid check: give ServiceID: this agent only checks services",
+            "Invalid check: ServiceID is required, because Tidings supports only service checks, \
+             not node checks",
         ));
     }
     Ok(id)
@@ -494,10 +495,10 @@ mod tests {
             (r#"{"Name": "a", "Check": {"Interval": "5s"}}"#, "Invalid check"),
             (r#"{"Name": "a", "Check": {"Args": ["sh"], "Interval": "5s"}}"#, "scripts are disabled"),
             (r#"{"Name": "a", "Check": {"HTTP": "http://a/"}}"#, "Interval must be > 0"),
-            (r#"{"Name": "a", "Check": {"HTTP": "a/health", "Interval": "5s"}}"#, "no URL"),
-            (r#"{"Name": "a", "Check": {"TCP": "a", "Interval": "5s"}}"#, "no HOST:PORT"),
+            (r#"{"Name": "a", "Check": {"HTTP": "a/health", "Interval": "5s"}}"#, "must be a URL"),
+            (r#"{"Name": "a", "Check": {"TCP": "a", "Interval": "5s"}}"#, "form HOST:PORT"),
             (r#"{"Name": "a", "Check": {"TTL": "5s", "Status": "good"}}"#, "Status for checks must"),
-            (r#"{"Name": "a", "Port": 70000}"#, "port is no number"),
+            (r#"{"Name": "a", "Port": 70000}"#, "port must be a number"),
             (r#"{"Name": "a", "Kind": "connect-proxy"}"#, "Permission denied"),
             (r#"{"Name": "a", "Connect": {"SidecarService": {}}}"#, "Permission denied"),
         ] {

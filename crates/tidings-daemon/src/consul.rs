@@ -60,9 +60,16 @@ impl ConsulListener {
         let bind_result =
             Listeners::bind(&ApiAddress { tcp_address: Some(address), unix_socket: None }).await;
         let (listeners, api_address) = bind_result.map_err(|BindError { address, error }| {
-            let fix = "choose another address with --consul (port 0 takes a free one), or stop the process that uses this one, \
-                       perhaps an agent of Consul";
-            CliError::new(ExitKind::Failed, format!("Consul's API can't be served on {address}: {error}"), fix)
+            let fix = match error.kind() {
+                std::io::ErrorKind::AddrInUse => {
+                    "stop the process that uses this port (perhaps a Consul agent), or choose another \
+                     port with --consul"
+                }
+                std::io::ErrorKind::PermissionDenied => "choose a port of 1024 or above with --consul",
+                _ => "set --consul to a free port on one of this machine's IP addresses",
+            };
+            let message = format!("cannot bind {address} for the Consul API: {error}");
+            CliError::new(ExitKind::Failed, message, fix)
         })?;
         let datacenter = config.consul_datacenter.clone();
         let has_data_dir = config.data_dir.is_some();
@@ -91,14 +98,16 @@ impl ConsulListener {
         };
         if !has_data_dir {
             tracing::warn!(
-                "without a data directory, a restart forgets what Consul's clients registered. Those without heartbeats do not register \
-                 again: set data_dir"
+                "this agent has no data directory, so services registered through the Consul API \
+                 are lost when it restarts, and only clients that send TTL heartbeats register \
+                 again: set `data_dir`"
             );
         }
         if state.access_control().is_exposed_without_token(&api_address) {
             tracing::warn!(
-                "whoever reaches {api_address} can register services, and have this agent ask any address: ask for a token \
-                 (api_token_file), or serve on loopback alone (consul)"
+                "the Consul API at {api_address} requires no token, so anyone who can reach it \
+                 can register services and make this agent send health checks to any address: set \
+                 `api_token_file` to require a token, or set `consul` to a loopback address"
             );
         }
         let (node, registry, catalog) = state.node_registry_and_catalog();

@@ -54,26 +54,40 @@ impl DnsSockets {
     /// Opens a UDP and a TCP socket at `address`. Port 0 stands for any port that is free for both.
     pub fn bind(address: SocketAddr) -> Result<Self, CliError> {
         let bind_error = |error: io::Error| {
-            let fix = "choose another address with --dns, or stop the process that uses this one; ports below 1024 need rights";
-            CliError::new(ExitKind::Failed, format!("DNS can't be served on {address}: {error}"), fix)
+            let fix = match error.kind() {
+                io::ErrorKind::AddrInUse => {
+                    "stop the process that uses this port, or choose another with --dns"
+                }
+                io::ErrorKind::PermissionDenied => {
+                    "choose a port of 1024 or above with --dns, or give the agent CAP_NET_BIND_SERVICE"
+                }
+                _ => "set --dns to a free port on one of this machine's IP addresses",
+            };
+            CliError::new(ExitKind::Failed, format!("cannot bind {address} for DNS: {error}"), fix)
         };
         let mut retries = 0;
         loop {
             let udp = bind_udp(address).and_then(UdpSocket::from_std).map_err(bind_error)?;
-            let address = udp.local_addr().map_err(bind_error)?;
-            match bind_tcp(address).and_then(TcpListener::from_std) {
+            let bound_address = udp.local_addr().map_err(bind_error)?;
+            match bind_tcp(bound_address).and_then(TcpListener::from_std) {
                 Ok(tcp) => {
                     return Ok(Self {
                         udp_socket: DnsUdpSocket::new(udp).map_err(bind_error)?,
                         tcp_listener: tcp,
-                        address,
+                        address: bound_address,
                     });
                 }
-                Err(_) if retries < 32 && address.port() != 0 => retries += 1,
+                Err(_) if retries < max_bind_retries(address) => retries += 1,
                 Err(error) => return Err(bind_error(error)),
             }
         }
     }
+}
+
+/// Returns how often to bind `requested` again if the UDP port turns out to be taken for TCP. Retrying helps
+/// only with port 0, where each attempt gets a different port.
+fn max_bind_retries(requested: SocketAddr) -> u32 {
+    if requested.port() == 0 { 32 } else { 0 }
 }
 
 impl DnsServer {
@@ -81,7 +95,11 @@ impl DnsServer {
     pub(crate) async fn serve(self, sockets: DnsSockets) {
         let DnsSockets { udp_socket: udp, tcp_listener: tcp, address } = sockets;
         if !address.ip().is_loopback() {
-            tracing::warn!(%address, "everybody who reaches this address can look up all services and nodes");
+            tracing::warn!(
+                %address,
+                "the DNS server is not limited to loopback, so anyone who can reach its address can look \
+                 up all services and nodes"
+            );
         }
         let dns = Arc::new(self);
         // UDP and TCP are served concurrently, so that neither blocks the other.
@@ -96,7 +114,7 @@ impl DnsServer {
                 Ok(metadata) => metadata,
                 Err(error) => {
                     // The error refers to a response that was sent earlier. The socket still works.
-                    tracing::debug!(%error, "a question over UDP was lost");
+                    tracing::debug!(%error, "cannot receive a DNS query over UDP");
                     continue;
                 }
             };
@@ -147,7 +165,7 @@ impl DnsServer {
                     limiter.wait_for_evicted_to_close().await;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a connection for DNS was lost");
+                    tracing::debug!(%error, "cannot accept a DNS connection over TCP");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
@@ -172,5 +190,16 @@ impl DnsServer {
             timeout(TCP_IDLE_TIMEOUT, stream.write_all(&[&len.to_be_bytes(), response.as_slice()].concat()))
                 .await??;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_binding_only_if_any_port_will_do() {
+        let retries_for = |port: u16| max_bind_retries(SocketAddr::from(([127, 0, 0, 1], port)));
+        assert_eq!((retries_for(0), retries_for(8600)), (32, 0));
     }
 }

@@ -60,8 +60,8 @@ fn valid_handshakes_round_trip_and_corrupt_handshakes_are_rejected() {
     for (name, bytes) in captures_of_kinds(&["initiate"]) {
         let expected_error = match name {
             "hs_badcrc" => Some(DecodeError::Checksum),
-            "hs_badmagic" => Some(DecodeError::Malformed("no handshake")),
-            "hs_framing3" => Some(DecodeError::Malformed("an unknown framing")),
+            "hs_badmagic" => Some(DecodeError::Malformed("not a Cassandra handshake")),
+            "hs_framing3" => Some(DecodeError::Malformed("unknown framing type")),
             _ => None,
         };
         let decoded = Initiate::decode(&bytes);

@@ -8,7 +8,7 @@ use super::{Comparison, Expression, Operator};
 /// The maximum nesting depth of parentheses and `not`. This bounds the recursion of the parser and the
 /// evaluator.
 const MAX_DEPTH: usize = 32;
-const INCOMPLETE_COMPARISON_ERROR: &str = "a comparison is not complete";
+const INCOMPLETE_COMPARISON_ERROR: &str = "a comparison is incomplete";
 
 /// The result of a parsing step. The error is a message that describes the syntax error.
 type ParseResult<T> = Result<T, &'static str>;
@@ -25,7 +25,11 @@ pub(super) fn parse(text: &str) -> ParseResult<Expression> {
     let tokens = tokenize(text)?;
     let mut parser = Parser { tokens: &tokens };
     let expression = parser.parse_disjunction(0)?;
-    if parser.tokens.is_empty() { Ok(expression) } else { Err("something is left over") }
+    if parser.tokens.is_empty() {
+        Ok(expression)
+    } else {
+        Err("unexpected text after the end of the expression")
+    }
 }
 
 fn tokenize(text: &str) -> ParseResult<Vec<Token<'_>>> {
@@ -41,7 +45,7 @@ fn tokenize(text: &str) -> ParseResult<Vec<Token<'_>>> {
 
 /// Returns the token at the start of `text`, and its length in bytes.
 fn first_token(text: &str) -> ParseResult<(Token<'_>, usize)> {
-    const UNCLOSED_QUOTE_ERROR: &str = "a quote is not closed";
+    const UNCLOSED_QUOTE_ERROR: &str = "a closing quote is missing";
     if let Some(symbol) = ["==", "!=", "(", ")", "[", "]"].into_iter().find(|symbol| text.starts_with(symbol))
     {
         return Ok((Token::Symbol(symbol), symbol.len()));
@@ -136,7 +140,7 @@ impl Parser<'_> {
             let is_negated = self.consume_if("not");
             if self.consume_if("matches") {
                 return Err(
-                    "this agent has no regular expressions, and so no `matches`: use ==, in or contains",
+                    "Tidings does not support regular expressions (`matches`): use ==, in or contains",
                 );
             }
             self.expect("contains")?;

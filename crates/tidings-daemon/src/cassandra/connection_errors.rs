@@ -20,11 +20,12 @@ use crate::config::cassandra::CassandraConfig;
 const KNOWN_PARTITIONERS: [&str; 3] = ["Murmur3Partitioner", "RandomPartitioner", "ByteOrderedPartitioner"];
 /// How long to wait for a node's reply to a poll with one of the [`KNOWN_PARTITIONERS`].
 const DIAGNOSTIC_SYN_TIMEOUT: Duration = Duration::from_secs(2);
-const SUPPORTED_RELEASES_HINT: &str = "Tidings can only observe Cassandra 4.0 to 5.0";
+const SUPPORTED_RELEASES_HINT: &str =
+    "connect to a cluster that runs Cassandra 4.0 to 5.0; Tidings supports no other releases";
 
 pub(super) fn listen_error(cluster: &CassandraConfig, error: &io::Error) -> CliError {
     if matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable) {
-        let message = format!("this machine has no route to the first seed: {error}");
+        let message = format!("this machine has no route to the first Cassandra seed: {error}");
         return CliError::new(
             ExitKind::Failed,
             message,
@@ -33,13 +34,14 @@ pub(super) fn listen_error(cluster: &CassandraConfig, error: &io::Error) -> CliE
     }
     let listen_address = cluster.listen.map_or_else(|| "a free port".to_owned(), |listen| listen.to_string());
     let fix = format!(
-        "give a free port on an IP address of this machine with {}. Behind NAT, give the outside address with {}",
+        "set {} to a free port on one of this machine's IP addresses. Behind NAT, also set {} to \
+         the external address",
         cluster.setting_display_name("listen"),
         cluster.setting_display_name("advertise")
     );
     CliError::new(
         ExitKind::Failed,
-        format!("can't listen for the nodes' replies on {listen_address}: {error}"),
+        format!("cannot listen on {listen_address} for replies from Cassandra nodes: {error}"),
         fix,
     )
 }
@@ -48,26 +50,27 @@ pub(super) fn connect_error(cluster: &CassandraConfig, seed: SocketAddr, error: 
     let (message, fix) = match error {
         ConnectError::Io(error) if error.kind() == io::ErrorKind::AddrNotAvailable => (
             format!(
-                "{seed} can't be reached from the address in {}: {error}",
+                "cannot connect to the Cassandra seed {seed} from the address set in {}: {error}",
                 cluster.setting_display_name("listen")
             ),
-            "give an address of this machine",
+            "use one of this machine's own IP addresses",
         ),
         ConnectError::Io(error) => (
-            format!("{seed} can't be reached: {error}"),
-            "give a running node and its `storage_port`, which is 7000 unless its cassandra.yaml says otherwise",
+            format!("cannot connect to the Cassandra seed {seed}: {error}"),
+            "use the address of a running Cassandra node with its `storage_port` from \
+             cassandra.yaml (7000 by default)",
         ),
         ConnectError::ClosedDuringHandshake => (
-            format!("{seed} closed the connection without answering the handshake"),
+            format!("the Cassandra seed {seed} closed the connection during the handshake"),
             "check that this is the `storage_port` of an Apache Cassandra node whose `internode_encryption` is `none`. \
              Tidings supports neither internode TLS nor ScyllaDB, which has a protocol of its own",
         ),
         ConnectError::InvalidHandshake(error @ DecodeError::Version { .. }) => {
-            (format!("{seed} runs an unsupported release: {error}"), SUPPORTED_RELEASES_HINT)
+            (format!("{seed} runs an unsupported Cassandra release: {error}"), SUPPORTED_RELEASES_HINT)
         }
         ConnectError::InvalidHandshake(error) => (
-            format!("{seed} did not answer as Cassandra does: {error}"),
-            "give the node's internode port, which is `storage_port` in cassandra.yaml",
+            format!("{seed} did not reply with a Cassandra handshake: {error}"),
+            "use the node's internode port, which is `storage_port` in cassandra.yaml",
         ),
     };
     CliError::new(ExitKind::AgentUnreachable, message, fix)
@@ -76,7 +79,7 @@ pub(super) fn connect_error(cluster: &CassandraConfig, seed: SocketAddr, error: 
 /// Returns the error for a connection attempt to `seed` that has neither succeeded nor failed in time.
 pub(super) fn handshake_timeout_error(seed: SocketAddr) -> CliError {
     let fix = "check that the node is running, and that no firewall blocks its `storage_port`";
-    CliError::new(ExitKind::TimedOut, format!("{seed} did not answer the connection attempt"), fix)
+    CliError::new(ExitKind::TimedOut, format!("timed out connecting to the Cassandra seed {seed}"), fix)
 }
 
 /// Returns the error for a seed that completed the handshake, but whose reply never arrived at
@@ -87,14 +90,17 @@ pub(super) fn no_reply_error(
     reply_address: SocketAddr,
 ) -> CliError {
     let fix = format!(
-        "a node replies on a connection of its own, so let it connect to that address or choose another one with {}. \
-         Behind NAT, as in a container, forward a port and give its outside address with {}",
+        "allow inbound connections to the reply address, because Cassandra opens a new connection \
+         to reply, or choose another address with {}. Behind NAT, such as in a container, forward \
+         a port and set {} to the external address",
         cluster.setting_display_name("listen"),
         cluster.setting_display_name("advertise")
     );
     CliError::new(
         ExitKind::TimedOut,
-        format!("{seed} accepted the poll, but no reply arrived at {reply_address}"),
+        format!(
+            "the Cassandra seed {seed} accepted a gossip request, but no reply arrived at {reply_address}"
+        ),
         fix,
     )
 }
@@ -103,9 +109,9 @@ pub(super) fn no_reply_error(
 pub(super) fn member_list_timeout_error() -> CliError {
     CliError::new(
         ExitKind::TimedOut,
-        "a node answered, but its list of members did not arrive",
-        "the list takes about 5 kB for each node with 256 tokens, and Tidings reads up to 16 MiB. Check the node's log and \
-         the bandwidth to it",
+        "a Cassandra node replied, but its member list did not arrive in time",
+        "check the Cassandra node's log and the bandwidth to that node. The list takes about 5 kB \
+         per node with 256 tokens, and Tidings reads at most 16 MiB",
     )
 }
 
@@ -126,20 +132,26 @@ pub(super) async fn diagnose_ignored_syn(
         if class_name != cluster.partitioner
             && is_syn_answered(transport, node, message_id, &cluster.name, &class_name).await
         {
-            let message =
-                format!("the cluster of {node} does not use the partitioner {}", cluster.partitioner);
-            let fix = format!("give {short_name} with {}", cluster.setting_display_name("partitioner"));
+            let message = format!(
+                "the Cassandra cluster at {node} does not use the partitioner {}",
+                cluster.partitioner
+            );
+            let fix = format!("set {} to {short_name}", cluster.setting_display_name("partitioner"));
             return CliError::new(ExitKind::Failed, message, fix);
         }
     }
     let fix = format!(
-        "give the name that `nodetool describecluster` prints with {}; it is case-sensitive. A node also ignores gossip while \
-         it starts, after `nodetool disablegossip`, and if it is newer than Cassandra 5.0",
+        "set {} to the cluster name that `nodetool describecluster` prints (case-sensitive). If \
+         the name is correct, check whether the node is still starting, has gossip disabled \
+         (`nodetool disablegossip`), or is newer than Cassandra 5.0",
         cluster.setting_display_name("cluster")
     );
     CliError::new(
         ExitKind::Failed,
-        format!("{node} ignores gossip for the cluster {:?}", escape_for_terminal(&cluster.name)),
+        format!(
+            "the Cassandra node {node} ignores gossip for the cluster name {:?}",
+            escape_for_terminal(&cluster.name)
+        ),
         fix,
     )
 }

@@ -37,7 +37,7 @@ pub(super) fn publish_gauges(gauges: Vec<Gauge>) {
 pub(super) fn connected_gauge(is_connected: bool) -> Gauge {
     Gauge {
         name: "tidings_cassandra_connected",
-        help: "Whether any node of the Cassandra cluster answers this agent.",
+        help: "1 if at least one Cassandra node replies to this agent, otherwise 0.",
         samples: vec![(Vec::new(), f64::from(is_connected))],
     }
 }
@@ -72,16 +72,21 @@ pub(super) fn collect_gauges(observer: &Observer, now: Duration) -> Vec<Gauge> {
     let gauge = |name, help, samples| Gauge { name, help, samples };
     vec![
         connected_gauge(observer.is_connected()),
-        gauge("tidings_cassandra_up", "Whether a node of the Cassandra cluster is up.", up_samples),
+        gauge("tidings_cassandra_up", "1 if the Cassandra node is up, 0 if it is down.", up_samples),
         gauge(
             "tidings_cassandra_heartbeat_age_seconds",
-            "How long ago a node last showed that it runs.",
+            "Seconds since this agent last saw a sign of life, such as a new heartbeat, from the \
+             Cassandra node.",
             heartbeat_age_samples,
         ),
-        gauge("tidings_cassandra_behind", "How many other nodes a node has outdated state of.", lag_samples),
+        gauge(
+            "tidings_cassandra_behind",
+            "Number of other Cassandra nodes for which this Cassandra node holds outdated gossip state.",
+            lag_samples,
+        ),
         gauge(
             "tidings_cassandra_schema_versions",
-            "How many schema versions the live nodes have. It is normally 1.",
+            "Number of distinct schema versions among the Cassandra nodes that are up. Normally 1.",
             schema_versions.into_iter().collect(),
         ),
     ]

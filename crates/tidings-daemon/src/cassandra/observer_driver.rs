@@ -48,7 +48,7 @@ impl ObserverDriver {
     pub async fn connect(cluster: &CassandraConfig) -> Result<Self, CliError> {
         let ResolvedSeeds { addresses, errors } = seeds::resolve_all(&cluster.seeds).await;
         let Some(&first_seed) = addresses.first() else {
-            let fix = "give a name that this machine can resolve, or an IP address";
+            let fix = "use a host name that this machine can resolve, or an IP address";
             return Err(CliError::new(ExitKind::AgentUnreachable, errors.join("; "), fix));
         };
         let transport = bind_transport(cluster, first_seed)
@@ -200,7 +200,7 @@ impl ObserverDriver {
         } else {
             self.transport.close_outbound();
             if let Err(error) = self.update_source_address() {
-                tracing::debug!(%error, "found no local address that leads to the Cassandra seeds");
+                tracing::debug!(%error, "no local address has a route to the Cassandra seeds");
             }
         }
     }
@@ -307,13 +307,8 @@ mod tests {
         let bound_socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         bound_socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let refusing_config = mock_node::config_with_seed(bound_socket.local_addr().expect("an address"));
-        assert_connect_fails(
-            &refusing_config,
-            ExitKind::AgentUnreachable,
-            "can't be reached",
-            "storage_port",
-        )
-        .await;
+        assert_connect_fails(&refusing_config, ExitKind::AgentUnreachable, "cannot connect", "storage_port")
+            .await;
 
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let closing_config = mock_node::config_with_seed(listener.local_addr().expect("an address"));

@@ -58,7 +58,7 @@ async fn poll_cluster(cluster: &CassandraConfig, snapshot_sender: watch::Sender<
         match ObserverDriver::connect(cluster).await {
             Ok(driver) => break driver,
             Err(CliError::Message { message, fix, .. }) => {
-                let warning = format!("the Cassandra cluster can't be observed: {message}: {fix}");
+                let warning = format!("cannot observe the Cassandra cluster: {message}: {fix}");
                 snapshot_sender.send_modify(|view| view.warning = Some(warning));
             }
             Err(CliError::BrokenPipe) => {}
@@ -92,13 +92,15 @@ fn connection_warning(driver: &ObserverDriver, cluster: &CassandraConfig) -> Opt
     let seeds = format_truncated_list(&cluster.seeds.iter().map(ToString::to_string).collect::<Vec<_>>(), 3);
     if !driver.observer.is_connected() {
         Some(format!(
-            "no Cassandra node answers, so the instances of `{SERVICE_NAME}` are only the last known ones: check whether the \
-             cluster is running, and the network in both directions between this agent and {seeds}"
+            "no Cassandra node is replying, so the instances of the service `{SERVICE_NAME}` may \
+             be out of date: check that Cassandra is running, and that connections work in both \
+             directions between this agent and {seeds}"
         ))
     } else if driver.are_all_seeds_down() {
         Some(format!(
-            "every Cassandra seed is down or does not resolve ({seeds}). Other nodes answer, but this agent would not find \
-             them after a restart: add a running node to {}",
+            "every Cassandra seed ({seeds}) is down or cannot be resolved. Other Cassandra nodes \
+             still reply, but this agent would not find them after a restart: add a running node \
+             to {}",
             cluster.setting_display_name("seed")
         ))
     } else {
@@ -119,7 +121,7 @@ async fn publish_snapshots(
         let sync_error = sync_registrations(node, &snapshot.instances, &mut registered).await;
         let pending_error = set_service_discovery_pending(node, registered.is_empty()).await.err();
         let pending_error =
-            pending_error.map(|error| format!("the service `{SERVICE_NAME}` can't be updated: {error}"));
+            pending_error.map(|error| format!("cannot update the service `{SERVICE_NAME}`: {error}"));
         let warnings: Vec<_> = snapshot.warning.into_iter().chain(sync_error.or(pending_error)).collect();
         if warnings == reported_warnings {
             continue;
@@ -128,7 +130,7 @@ async fn publish_snapshots(
             tracing::warn!("{warning}");
         }
         if warnings.is_empty() {
-            tracing::info!("the Cassandra cluster is being observed normally again");
+            tracing::info!("observation of the Cassandra cluster is back to normal");
         }
         node.set_warnings(SERVICE_NAME, warnings.clone()).await?;
         reported_warnings = warnings;
@@ -172,8 +174,9 @@ async fn sync_registrations(
                 registered.insert(id.clone(), registration.clone());
             }
             Err(error) => {
-                first_error
-                    .get_or_insert_with(|| format!("the Cassandra node {id} can't be registered: {error}"));
+                first_error.get_or_insert_with(|| {
+                    format!("cannot register the Cassandra node {id} as a service instance: {error}")
+                });
             }
         }
     }
@@ -185,8 +188,9 @@ async fn sync_registrations(
                 registered.remove(&id);
             }
             Err(error) => {
-                first_error
-                    .get_or_insert_with(|| format!("the Cassandra node {id} can't be deregistered: {error}"));
+                first_error.get_or_insert_with(|| {
+                    format!("cannot deregister the service instance for the Cassandra node {id}: {error}")
+                });
             }
         }
     }

@@ -31,7 +31,7 @@ pub(super) async fn run_check(check: &Check) -> Option<(Status, String)> {
     match result {
         Ok(outcome) => Some(outcome),
         Err(error) if error.is_caused_by_agent => {
-            tracing::debug!(check = check.id, fault = %error, "the agent could not make a check");
+            tracing::debug!(check = check.id, fault = %error, "the agent could not run a Consul health check");
             None
         }
         Err(error) => Some((Status::Critical, error.to_string())),

@@ -228,7 +228,7 @@ impl ConsulApi {
                     check = check_id,
                     status,
                     output,
-                    "a check of an instance has another status"
+                    "a Consul health check changed status"
                 );
             }
             // The instance keeps only the beginning of a long output.
@@ -273,9 +273,10 @@ impl ConsulApi {
             Ok(()) => tracing::warn!(
                 service,
                 id,
-                "an instance is deregistered, since it was critical for as long as it may"
+                "deregistered a service instance because its health check was critical for longer \
+                 than DeregisterCriticalServiceAfter"
             ),
-            Err(error) => tracing::warn!(service, id, %error, "an instance can't be deregistered"),
+            Err(error) => tracing::warn!(service, id, %error, "cannot deregister a service instance"),
         }
     }
 }

@@ -40,8 +40,8 @@ impl ConsulApi {
         let (parts, body) = request.into_parts();
         let bad_request = |message: &str| request_error_response(RequestError::bad_request(message));
         let Some(path) = parts.uri.path().strip_prefix("/v1/") else {
-            let message =
-                "this is Consul's API of services, as an agent of Tidings serves it: ask below /v1/";
+            let message = "this port serves the Consul-compatible API of a Tidings agent: use a path that \
+                 starts with /v1/";
             return Err(request_error_response(RequestError::new(404, message)));
         };
         let decode_segment = |segment: &str| percent_decode_str(segment).decode_utf8().map(String::from);
@@ -49,7 +49,7 @@ impl ConsulApi {
             .split('/')
             .map(decode_segment)
             .collect::<Result<_, _>>()
-            .map_err(|_| bad_request("the path is not UTF-8"))?;
+            .map_err(|_| bad_request("the URL path is not valid UTF-8"))?;
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| bad_request(&error.body_text()))?
             .0;
@@ -57,7 +57,7 @@ impl ConsulApi {
         let body = body.map_err(|_| {
             request_error_response(RequestError::new(
                 413,
-                format!("the body has more than {MAX_BODY_BYTES} bytes"),
+                format!("the request body is larger than {MAX_BODY_BYTES} bytes"),
             ))
         })?;
         // HEAD is handled like GET, because the server strips the response body.
@@ -154,8 +154,10 @@ impl ConsulApi {
             return Ok(());
         };
         if directory.is_pending(&service) {
-            let message =
-                format!("the instances of {service} are not known yet. See why with `tidings status`");
+            let message = format!(
+                "the instances of service {service} are still being discovered. Run `tidings \
+                     status` for details"
+            );
             return Err(request_error_response(RequestError::new(500, message)));
         }
         Ok(())
@@ -181,7 +183,7 @@ impl ConsulApi {
 /// Builds the "No cluster leader" error, which Consul clients treat as a temporary failure.
 fn no_leader_response() -> Response {
     let message =
-        "No cluster leader: this node has not joined its cluster yet. See why with `tidings status`";
+        "No cluster leader: this node has not joined its cluster yet. Run `tidings status` to find out why";
     request_error_response(RequestError::new(500, message))
 }
 

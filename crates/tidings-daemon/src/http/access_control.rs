@@ -93,14 +93,14 @@ impl AccessControl {
         if self.token_hashes.is_empty() || connection_kind == ConnectionKind::UnixSocket || !needs_token {
             return Ok(());
         }
-        let fix = "send a token of this agent in the header Authorization: Bearer TOKEN; for the commands of `tidings`, name a file with \
-                   it by --api-token-file or TIDINGS_API_TOKEN_FILE";
+        let fix = "send one of the agent's API tokens in the header `Authorization: Bearer TOKEN`; on \
+             the command line, pass a token file with --api-token-file or TIDINGS_API_TOKEN_FILE";
         match bearer_token(headers) {
             Some(token) if self.is_valid_token(token) => Ok(()),
             Some(_) => {
-                Err(Problem::new(ProblemKind::InvalidToken, "the token is not valid for this agent", fix))
+                Err(Problem::new(ProblemKind::InvalidToken, "the API token is not valid for this agent", fix))
             }
-            None => Err(Problem::new(ProblemKind::MissingToken, "this agent requires a token", fix)),
+            None => Err(Problem::new(ProblemKind::MissingToken, "this agent requires an API token", fix)),
         }
     }
 
@@ -144,16 +144,20 @@ impl AccessControl {
     /// Returns warnings for the operator if the API at `api_address` is exposed without a token, or the
     /// certificate has expired.
     pub(crate) fn warnings(&self, api_address: &ApiAddress) -> Vec<String> {
-        let exposure_warning = api_address.tcp_address.filter(|_| self.is_exposed_without_token(api_address)).map(|address| {
-            format!(
-                "whoever reaches {address} can read and write: ask for a token (api_token_file), or serve on loopback alone (api)"
-            )
-        });
+        let exposure_warning =
+            api_address.tcp_address.filter(|_| self.is_exposed_without_token(api_address)).map(|address| {
+                format!(
+                    "the API at {address} requires no token, so anyone who can reach it can read and \
+                 write: set `api_token_file` to require a token, or set `api` to a loopback \
+                 address"
+                )
+            });
         let expiry_warning = self.certificate.as_ref().and_then(|(file, identity)| {
             let expired_at = identity.expires_at.filter(|expired_at| *expired_at <= SystemTime::now())?;
             let expired_at = humantime::format_rfc3339_seconds(expired_at);
             Some(format!(
-                "the certificate {} has expired at {expired_at}: renew the file, and send the agent SIGHUP",
+                "the API's TLS certificate {} expired at {expired_at}: replace the file, then \
+                 send the agent SIGHUP to reload it",
                 file.display()
             ))
         });
@@ -185,7 +189,9 @@ fn warn_if_readable_by_others(file: &Path) {
     let Ok(metadata) = fs::metadata(file) else { return };
     if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
         let file = file.display();
-        tracing::warn!("other users of this machine may read {file}: forbid it by chmod 600 {file}");
+        tracing::warn!(
+            "{file} contains a secret, but other users of this machine can access it: run `chmod 600 {file}`"
+        );
     }
 }
 
@@ -286,7 +292,7 @@ mod tests {
             AccessControl { token_hashes: Vec::new(), ..access_with_scope(TokenScope::Writes) };
         assert!(
             without_tokens.warnings(&api_address("0.0.0.0:8435"))[0]
-                .starts_with("whoever reaches 0.0.0.0:8435 can")
+                .starts_with("the API at 0.0.0.0:8435 requires no token")
         );
         assert_eq!(without_tokens.warnings(&api_address("127.0.0.1:8435")), [""; 0]);
         assert_eq!(access_with_scope(TokenScope::Writes).warnings(&api_address("0.0.0.0:8435")), [""; 0]);

@@ -39,7 +39,8 @@ fn lost_log_lines_warning() -> Option<String> {
     let dropped_lines = crate::log::dropped_line_count();
     (dropped_lines > 0).then(|| {
         format!(
-            "{dropped_lines} lines of the log were lost, since nobody read them: look at what takes the agent's stderr"
+            "{dropped_lines} log lines were dropped because the agent's stderr was not read fast \
+             enough: check the program that collects the agent's log"
         )
     })
 }
@@ -66,7 +67,7 @@ pub(super) async fn list_keys(
             Problem::new(
                 ProblemKind::BadRequest,
                 error.body_text(),
-                "ask with ?owner=NODE, ?prefix=TEXT or ?live=true, with & between several, or without",
+                "use only the query parameters `owner=NODE`, `prefix=TEXT` and `live=true`",
             )
         })?;
     let nodes = match filter.owner {

@@ -72,8 +72,11 @@ pub(super) fn check_host_and_origin<B>(
     {
         return Err(Problem::new(
             ProblemKind::HostNotAllowed,
-            format!("this agent does not serve the host {host}"),
-            format!("ask by an IP address, or start the agent with --api-host {}", host.host()),
+            format!("this agent does not accept requests addressed to the host name {host}"),
+            format!(
+                "connect by IP address, or allow the host name by starting the agent with --api-host {}",
+                host.host()
+            ),
         ));
     }
     let Some(origin) = headers.get(header::ORIGIN).filter(|_| !is_safe_method) else { return Ok(()) };
@@ -88,8 +91,9 @@ pub(super) fn check_host_and_origin<B>(
     }
     Err(Problem::new(
         ProblemKind::CrossOriginWrite,
-        "a web page of another site asked for this",
-        "write with a program, from a page that is served under the agent's own name, or allow the page's host by --api-host",
+        "the agent refuses write requests from web pages on other sites (cross-origin requests)",
+        "send the request from outside a browser, or allow the page's host name by starting the \
+         agent with --api-host HOST",
     ))
 }
 
@@ -97,7 +101,11 @@ pub(super) fn check_host_and_origin<B>(
 /// Returns `None` for an HTTP/1.0 request without that header.
 fn request_host(uri: &Uri, headers: &HeaderMap, version: Version) -> Result<Option<Authority>, Problem> {
     let bad_request = |detail| {
-        Problem::new(ProblemKind::BadRequest, detail, "send one header Host with the agent's address")
+        Problem::new(
+            ProblemKind::BadRequest,
+            detail,
+            "send exactly one Host header, containing the agent's address",
+        )
     };
     if let Some(authority) = uri.authority() {
         return Ok(Some(authority.clone()));
@@ -106,9 +114,9 @@ fn request_host(uri: &Uri, headers: &HeaderMap, version: Version) -> Result<Opti
     let host = match (hosts.next(), hosts.next()) {
         (None, _) if version <= Version::HTTP_10 => return Ok(None),
         (Some(host), None) => host.to_str().ok().and_then(|host| host.parse::<Authority>().ok()),
-        _ => return Err(bad_request("the request has no header Host, or more than one")),
+        _ => return Err(bad_request("the request has no Host header, or more than one")),
     };
-    host.map(Some).ok_or_else(|| bad_request("the header Host is no host"))
+    host.map(Some).ok_or_else(|| bad_request("the Host header is not a valid host name or address"))
 }
 
 /// Returns whether `host` is an IP address, `localhost`, or one of `allowed_hosts`.

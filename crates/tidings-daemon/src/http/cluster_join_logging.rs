@@ -29,13 +29,13 @@ pub(crate) async fn log_join_progress(state: Arc<AppState>) {
             let reason = if status.warnings.is_empty() && status.joining {
                 "it is still fetching the cluster's state".to_owned()
             } else if status.warnings.is_empty() {
-                "no seed has answered".to_owned()
+                "no seed has replied".to_owned()
             } else {
                 status.warnings.join("; ")
             };
             tracing::warn!(
                 waited_s = started_at.elapsed().as_secs(),
-                "the node has not joined its cluster: {reason}"
+                "this node has not joined its cluster yet: {reason}"
             );
             next_warning_after += started_at.elapsed().min(Duration::from_secs(600));
         }

@@ -67,7 +67,7 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
     let method = request.method();
     let path = request.uri().path();
     if connection_kind == ConnectionKind::PlaintextRemote && state.access_control().tls_config().is_some() {
-        let message = "this agent serves HTTPS, and plain HTTP only to its own machine: ask https://";
+        let message = "this agent accepts plain HTTP only from its own machine: use an https:// URL";
         return (StatusCode::BAD_REQUEST, message).into_response();
     }
     let authorization = auth_middleware::check_host_and_origin(

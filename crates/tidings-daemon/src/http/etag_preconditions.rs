@@ -31,8 +31,12 @@ enum ETagList {
 /// header.
 fn split_header_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Vec<&'a str>, Problem> {
     let bad_request = |_| {
-        let fix = "send the ETag of a GET as it came, or * for any";
-        Problem::new(ProblemKind::BadRequest, format!("the header {name} is no text"), fix)
+        let fix = "send the ETag exactly as a GET request returned it, or * to match any version";
+        Problem::new(
+            ProblemKind::BadRequest,
+            format!("the {name} header contains characters that are not printable ASCII"),
+            fix,
+        )
     };
     let values = headers.get_all(name).iter().map(|value| value.to_str().map_err(bad_request));
     let values = values.collect::<Result<Vec<_>, _>>()?;

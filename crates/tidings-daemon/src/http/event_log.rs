@@ -120,7 +120,7 @@ impl EventLog {
                     last_seq_sender.send_replace(seq);
                 }
                 Notice::Gap { missed } => {
-                    tracing::warn!(missed, "events were missed: the agent is overloaded");
+                    tracing::warn!(missed, "the agent is overloaded and skipped some cluster events");
                 }
             }
         }

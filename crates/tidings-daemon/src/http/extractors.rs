@@ -53,8 +53,8 @@ impl KeyPath {
         let owner = percent_decode(owner)?;
         let key = percent_decode(key)?;
         if key.is_empty() {
-            let fix = "give a key of 1 to 256 bytes";
-            return Err(Problem::new(ProblemKind::InvalidKey, "the key is empty", fix));
+            let fix = "use a key name of 1 to 256 bytes";
+            return Err(Problem::new(ProblemKind::InvalidKey, "the key name is empty", fix));
         }
         Ok(Self { owner, key })
     }
@@ -111,7 +111,11 @@ fn percent_decode(text: &str) -> Result<String, Problem> {
 }
 
 fn invalid_utf8_problem() -> Problem {
-    Problem::new(ProblemKind::BadRequest, "the path is not UTF-8", "escape the bytes of UTF-8 text with %XX")
+    Problem::new(
+        ProblemKind::BadRequest,
+        "the URL path is not valid UTF-8",
+        "encode the path as UTF-8 before percent-encoding it",
+    )
 }
 
 #[cfg(test)]

@@ -40,13 +40,18 @@ pub(super) async fn drain_instance(
     PathParams((service, id)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Json<DrainResultBody>, Problem> {
-    let bad_request =
-        |detail| Problem::new(ProblemKind::BadRequest, detail, "say it as ?wait=10s: an hour at most");
+    let bad_request = |detail| {
+        Problem::new(
+            ProblemKind::BadRequest,
+            detail,
+            "set `wait` to a duration of at most 1h, for example 10s; draining takes no other parameters",
+        )
+    };
     let Query(DrainParams { wait }) = Query::<DrainParams>::try_from_uri(&expand_bare_query_flags(&uri))
         .map_err(|error| bad_request(error.body_text()))?;
     let wait = wait.unwrap_or(DEFAULT_CONFIRMATION_WAIT);
     if wait > MAX_BLOCKING_WAIT {
-        return Err(bad_request("answers are waited for no longer than an hour".to_owned()));
+        return Err(bad_request("the wait time exceeds the maximum of one hour".to_owned()));
     }
     let service = parse_label(&service)?;
     let id = parse_label(&id)?;

@@ -33,7 +33,11 @@ impl ForceParams {
         let parsed =
             Query::<Self>::try_from_uri(&expand_bare_query_flags(uri)).map(|Query(Self { force })| force);
         parsed.map_err(|error| {
-            Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?force=true, or without")
+            Problem::new(
+                ProblemKind::BadRequest,
+                error.body_text(),
+                "use only the query parameter `force=true`",
+            )
         })
     }
 }
@@ -53,8 +57,8 @@ pub(super) async fn install_encryption_keys(
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
     state.authorize_keyring_change(connection_kind)?;
     let bytes = to_bytes(body, MAX_KEY_FILE_BYTES).await.map_err(|_| {
-        let detail = format!("the keys did not arrive whole, or have more than {MAX_KEY_FILE_BYTES} bytes");
-        Problem::new(ProblemKind::TooLarge, detail, "send the text of a key file")
+        let detail = format!("the request body is incomplete or larger than {MAX_KEY_FILE_BYTES} bytes");
+        Problem::new(ProblemKind::TooLarge, detail, "send the contents of a key file as the request body")
     })?;
     state.node.install_keys(String::from_utf8_lossy(&bytes)).await?;
     member_keyrings(&state).await.map(Json)
@@ -107,13 +111,19 @@ impl AppState {
     fn authorize_keyring_change(&self, connection_kind: ConnectionKind) -> Result<(), Problem> {
         let access = self.access_control();
         if connection_kind == ConnectionKind::PlaintextRemote {
-            let fix = "ask on the agent's own machine, over HTTPS, or over the Unix socket";
-            return Err(Problem::new(ProblemKind::WriteRefused, "keys don't travel over plain HTTP", fix));
+            let fix = "send the request over HTTPS, or from the agent's own machine";
+            return Err(Problem::new(
+                ProblemKind::WriteRefused,
+                "encryption keys cannot be changed from another machine over plain HTTP",
+                fix,
+            ));
         }
         if connection_kind != ConnectionKind::UnixSocket && access.is_exposed_without_token(&self.api_address)
         {
-            let fix = "ask for a token (api_token_file), or use the Unix socket";
-            let detail = "other machines can use this API without a token, so it changes no keys";
+            let fix = "set `api_token_file` on the agent to require a token, or connect through the \
+                 agent's Unix socket";
+            let detail = "the agent refuses to change encryption keys, because other machines can use its \
+                 API without a token";
             return Err(Problem::new(ProblemKind::WriteRefused, detail, fix));
         }
         Ok(())

@@ -44,13 +44,13 @@ pub(super) async fn get_key(
 ) -> Result<Response, Problem> {
     let params = Query::<ReadParams>::try_from_uri(&expand_bare_query_flags(&uri));
     let Query(params) = params.map_err(|error| {
-        let fix = "ask with ?wait=30s (500ms, 1m), ?raw=true, both with & between them, or neither";
+        let fix = "use only the query parameters `wait=DURATION` (for example 30s) and `raw=true`";
         Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
     })?;
     let wait = params.wait.unwrap_or_default();
     if wait > MAX_BLOCKING_WAIT {
-        let detail = "a change is waited for no longer than an hour";
-        return Err(Problem::new(ProblemKind::BadRequest, detail, "ask with ?wait=1h or less"));
+        let detail = "the wait time exceeds the maximum of one hour";
+        return Err(Problem::new(ProblemKind::BadRequest, detail, "use a wait time of 1h or less"));
     }
     let owner =
         if key_path.is_owned_by(state.node.name()) { state.node.name().as_str() } else { &key_path.owner };

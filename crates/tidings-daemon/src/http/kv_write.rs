@@ -86,8 +86,8 @@ pub(super) async fn read_body(body: Body) -> Result<Bytes, Problem> {
     to_bytes(body, MAX_BODY_BYTES).await.map_err(|_| {
         Problem::new(
             ProblemKind::TooLarge,
-            format!("the body did not arrive whole, or has more than {MAX_BODY_BYTES} bytes"),
-            format!("send {} bytes at most", Value::MAX_LEN),
+            format!("the request body is incomplete or larger than {MAX_BODY_BYTES} bytes"),
+            format!("send a complete body of at most {} bytes", Value::MAX_LEN),
         )
     })
 }
@@ -99,10 +99,10 @@ pub(super) async fn delete_key(
     options: WriteOptions,
 ) -> Result<WriteResponse, Problem> {
     if options.lifetime != Lifetime::default() {
-        let fix = "leave ttl and ephemeral out: they are for values";
+        let fix = "remove `ttl` and `ephemeral` from the request";
         return Err(Problem::new(
             ProblemKind::BadRequest,
-            "a deleted key has no time to live".to_owned(),
+            "`ttl` and `ephemeral` apply only when setting a key, not when deleting it".to_owned(),
             fix,
         ));
     }
@@ -139,9 +139,10 @@ impl AppState {
             }
             Ok(RequestOutcome::NotAllowed) => Err(Problem::new(
                 ProblemKind::WriteRefused,
-                format!("{owner} does not allow other nodes to change {key:?}"),
+                format!("node {owner} does not allow other nodes to change its key {key:?}"),
                 format!(
-                    "start the agent of {owner} with --allow-requests {key}, or write the key on its machine"
+                    "write the key through the agent on {owner}, or restart that agent with \
+                     --allow-requests {key}"
                 ),
             )),
             Ok(RequestOutcome::Absent) | Err(Error::Write(WriteError::Absent { .. })) => {
@@ -149,25 +150,34 @@ impl AppState {
             }
             Ok(RequestOutcome::Refused(reason)) => Err(Problem::new(
                 ProblemKind::WriteRefused,
-                format!("{owner} refused the write: {reason}"),
-                format!("see its health with `tidings status` on the machine of {owner}"),
+                format!("node {owner} refused the change request: {reason}"),
+                format!("run `tidings status` on {owner} to check that node's health"),
             )),
             Ok(RequestOutcome::Conflict(current)) => {
                 let detail = match current {
-                    None => format!("{owner} has no {key:?}, and another version was expected"),
+                    None => format!(
+                        "the conditional write expected an existing version of the key {key:?}, \
+                         but node {owner} has no such key"
+                    ),
                     Some(revision)
                         if preconditions.single_expected_revision() == Some(Some(ABSENT_REVISION)) =>
                     {
-                        format!("{owner} has {key:?} already, at {}", ETag(revision))
+                        format!(
+                            "the key {key:?} already exists on node {owner}, at version {}",
+                            ETag(revision)
+                        )
                     }
                     Some(revision) => {
                         format!(
-                            "{key:?} of {owner} is at {}, and not at the version that was expected",
+                            "the key {key:?} on node {owner} is at version {}, which is not the \
+                             version that the conditional write expected",
                             ETag(revision)
                         )
                     }
                 };
-                let fix = format!("see its present version with `tidings get {owner} {key} -o json`");
+                let fix = format!(
+                    "read the current version with `tidings get {owner} {key} -o json`, then try again"
+                );
                 Err(Problem::new(ProblemKind::RevisionConflict, detail, fix))
             }
             Err(Error::Name(_) | Error::Request(RequestError::UnknownOwner { .. })) => {
@@ -215,14 +225,14 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
         let Query(WriteParams { wait, ttl, ephemeral }) =
             Query::try_from_uri(&expand_bare_query_flags(&parts.uri)).map_err(|error| {
-                let fix =
-                    "say it as ?wait=10s, ?ttl=30s (500ms, 1h) or ?ephemeral=true, with & between several";
+                let fix = "use only the query parameters `wait=DURATION`, `ttl=DURATION` (for example \
+                     30s) and `ephemeral=true`";
                 bad_request(error.body_text(), fix)
             })?;
         if wait.is_some_and(|wait| wait > MAX_BLOCKING_WAIT) {
             return Err(bad_request(
-                "an answer is waited for no longer than an hour".to_owned(),
-                "ask with ?wait=1h or less",
+                "the wait time exceeds the maximum of one hour".to_owned(),
+                "use a wait time of 1h or less",
             ));
         }
         let preconditions = Preconditions::from_headers(&parts.headers)?;

@@ -35,7 +35,7 @@ pub(super) async fn list_members(
             Problem::new(
                 ProblemKind::BadRequest,
                 error.body_text(),
-                "ask with ?all=true, ?all=false or neither",
+                "use only the query parameter `all`, set to true or false",
             )
         })?;
     let known_members = state.build_member_bodies().await?.into_iter().map(KnownOrForgottenMember::Known);

@@ -96,11 +96,12 @@ impl MemoryBudget {
             }
         };
         timeout(RESERVE_TIMEOUT, reservation).await.map_err(|_| {
-            let detail = "the memory for large responses is in use by clients that read slowly";
+            let detail = "the agent has no memory to spare for this large response, because other clients \
+                 are reading their responses slowly";
             Problem::new(
                 ProblemKind::Overloaded,
                 detail,
-                "try again, request less data, or ask another agent",
+                "try again later, request less data, or use another agent",
             )
         })
     }

@@ -131,42 +131,52 @@ fn add_membership_metrics(
         format_label("cluster", &status.cluster),
         format_label("version", env!("CARGO_PKG_VERSION")),
     ];
-    writer.add_family("tidings_info", MetricType::Gauge, "The agent's node.", [(info_labels.join(","), 1.0)]);
+    writer.add_family(
+        "tidings_info",
+        MetricType::Gauge,
+        "Always 1. The labels give the node name, the cluster name and the Tidings version.",
+        [(info_labels.join(","), 1.0)],
+    );
     let members = [("live", status.live), ("unreachable", status.unreachable), ("departed", status.departed)];
     writer.add_family(
         "tidings_members",
         MetricType::Gauge,
-        "Nodes by their state, this one included.",
+        "Number of nodes in each state as seen by this agent, including its own node.",
         members.map(|(state, count)| (format_label("state", state), to_f64(count as u64))),
     );
     writer.add_gauge(
         "tidings_members_silent",
-        "Suspected nodes: they are live, and answer no node.",
+        "Number of suspected nodes, which have stopped replying but still count as live.",
         to_f64(status.silent as u64),
     );
     writer.add_gauge(
         "tidings_joined",
-        "Whether the node has joined its cluster.",
+        "1 if this node has joined its cluster, otherwise 0.",
         bool_to_f64(status.joined),
     );
     writer.add_gauge(
         "tidings_converged",
-        "Whether the last exchanges found no missing updates.",
+        "1 if the latest gossip exchanges found no updates that this node is missing, otherwise 0.",
         bool_to_f64(status.converged),
     );
     writer.add_gauge(
         "tidings_lag_seconds",
-        "For how long the node may lack updates that others have: some seconds are usual.",
+        "Seconds for which this node may have been missing updates that other nodes have. A few \
+         seconds is normal.",
         status.lag.as_secs_f64(),
     );
     let reason_count =
         tidings_api::json_bodies::unhealthy_reasons(&status.warnings, status.unreachable, &[]).len();
     writer.add_gauge(
         "tidings_reasons",
-        "How many things are wrong, according to the status.",
+        "Number of problems that `tidings status` reports for this node.",
         to_f64(reason_count as u64),
     );
-    writer.add_gauge("tidings_keys", "Keys of all nodes.", to_f64(key_count));
+    writer.add_gauge(
+        "tidings_keys",
+        "Number of keys that this agent knows of, across all nodes.",
+        to_f64(key_count),
+    );
     let unreachable_counts = change_counts.counts_by_cause("unreachable");
     let count_for_cause =
         |cause: UnreachableCause| unreachable_counts.get(&cause.to_string()).copied().unwrap_or_default();
@@ -175,12 +185,16 @@ fn add_membership_metrics(
     writer.add_family(
         "tidings_convictions",
         MetricType::Counter,
-        "Nodes that were declared unreachable.",
+        "Number of times this agent declared a node unreachable, by cause.",
         conviction_samples,
     );
     for (name, change_kind, help) in [
-        ("tidings_returns", "returned", "Nodes that were live again after that."),
-        ("tidings_departures", "departed", "Nodes that left."),
+        ("tidings_returns", "returned", "Number of times an unreachable node became live again."),
+        (
+            "tidings_departures",
+            "departed",
+            "Number of times a node departed, that is, left the cluster gracefully.",
+        ),
     ] {
         writer.add_counter(name, help, to_f64(change_counts.counts_by_cause(change_kind).values().sum()));
     }
@@ -192,7 +206,7 @@ fn add_service_metrics(writer: &mut MetricsWriter, healths: Vec<(Label, Label, H
         let labels = [format_label("service", service.as_str()), format_label("id", id.as_str())];
         (labels.join(","), f64::from(u8::from(health == Health::Failing)))
     };
-    let help = "Whether an instance of this node fails.";
+    let help = "1 if the service instance registered on this node is failing, otherwise 0.";
     writer.add_family("tidings_service_failing", MetricType::Gauge, help, healths.into_iter().map(to_sample));
 }
 
@@ -209,18 +223,29 @@ fn add_cassandra_metrics(writer: &mut MetricsWriter) {
 }
 
 fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &AppState) {
-    writer.add_counter("tidings_rounds", "Rounds of gossip since the agent started.", to_f64(status.rounds));
+    writer.add_counter(
+        "tidings_rounds",
+        "Number of gossip rounds (periodic exchanges with other nodes) since the agent started.",
+        to_f64(status.rounds),
+    );
     writer.add_counter(
         "tidings_repairs",
-        "How often missing updates were fetched between the rounds.",
+        "Number of times this node fetched missing updates without waiting for its next periodic \
+         gossip exchange.",
         to_f64(status.repairs),
     );
     type TrafficField = fn(&Traffic) -> u64;
     let traffic_metrics: [(&str, &str, TrafficField); 4] = [
-        ("tidings_datagrams", "Datagrams of gossip.", |traffic| traffic.datagrams),
-        ("tidings_datagram_bytes", "Bytes in these datagrams.", |traffic| traffic.datagram_bytes),
-        ("tidings_streams", "Streams of gossip, over TCP.", |traffic| traffic.streams),
-        ("tidings_stream_bytes", "Bytes in these streams.", |traffic| traffic.stream_bytes),
+        ("tidings_datagrams", "Number of UDP gossip datagrams, sent or received.", |traffic| {
+            traffic.datagrams
+        }),
+        ("tidings_datagram_bytes", "Bytes of gossip in UDP datagrams, sent or received.", |traffic| {
+            traffic.datagram_bytes
+        }),
+        ("tidings_streams", "Number of TCP gossip streams, sent or received.", |traffic| traffic.streams),
+        ("tidings_stream_bytes", "Bytes of gossip in TCP streams, sent or received.", |traffic| {
+            traffic.stream_bytes
+        }),
     ];
     for (name, help, read_field) in traffic_metrics {
         let traffic_by_direction = [("sent", &status.sent), ("received", &status.received)];
@@ -235,29 +260,30 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
     writer.add_family(
         "tidings_dropped",
         MetricType::Counter,
-        "Datagrams, or parts of them, that were refused.",
+        "Number of incoming gossip datagrams, or parts of datagrams, that were rejected, by reason.",
         dropped,
     );
     writer.add_gauge(
         "tidings_streams_blocked",
-        "Addresses to which no TCP connection works: large values arrive in pieces.",
+        "Number of gossip addresses that this node cannot connect to over TCP. Large values from \
+         these addresses arrive in pieces over UDP.",
         to_f64(status.blocked_streams.len() as u64),
     );
     let is_failing = matches!(status.disk, DiskHealth::Failing | DiskHealth::Damaged);
     writer.add_gauge(
         "tidings_disk_ok",
-        "Whether the data directory is well.",
+        "0 if the data directory is failing or damaged, otherwise 1.",
         f64::from(u8::from(!is_failing)),
     );
     let active_reader_count = state.max_watchers - state.watcher_permits.available_permits();
     writer.add_gauge(
         "tidings_event_readers",
-        "Clients that read /v1/events.",
+        "Number of open event streams, topic subscriptions and blocking queries.",
         to_f64(active_reader_count as u64),
     );
     writer.add_gauge(
         "tidings_event_readers_max",
-        "How many there can be.",
+        "Maximum number of event streams, topic subscriptions and blocking queries that can be open at once.",
         to_f64(state.max_watchers as u64),
     );
 }
@@ -265,27 +291,35 @@ fn add_activity_metrics(writer: &mut MetricsWriter, status: &Status, state: &App
 /// Adds the process's use of CPU, memory and file descriptors, as far as the operating system reports it.
 fn add_process_metrics(writer: &mut MetricsWriter) {
     let cpu_seconds = ProcessTime::now().as_duration().as_secs_f64();
-    writer.add_counter("process_cpu_seconds", "Processor time.", cpu_seconds);
+    writer.add_counter("process_cpu_seconds", "CPU time used by the agent process, in seconds.", cpu_seconds);
     let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let resident_pages =
         statm.split(' ').nth(1).and_then(|resident_pages| resident_pages.parse::<u64>().ok());
     if let Some(resident_pages) = resident_pages {
         let bytes = resident_pages * rustix::param::page_size() as u64;
-        writer.add_gauge("process_resident_memory_bytes", "Memory.", to_f64(bytes));
+        writer.add_gauge(
+            "process_resident_memory_bytes",
+            "Resident memory of the agent process, in bytes.",
+            to_f64(bytes),
+        );
     }
     if let Ok(fd_entries) = fs::read_dir("/proc/self/fd") {
         // Reading the directory uses one descriptor, which is not counted.
         let open_fds = fd_entries.count().saturating_sub(1);
-        writer.add_gauge("process_open_fds", "Open files and connections.", to_f64(open_fds as u64));
+        writer.add_gauge(
+            "process_open_fds",
+            "Number of open file descriptors, including sockets.",
+            to_f64(open_fds as u64),
+        );
     }
     writer.add_counter(
         "tidings_log_lines_lost",
-        "Lines of the log that nobody read.",
+        "Number of log lines dropped because stderr was not read fast enough.",
         to_f64(crate::log::dropped_line_count()),
     );
     writer.add_gauge(
         "process_max_fds",
-        "How many there can be.",
+        "Maximum number of open file descriptors.",
         to_f64(crate::limits::open_file_limit() as u64),
     );
 }

@@ -23,7 +23,7 @@ impl AppState {
             closest_match(name, members.iter().map(|member| member.name.as_str())),
             "tidings members",
         );
-        Problem::new(ProblemKind::NoSuchNode, format!("no node {name:?} is known"), fix)
+        Problem::new(ProblemKind::NoSuchNode, format!("unknown node {name:?}"), fix)
     }
 
     /// Builds the error response for a key that the known node `owner` does not have.
@@ -35,7 +35,7 @@ impl AppState {
             if owner == local_name { String::new() } else { format!(", as far as {local_name} knows") };
         let suggestion = closest_match(key, entries.keys().map(|key| key.as_str()));
         let fix = format_suggestion(suggestion, &format!("tidings state {owner}"));
-        Problem::new(ProblemKind::NoSuchKey, format!("{owner} has no key {key:?}{owner_qualifier}"), fix)
+        Problem::new(ProblemKind::NoSuchKey, format!("node {owner} has no key {key:?}{owner_qualifier}"), fix)
     }
 
     /// Builds the error response for a service that no node has registered.
@@ -45,7 +45,7 @@ impl AppState {
             closest_match(name.as_str(), instances.iter().map(|instance| instance.service.as_str())),
             "tidings services",
         );
-        Problem::new(ProblemKind::NoSuchService, format!("no service {name} is registered"), fix)
+        Problem::new(ProblemKind::NoSuchService, format!("no service named {name} is registered"), fix)
     }
 }
 
@@ -55,23 +55,23 @@ pub(super) fn no_live_instance_problem(
     filter: &InstanceFilter,
     directory: &Directory,
 ) -> Problem {
-    let mut fix = format!("see why with `tidings services {service}`");
+    let mut fix = format!("run `tidings services {service}` to see the state of each instance");
     let filter_description = if let ZonePreference::Zone(requested_zone) = &filter.zone_preference {
         let instances = directory.instances().iter().filter(|instance| instance.service == *service);
         let zones: BTreeSet<_> = instances.filter_map(|instance| directory.instance_zone(instance)).collect();
         if zones.is_empty() {
-            "leave the zone out: its instances have none".clone_into(&mut fix);
+            "omit the zone, because no instance of this service has one".clone_into(&mut fix);
         } else if !zones.contains(requested_zone.as_str()) {
             fix = format!(
-                "its instances are in {}",
+                "choose a zone in which the service has instances: {}",
                 format_truncated_list(&Vec::from_iter(zones), MAX_LISTED_ZONES)
             );
         }
-        format!(" in the zone {requested_zone:?}")
+        format!(" in zone {requested_zone:?}")
     } else if *filter == InstanceFilter::default() {
         String::new()
     } else {
-        " that was asked for".to_owned()
+        " that matches the tag and node filters".to_owned()
     };
     Problem::new(
         ProblemKind::NoLiveInstance,
@@ -84,7 +84,7 @@ pub(super) fn no_live_instance_problem(
 /// one, and names the `command` that lists all valid names.
 fn format_suggestion(suggestion: Option<&str>, command: &str) -> String {
     match suggestion {
-        Some(suggestion) => format!("did you mean {suggestion}? `{command}` lists all"),
-        None => format!("see what there is with `{command}`"),
+        Some(suggestion) => format!("did you mean {suggestion}? Run `{command}` for the full list"),
+        None => format!("run `{command}` to list the existing names"),
     }
 }

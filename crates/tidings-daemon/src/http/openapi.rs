@@ -27,8 +27,10 @@ pub(super) async fn get_document() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], OPENAPI_JSON.as_str())
 }
 
-const API_DESCRIPTION: &str = "The HTTP API of a Tidings agent. `@self` is the agent's own node, as a name and as an owner. A key may \
-                     contain `/`, in a path also as `%2F`. Later releases can add fields and types of problems.";
+const API_DESCRIPTION: &str = "The HTTP API of a Tidings agent. Wherever a node name is expected, \
+     `@self` stands for the agent's own node. A key name may contain `/`, which a path can give either \
+     literally or as `%2F`. Later releases may add JSON fields and error types, so clients should \
+     tolerate unknown ones.";
 
 /// Builds the operations of the OpenAPI document, and collects the schemas that they refer to.
 struct DocumentBuilder {
@@ -74,7 +76,8 @@ fn build_document(routes: &[Route]) -> Value {
             "securitySchemes": {"token": {
                 "type": "http",
                 "scheme": "bearer",
-                "description": "A token of the agent. Its settings require one for all requests, for writes, or for none.",
+                "description": "One of the agent's API tokens. Depending on the agent's settings, a token is \
+                     required for all requests, only for writes, or not at all.",
             }},
         },
     })
@@ -83,7 +86,7 @@ fn build_document(routes: &[Route]) -> Value {
 /// Builds the OpenAPI example for one kind of error response, with placeholders for the detail and the
 /// suggested fix.
 fn problem_example(kind: ProblemKind) -> Value {
-    let body = kind.to_body("what is so".to_owned(), "what to do about it".to_owned());
+    let body = kind.to_body("what went wrong".to_owned(), "how to fix it".to_owned());
     json!({"summary": body.title, "value": body})
 }
 
@@ -124,19 +127,25 @@ impl DocumentBuilder {
             }
         }
         if route.supports_preconditions && route.method != "get" {
-            parameters
-                .push(header_parameter("If-Match", "Writes only if the key has this `ETag`. `*` is any."));
-            parameters.push(header_parameter("If-None-Match", "`*` writes only if the key does not exist."));
+            parameters.push(header_parameter(
+                "If-Match",
+                "Performs the write only if the key's current `ETag` matches. `*` matches any \
+                     existing key.",
+            ));
+            parameters.push(header_parameter(
+                "If-None-Match",
+                "With `*`, performs the write only if the key does not exist.",
+            ));
         } else if route.supports_preconditions {
             parameters.push(header_parameter(
                 "If-None-Match",
-                "The `ETag` that the client has. The answer is 304 if nothing changed.",
+                "The `ETag` of an earlier response. If the data has not changed since, the status is 304.",
             ));
         }
         if route.response_bodies.iter().any(|body| body.media_type == EVENT_STREAM_MEDIA_TYPE) {
             parameters.push(header_parameter(
                 "Last-Event-ID",
-                "The last id that the client received. The stream continues after it.",
+                "The ID of the last event that the client received. The stream resumes after that event.",
             ));
         }
         parameters
@@ -159,7 +168,7 @@ impl DocumentBuilder {
         }
         let mut responses = Map::from_iter([("200".to_owned(), ok_response)]);
         if route.supports_preconditions && route.method == "get" {
-            responses.insert("304".to_owned(), json!({"description": "Not changed"}));
+            responses.insert("304".to_owned(), json!({"description": "Not modified"}));
         }
         let mut by_status = BTreeMap::<_, Vec<ProblemKind>>::new();
         for kind in ProblemKind::kinds_returned_by_agent()

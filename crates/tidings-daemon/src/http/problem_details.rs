@@ -87,39 +87,43 @@ impl ProblemKind {
     /// title.
     pub(super) fn status_name_and_title(self) -> (StatusCode, &'static str, &'static str) {
         match self {
-            Self::BadRequest => (StatusCode::BAD_REQUEST, "bad-request", "Not understood"),
-            Self::HostNotAllowed => (StatusCode::MISDIRECTED_REQUEST, "foreign-host", "Not this host"),
-            Self::CrossOriginWrite => (StatusCode::FORBIDDEN, "foreign-site", "Asked from another site"),
-            Self::MissingToken => (StatusCode::UNAUTHORIZED, "no-token", "No token"),
-            Self::InvalidToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Not a token of this agent"),
+            Self::BadRequest => (StatusCode::BAD_REQUEST, "bad-request", "Bad request"),
+            Self::HostNotAllowed => {
+                (StatusCode::MISDIRECTED_REQUEST, "foreign-host", "Host name not allowed")
+            }
+            Self::CrossOriginWrite => (StatusCode::FORBIDDEN, "foreign-site", "Cross-origin write refused"),
+            Self::MissingToken => (StatusCode::UNAUTHORIZED, "no-token", "API token required"),
+            Self::InvalidToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Invalid API token"),
             Self::NoSuchRoute => (StatusCode::NOT_FOUND, "no-such-route", "No such route"),
             Self::MethodNotAllowed => {
-                (StatusCode::METHOD_NOT_ALLOWED, "no-such-method", "No such method here")
+                (StatusCode::METHOD_NOT_ALLOWED, "no-such-method", "Method not allowed")
             }
             Self::NoSuchNode => (StatusCode::NOT_FOUND, "no-such-node", "No such node"),
             Self::NoSuchKey => (StatusCode::NOT_FOUND, "no-such-key", "No such key"),
-            Self::InvalidKey => (StatusCode::BAD_REQUEST, "bad-key", "Not a key that can be written"),
-            Self::InvalidService => {
-                (StatusCode::BAD_REQUEST, "bad-service", "Not a service that can be registered")
-            }
+            Self::InvalidKey => (StatusCode::BAD_REQUEST, "bad-key", "Invalid key"),
+            Self::InvalidService => (StatusCode::BAD_REQUEST, "bad-service", "Invalid service definition"),
             Self::NoSuchService => (StatusCode::NOT_FOUND, "no-such-service", "No such service"),
             Self::NoLiveInstance => (StatusCode::SERVICE_UNAVAILABLE, "none-live", "No live instance"),
-            Self::WriteRefused => (StatusCode::FORBIDDEN, "refused", "Refused by the owner"),
-            Self::RevisionConflict => (StatusCode::PRECONDITION_FAILED, "conflict", "Another version"),
-            Self::OwnerTimeout => (StatusCode::GATEWAY_TIMEOUT, "no-answer", "No answer of the owner"),
-            Self::QueryExpired => (StatusCode::GONE, "query-over", "Too late"),
-            Self::NodeStillLive => (StatusCode::CONFLICT, "still-live", "Not gone"),
-            Self::WouldLockOutNodes => (StatusCode::CONFLICT, "locked-out", "Would lock nodes out"),
-            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
+            Self::WriteRefused => (StatusCode::FORBIDDEN, "refused", "Write refused"),
+            Self::RevisionConflict => (StatusCode::PRECONDITION_FAILED, "conflict", "Version conflict"),
+            Self::OwnerTimeout => (StatusCode::GATEWAY_TIMEOUT, "no-answer", "No reply from the node"),
+            Self::QueryExpired => (StatusCode::GONE, "query-over", "Query expired"),
+            Self::NodeStillLive => (StatusCode::CONFLICT, "still-live", "Node is still live"),
+            Self::WouldLockOutNodes => {
+                (StatusCode::CONFLICT, "locked-out", "Encryption key change would lock out nodes")
+            }
+            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large"),
             Self::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timed out"),
-            Self::InsufficientStorage => (StatusCode::INSUFFICIENT_STORAGE, "no-room", "No room"),
+            Self::InsufficientStorage => {
+                (StatusCode::INSUFFICIENT_STORAGE, "no-room", "Insufficient storage")
+            }
             Self::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "too-fast", "Too many writes"),
-            Self::NodeLeaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Leaving"),
-            Self::NotJoined => (StatusCode::SERVICE_UNAVAILABLE, "alone", "Alone"),
-            Self::NodeStopped => (StatusCode::SERVICE_UNAVAILABLE, "stopped", "Stopped"),
-            Self::AgentStarting => (StatusCode::SERVICE_UNAVAILABLE, "starting", "Not started yet"),
-            Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Too many readers"),
-            Self::InvalidState => (StatusCode::CONFLICT, "not-now", "Not possible now"),
+            Self::NodeLeaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Node is leaving"),
+            Self::NotJoined => (StatusCode::SERVICE_UNAVAILABLE, "alone", "Node has not joined"),
+            Self::NodeStopped => (StatusCode::SERVICE_UNAVAILABLE, "stopped", "Node has stopped"),
+            Self::AgentStarting => (StatusCode::SERVICE_UNAVAILABLE, "starting", "Agent is starting"),
+            Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Agent is overloaded"),
+            Self::InvalidState => (StatusCode::CONFLICT, "not-now", "Not possible in the current state"),
         }
     }
 }
@@ -148,20 +152,27 @@ impl Problem {
     /// Creates the error response for a request that cannot be served because the node is leaving the
     /// cluster.
     pub(crate) fn node_leaving() -> Self {
-        Self::new(ProblemKind::NodeLeaving, "the node is leaving the cluster", "ask another agent")
+        Self::new(
+            ProblemKind::NodeLeaving,
+            "this node is leaving the cluster",
+            "send the request to another agent",
+        )
     }
 
     /// Creates the error response for a node that has not joined its cluster yet.
     pub(crate) fn not_joined() -> Self {
-        let fix = "see why with `tidings status`";
-        Self::new(ProblemKind::NotJoined, "the node has not joined its cluster yet", fix)
+        let fix = "run `tidings status` to find out why";
+        Self::new(ProblemKind::NotJoined, "this node has not joined its cluster yet", fix)
     }
 
     /// Creates the error response for a client that would exceed the limit on event streams and blocking
     /// queries.
     pub(crate) fn too_many_watchers(max_readers: usize) -> Self {
-        let fix = "ask another agent, or allow this one more open files";
-        let detail = format!("{max_readers} clients read events here, and more can't");
+        let fix = "use another agent, or raise this agent's open file limit (ulimit -n)";
+        let detail = format!(
+            "this agent has reached its limit of {max_readers} event streams, topic subscriptions \
+             and blocking queries"
+        );
         Self { retry_after: Some(Duration::from_secs(9)), ..Self::new(ProblemKind::Overloaded, detail, fix) }
     }
 
@@ -251,16 +262,16 @@ impl From<Error> for Problem {
 /// `tidings` library cannot suggest a fix.
 fn suggested_command(error: &Error) -> Option<&'static str> {
     if let Error::UnknownKey { .. } = error {
-        Some("see which there are with `tidings keyring list`")
+        Some("run `tidings keyring list` to see the installed encryption keys")
     } else if let Error::NoKeys = error {
-        Some("start the agent with --key-file FILE")
+        Some("enable encryption by starting the agent with --key-file FILE")
     } else if let Error::Stopped = error {
-        Some("start the agent again")
+        Some("restart the agent")
     } else if let Error::Disk(message) = error {
         Some(if is_disk_full_error(message) {
-            "make room on the disk of the data directory, and write again"
+            "free some space on the disk that holds the data directory, then repeat the write"
         } else {
-            "mend the disk of the data directory or its file system, and write again"
+            "repair the disk or file system that holds the data directory, then repeat the write"
         })
     } else {
         None
@@ -279,12 +290,13 @@ fn is_disk_full_error(message: &str) -> bool {
 fn explain_node_removal_error(cause: &RemoveError) -> Option<(String, String)> {
     match cause {
         RemoveError::Unknown { .. } => None,
-        RemoveError::Myself { node } => {
-            Some((format!("{node} is the node that was asked"), "let it leave by `tidings leave`".to_owned()))
-        }
+        RemoveError::Myself { node } => Some((
+            format!("cannot remove {node}, because it is this agent's own node"),
+            "run `tidings leave` to take this node out of the cluster".to_owned(),
+        )),
         RemoveError::Live { node } => {
-            let fix = format!("stop its agent first, by `tidings leave` on the machine of {node}");
-            Some((format!("{node} is live, and would join again at once"), fix))
+            let fix = format!("run `tidings leave` on {node} to stop its agent first");
+            Some((format!("cannot remove {node}, because it is live and would rejoin immediately"), fix))
         }
     }
 }
@@ -312,7 +324,7 @@ fn classify_write_error(cause: &WriteError) -> ProblemKind {
 }
 
 /// The suggested fix for an invalid key. It is also the fallback for errors that have no fix of their own.
-const INVALID_KEY_HINT: &str = "use a key of 1 to 256 bytes without control characters";
+const INVALID_KEY_HINT: &str = "use a key name of 1 to 256 bytes without control characters";
 
 impl From<NotReadyError> for Problem {
     fn from(not_ready: NotReadyError) -> Self {
@@ -321,13 +333,14 @@ impl From<NotReadyError> for Problem {
             // join.
             NotReadyError::NotJoined => Self::new(
                 ProblemKind::AgentStarting,
-                "the node has not joined its cluster yet, and can't know what the others have",
-                "see why with `tidings status`, or ask another agent",
+                "this node has not joined its cluster yet, so it cannot look up the services of other nodes",
+                "run `tidings status` to find out why, or use another agent",
             ),
             NotReadyError::ServiceDiscoveryPending(service) => Self::new(
                 ProblemKind::AgentStarting,
-                format!("the instances of {service} are not known yet"),
-                "see why with `tidings status` on the agent that observes the service",
+                format!("the instances of service {service} are still being discovered"),
+                "try again shortly, or run `tidings status` on the agent that discovers this \
+                 service's instances",
             ),
             NotReadyError::NodeFailed(error) => error.into(),
         }
@@ -347,10 +360,10 @@ mod tests {
         expect![[r#"
             {
               "type": "urn:tidings:problem:leaving",
-              "title": "Leaving",
+              "title": "Node is leaving",
               "status": 503,
-              "detail": "the node is leaving the cluster",
-              "fix": "ask another agent"
+              "detail": "this node is leaving the cluster",
+              "fix": "send the request to another agent"
             }"#]]
         .assert_eq(&serde_json::to_string_pretty(&body).expect("plain data"));
     }
@@ -368,7 +381,7 @@ mod tests {
         let status_and_hint = |error_code: i32| {
             let error = std::io::Error::from_raw_os_error(error_code).to_string();
             let (status, body) = Problem::from(Error::Disk(error)).into_body();
-            (status.as_u16(), body.fix.contains("make room"))
+            (status.as_u16(), body.fix.contains("free some space"))
         };
         let [disk_full, read_only] = [Errno::NOSPC, Errno::ROFS].map(Errno::raw_os_error);
         assert_eq!([status_and_hint(disk_full), status_and_hint(read_only)], [(507, true), (507, false)]);

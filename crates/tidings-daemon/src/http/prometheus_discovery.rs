@@ -13,7 +13,7 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidings::services::{ClientKind, Health, Instance, Label, LookupError};
+use tidings::services::{ClientKind, Directory, Health, Instance, Label, LookupError};
 use tidings::{Member, MemberState};
 
 use crate::http::app_state::AppState;
@@ -41,27 +41,25 @@ struct DiscoveryParams {
 
 impl DiscoveryParams {
     fn from_uri(uri: &Uri) -> Result<Self, Problem> {
-        let bad_request = |detail: String| {
-            Problem::new(
-                ProblemKind::BadRequest,
-                detail,
-                "ask with ?service=NAME, and with &tag=KEY=VALUE or &live=true",
-            )
-        };
+        let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
+        let usage_hint = "use the query parameters `service=NAME`, `tag=KEY=VALUE` and `live=true`";
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&expand_bare_query_flags(uri))
-            .map_err(|error| bad_request(error.body_text()))?;
+            .map_err(|error| bad_request(error.body_text(), usage_hint))?;
         let mut params = Self::default();
         for (name, value) in pairs {
             let value = value.trim();
-            let invalid_value = || bad_request(format!("{name} can't be {value:?}"));
+            let invalid_value = |fix: &str| bad_request(format!("invalid value {value:?} for `{name}`"), fix);
             match name.as_str() {
                 _ if value.is_empty() => {}
-                "service" => params.service = Some(Label::new(value).map_err(|_| invalid_value())?),
+                "service" => {
+                    let fix = "use a service name of 1 to 63 characters from a-z, 0-9 and -";
+                    params.service = Some(Label::new(value).map_err(|_| invalid_value(fix))?);
+                }
                 "tag" => {
                     let (key, value) = value.split_once('=').unwrap_or((value, ""));
                     params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
                 }
-                "live" => params.live_only = value.parse().map_err(|_| invalid_value())?,
+                "live" => params.live_only = value.parse().map_err(|_| invalid_value("use true or false"))?,
                 // Scrape configurations and proxies add parameters of their own.
                 _ => {}
             }
@@ -86,13 +84,16 @@ pub(super) async fn list_targets(
     let directory = state.catalog.ready_directory().await?;
     let client_kind = if params.live_only { ClientKind::Balancer } else { ClientKind::Monitor };
     match directory.lookup(client_kind, Some(service), |instance| instance.has_tags(&params.tags)) {
-        Ok(instances) => Ok(Json(instances.into_iter().map(instance_target_group).collect())),
+        Ok(instances) => {
+            let groups = instances.into_iter().map(|instance| instance_target_group(&directory, instance));
+            Ok(Json(groups.collect()))
+        }
         Err(LookupError::Unknown) => Err(NotReadyError::from_directory(&directory, Some(service)).into()),
         Err(_) => Ok(Json(Vec::new())),
     }
 }
 
-fn instance_target_group(instance: &Instance) -> TargetGroup {
+fn instance_target_group(directory: &Directory, instance: &Instance) -> TargetGroup {
     let tag_to_label = |(key, value): (&String, &String)| {
         (
             format!("tag_{}", key.replace(|character: char| !character.is_ascii_alphanumeric(), "_")),
@@ -112,7 +113,7 @@ fn instance_target_group(instance: &Instance) -> TargetGroup {
         ("health".to_owned(), health.to_owned()),
         ("live".to_owned(), instance.is_live.to_string()),
     ]);
-    labels.extend(instance.zone.clone().map(|zone| ("zone".to_owned(), zone)));
+    labels.extend(directory.instance_zone(instance).map(|zone| ("zone".to_owned(), zone.to_owned())));
     TargetGroup { targets: [instance.address.to_string()], labels: add_meta_label_prefix(labels) }
 }
 

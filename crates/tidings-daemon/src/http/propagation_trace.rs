@@ -67,14 +67,15 @@ pub(super) async fn trace_write_propagation(
     let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
     let Query(params) =
         Query::<TraceParams>::try_from_uri(&expand_bare_query_flags(&uri)).map_err(|error| {
-            let fix = "say it as ?wait=5s, ?ttl=30s, ?ephemeral=true or ?again=true, with & between several";
+            let fix = "use only the query parameters `wait=DURATION`, `ttl=DURATION` (for example 30s), \
+                 `ephemeral=true` and `again=true`";
             bad_request(error.body_text(), fix)
         })?;
     let wait = params.wait.unwrap_or(DEFAULT_ARRIVAL_REPORT_TIMEOUT);
     if wait > MAX_BLOCKING_WAIT {
         return Err(bad_request(
-            "answers are waited for no longer than an hour".to_owned(),
-            "ask with ?wait=1h or less",
+            "the wait time exceeds the maximum of one hour".to_owned(),
+            "use a wait time of 1h or less",
         ));
     }
     let key_text = decode_path_suffix(uri.path(), "/v1/trace/")?;
@@ -82,9 +83,11 @@ pub(super) async fn trace_write_propagation(
     let body = read_body(body).await?;
     let request = if params.again {
         if params.ttl.is_some() || params.ephemeral || !body.is_empty() {
-            let fix = "leave ?again=true out, or the body, ttl and ephemeral";
+            let fix = "either remove `again`, or remove the value, `ttl` and `ephemeral`";
             return Err(bad_request(
-                "a key that is written again keeps its value and its time to live".to_owned(),
+                "`again` rewrites the key unchanged, so it cannot be combined with a new value, \
+                 `ttl` or `ephemeral`"
+                    .to_owned(),
                 fix,
             ));
         }

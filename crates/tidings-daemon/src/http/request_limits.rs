@@ -50,7 +50,7 @@ pub(super) async fn respond_within_limits(
     let body = Body::new(ReadTimeoutBody::new(body, limits.clone(), Arc::clone(&timed_out)));
     let Ok(response) = routes.call(Request::from_parts(parts, body)).await;
     if timed_out.load(Relaxed) {
-        let detail = "the body of the request did not arrive in time";
+        let detail = "timed out while waiting for the request body";
         return Problem::new(ProblemKind::RequestTimeout, detail, "send the whole body without pausing")
             .into_response();
     }

@@ -70,22 +70,27 @@ pub(super) fn all_routes() -> Vec<Route> {
 
 fn agent_routes() -> Vec<Route> {
     vec![
-        documentation_only_route("/", "Serves the web page, unless the setting `ui` is off")
+        documentation_only_route("/", "Serves the web UI, unless the `ui` setting is off")
             .returns_text("text/html")
             .may_fail_with(&[NoSuchRoute]),
-        get(auth_exempt_paths::OPENAPI_PATH, openapi::get_document, "Describes all routes")
-            .returns_json::<serde_json::Map<String, serde_json::Value>>(),
-        get("/v1/status", get_status, "Returns the health of the node")
+        get(
+            auth_exempt_paths::OPENAPI_PATH,
+            openapi::get_document,
+            "Returns this OpenAPI description of the API",
+        )
+        .returns_json::<serde_json::Map<String, serde_json::Value>>(),
+        get("/v1/status", get_status, "Returns this node's health and any warnings")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .returns_json::<StatusBody>(),
-        post("/v1/leave", leave_cluster, "Makes the node leave the cluster, and stops the agent")
+        post("/v1/leave", leave_cluster, "Makes this node leave the cluster gracefully, and stops the agent")
             .returns_json::<LeaveResponseBody>(),
-        get("/metrics", metrics::get_metrics, "Returns metrics for Prometheus")
+        get("/metrics", metrics::get_metrics, "Returns the agent's metrics in Prometheus format")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .returns_text("text/plain")
             .returns_text("application/openmetrics-text"),
-        get("/livez", livez, "Returns 200 as long as the agent answers").returns_json::<OkBody>(),
-        get("/readyz", readyz, "Returns 200 once the node has joined its cluster")
+        get("/livez", livez, "Liveness probe: returns 200 as long as the agent is responsive")
+            .returns_json::<OkBody>(),
+        get("/readyz", readyz, "Readiness probe: returns 200 once this node has joined its cluster")
             .returns_json::<OkBody>()
             .may_fail_with(&[NotJoined, NodeLeaving]),
     ]
@@ -93,45 +98,45 @@ fn agent_routes() -> Vec<Route> {
 
 fn member_routes() -> Vec<Route> {
     vec![
-        get("/v1/members", member_handlers::list_members, "Lists the nodes")
+        get("/v1/members", member_handlers::list_members, "Lists the nodes of the cluster with their states")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .query_params::<member_handlers::MemberFilter>()
             .returns_json::<Vec<KnownOrForgottenMember>>(),
-        get("/v1/members/{name}", member_handlers::get_member, "Returns one node")
+        get("/v1/members/{name}", member_handlers::get_member, "Returns the state and address of one node")
             .with_concurrency_limit(MAX_CONCURRENT_NODE_LISTINGS)
             .returns_json::<MemberBody>()
             .may_fail_with(&[NoSuchNode]),
         delete(
             "/v1/members/{name}",
             member_handlers::remove_member,
-            "Makes all nodes forget a node that is gone",
+            "Removes a node that is no longer live from the member list of every node",
         )
         .returns_json::<RemovedNodeBody>()
         .may_fail_with(&[NoSuchNode, NodeStillLive]),
         get(
             "/v1/members/{name}/history",
             member_diagnostics_handlers::get_member_history,
-            "Returns the changes of a node in the last day",
+            "Returns a node's state changes during the last 24 hours",
         )
         .returns_json::<Vec<NodeChangeBody>>()
         .may_fail_with(&[NoSuchNode]),
         get(
             "/v1/views",
             member_diagnostics_handlers::get_cluster_views,
-            "Asks all nodes how they see each other",
+            "Queries every node for the state in which it sees each other node",
         )
         .returns_json::<ClusterViewsBody>(),
         get(
             "/v1/timeline",
             timeline_handler::get_timeline,
-            "Returns the last changes of nodes and instances, and counts of writes",
+            "Returns recent state changes of nodes and service instances, and write counts over time",
         )
         .query_params::<timeline_handler::TimelineParams>()
         .returns_json::<TimelineBody>(),
         get(
             "/v1/exchanges",
             gossip_exchanges::list_recent_exchanges,
-            "Lists the exchanges that the node began lately",
+            "Lists the gossip exchanges that this node started recently",
         )
         .returns_json::<Vec<ExchangeBody>>(),
     ]
@@ -142,7 +147,7 @@ fn kv_routes() -> Vec<Route> {
         post(
             "/v1/trace/{key}",
             propagation_trace::trace_write_propagation,
-            "Sets a key of this node, and measures when each node has it",
+            "Sets a key on this node, and measures how long the update takes to reach each other node",
         )
         .mounted_at(&["/v1/trace/", "/v1/trace/{*key}"])
         .query_params::<propagation_trace::TraceParams>()
@@ -150,20 +155,24 @@ fn kv_routes() -> Vec<Route> {
         .accepts_bytes()
         .returns_json::<TraceBody>()
         .may_fail_with(WRITE_PROBLEMS),
-        get("/v1/kv", list_keys, "Lists keys")
+        get("/v1/kv", list_keys, "Lists keys and their values, grouped by the node that they belong to")
             .with_concurrency_limit(MAX_CONCURRENT_KEY_LISTINGS)
             .query_params::<KeyFilter>()
             .returns_json::<Vec<NodeStateBody>>()
             .may_fail_with(&[NoSuchNode]),
-        get("/v1/kv/{owner}/{key}", kv_read::get_key, "Returns a key, now or once it changes")
-            .mounted_at(&["/v1/kv/{*target}"])
-            .query_params::<kv_read::ReadParams>()
-            .with_preconditions()
-            .with_etag()
-            .returns_json::<KeyEntryBody>()
-            .returns_bytes()
-            .may_fail_with(&[InvalidKey, NoSuchNode, NoSuchKey, Overloaded, NodeLeaving]),
-        put("/v1/kv/{owner}/{key}", kv_write::put_key, "Sets a key to the body of the request")
+        get(
+            "/v1/kv/{owner}/{key}",
+            kv_read::get_key,
+            "Returns a key's value, optionally blocking until the key changes",
+        )
+        .mounted_at(&["/v1/kv/{*target}"])
+        .query_params::<kv_read::ReadParams>()
+        .with_preconditions()
+        .with_etag()
+        .returns_json::<KeyEntryBody>()
+        .returns_bytes()
+        .may_fail_with(&[InvalidKey, NoSuchNode, NoSuchKey, Overloaded, NodeLeaving]),
+        put("/v1/kv/{owner}/{key}", kv_write::put_key, "Sets a key's value to the request body")
             .mounted_at(&["/v1/kv/{*target}"])
             .query_params::<kv_write::WriteParams>()
             .with_preconditions()
@@ -185,7 +194,7 @@ fn kv_routes() -> Vec<Route> {
         get(
             "/v1/events",
             event_stream_handler::stream_events,
-            "Sends the present state, and then each change",
+            "Streams the current nodes and keys, followed by every change, as server-sent events",
         )
         .query_params::<event_stream_handler::EventFilter>()
         .returns_events::<EventBody>()
@@ -195,29 +204,45 @@ fn kv_routes() -> Vec<Route> {
 
 fn topic_routes() -> Vec<Route> {
     vec![
-        get("/v1/topics", topic_handlers::list_topics, "Lists the topics on which nodes have published")
-            .returns_json::<Vec<TopicBody>>(),
-        get("/v1/topics/{topic}", topic_handlers::subscribe, "Sends each message on a topic")
-            .query_params::<topic_handlers::SubscribeParams>()
-            .returns_events::<DeliveryBody>()
-            .may_fail_with(&[Overloaded]),
-        post("/v1/topics/{topic}", topic_handlers::publish, "Publishes the body of the request")
-            .accepts_bytes()
-            .returns_json::<PublishReceiptBody>()
-            .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
+        get(
+            "/v1/topics",
+            topic_handlers::list_topics,
+            "Lists the topics on which nodes have published messages",
+        )
+        .returns_json::<Vec<TopicBody>>(),
+        get(
+            "/v1/topics/{topic}",
+            topic_handlers::subscribe,
+            "Subscribes to a topic, and streams its messages as server-sent events",
+        )
+        .query_params::<topic_handlers::SubscribeParams>()
+        .returns_events::<DeliveryBody>()
+        .may_fail_with(&[Overloaded]),
+        post(
+            "/v1/topics/{topic}",
+            topic_handlers::publish,
+            "Publishes the request body as a message on a topic",
+        )
+        .accepts_bytes()
+        .returns_json::<PublishReceiptBody>()
+        .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
         post(
             "/v1/topics/{topic}/query",
             topic_handlers::send_query,
-            "Asks all subscribers the question in the body",
+            "Sends the request body as a query to a topic's subscribers, and collects their replies",
         )
         .query_params::<topic_handlers::TopicQueryParams>()
         .accepts_bytes()
         .returns_json::<QueryResultBody>()
         .may_fail_with(&[RateLimited, InsufficientStorage, NodeLeaving]),
-        post("/v1/topics/{topic}/answers/{query}", topic_handlers::answer_query, "Answers a query")
-            .accepts_bytes()
-            .returns_json::<OkBody>()
-            .may_fail_with(&[QueryExpired]),
+        post(
+            "/v1/topics/{topic}/answers/{query}",
+            topic_handlers::answer_query,
+            "Sends the request body as the reply to a query received on a topic",
+        )
+        .accepts_bytes()
+        .returns_json::<OkBody>()
+        .may_fail_with(&[QueryExpired]),
     ]
 }
 
@@ -244,45 +269,62 @@ fn service_routes() -> Vec<Route> {
         get(
             "/v1/route/{key}",
             service_handlers::list_rendezvous_nodes,
-            "Lists the nodes that a text is assigned to, in order of preference",
+            "Lists the nodes that rendezvous hashing assigns to a key, such as a cache key, in \
+             order of preference",
         )
         .mounted_at(&["/v1/route/{*key}"])
         .query_params::<service_handlers::ServiceParams>()
         .restrict_query_params(&["n", "service", "live", "tag", "node", "zone"])
         .returns_json::<Vec<KeyAssigneeBody>>()
         .may_fail_with(&[InvalidService, NoSuchService]),
-        get("/v1/sd/prometheus", prometheus_discovery::list_targets, "Lists targets for Prometheus")
-            .query_params::<service_handlers::ServiceParams>()
-            .restrict_query_params(&["service", "tag", "live"])
-            .returns_json::<Vec<prometheus_discovery::TargetGroup>>(),
-        documentation_only_route("/v1/services/{name}/pick", "Chooses the instance to ask next")
-            .query_params::<service_handlers::ServiceParams>()
-            .restrict_query_params(&["by", "tag", "node", "zone"])
-            .returns_json::<InstanceBody>()
-            .may_fail_with(&[InvalidService, NoSuchService, NoLiveInstance]),
+        get(
+            "/v1/sd/prometheus",
+            prometheus_discovery::list_targets,
+            "Lists scrape targets for Prometheus HTTP service discovery",
+        )
+        .query_params::<service_handlers::ServiceParams>()
+        .restrict_query_params(&["service", "tag", "live"])
+        .returns_json::<Vec<prometheus_discovery::TargetGroup>>(),
+        documentation_only_route(
+            "/v1/services/{name}/pick",
+            "Uses load balancing to pick the service instance that should receive the next request",
+        )
+        .query_params::<service_handlers::ServiceParams>()
+        .restrict_query_params(&["by", "tag", "node", "zone"])
+        .returns_json::<InstanceBody>()
+        .may_fail_with(&[InvalidService, NoSuchService, NoLiveInstance]),
     ]
 }
 
 fn instance_routes() -> Vec<Route> {
     vec![
-        get("/v1/services/{name}/{id}", service_handlers::get_or_pick_instance, "Returns an instance of this node, with its check")
-            .returns_json::<InstanceBody>()
-            .may_fail_with(&[InvalidService, NoSuchService]),
+        get(
+            "/v1/services/{name}/{id}",
+            service_handlers::get_or_pick_instance,
+            "Returns a service instance registered on this node, including its health check",
+        )
+        .returns_json::<InstanceBody>()
+        .may_fail_with(&[InvalidService, NoSuchService]),
         put(
             "/v1/services/{name}/{id}",
             service_handlers::register_instance,
-            "Registers an instance at this node; an empty body is a heartbeat",
+            "Registers a service instance on this node; with an empty body, sends a heartbeat for \
+             the instance's TTL check",
         )
         .accepts_json::<ServiceDefinition>()
         .returns_json::<InstanceBody>()
         .may_fail_with(REGISTRATION_PROBLEMS),
-        delete("/v1/services/{name}/{id}", service_handlers::deregister_instance, "Deregisters an instance")
-            .returns_json::<InstanceName>()
-            .may_fail_with(REGISTRATION_PROBLEMS),
+        delete(
+            "/v1/services/{name}/{id}",
+            service_handlers::deregister_instance,
+            "Deregisters a service instance from this node",
+        )
+        .returns_json::<InstanceName>()
+        .may_fail_with(REGISTRATION_PROBLEMS),
         put(
             "/v1/services/{name}/{id}/maintenance",
             service_handlers::set_maintenance,
-            "Switches the maintenance of an instance `on` or `off`",
+            "Turns maintenance mode on or off for a service instance; the body is `on` or `off`",
         )
         .accepts_bytes()
         .returns_json::<InstanceBody>()
@@ -290,7 +332,8 @@ fn instance_routes() -> Vec<Route> {
         post(
             "/v1/services/{name}/{id}/drain",
             instance_drain_handler::drain_instance,
-            "Takes an instance out of service until it has ended and is back, and waits until all nodes know it",
+            "Drains a service instance (takes it out of service until its process has restarted), \
+             and waits for the other nodes to confirm",
         )
         .query_params::<instance_drain_handler::DrainParams>()
         .returns_json::<DrainResultBody>()
@@ -298,7 +341,7 @@ fn instance_routes() -> Vec<Route> {
         put(
             "/v1/services/{name}/{id}/load",
             service_handlers::report_load,
-            "Sets the number of open requests of an instance",
+            "Reports how many requests a service instance is handling, for use in load balancing",
         )
         .accepts_bytes()
         .returns_json::<InstanceName>()
@@ -313,7 +356,7 @@ fn keyring_routes() -> Vec<Route> {
         put(
             "/v1/keyring",
             keyring_handlers::install_encryption_keys,
-            "Installs the keys of a key file, given as the body, on all nodes",
+            "Installs new encryption keys on all nodes; the body is the contents of a key file",
         )
         .accepts_bytes()
         .returns_json::<Vec<KeyringBody>>()
@@ -321,7 +364,7 @@ fn keyring_routes() -> Vec<Route> {
         put(
             "/v1/keyring/{key}",
             keyring_handlers::activate_encryption_key,
-            "Makes all nodes encrypt with the key of this fingerprint",
+            "Makes all nodes encrypt gossip with the encryption key that has the given fingerprint",
         )
         .query_params::<keyring_handlers::ForceParams>()
         .returns_json::<Vec<KeyringBody>>()
@@ -329,7 +372,7 @@ fn keyring_routes() -> Vec<Route> {
         delete(
             "/v1/keyring/{key}",
             keyring_handlers::remove_encryption_key,
-            "Removes the key of this fingerprint from all nodes",
+            "Removes the encryption key that has the given fingerprint from all nodes",
         )
         .query_params::<keyring_handlers::ForceParams>()
         .returns_json::<Vec<KeyringBody>>()

@@ -169,9 +169,11 @@ pub(super) async fn accept_loop(
                     );
                     tokio::select! {
                         result = serve_future => if let Err(error) = result {
-                            tracing::debug!(%error, "a connection of the API broke off");
+                            tracing::debug!(%error, "an API connection ended with an error");
                         },
-                        () = permit.wait_for_eviction() => tracing::debug!("an idle connection gave way to another one"),
+                        () = permit.wait_for_eviction() => {
+                            tracing::debug!("closed an idle API connection to make room for a new one");
+                        }
                     }
                 });
                 limiter.wait_for_evicted_to_close().await;
@@ -180,7 +182,11 @@ pub(super) async fn accept_loop(
             Err(error) if is_aborted_by_client(&error) => {}
             Err(error) => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(%error, "the API takes no connection: allow the process more open files, if that is it");
+                    tracing::warn!(
+                        %error,
+                        "cannot accept API connections: if the agent has too many open files, raise its \
+                         limit (ulimit -n)"
+                    );
                 }
                 limiter.evict_longest_idle();
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -207,7 +213,7 @@ impl HttpServer {
             AcceptedConnection::Tcp(stream, peer) => (stream, peer),
         };
         if let Err(error) = set_socket_options(&stream) {
-            tracing::debug!(%error, "the socket options of an API connection could not be set");
+            tracing::debug!(%error, "cannot set the socket options of an API connection");
         }
         let Some(tls_config) = tls_config else {
             return self.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, permit).await;
@@ -280,8 +286,8 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
 }
 
 fn connection_limit_response() -> Response {
-    let fix = "ask another agent, or allow this one more open files";
-    Problem::new(ProblemKind::Overloaded, "all connections that the agent can have are in use", fix)
+    let fix = "use another agent, or raise this agent's open file limit (ulimit -n)";
+    Problem::new(ProblemKind::Overloaded, "this agent has reached its limit of API connections", fix)
         .into_response()
 }
 

@@ -89,35 +89,37 @@ impl ServiceParams {
         let mut params = Self::default();
         for (name, value) in pairs.0 {
             let value = value.trim();
-            let invalid_value = || bad_request(format!("{name} can't be {value:?}"), QUERY_USAGE_HINT);
+            // The command line shows these errors too, so the fixes do not use URL syntax.
+            let invalid_value = |fix: &str| bad_request(format!("invalid value {value:?} for `{name}`"), fix);
             match name.as_str() {
                 _ if value.is_empty() => {}
-                "checks" => params.checks = value.parse().map_err(|_| invalid_value())?,
-                "live" => params.live = value.parse().map_err(|_| invalid_value())?,
+                "checks" => params.checks = value.parse().map_err(|_| invalid_value("use true or false"))?,
+                "live" => params.live = value.parse().map_err(|_| invalid_value("use true or false"))?,
                 "tag" => {
-                    let (key, value) = value.split_once('=').ok_or_else(invalid_value)?;
+                    let fix = "write the tag as KEY=VALUE, for example version=2";
+                    let (key, value) = value.split_once('=').ok_or_else(|| invalid_value(fix))?;
                     params.tags.push((key.trim().to_owned(), value.trim().to_owned()));
                 }
                 "node" => params.node = Some(value.to_owned()),
-                "zone" => params.zone = value.parse().map_err(|_| invalid_value())?,
+                "zone" => {
+                    params.zone = value.parse().map_err(|_| invalid_value("use a zone name or `any`"))?
+                }
                 "wait" => {
+                    let fix = "use a duration of at most 1h, including the unit, for example 30s";
                     let wait =
                         humantime::parse_duration(value).ok().filter(|wait| *wait <= MAX_BLOCKING_WAIT);
-                    let invalid_wait = || {
-                        bad_request(
-                            format!("wait can't be {value:?}"),
-                            "give up to 1h, with the unit, as ?wait=30s",
-                        )
-                    };
-                    params.wait = wait.ok_or_else(invalid_wait)?;
+                    params.wait = wait.ok_or_else(|| invalid_value(fix))?;
                 }
-                "by" => params.by = value.parse().map_err(|_| invalid_value())?,
+                "by" => {
+                    let fix = "use adaptive, two-choices, least-load, round-robin or random";
+                    params.by = value.parse().map_err(|_| invalid_value(fix))?;
+                }
                 "service" => params.service = Some(parse_label(value)?),
                 "n" => {
-                    params.max_nodes =
-                        Some(value.parse().ok().filter(|count| *count > 0).ok_or_else(invalid_value)?);
+                    let count = value.parse().ok().filter(|count| *count > 0);
+                    params.max_nodes = Some(count.ok_or_else(|| invalid_value("use a number of 1 or more"))?);
                 }
-                _ => return Err(bad_request(format!("nothing is known of {name:?}"), QUERY_USAGE_HINT)),
+                _ => return Err(bad_request(format!("unknown query parameter {name:?}"), QUERY_USAGE_HINT)),
             }
         }
         Ok(params)
@@ -156,8 +158,8 @@ impl ServiceParams {
     }
 }
 
-const QUERY_USAGE_HINT: &str = "ask with ?live=true, ?tag=KEY=VALUE, ?node=NAME, ?zone=NAME or ?wait=30s, with & between several; /pick takes ?by=, ?tag=, ?node= and ?zone=, \
-                   and /v1/route ?n= and ?service=";
+const QUERY_USAGE_HINT: &str = "filter instances with `tag=KEY=VALUE`, `node=NAME`, `zone=NAME` or \
+     `live=true`; GET /openapi.json lists all parameters of each route";
 
 /// Handles `GET /v1/services`: lists the instances of all services.
 pub(super) async fn list_all_instances(
@@ -188,11 +190,12 @@ async fn list_instances(
 ) -> Result<Response, Problem> {
     let params = ServiceParams::from_uri(uri)?;
     if params.checks && (service.is_none() || !params.wait.is_zero()) {
-        let detail = "the last checks are there for one service at a time, and can't be waited for";
+        let detail = "health check results can be requested for only one service at a time, and not in a \
+             blocking query";
         return Err(Problem::new(
             ProblemKind::BadRequest,
             detail,
-            "ask for /v1/services/NAME?checks=true, without wait",
+            "request /v1/services/NAME?checks=true, without the `wait` parameter",
         ));
     }
     let deadline = Instant::now() + params.wait;
@@ -213,7 +216,7 @@ async fn list_instances(
             }
             instances => instances?,
         };
-        let etag = compute_etag(&instances);
+        let etag = compute_etag(&directory, &instances);
         // Check results differ on every request, so the ETag does not apply to them.
         if params.checks || !matches_if_none_match(headers, &etag)? {
             let timeline = state.event_log.timeline().await;
@@ -231,7 +234,7 @@ async fn list_instances(
             let to_body = |instance: &Instance| InstanceWithHealthCheck {
                 instance: InstanceBody {
                     since: timeline.instance_health_since(instance),
-                    ..InstanceBody::from(instance)
+                    ..instance_body(&directory, instance)
                 },
                 check: checks.next(),
             };
@@ -267,10 +270,17 @@ async fn list_instances(
     }
 }
 
+/// Builds the JSON body of `instance`. An instance without a zone of its own is reported in its node's zone,
+/// because that is the zone that lookups use for it.
+fn instance_body(directory: &Directory, instance: &Instance) -> InstanceBody {
+    let zone = directory.instance_zone(instance).map(str::to_owned);
+    InstanceBody { zone, ..InstanceBody::from(instance) }
+}
+
 /// Computes the `ETag` of a list of instances. Equal lists have the same ETag on all agents of a release. The
 /// field `since` is left out, because agents see a change at different times.
-fn compute_etag(instances: &[&Instance]) -> String {
-    let bodies: Vec<_> = instances.iter().copied().map(InstanceBody::from).collect();
+fn compute_etag(directory: &Directory, instances: &[&Instance]) -> String {
+    let bodies: Vec<_> = instances.iter().map(|instance| instance_body(directory, instance)).collect();
     let json = serde_json::to_string(&bodies).expect("text and numbers are JSON");
     let mut hasher = DefaultHasher::new();
     json.hash(&mut hasher);
@@ -305,7 +315,7 @@ async fn pick_instance(
     match state.catalog.cached_balancer(service, params.by, filter.clone()).await?.choose().await {
         Ok(picked) => {
             let load = picked.load.map(|load| load.requests);
-            Ok(Json(InstanceBody { load, ..InstanceBody::from(&*picked) }))
+            Ok(Json(InstanceBody { load, ..instance_body(&directory, &picked) }))
         }
         Err(Error::NoInstance(LookupError::Unknown)) => {
             Err(NotReadyError::from_directory(&directory, Some(service)).into())
@@ -326,15 +336,17 @@ pub(super) async fn register_instance(
     let service = parse_label(&service)?;
     let id = parse_label(&id)?;
     if id.as_str() == PICK_PATH_SEGMENT {
-        let detail = format!("{PICK_PATH_SEGMENT:?} can't be the ID of an instance: it stands for a choice");
-        return Err(InstanceDefinitionError::new(detail, "give the instance another ID").into());
+        let detail =
+            format!("the instance ID {PICK_PATH_SEGMENT:?} is reserved for the API's load balancing route");
+        return Err(InstanceDefinitionError::new(detail, "choose another instance ID").into());
     }
     let text = read_text_body(body).await?;
     let local_instance = if text.trim().is_empty() {
         let Some(status) = state.registry.find_instance(&service, &id).await else {
-            let detail = format!("{} has not registered {service} with the ID {id}", state.node.name());
-            let fix =
-                "register it first, with a body as {\"address\": \":8080\"}: an empty one only renews it";
+            let detail =
+                format!("service {service} has no instance with ID {id} on node {}", state.node.name());
+            let fix = "register the instance with a body such as {\"address\": \":8080\"}; an empty \
+                 body is only a heartbeat for an existing instance";
             return Err(Problem::new(ProblemKind::NoSuchService, detail, fix));
         };
         status.instance
@@ -344,7 +356,10 @@ pub(super) async fn register_instance(
         let parse_result =
             spawn_blocking(|| definition.into_instance(Some((service, id)), RegistrationSource::Api)).await;
         let on_task_failure = |error| {
-            Err(InstanceDefinitionError::new(format!("the instance was not read: {error}"), "ask again"))
+            Err(InstanceDefinitionError::new(
+                format!("cannot process the service definition: {error}"),
+                "try again",
+            ))
         };
         let mut local_instance = parse_result.unwrap_or_else(on_task_failure)?;
         local_instance.registration.zone =
@@ -387,8 +402,8 @@ pub(super) async fn set_maintenance(
         "off" | "false" => false,
         invalid => {
             return Err(InstanceDefinitionError::new(
-                format!("maintenance can't be {invalid:?}"),
-                "send on or off",
+                format!("invalid maintenance mode {invalid:?}"),
+                "send `on` or `off` as the request body",
             )
             .into());
         }
@@ -409,8 +424,11 @@ pub(super) async fn report_load(
     let id = parse_label(&id)?;
     let text = read_text_body(body).await?;
     let active_requests = text.trim().parse().map_err(|_| {
-        let detail = format!("a load can't be {:?}", text.trim());
-        InstanceDefinitionError::new(detail, "send how many requests are under way, as 12")
+        let detail = format!("invalid load {:?}", text.trim());
+        InstanceDefinitionError::new(
+            detail,
+            "send the number of requests that the instance is handling, for example 12",
+        )
     })?;
     if state.node.own_instance(service.as_str(), id.as_str()).await?.is_none() {
         return Err(instance_not_found(&state, &service, &id).await);
@@ -484,6 +502,8 @@ impl AppState {
             return Err(instance_not_found(self, &local_instance.service, &local_instance.id).await);
         };
         let mut body = InstanceBody::from(&published);
+        // The instance may have been registered before the node was given a zone.
+        body.zone = body.zone.or_else(|| self.default_zone.clone());
         body.since = self.event_log.timeline().await.instance_health_since(&published);
         body.load = published.load.map(|load| load.requests);
         if let Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }) =
@@ -504,7 +524,8 @@ impl AppState {
             let ip = published.address.ip();
             let port = published.address.port();
             body.warning = Some(format!(
-                "other machines look for it at {ip}, and find themselves: give the address as :{port}, which stands for {node_ip}"
+                "other machines cannot reach this instance, because {ip} is a loopback address: \
+                 register it with the address :{port} to use this node's IP address, {node_ip}"
             ));
         }
         Ok(body)
@@ -514,11 +535,12 @@ impl AppState {
 async fn read_text_body(body: Body) -> Result<String, Problem> {
     let bytes = to_bytes(body, MAX_BODY_BYTES).await;
     let bytes = bytes.map_err(|_| {
-        let detail = format!("the body did not arrive whole, or has more than {MAX_BODY_BYTES} bytes");
-        Problem::new(ProblemKind::TooLarge, detail, "send what the instance is, and nothing else")
+        let detail = format!("the request body is incomplete or larger than {MAX_BODY_BYTES} bytes");
+        Problem::new(ProblemKind::TooLarge, detail, "send a complete body that is within this limit")
     })?;
-    String::from_utf8(bytes.into())
-        .map_err(|_| InstanceDefinitionError::new("the body is not UTF-8", "send it as UTF-8").into())
+    String::from_utf8(bytes.into()).map_err(|_| {
+        InstanceDefinitionError::new("the request body is not valid UTF-8", "encode the body as UTF-8").into()
+    })
 }
 
 pub(super) fn parse_label(text: &str) -> Result<Label, Problem> {
@@ -534,14 +556,16 @@ impl From<InstanceDefinitionError> for Problem {
 /// Builds the error response for an instance that this node has not registered. If another node has the
 /// instance, the suggested fix names that node.
 pub(super) async fn instance_not_found(state: &AppState, service: &Label, id: &Label) -> Problem {
-    let detail = format!("{} has not registered {service} with the ID {id}", state.node.name());
+    let detail = format!("service {service} has no instance with ID {id} on node {}", state.node.name());
     // An error is ignored, because the instances are only needed for the hint.
     let instances = state.catalog.known_instances().await.unwrap_or_default();
     let remote_instance =
         instances.iter().find(|instance| (&instance.service, &instance.id) == (service, id));
     let fix = match remote_instance {
-        Some(Instance { node, .. }) => format!("{node} has: run this command on its machine"),
-        None => format!("see what there is with `tidings services {service}`"),
+        Some(Instance { node, .. }) => {
+            format!("use the agent on node {node}, where this instance is registered")
+        }
+        None => format!("run `tidings services {service}` to list the instances and their IDs"),
     };
     Problem::new(ProblemKind::NoSuchService, detail, fix)
 }

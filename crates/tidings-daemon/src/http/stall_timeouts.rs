@@ -66,7 +66,10 @@ impl StallDeadline {
         loop {
             ready!(timer.recheck_sleep.as_mut().poll(context));
             if timer.started_at.elapsed() >= self.timeout || self.limits.is_under_pressure() {
-                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client has stalled"));
+                return Poll::Ready(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "the client stopped sending or reading data",
+                ));
             }
             timer.recheck_sleep.as_mut().reset(Instant::now() + TIMEOUT_UNDER_PRESSURE);
         }

@@ -75,8 +75,8 @@ async fn forward_when_started(
         Some(routes) => TowerToHyperService::new(routes).call(request).await.into_response(),
         None if path == "/livez" => livez().await.into_response(),
         None => {
-            let fix = "wait for it, or read in the agent's log what it waits for";
-            Problem::new(ProblemKind::AgentStarting, "the agent has not started yet", fix).into_response()
+            let fix = "try again shortly, or check the agent's log to see what is delaying the start";
+            Problem::new(ProblemKind::AgentStarting, "the agent is still starting", fix).into_response()
         }
     }
 }

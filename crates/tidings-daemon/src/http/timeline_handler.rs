@@ -21,7 +21,7 @@ pub(super) struct TimelineParams {
     since: Option<String>,
 }
 
-const QUERY_USAGE_HINT: &str = "ask with ?since=1h, up to 24h and with the unit, or without";
+const QUERY_USAGE_HINT: &str = "set `since` to a duration of at most 24h, for example 10m or 1h";
 
 /// Handles `GET /v1/timeline`.
 pub(super) async fn get_timeline(
@@ -35,6 +35,6 @@ pub(super) async fn get_timeline(
     let period = humantime::parse_duration(since)
         .ok()
         .filter(|period| (Duration::from_millis(1)..=RETENTION).contains(period));
-    let period = period.ok_or_else(|| bad_request(format!("since can't be {since:?}")))?;
+    let period = period.ok_or_else(|| bad_request(format!("invalid duration {since:?} for `since`")))?;
     Ok(Json(state.event_log.timeline().await.to_body(period)))
 }

@@ -80,7 +80,7 @@ pub(super) async fn subscribe(
 ) -> Result<Response, Problem> {
     let Query(SubscribeParams { since, answer: answers_queries }) =
         Query::try_from_uri(&uri).map_err(|error| {
-            let fix = "ask with ?since=1m (10s, 500ms) or ?answer=true, with & between both, or without";
+            let fix = "use only the query parameters `since=DURATION` (for example 1m) and `answer=true`";
             Problem::new(ProblemKind::BadRequest, error.body_text(), fix)
         })?;
     let permit = Arc::clone(&state.watcher_permits)
@@ -114,12 +114,16 @@ pub(super) async fn send_query(
     body: Body,
 ) -> Result<Json<QueryResultBody>, Problem> {
     let Query(TopicQueryParams { wait }) = Query::try_from_uri(&uri).map_err(|error| {
-        Problem::new(ProblemKind::BadRequest, error.body_text(), "ask with ?wait=3s (500ms, 1m), or without")
+        Problem::new(
+            ProblemKind::BadRequest,
+            error.body_text(),
+            "use only the query parameter `wait=DURATION` (for example 3s)",
+        )
     })?;
     let wait = wait.unwrap_or(DEFAULT_QUERY_WAIT);
     if wait > MAX_BLOCKING_WAIT {
-        let detail = "answers are waited for no longer than an hour";
-        return Err(Problem::new(ProblemKind::BadRequest, detail, "ask with ?wait=1h or less"));
+        let detail = "the wait time exceeds the maximum of one hour";
+        return Err(Problem::new(ProblemKind::BadRequest, detail, "use a wait time of 1h or less"));
     }
     let answers = state.node.query(&topic, read_body(body).await?, wait).await?;
     Ok(Json(QueryResultBody::new(topic, &answers)))
@@ -134,8 +138,12 @@ pub(super) async fn answer_query(
     if state.node.answer_query(&query_id, read_body(body).await?).await? {
         return Ok(Json(OkBody { ok: true }));
     }
-    let fix = "answer within the wait_ms of the query";
-    Err(Problem::new(ProblemKind::QueryExpired, format!("the query {query_id} is over"), fix))
+    let fix = "reply within the time given in the query's `wait_ms` field";
+    Err(Problem::new(
+        ProblemKind::QueryExpired,
+        format!("query {query_id} is no longer accepting replies"),
+        fix,
+    ))
 }
 
 /// The state of one HTTP client's subscription to a topic.

@@ -114,11 +114,15 @@ async fn run_save_loop(
         while let Err(error) = save_once(&queue, &node, &mut requested_receiver, &attempted_sender).await {
             if !is_failing {
                 is_failing = true;
-                tracing::error!(%error, "the services can't be saved; other nodes still receive them");
+                tracing::error!(
+                    %error,
+                    "cannot save this node's service registrations to disk; they are still gossiped to \
+                     other nodes"
+                );
             }
             let warning = format!(
-                "the services of this node can't be saved ({error}), and a restart brings the former ones back: check the disk \
-                 and its free space"
+                "cannot save this node's service registrations ({error}), so recent changes would \
+                 be lost in a restart: check the disk and its free space"
             );
             // The node may have stopped.
             let _ = node.set_warnings(STATUS_WARNING_KEY, vec![warning]).await;
@@ -127,7 +131,7 @@ async fn run_save_loop(
             }
         }
         if std::mem::take(&mut is_failing) {
-            tracing::info!("the services can be saved again");
+            tracing::info!("service registrations are being saved to disk again");
             let _ = node.set_warnings(STATUS_WARNING_KEY, Vec::new()).await;
         }
     }
@@ -149,8 +153,8 @@ async fn save_once(
     let save_result = match timeout(DISK_STALL_THRESHOLD, &mut save_task).await {
         Ok(save_result) => save_result,
         Err(_) => {
-            let warning = "the disk does not answer while the services of this node are saved, and a restart brings the \
-                           former ones back: check the disk";
+            let warning = "saving this node's service registrations has stalled, so recent changes would be \
+                 lost in a restart: check the disk that holds the data directory";
             // The node may have stopped.
             let _ = node.set_warnings(STATUS_WARNING_KEY, vec![warning.to_owned()]).await;
             let save_result = save_task.await;

@@ -141,18 +141,18 @@ pub(crate) enum RegistrationSource {
 const FIELD_HINTS: [(&str, &str); 12] = [
     ("name", LABEL_HINT),
     ("id", LABEL_HINT),
-    ("address", "an address as 10.0.0.7:8080, [::1]:8080 or :8080"),
-    ("port", "1 to 65535"),
-    ("tags", "tags as {\"version\": \"2\"} or [\"version=2\"]"),
-    ("weight", "a number from 1 to 65535"),
-    ("zone", "a text"),
+    ("address", "an address such as 10.0.0.7:8080, [::1]:8080 or :8080"),
+    ("port", "a number from 1 to 65535"),
+    ("tags", "tags in the form {\"version\": \"2\"} or [\"version=2\"]"),
+    ("weight", "a number from 1 to 65535, without quotes"),
+    ("zone", "a string such as \"eu-1a\""),
     ("health", "passing, failing or maintenance"),
-    ("check", "a text as http://:8080/health"),
-    ("every", "a text as 5s"),
-    ("timeout", "a text as 2s"),
-    ("remove_after", "a text as 10m"),
+    ("check", "a string such as \"http://:8080/health\""),
+    ("every", "a duration such as \"5s\""),
+    ("timeout", "a duration such as \"2s\""),
+    ("remove_after", "a duration such as \"10m\""),
 ];
-const LABEL_HINT: &str = "1 to 63 of a-z, 0-9 and -";
+const LABEL_HINT: &str = "1 to 63 characters from a-z, 0-9 and -";
 
 /// The default interval between health checks.
 const DEFAULT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -176,9 +176,10 @@ impl ServiceDefinition {
     pub(crate) fn from_json(text: &str) -> Result<Self, InstanceDefinitionError> {
         serde_json::from_str(text).map_err(|error| match serde_json::from_str(text) {
             Ok(fields) => explain_deserialize_error(&fields, &error),
-            Err(_) => {
-                InstanceDefinitionError::new(format!("the body is no JSON ({error})"), EXPECTED_OBJECT_HINT)
-            }
+            Err(_) => InstanceDefinitionError::new(
+                format!("the request body is not valid JSON ({error})"),
+                EXPECTED_OBJECT_HINT,
+            ),
         })
     }
 
@@ -201,8 +202,10 @@ impl ServiceDefinition {
         let port = match (port, non_empty_text(self.port).map(|port| parse_port(&port)).transpose()?) {
             (Some(port), Some(port_field)) if port != port_field => {
                 return Err(InstanceDefinitionError::new(
-                    format!("there are two ports, {port} and {port_field}"),
-                    "give one",
+                    format!(
+                        "the address has port {port}, but the port is also given separately as {port_field}"
+                    ),
+                    "specify the port only once",
                 ));
             }
             (port, port_field) => port.or(port_field).ok_or_else(|| missing_port_error(&address))?,
@@ -217,7 +220,7 @@ impl ServiceDefinition {
             ),
             None => {
                 let name = name.ok_or_else(|| {
-                    InstanceDefinitionError::new("the service has no name", "give it as `name`")
+                    InstanceDefinitionError::new("the service has no name", "add a `name` field")
                 })?;
                 (name, id.map_or_else(|| parse_label(port.to_string()), Ok)?)
             }
@@ -235,10 +238,13 @@ impl ServiceDefinition {
             && !check.is_allowed_via_api()
             && source == RegistrationSource::Api
         {
-            let fix =
-                "put the instance into a table [[service]] of that file, or use http://, tcp:// or ttl:";
+            let fix = "define the instance in a [[service]] table in the agent's configuration file, or \
+                 use an http://, tcp:// or ttl: check";
             return Err(InstanceDefinitionError::new(
-                format!("{check} is a command, which only the agent's own file may have"),
+                format!(
+                    "the health check {check} runs a command, which is allowed only in the \
+                     agent's configuration file"
+                ),
                 fix,
             ));
         }
@@ -275,8 +281,8 @@ fn ensure_body_matches_path(
 ) -> Result<Label, InstanceDefinitionError> {
     match from_body {
         Some(from_body) if from_body != from_path => Err(InstanceDefinitionError::new(
-            format!("the path has the {field_name} {from_path}, and the body {from_body}"),
-            "give the same one, or leave it out of the body",
+            format!("the {field_name} is {from_path} in the URL path, but {from_body} in the request body"),
+            "use the same value in both places, or omit the field from the body",
         )),
         _ => Ok(from_path),
     }
@@ -291,8 +297,8 @@ impl TagsInput {
                 let parse_tag = |tag: String| {
                     let (key, value) = tag.split_once('=').ok_or_else(|| {
                         InstanceDefinitionError::new(
-                            format!("the tag {tag:?} is not KEY=VALUE"),
-                            "give it as version=2",
+                            format!("invalid tag {tag:?}"),
+                            "write the tag as KEY=VALUE, for example version=2",
                         )
                     })?;
                     Ok((key.to_owned(), value.trim().to_owned()))
@@ -304,8 +310,9 @@ impl TagsInput {
         for (key, value) in pairs {
             if let Some(previous_value) = tag_map.insert(key.trim().to_owned(), value) {
                 let key = key.trim();
-                let message = format!("the tag {key:?} is there twice, once as {previous_value:?}");
-                return Err(InstanceDefinitionError::new(message, "give one of them: a tag has one value"));
+                let message =
+                    format!("the tag {key:?} is given twice (its first value is {previous_value:?})");
+                return Err(InstanceDefinitionError::new(message, "give each tag only one value"));
             }
         }
         Ok(tag_map)
@@ -373,14 +380,17 @@ pub(crate) fn parse_service_tables(
         if !table.is_object() {
             return Err((
                 index,
-                InstanceDefinitionError::new("services are tables", "begin each with [[service]]"),
+                InstanceDefinitionError::new(
+                    "each service must be a TOML table",
+                    "start each service with a [[service]] line",
+                ),
             ));
         }
         let instance = ServiceDefinition::from_config_table(table)
             .and_then(|definition| definition.into_instance(None, RegistrationSource::File))
             .map_err(with_table_context)?;
         if instances.iter().any(|other| (&other.service, &other.id) == (&instance.service, &instance.id)) {
-            let message = format!("the ID {} is there twice", instance.id);
+            let message = format!("the instance ID {} is used twice for this service", instance.id);
             return Err(with_table_context(InstanceDefinitionError::new(
                 message,
                 "give each instance its own `id`",
@@ -396,7 +406,7 @@ pub(crate) fn parse_service_tables(
 fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> InstanceDefinitionError {
     let Value::Object(object) = fields else {
         return InstanceDefinitionError::new(
-            "an instance is an object, and this is something else",
+            "the service definition must be a JSON object",
             EXPECTED_OBJECT_HINT,
         );
     };
@@ -404,26 +414,26 @@ fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> Insta
         ServiceDefinition::deserialize(&json!({ key.as_str(): value })).is_err()
     };
     let Some((key, value)) = object.iter().find(is_invalid_field) else {
-        return InstanceDefinitionError::new(error.to_string(), "give each field once");
+        return InstanceDefinitionError::new(error.to_string(), "specify each field only once");
     };
     let canonical_key = if key == "service" { "name" } else { key };
     if let Some((_, accepted_values)) = FIELD_HINTS.iter().find(|(field, _)| *field == canonical_key) {
         return InstanceDefinitionError::new(
-            format!("{key} can't be {value}"),
-            format!("give {accepted_values}"),
+            format!("invalid value {value} for `{key}`"),
+            format!("use {accepted_values}"),
         );
     }
     let field_names = FIELD_HINTS.map(|(field, _)| field);
     let similarity = |name: &&str| strsim::jaro_winkler(name, key);
     let closest_field_name =
         field_names.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default();
-    let fix = format!("did you mean {closest_field_name}? The fields are {}", field_names.join(", "));
-    InstanceDefinitionError::new(format!("{key:?} is an unknown field"), fix)
+    let fix = format!("did you mean {closest_field_name}? The valid fields are {}", field_names.join(", "));
+    InstanceDefinitionError::new(format!("unknown field {key:?} in the service definition"), fix)
 }
 
 /// The suggested fix for a definition that is not a JSON object.
 const EXPECTED_OBJECT_HINT: &str =
-    "give its fields, as {\"address\": \":8080\", \"check\": \"http://:8080/health\"}";
+    "send a JSON object such as {\"address\": \":8080\", \"check\": \"http://:8080/health\"}";
 
 fn parse_check_schedule(
     check: Option<&str>,
@@ -434,8 +444,8 @@ fn parse_check_schedule(
             humantime::parse_duration(text).ok().filter(|duration| CHECK_DURATION_RANGE.contains(duration));
         duration.ok_or_else(|| {
             InstanceDefinitionError::new(
-                format!("{text:?} can't be {description}"),
-                "give 100ms to 24h, with the unit",
+                format!("invalid duration {text:?} for {description}"),
+                "use a duration from 100ms to 24h, including the unit, for example 5s",
             )
         })
     };
@@ -443,8 +453,8 @@ fn parse_check_schedule(
     let Some(check) = check else {
         let missing_check_error = |field_name| {
             InstanceDefinitionError::new(
-                format!("{field_name} is a setting of a check, and there is none"),
-                "give `check`, too",
+                format!("{field_name} applies to a health check, but the instance has no check"),
+                "add a health check with `check`, or remove the setting",
             )
         };
         return match (interval, timeout, remove_after) {
@@ -455,12 +465,13 @@ fn parse_check_schedule(
         };
     };
     let interval = interval
-        .map_or(Ok(DEFAULT_CHECK_INTERVAL), |text| parse_duration(&text, "the time between two checks"))?;
+        .map_or(Ok(DEFAULT_CHECK_INTERVAL), |text| parse_duration(&text, "the health check interval"))?;
     let timeout = timeout.map_or(Ok(interval.min(DEFAULT_CHECK_TIMEOUT)), |text| {
-        parse_duration(&text, "the time limit of a check")
+        parse_duration(&text, "the health check timeout")
     })?;
-    let remove_after =
-        remove_after.map(|text| parse_duration(&text, "the time that an instance may fail")).transpose()?;
+    let remove_after = remove_after
+        .map(|text| parse_duration(&text, "the delay before a failing instance is deregistered"))
+        .transpose()?;
     Ok(Some(CheckSchedule { check, interval, timeout, deregister_after_failing_for: remove_after }))
 }
 
@@ -506,30 +517,30 @@ mod tests {
         for (table, expected_error) in [
             (json!({"address": ":1"}), "has no name"),
             (json!({"name": "web"}), "port is missing"),
-            (json!({"name": "web", "address": ":1", "port": 2}), "two ports"),
-            (json!({"name": "web", "address": "no-such-host.invalid:1"}), "not found"),
-            (json!({"name": "web", "address": "http://a:1/"}), "no scheme: give a:1"),
-            (json!({"name": "web", "address": "10.0.0.7:70000"}), "\"70000\" is no port"),
-            (json!({"name": "web", "address": ":99999"}), "\"99999\" is no port"),
-            (json!({"name": "web", "address": ":0"}), "\"0\" is no port"),
-            (json!({"name": "web", "address": "10.0.0.7:0"}), "\"0\" is no port"),
-            (json!({"name": "web", "address": "10.0.0"}), "is no host"),
-            (json!({"name": "web", "address": "a b:1"}), "is no host"),
+            (json!({"name": "web", "address": ":1", "port": 2}), "also given separately as 2"),
+            (json!({"name": "web", "address": "no-such-host.invalid:1"}), "cannot resolve"),
+            (json!({"name": "web", "address": "http://a:1/"}), "is a URL: use a:1"),
+            (json!({"name": "web", "address": "10.0.0.7:70000"}), "invalid port \"70000\""),
+            (json!({"name": "web", "address": ":99999"}), "invalid port \"99999\""),
+            (json!({"name": "web", "address": ":0"}), "invalid port \"0\""),
+            (json!({"name": "web", "address": "10.0.0.7:0"}), "invalid port \"0\""),
+            (json!({"name": "web", "address": "10.0.0"}), "not a valid host"),
+            (json!({"name": "web", "address": "a b:1"}), "not a valid host"),
             (json!({"name": "web", "address": "[::1]"}), "has no port"),
-            (json!({"name": "web", "address": "::1:8080"}), "has no port: give [::1]:8080"),
-            (json!({"name": "web", "address": "fd00::7:18080"}), "give [fd00::7]:18080"),
-            (json!({"name": "web", "port": 1, "tags": ["a=b", "a=c"]}), "there twice"),
-            (json!({"name": "web", "port": 1, "tags": "a=b"}), "give tags as"),
-            (json!({"name": "web", "port": 1, "every": "5s"}), "there is none"),
-            (json!({"name": "web", "port": 1, "tag": []}), "unknown field: did you mean tags?"),
+            (json!({"name": "web", "address": "::1:8080"}), "has no port: use [::1]:8080"),
+            (json!({"name": "web", "address": "fd00::7:18080"}), "use [fd00::7]:18080"),
+            (json!({"name": "web", "port": 1, "tags": ["a=b", "a=c"]}), "given twice"),
+            (json!({"name": "web", "port": 1, "tags": "a=b"}), "use tags in the form"),
+            (json!({"name": "web", "port": 1, "every": "5s"}), "has no check"),
+            (json!({"name": "web", "port": 1, "tag": []}), "did you mean tags?"),
             (json!({"name": "web", "port": 1, "chek": "tcp://:1"}), "did you mean check?"),
-            (json!({"name": "web", "port": 1, "weight": "a"}), "weight can't be \"a\": give a number from 1"),
-            (json!({"service": [], "port": 1}), "service can't be []: give 1 to 63"),
-            (json!({"name": "web", "service": "web", "port": 1}), "give each field once"),
-            (json!(5), "begin each with [[service]]"),
-            (json!({"name": "web", "port": 1, "tags": ["a"]}), "not KEY=VALUE"),
-            (json!({"name": "web", "port": 1, "check": "tcp://:1", "every": 5}), "with the unit"),
-            (json!({"name": "a_b", "port": 1}), "can't have '_'"),
+            (json!({"name": "web", "port": 1, "weight": "a"}), "\"a\" for `weight`: use a number from 1"),
+            (json!({"service": [], "port": 1}), "[] for `service`: use 1 to 63"),
+            (json!({"name": "web", "service": "web", "port": 1}), "each field only once"),
+            (json!(5), "with a [[service]] line"),
+            (json!({"name": "web", "port": 1, "tags": ["a"]}), "as KEY=VALUE"),
+            (json!({"name": "web", "port": 1, "check": "tcp://:1", "every": 5}), "including the unit"),
+            (json!({"name": "a_b", "port": 1}), "cannot contain '_'"),
         ] {
             let error = parse_service_table(table.clone()).expect_err("it is wrong").to_string();
             assert!(error.contains(expected_error), "{table}: {error}");
@@ -537,7 +548,10 @@ mod tests {
         let duplicate_tables = json!([{"name": "web", "port": 1}, {"name": "web", "port": 1}]);
         let (index, error) = parse_service_tables(&duplicate_tables).expect_err("it is there twice");
         assert_eq!(index, 1);
-        assert!(error.message.contains("[[service]] number 2 (web): the ID 1 is there twice"), "{error}");
+        assert!(
+            error.message.contains("[[service]] number 2 (web): the instance ID 1 is used twice"),
+            "{error}"
+        );
         let command_definition = ServiceDefinition {
             check: Some("cmd:true".to_owned()),
             port: Some(ScalarText::Integer(1)),
@@ -549,16 +563,16 @@ mod tests {
                 .into_instance(None, RegistrationSource::Api)
                 .expect_err("a command")
                 .message
-                .contains("own file")
+                .contains("configuration file")
         );
     }
 
     #[test]
     fn requires_a_json_object_and_ignores_response_only_fields() {
         for (text, expected_error) in [
-            ("[]", "an instance is an object"),
-            ("\"web\"", "an instance is an object"),
-            ("{\"port\": }", "is no JSON"),
+            ("[]", "must be a JSON object"),
+            ("\"web\"", "must be a JSON object"),
+            ("{\"port\": }", "not valid JSON"),
             ("{\"port\": 1, \"port\": 2}", "duplicate field"),
         ] {
             let error = ServiceDefinition::from_json(text).expect_err("it is wrong");

@@ -99,10 +99,10 @@ impl SavedServiceFiles {
             // The journal is only ever created after the snapshot, so a journal alone means that the snapshot
             // was lost.
             Ok(None) if matches!(journal, Ok(Some(_))) => {
-                recovery.record_damage("`services` is missing".to_owned());
+                recovery.record_damage("the file `services` is missing".to_owned());
             }
             Ok(None) => {}
-            Err(error) => recovery.record_damage(format!("`services` can't be read: {error}")),
+            Err(error) => recovery.record_damage(format!("cannot read the file `services`: {error}")),
         }
         match journal {
             Ok(bytes) => {
@@ -112,7 +112,7 @@ impl SavedServiceFiles {
                     read_with_retries(&self.journal_len_path()).ok().flatten().unwrap_or_default();
                 recovery.check_journal_len(bytes.len(), &count_line);
             }
-            Err(error) => recovery.record_damage(format!("`services.journal` can't be read: {error}")),
+            Err(error) => recovery.record_damage(format!("cannot read the file `services.journal`: {error}")),
         }
         recovery.finish()
     }

@@ -111,7 +111,7 @@ impl ServiceRegistry {
         }
         let service = instance.service.as_str();
         let id = instance.id.as_str();
-        tracing::info!(service, id, "an instance that was drained has ended, and is back");
+        tracing::info!(service, id, "a drained service instance has restarted and is back in service");
         let publish_result =
             self.publish_registration(service, id, &instance.to_registration(&health_state)).await;
         let delay = (!instance.has_ttl_check()).then(|| instance.next_check_delay(&health_state));

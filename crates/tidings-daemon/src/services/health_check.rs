@@ -76,13 +76,16 @@ impl HealthCheck {
         let text = text.trim();
         if let Some(ttl_text) = text.strip_prefix("ttl:") {
             let ttl = humantime::parse_duration(ttl_text.trim()).map_err(|_| {
-                InstanceDefinitionError::new(format!("{ttl_text:?} is no duration"), "give ttl:15s")
+                InstanceDefinitionError::new(
+                    format!("invalid duration {ttl_text:?} in the TTL check"),
+                    "use a duration with a unit, for example ttl:15s",
+                )
             })?;
             let is_in_range = (Duration::from_millis(100)..=Duration::from_secs(24 * 3_600)).contains(&ttl);
             if !is_in_range {
                 return Err(InstanceDefinitionError::new(
-                    format!("{text} is too short or too long"),
-                    "give a ttl from 100ms to 24h",
+                    format!("the TTL of the health check {text} is out of range"),
+                    "use a TTL from 100ms to 24h",
                 ));
             }
             return Ok(Self::Ttl(ttl));
@@ -90,7 +93,10 @@ impl HealthCheck {
         if let Some(command) = text.strip_prefix("cmd:") {
             let command = command.trim();
             return if command.is_empty() {
-                Err(InstanceDefinitionError::new("the check cmd: has no command", "give cmd:COMMAND"))
+                Err(InstanceDefinitionError::new(
+                    "the cmd: health check has no command",
+                    "write the command after the prefix, as in cmd:COMMAND",
+                ))
             } else {
                 Ok(Self::Command(command.to_owned()))
             };
@@ -103,8 +109,8 @@ impl HealthCheck {
                 let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
                 path.parse::<Uri>().map_err(|error| {
                     InstanceDefinitionError::new(
-                        format!("{path:?} is no path ({error})"),
-                        "escape what a URL can't have, as %20",
+                        format!("invalid path {path:?} in the health check URL ({error})"),
+                        "percent-encode special characters, for example a space as %20",
                     )
                 })?;
                 let (host, port) = parse_authority(authority, Some(80))?;
@@ -115,12 +121,12 @@ impl HealthCheck {
                 Ok(Self::Tcp { host, port })
             }
             "https" => Err(InstanceDefinitionError::new(
-                "https is not checked",
-                "use tcp://HOST:PORT, or a path that http serves",
+                "HTTPS health checks are not supported",
+                "use a tcp:// or http:// check",
             )),
             _ => Err(InstanceDefinitionError::new(
-                format!("{text:?} is no check"),
-                "give http://HOST:PORT/PATH, tcp://HOST:PORT or ttl:15s",
+                format!("invalid health check {text:?}"),
+                "use http://HOST:PORT/PATH, tcp://HOST:PORT or a TTL check such as ttl:15s",
             )),
         }
     }
@@ -145,8 +151,8 @@ fn parse_authority(
     if text.contains('@') {
         // Don't include the text in the error, because it may contain a password and errors are logged.
         return Err(InstanceDefinitionError::new(
-            "the host of the check has a user",
-            "give HOST:PORT: checks have no passwords",
+            "health check URLs cannot contain a user name or password",
+            "remove the credentials, leaving only HOST:PORT",
         ));
     }
     let (host, port) = match text.rsplit_once(':') {
@@ -154,13 +160,17 @@ fn parse_authority(
         _ => (text, None),
     };
     let port = port.map(parse_port).transpose()?.or(default_port);
-    let port =
-        port.ok_or_else(|| InstanceDefinitionError::new(format!("{text:?} has no port"), "give HOST:PORT"))?;
+    let port = port.ok_or_else(|| {
+        InstanceDefinitionError::new(
+            format!("the health check address {text:?} has no port"),
+            "write the address as HOST:PORT",
+        )
+    })?;
     let is_host_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
     if !host.chars().all(is_host_char) {
         return Err(InstanceDefinitionError::new(
-            format!("{host:?} is no host"),
-            "give a name or an IP address, or none for the instance's own",
+            format!("invalid host {host:?} in the health check"),
+            "use a host name or an IP address, or omit the host to check the instance's own address",
         ));
     }
     Ok((Some(host.to_owned()).filter(|host| !host.is_empty()), port))
@@ -239,9 +249,14 @@ impl CheckError {
         Self { output: truncate_to_bytes(output.trim(), MAX_OUTPUT_BYTES).to_owned(), ..self }
     }
 
+    /// Returns the error message in the wording that users see. `Display` gives the gossiped wording.
+    pub(super) fn describe(&self) -> String {
+        reword_check_message(&self.to_string())
+    }
+
     /// Returns the captured output, or the error message if there is no output.
     pub(super) fn output_or_message(&self) -> String {
-        if self.output.is_empty() { self.to_string() } else { self.output.clone() }
+        if self.output.is_empty() { self.describe() } else { self.output.clone() }
     }
 
     /// Marks this error as caused by the agent rather than by the instance.
@@ -299,6 +314,45 @@ impl fmt::Display for CheckError {
 }
 
 impl std::error::Error for CheckError {}
+
+/// The beginnings of health check messages, each with the wording that users see. The originals are gossiped,
+/// saved and compared, so they must not change.
+const CHECK_MESSAGE_WORDINGS: &[(&str, &str)] = &[
+    ("it takes no connection", "cannot connect"),
+    ("no result within", "the check timed out after"),
+    ("it was not registered again within", "no heartbeat arrived within the TTL of"),
+    ("reported as failing", "the last heartbeat reported a failure"),
+    ("the host of its check is not found", "cannot resolve the check's host name"),
+    ("its check is not a valid HTTP request", "the check is not a valid HTTP request"),
+    ("it redirects to", "the request was redirected to"),
+    ("it redirects more than", "the request was redirected more than"),
+    ("its TLS handshake fails", "the TLS handshake failed"),
+    ("its answer is not HTTP", "the response is not valid HTTP"),
+    ("its certificate can't be verified", "cannot verify the TLS certificate"),
+    ("its command can't be run", "cannot run the check command"),
+    ("its command ended with exit status:", "the check command exited with status"),
+    ("its command ended with", "the check command ended with"),
+    ("its command was lost", "cannot get the check command's exit status"),
+    ("the agent stood still during the check", "the agent was paused during the check"),
+    ("the machine has lost the address of its node", "this machine no longer has the node's IP address"),
+    ("the agent was restarted without Consul's API", "the agent was restarted with its Consul API disabled"),
+];
+
+/// Rewords the message of a failed health check for display. Other text is returned unchanged.
+pub(super) fn reword_check_message(message: &str) -> String {
+    let http_failure = message
+        .strip_prefix("it answers with status ")
+        .and_then(|rest| rest.strip_suffix(')')?.split_once(" ("));
+    if let Some((status, url)) = http_failure {
+        return format!("GET {url} returned {status}");
+    }
+    for (original, wording) in CHECK_MESSAGE_WORDINGS {
+        if let Some(rest) = message.strip_prefix(*original) {
+            return format!("{wording}{rest}");
+        }
+    }
+    message.to_owned()
+}
 
 /// Sleeps until the agent has run for `duration` without interruption. This is used to wait for TTL
 /// heartbeats.
@@ -461,19 +515,29 @@ mod tests {
             assert_eq!(HealthCheck::parse(expected), Ok(check));
         }
         for (text, expected_error) in [
-            ("https://a:443/", "https is not checked"),
+            ("https://a:443/", "HTTPS health checks are not supported"),
             ("tcp://a", "has no port"),
-            ("tcp://a:0", "is no port"),
-            ("http://user:word@a/", "has a user"),
-            ("http://a b:1/", "is no host"),
-            ("ttl:", "is no duration"),
+            ("tcp://a:0", "invalid port"),
+            ("http://user:word@a/", "cannot contain a user name"),
+            ("http://a b:1/", "invalid host"),
+            ("ttl:", "invalid duration"),
             ("ttl:1ms", "from 100ms"),
             ("cmd:", "no command"),
-            ("8080", "is no check"),
-            ("", "is no check"),
+            ("8080", "invalid health check"),
+            ("", "invalid health check"),
         ] {
             let error = HealthCheck::parse(text).expect_err(text).to_string();
             assert!(error.contains(expected_error), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn rewords_errors_only_for_display() {
+        let http_error = CheckError::new("it answers with status 503 Service Unavailable", "http://a:1/(b)");
+        assert_eq!(http_error.describe(), "GET http://a:1/(b) returned 503 Service Unavailable");
+        let tcp_error = CheckError::new("it takes no connection", "a:1: refused");
+        assert_eq!(tcp_error.describe(), "cannot connect (a:1: refused)");
+        assert_eq!(tcp_error.to_string(), "it takes no connection (a:1: refused)");
+        assert_eq!(reword_check_message("TTL expired"), "TTL expired");
     }
 }

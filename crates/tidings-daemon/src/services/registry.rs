@@ -426,7 +426,12 @@ impl ServiceRegistry {
         let id = instance_key.1.as_str();
         // If deleting the key fails, the next check triggers another attempt.
         if self.node.deregister(service, id).await.is_ok() {
-            tracing::warn!(service, id, "an instance is deregistered, since it failed for as long as it may");
+            tracing::warn!(
+                service,
+                id,
+                "deregistered a service instance because it had been failing for longer than its \
+                 `remove_after` setting"
+            );
             entries.remove(&instance_key);
             let pending_save = self.save_instance(&entries, &instance_key);
             self.update_warnings(&entries).await;
@@ -603,12 +608,25 @@ impl ServiceRegistry {
         let id = instance_key.1.as_str();
         if has_health_changed {
             match entry.health_state.last_error() {
-                None => tracing::info!(service, id, "an instance passes its check"),
-                Some(error) => tracing::warn!(service, id, %error, "an instance fails its check"),
+                None => tracing::info!(service, id, "a service instance is passing its health check"),
+                Some(error) => {
+                    tracing::warn!(
+                        service,
+                        id,
+                        error = %error.describe(),
+                        "a service instance is failing its health check"
+                    );
+                }
             }
         }
         if !was_inconclusive && let Some(error) = entry.health_state.inconclusive_error() {
-            tracing::warn!(service, id, %error, "an instance can't be checked, and its health stays as it was");
+            tracing::warn!(
+                service,
+                id,
+                error = %error.describe(),
+                "cannot run a service instance's health check, so the instance keeps its previous health \
+                 status"
+            );
         }
         // Publish after every check, so that a failed write is retried. Nothing is written if the key is up
         // to date.
@@ -618,7 +636,12 @@ impl ServiceRegistry {
         let was_published = entry.publish_error.is_none();
         entry.publish_error = publish_result.err().map(|error| error.to_string());
         if was_published && let Some(error) = &entry.publish_error {
-            tracing::warn!(service, id, %error, "the health of an instance can't be sent to other nodes");
+            tracing::warn!(
+                service,
+                id,
+                %error,
+                "cannot publish a service instance's health status to other nodes"
+            );
         }
         if entry.has_failed_too_long() && !has_drain_changed {
             // Removing the entry aborts its check task, which is the current task. So another task has to
@@ -734,7 +757,7 @@ impl RegistryEntry {
 
     fn to_status(&self) -> LocalInstanceStatus {
         let error = self.health_state.inconclusive_error().or(self.health_state.last_error());
-        LocalInstanceStatus { instance: self.instance.clone(), check_error: error.map(ToString::to_string) }
+        LocalInstanceStatus { instance: self.instance.clone(), check_error: error.map(CheckError::describe) }
     }
 }
 

@@ -34,34 +34,46 @@ impl RegistryEntry {
     /// Returns a warning for each problem with the instance: a failing or inconclusive health check, a
     /// failure to publish the instance, or an overdue drain.
     fn warnings(&self) -> impl Iterator<Item = String> {
-        let name = format!("{} {}", self.instance.service, self.instance.id);
+        let name = format!("service {} (ID {})", self.instance.service, self.instance.id);
         let health_state = &self.health_state;
         let health = self.instance.to_registration(health_state).health;
         let inconclusive_warning = health_state.inconclusive_error().map(|error| {
-            format!("{name} can't be checked ({error}), and stays {health}: check the limits and the network of this machine")
+            let error = error.describe();
+            format!(
+                "the health check of {name} cannot run ({error}), so the instance is still \
+                 reported as {health}: check this machine's resource limits and network"
+            )
         });
         let failing_warning = match (&self.instance.check_schedule, health_state.last_error()) {
             _ if health != Health::Failing => None,
             _ if self.instance.consul_instance.is_some() => self.instance.consul_check_warning(),
-            (Some(_), Some(error)) => Some(format!("{name} fails its check ({error}): see whether it runs")),
+            (Some(_), Some(error)) => Some(format!(
+                "{name} is failing ({}): run `tidings services {} --checks` to see the health check's output",
+                error.describe(),
+                self.instance.service
+            )),
             (Some(_), None) if self.instance.has_ttl_check() => Some(format!(
-                "{name} has not sent a heartbeat yet, and fails until it does: see whether it runs"
+                "{name} is failing because its TTL check has not received a heartbeat yet: check \
+                 that the service is running and sends heartbeats"
             )),
             (Some(_), None) if self.is_first_check_overdue() => Some(format!(
-                "{name} has not answered its first check yet, and fails until it does: see whether it runs"
+                "{name} is failing because it has not responded to its first health check yet: \
+                 check that the service is running"
             )),
             // The first check is still under way, or the instance is recovering.
             (Some(_), None) => None,
-            (None, _) => Some(format!("{name} is registered as failing: register it again once it is well")),
+            (None, _) => Some(format!(
+                "{name} was registered as failing and has no health check to change that: \
+                 register the instance again once it has recovered"
+            )),
         };
-        let unpublished_warning = self
-            .publish_error
-            .as_ref()
-            .map(|error| format!("the other nodes did not receive that {name} is {health}: {error}"));
+        let unpublished_warning = self.publish_error.as_ref().map(|error| {
+            format!("cannot tell other nodes that the health of {name} is \"{health}\": {error}")
+        });
         let drain_warning = self.is_drain_overdue().then(|| {
             format!(
-                "{name} was drained more than ten minutes ago, and is still out of service: `tidings service maintenance {} --id {} off` \
-                 puts it back",
+                "{name} was drained more than ten minutes ago and is still out of service: run \
+                 `tidings service maintenance {} --id {} off` to put it back into service",
                 self.instance.service, self.instance.id
             )
         });
@@ -80,14 +92,20 @@ pub(super) fn collect_warnings(
     lost_checks: &BTreeSet<InstanceKey>,
 ) -> Vec<String> {
     let lost_check_warnings = lost_checks.iter().map(|(service, id)| {
-        format!("the check of {service} {id} was lost, so the instance is out of service: register it again, or deregister it")
+        format!(
+            "service {service} (ID {id}) is out of service because its saved health check was \
+             lost: register the instance again, or deregister it"
+        )
     });
     let entry_warnings =
         entries.values().filter(|entry| !entry.has_no_warnings()).flat_map(RegistryEntry::warnings);
     let mut warnings: Vec<_> = lost_check_warnings.chain(entry_warnings).collect();
     if warnings.len() > MAX_LISTED_WARNINGS {
         let omitted_count = warnings.split_off(MAX_LISTED_WARNINGS).len();
-        warnings.push(format!("{omitted_count} more are like that: see `tidings services`"));
+        warnings.push(format!(
+            "further warnings about service instances are not shown ({omitted_count} more): run \
+             `tidings services` to see all instances"
+        ));
     }
     warnings
 }

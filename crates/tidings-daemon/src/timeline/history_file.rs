@@ -55,7 +55,7 @@ pub(crate) async fn save_on_change(
         let was_failing = std::mem::replace(&mut is_failing, save_result.is_err());
         let Err(error) = save_result else { continue };
         if !was_failing {
-            tracing::warn!(%error, "the history of nodes can't be saved");
+            tracing::warn!(%error, "cannot save the history of node state changes to disk");
         }
         if has_stopped {
             break;

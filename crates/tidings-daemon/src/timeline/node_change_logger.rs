@@ -110,9 +110,13 @@ impl ChangeLogger {
                 let cause = describe_unreachable_cause(&cause);
                 tracing::warn!(%node, phi = phi.unwrap_or_default(), %cause, "a node is unreachable");
             }
-            (NodeOrInstanceState::Departed, _) => tracing::info!(%node, "a node has left"),
-            (NodeOrInstanceState::Restarted, _) => tracing::info!(%node, "a node has restarted"),
-            (NodeOrInstanceState::Forgotten, _) => tracing::info!(%node, "a node is forgotten"),
+            (NodeOrInstanceState::Departed, _) => {
+                tracing::info!(%node, "a node departed (left the cluster gracefully)")
+            }
+            (NodeOrInstanceState::Restarted, _) => tracing::info!(%node, "a node restarted"),
+            (NodeOrInstanceState::Forgotten, _) => {
+                tracing::info!(%node, "a node was forgotten (removed from the member list)")
+            }
             (_, None) => tracing::info!(%node, "a node is live"),
         }
     }
@@ -135,7 +139,11 @@ impl ChangeLogger {
         if self.suppressed_changes > 0
             && self.window_started_at.is_none_or(|started_at| started_at.elapsed() >= RATE_LIMIT_WINDOW)
         {
-            tracing::info!(changes = self.suppressed_changes, "more nodes changed: see `tidings members`");
+            tracing::info!(
+                changes = self.suppressed_changes,
+                "further node state changes were not logged, to limit log volume: run `tidings \
+                 members` to see the current states"
+            );
             self.suppressed_changes = 0;
         }
     }

@@ -69,11 +69,11 @@ impl RecoveryReader {
             Some(count) if count == self.rows.len() => {}
             Some(count) => {
                 self.record_damage(format!(
-                    "only {} of {count} records in `services` are intact",
+                    "only {} of {count} records in the file `services` are intact",
                     self.rows.len()
                 ));
             }
-            None => self.record_damage("`services` has no valid header".to_owned()),
+            None => self.record_damage("the file `services` has no valid header".to_owned()),
         }
     }
 
@@ -131,7 +131,9 @@ impl RecoveryReader {
         if let Some(recorded_len) = count.and_then(|count| count["journal"]["bytes"].as_u64())
             && recorded_len > len as u64
         {
-            self.record_damage(format!("`services.journal` has only {len} of its {recorded_len} bytes"));
+            self.record_damage(format!(
+                "the file `services.journal` is truncated to {len} of its {recorded_len} bytes"
+            ));
         }
     }
 
@@ -142,7 +144,7 @@ impl RecoveryReader {
                 None => {
                     self.loaded_instances
                         .damage_reports
-                        .push(format!("the record of {service:?} {id:?} can't be used"));
+                        .push(format!("the saved record of service {service:?} (ID {id:?}) is invalid"));
                 }
             }
         }

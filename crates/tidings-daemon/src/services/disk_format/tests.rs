@@ -170,7 +170,11 @@ fn unreadable_snapshot_is_backed_up_not_overwritten() {
     // Reading a directory fails for every user.
     fs::remove_file(&files.0).and_then(|()| fs::create_dir(&files.0)).expect("it is replaced");
     let loaded = files.load();
-    assert!(loaded.damage_reports[0].starts_with("`services` can't be read"), "{:?}", loaded.damage_reports);
+    assert!(
+        loaded.damage_reports[0].starts_with("cannot read the file `services`"),
+        "{:?}",
+        loaded.damage_reports
+    );
     InstanceStore::new(files.clone(), true)
         .save(to_registration_changes(&loaded.instances))
         .expect("the directory takes a file");

@@ -10,7 +10,7 @@ use tidings_api::timestamps::{format_timestamp, saturating_millis, unix_time_ms}
 use tidings_consul::{Instance, Status};
 
 use crate::services::definition::LocalInstance;
-use crate::services::health_check::truncate_to_bytes;
+use crate::services::health_check::{reword_check_message, truncate_to_bytes};
 use crate::services::registry::MAX_FAILURE_REASON_LEN;
 use crate::services::remote_check_results::{STATE_ANSWERED, STATE_NO_CHECK};
 
@@ -88,8 +88,11 @@ impl LocalInstance {
         is_critical.then(|| {
             let Self { service, id, .. } = self;
             let output = &worst_check.output;
-            let detail = if output.is_empty() { &worst_check.name } else { output };
-            format!("{service} {id} fails a check of Consul's clients ({detail}): see whether it runs, and sends its heartbeats")
+            let detail = reword_check_message(if output.is_empty() { &worst_check.name } else { output });
+            format!(
+                "service {service} (ID {id}) has a critical Consul health check ({detail}): check that the \
+                 service is running and, if it has a TTL check, that it sends heartbeats"
+            )
         })
     }
 }

@@ -73,7 +73,12 @@ impl ServiceRegistry {
             if let Err(error) = &publish_result {
                 let service = instance_key.0.as_str();
                 let id = instance_key.1.as_str();
-                tracing::warn!(service, id, %error, "the health of an instance can't be sent to other nodes");
+                tracing::warn!(
+                    service,
+                    id,
+                    %error,
+                    "cannot publish a service instance's health status to other nodes"
+                );
             }
             entry.publish_error = publish_result.err().map(|error: Error| error.to_string());
         } else if effect == UpdatePersistence::MemoryOnly {

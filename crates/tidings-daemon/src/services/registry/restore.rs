@@ -128,7 +128,8 @@ impl ServiceRegistry {
                 tracing::error!(
                     service,
                     id,
-                    "the check of an instance is lost: it fails until it is registered again"
+                    "a service instance's saved health check was lost, so the instance is failing \
+                     until it is registered again"
                 );
                 lost_checks.insert(instance_key);
             }
@@ -148,15 +149,17 @@ async fn report_damaged_files(
 ) -> Result<(), Error> {
     if disk_health == DiskHealth::Recovered {
         tracing::warn!(
-            "`services.journal` ends in the middle of a change. That is normal after a power cut; otherwise check the disk"
+            "the last change in the file `services.journal` is incomplete. This is normal after a \
+             power cut; otherwise, check the disk"
         );
     }
     if damage_reports.is_empty() {
         return Ok(());
     }
     let warning = format!(
-        "the saved services are damaged ({}), and the files are set aside as `services*.damaged-*`: check the disk, and \
-         repeat the registrations that are missing",
+        "the saved service registrations are damaged ({}), and the damaged files are kept in the \
+         data directory as `services*.damaged-*`: check the disk, and register any missing \
+         instances again",
         format_truncated_list(damage_reports, 3)
     );
     tracing::error!("{warning}");

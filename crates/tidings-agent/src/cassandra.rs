@@ -19,13 +19,16 @@ use tidings_daemon::{limits, runtime};
 /// The subcommands of `tidings cassandra`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CassandraCommand {
-    /// List the nodes of a Cassandra cluster, and what they disagree about
+    /// List the nodes of a Cassandra cluster and report problems
     ///
-    /// Polls each node over gossip, without joining the cluster. The table has the format of `nodetool status`.
+    /// Polls each node over Cassandra's gossip protocol, without joining the cluster, and prints a table in the
+    /// format of `nodetool status`. Below the table it reports nodes that are down, nodes with outdated gossip
+    /// state, and schema disagreements.
     Status(status::StatusArgs),
-    /// Print the nodes of a Cassandra cluster, and then each change until interrupted
+    /// List the nodes of a Cassandra cluster, then print each change until interrupted
     ///
-    /// Polls a node about once a second over gossip, without joining the cluster. It reconnects by itself.
+    /// Polls a node about once a second over Cassandra's gossip protocol, without joining the cluster. If the
+    /// connection is lost, the command reconnects automatically.
     Watch(watch::WatchArgs),
 }
 

@@ -30,6 +30,30 @@ struct DoctorFindings {
     /// The problems found. Each sentence states the problem and then, after a colon, how to fix it.
     problems: Vec<String>,
     notes: Vec<String>,
+    /// How many of the `problems` are about a seed address at which no agent seems to run.
+    absent_seed_count: usize,
+}
+
+impl DoctorFindings {
+    /// Returns a note that seeds without a running agent are to be expected while a cluster is being set up.
+    /// Returns `None` if there are no such seeds, or if this node is already running.
+    fn first_start_note(&self, is_running: bool) -> Option<String> {
+        (!is_running && self.absent_seed_count > 0).then(|| {
+            "if you are setting up a new cluster, it is normal that seeds do not reply until their agents \
+             have been started"
+                .to_owned()
+        })
+    }
+
+    /// Returns the `fix:` line that follows the list of problems.
+    fn overall_fix(&self, is_running: bool) -> &'static str {
+        if !is_running && self.absent_seed_count == self.problems.len() {
+            "if the seeds have not been started yet, nothing is wrong: start the agents and run `tidings \
+             doctor` again; otherwise follow the advice given with each problem"
+        } else {
+            "follow the advice given with each problem, then run `tidings doctor` again"
+        }
+    }
 }
 
 /// The result of `tidings doctor`, which is also its JSON output.
@@ -102,16 +126,14 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
     let loopback = loopback_notice(&resolved, &diagnosis, status);
     findings.notes.extend(seed_checks::no_peers_note(&diagnosis, status, loopback.is_some()));
     seed_checks::add_seed_findings(config, &diagnosis, &mut findings);
+    let is_running = host_checks.is_node_running(&diagnosis);
+    findings.notes.extend(findings.first_start_note(is_running));
+    let fix = findings.overall_fix(is_running);
     let report = DoctorReport {
         // The running agent may have other flags than this command.
         gossip: status.map_or(diagnosis.advertised, |status| status.gossip),
         loopback,
-        ..DoctorReport::new(
-            &diagnosis,
-            config.cluster_name.clone(),
-            host_checks.is_node_running(&diagnosis),
-            findings,
-        )
+        ..DoctorReport::new(&diagnosis, config.cluster_name.clone(), is_running, findings)
     };
     let body = serde_json::to_string(&report).expect("text and numbers are JSON");
     output::print_object(output_args.output, &body, |report: DoctorReport| Ok(report.format_table()))?;
@@ -119,7 +141,7 @@ pub(crate) fn run(flags: &AgentFlags, output_args: &OutputArgs) -> Result<(), Cl
         return Ok(());
     }
     let message = format!("{} found", format_count(report.reasons.len(), "problem"));
-    Err(CliError::new(ExitKind::Failed, message, "see the end of each line above"))
+    Err(CliError::new(ExitKind::Failed, message, fix))
 }
 
 /// Returns the message that explains why the node gossips only on loopback, or `None` if no such message
@@ -152,7 +174,7 @@ fn loopback_notice(
 
 impl DoctorReport {
     fn new(diagnosis: &Diagnosis, cluster: String, is_running: bool, findings: DoctorFindings) -> Self {
-        let DoctorFindings { problems: reasons, notes } = findings;
+        let DoctorFindings { problems: reasons, notes, .. } = findings;
         Self {
             ok: reasons.is_empty(),
             reasons,
@@ -171,7 +193,7 @@ impl DoctorReport {
     fn format_table(&self) -> String {
         let mut lines =
             loopback_warning::format_health_summary(&self.reasons, &self.notes, self.loopback.as_ref());
-        let run_state = if self.running { "runs" } else { "does not run" };
+        let run_state = if self.running { "running" } else { "not running" };
         lines.push(format!(
             "{:<10}  {} in cluster {}, {run_state}",
             "node",
@@ -212,5 +234,30 @@ impl From<&AddressDiagnosis> for AddressReport {
             clock_ahead_ms: diagnosis.clock.map(|clock| clock.ahead),
             clock_error_ms: diagnosis.clock.map(|clock| saturating_millis(clock.error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn findings(problem_count: usize, absent_seed_count: usize) -> DoctorFindings {
+        let problems = vec!["a problem".to_owned(); problem_count];
+        DoctorFindings { problems, notes: Vec::new(), absent_seed_count }
+    }
+
+    #[test]
+    fn absent_seeds_are_called_normal_only_before_the_node_runs() {
+        let only_absent_seeds = findings(2, 2);
+        assert!(only_absent_seeds.first_start_note(false).is_some_and(|note| note.contains("it is normal")));
+        assert!(only_absent_seeds.overall_fix(false).contains("nothing is wrong"));
+        assert_eq!(only_absent_seeds.first_start_note(true), None);
+        assert!(!only_absent_seeds.overall_fix(true).contains("nothing is wrong"));
+    }
+
+    #[test]
+    fn other_problems_are_never_called_normal() {
+        assert!(!findings(2, 1).overall_fix(false).contains("nothing is wrong"));
+        assert_eq!(findings(1, 0).first_start_note(false), None);
     }
 }

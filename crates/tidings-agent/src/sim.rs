@@ -17,26 +17,37 @@ mod run;
 /// The subcommands of `tidings sim`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SimCommand {
-    /// Run a scenario, and check its promises at each step
+    /// Simulate a cluster as described in a scenario file
     ///
-    /// A scenario describes in TOML what happens to a cluster: see docs/simulator.md and the folder scenarios. Exit code 1 if a
-    /// promise is broken.
+    /// A scenario is a TOML file that describes a cluster and what happens to it, such as writes, crashes and
+    /// network partitions. See docs/simulator.md, and the examples in the scenarios directory of the source
+    /// tree. After every step, the simulator checks the protocol's promises (its invariants). The exit code is
+    /// 1 if a promise is broken.
     Run(run::RunArgs),
-    /// Run a scenario or a seed of `sim fuzz` again, and print each event
-    Replay(run::ReplayArgs),
-    /// Run random scenarios, and check the promises of the protocol at each step
+    /// Print every event of a simulation, from a scenario file or a `sim fuzz` seed
     ///
-    /// Prints how often each event happened. Exit code 1 if a promise is broken, with the command that replays it and a
-    /// smaller scenario; also if an event never happened in two hundred seeds or more.
+    /// Simulations are deterministic, so a replay shows exactly what happened in the original run. The output
+    /// often has thousands of lines; narrow it down with --from, --to and --node.
+    Replay(run::ReplayArgs),
+    /// Run an experiment that measures the protocol and compares the results with theory
+    ///
+    /// Prints each measurement next to its expected value, and writes an HTML report with charts. The exit
+    /// code is 1 if a measurement is outside its accepted range.
+    Lab(lab::LabArgs),
+    /// Search for protocol bugs by simulating randomly generated scenarios
+    ///
+    /// Generates one scenario from each random seed, checks the protocol's promises (its invariants) after
+    /// every step, and prints how often each kind of event occurred. If a promise is broken, the command saves
+    /// the scenario, prints how to replay it, and exits with code 1. With 200 seeds or more, it also exits
+    /// with code 1 if some kind of event never occurred, because that is a gap in test coverage.
     Fuzz(fuzz::FuzzArgs),
-    /// Run all scenarios of a folder, and compare their cost with the saved one
+    /// Run every scenario in a directory, and compare its duration and traffic with a recorded baseline
     #[command(hide = true)]
     Compare(compare::CompareArgs),
-    /// Measure the protocol, and compare it with theory
-    ///
-    /// Writes a report with plots. Exit code 1 if a measurement is outside of its accepted range.
-    Lab(lab::LabArgs),
 }
+
+/// The verdict on a simulation that violated none of the protocol's promises.
+const ALL_PROMISES_KEPT: &str = "the protocol kept all its promises (invariants)";
 
 /// The default directory for generated files, such as reports and failing scenarios.
 const DEFAULT_OUTPUT_DIR: &str = "tidings-lab";
@@ -71,13 +82,68 @@ fn violation_json(violation: &Violation) -> Value {
 /// node and the details.
 fn format_violation(violation: &Violation) -> String {
     let node_suffix =
-        violation.place.map_or_else(String::new, |node_index| format!(", node {}", node_index.0));
+        violation.place.map_or_else(String::new, |node_index| format!(" on node {}", node_index.0));
     let seconds = violation.at.as_secs_f64();
     format!(
-        "{} after {seconds:.3} s{node_suffix}: {}",
+        "promise {} at {seconds:.3} s{node_suffix}: {}",
         violation.promise,
         escape_for_terminal(&violation.what)
     )
+}
+
+/// Returns a readable label for an event name in the coverage counters. JSON output keeps the short names.
+fn event_label(name: &str) -> &str {
+    match name {
+        "calls for help" => "messages of indirect probes",
+        "convictions" => "times a node marked another as unreachable",
+        "false convictions" => "times the marked node was in fact running",
+        "revivals" => "times a node saw an unreachable node as live again",
+        "restarts seen" => "times a node noticed that another had restarted",
+        "departures seen" => "times a node noticed that another had departed",
+        "pushes" => "PUSH messages",
+        "pieces" => "messages that request or carry a piece of a large delta",
+        "sets" => "writes of one key",
+        "sets of several keys" => "writes of several keys",
+        "sets for a time" => "writes of a key that expires",
+        "requests" => "change requests",
+        "cuts" => "deltas truncated to fit a message",
+        "resets" => "deltas that replace the whole copy of a node's state",
+        "refusals" => "messages that reject a node's generation as implausibly high",
+        "refutations" => "times a node raised its generation to refute a claim about it",
+        "generation changes" => "times a running node changed its generation",
+        "generations given up" => "times a node fell back to a lower generation",
+        "replacements" => "times a new process took over the name of a stopped node",
+        "successors" => "new nodes at the address of a crashed node",
+        "streams" => "streams (TCP connections) opened",
+        "streams given up" => "streams that failed",
+        "refused messages" => "messages rejected by the receiver",
+        "doubled datagrams" => "duplicated datagrams",
+        "late datagrams" => "delayed datagrams",
+        "damaged datagrams" => "corrupted datagrams",
+        "departures that nobody confirmed" => "departures that no other node confirmed",
+        "forgotten nodes" => "times a node forgot another node",
+        "forgotten nodes that ran" => "times the forgotten node was in fact running",
+        "forgotten nodes that came back" => "times a forgotten node reappeared",
+        "gaps of a known number" => "times a subscriber missed a known number of messages",
+        "gaps of an unknown number" => "times a subscriber missed an unknown number of messages",
+        "messages read" => "messages delivered to subscribers",
+        "requests applied" => "change requests granted",
+        "requests refused" => "change requests refused",
+        "requests in conflict" => "change requests based on a stale version",
+        "requests unanswered" => "change requests without a reply",
+        "leaves" => "departures",
+        "splits" => "network partitions",
+        "splits into many" => "network partitions with more than two sides",
+        "small paths" => "periods with a small path MTU",
+        "losses" => "periods of packet loss",
+        "bursts of losses" => "periods of bursty packet loss",
+        "duplications" => "periods of packet duplication",
+        "reorderings" => "periods of packet reordering",
+        "corruptions" => "periods of packet corruption",
+        "overloads" => "periods of CPU overload",
+        "joins with a lower limit" => "joins of a node with a lower `max_bytes` limit",
+        other => other,
+    }
 }
 
 /// Joins `items` as in a sentence: `a, b and c`.

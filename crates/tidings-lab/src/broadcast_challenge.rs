@@ -113,9 +113,9 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
         }
     }
     let figure = Figure {
-        title: "Broadcasts that all of 25 nodes have, with links of 100 ms".to_owned(),
+        title: "Time for a broadcast to reach all 25 nodes, with 100 ms latency".to_owned(),
         x: Axis::linear("milliseconds"),
-        y: Axis::linear("per cent"),
+        y: Axis::linear("per cent of broadcasts"),
         series,
     };
     Findings { experiment: Experiment::Broadcast, rows, figures: vec![figure] }

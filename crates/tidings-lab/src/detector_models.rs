@@ -123,12 +123,12 @@ fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
             .within(1.0, 2.5),
     );
     let figure = Figure {
-        title: "Phi accrual: mistakes by threshold".to_owned(),
+        title: "Phi accrual: false suspicions by threshold".to_owned(),
         x: Axis::linear("threshold"),
-        y: Axis::log("mistakes per second"),
+        y: Axis::log("false suspicions per second"),
         series: vec![
             Series::new(
-                "the paper's trace",
+                "published values",
                 1,
                 SeriesStyle::Line,
                 rows.iter()
@@ -136,7 +136,7 @@ fn measure_phi_accrual(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
                     .filter_map(|row| Some((row.numeric_param("threshold"), row.expected?)))
                     .collect(),
             ),
-            Series::new("measured on ours", 0, SeriesStyle::Points, mistake_rates),
+            Series::new("measured with a generated trace", 0, SeriesStyle::Points, mistake_rates),
         ],
     };
     (rows, figure)

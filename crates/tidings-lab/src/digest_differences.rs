@@ -168,8 +168,8 @@ fn measure_sketch_overhead(lab: &Lab<'_>) -> (Vec<Row>, Figure) {
         rows.iter().filter_map(|row| Some((row.numeric_param("elements"), y_value(row)?))).collect()
     };
     let figure = Figure {
-        title: "What a rateless sketch costs".to_owned(),
-        x: Axis::log("elements of the difference"),
+        title: "Size of a rateless sketch by size of the difference".to_owned(),
+        x: Axis::log("differing elements"),
         y: Axis::linear("symbols per element"),
         series: vec![
             Series::new("expected", 0, SeriesStyle::Line, points(|row| row.expected)),

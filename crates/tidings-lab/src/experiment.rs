@@ -146,281 +146,355 @@ impl FromStr for Experiment {
 impl fmt::Display for UnknownExperimentError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = Experiment::ALL.map(Experiment::name).join(", ");
-        write!(f, "there is no experiment {:?}: there are {names}", self.0)
+        write!(f, "unknown experiment {:?}: expected one of {names}", self.0)
     }
 }
 
 impl std::error::Error for UnknownExperimentError {}
 
 const WRITE_SPREAD_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "How long one write takes to reach all nodes. `sync` counts synchronous rounds: each node calls others, and all act \
-           on what they knew when the round began. `event` has timers that run freely, without latency or (`event-0.1T`) \
-           with a tenth of the interval one way; with several exchanges an interval it spreads them, and `burst` begins \
-           them at once. `protocol` is the full protocol, real messages and all, with the same latency.",
-    source: "Push: log2 n + ln n + 1.1 (Pittel 1987, quoted by Demers et al. 1987, section 1.3); pull: log2 n + log2 ln n \
-             + 1.0; push-pull: log3 n + log2 ln n (Karp, Schindelhauer, Shenker and Vöcking 2000; Doerr and Kostrygin \
-             2017). The constants, t_ave, the copies, several calls a round, loss and free timers: computed by independent \
-             programs. Where those have no figure: the formulae, and for loss and several calls the recursion of the \
-             epidemic. The full protocol is held to the model that has its latency: from 15 % less time to 10 % more, \
-             and 10 % of the copies either way.",
+    what: "Measures how long one write takes to reach all nodes. The `timing` column says what was \
+           simulated. `sync` is a model with synchronous rounds, in which every node contacts its peers and \
+           acts on what it knew at the start of the round. `event` is a model in which each node has its own \
+           timer, and `event-0.1T` adds a one-way latency of a tenth of the gossip interval. With several \
+           exchanges per interval, `event` spaces them evenly and `burst` starts them all at once. \
+           `protocol` is the real Tidings protocol with the same latency.",
+    source: "For n nodes, push takes log2 n + ln n + 1.1 rounds (Pittel 1987, quoted by Demers et al. 1987, \
+             section 1.3). Pull takes log2 n + log2 ln n + 1.0 rounds, and push-pull takes log3 n + log2 ln \
+             n (Karp, Schindelhauer, Shenker and Vöcking 2000; Doerr and Kostrygin 2017). Independent \
+             programs computed the constants, `t_ave`, `copies`, and the values for higher fan-out, message \
+             loss and independent timers. Where they gave no value, the formulae apply, or the epidemic's \
+             recurrence for message loss and higher fan-out. Tidings is compared with the model that has the \
+             same latency: it may take from 15 % less to 10 % more time, and send 10 % more or fewer copies.",
     notes: &[
-        "`residual` is what the mean leaves over log3 n + log2 ln n, and `slope` how the mean, less log2 ln n, grows beside \
-         log3 n. `p99` is what one run of a hundred exceeds, `t_ave` the mean time at which a node learns, `copies` how often \
-         the value was sent for each node.",
-        "Of push and pull among a million there are twelve runs only of the independent computation (34.6 and 25.2 rounds): \
-         there the formulae are expected. `t_ave` of pull, and `p99`, `t_ave` and `copies` of free timers, are shown without an \
-         expectation here; the copies of free timers are judged in `digest`.",
-        "**Where messages are lost, the full protocol is not the model**: it repeats what got no answer, and is nearly as fast \
-         as without loss, for up to half as many copies again. It is then accepted from 15 % less than the model without \
-         loss to 10 % more than the one with it. Fewer than ten nodes are shown and not judged.",
+        "`residual` is the mean number of rounds minus (log3 n + log2 ln n). `slope` is how fast the mean, \
+         after subtracting log2 ln n, grows with log3 n. `p99` is the 99th percentile over all runs, `t_ave` \
+         is the mean time until a node receives the write, and `copies` is the number of times the value was \
+         sent, per node.",
+        "For push and pull with a million nodes, the independent computation has only twelve runs (34.6 and \
+         25.2 rounds), so the formulae give the expected values instead. There are no expected values for \
+         `t_ave` in pull mode, or for `p99`, `t_ave` and `copies` with independent timers. The `digest` \
+         experiment checks the number of copies with independent timers.",
+        "When messages are lost, Tidings does better than the model, because it resends messages that got no \
+         reply. It is then almost as fast as without loss, but sends up to 50 % more copies. The accepted \
+         range therefore runs from 15 % below the model without loss to 10 % above the model with loss. \
+         Results for fewer than ten nodes are shown but not checked.",
     ],
 };
 
 const SPREAD_AT_SCALE_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "One write of 64 bytes in the full protocol at up to 10,000 nodes, by rounds alone: with one exchange an interval, and \
-           with three. `event` and `burst` are the models of `spread`: three exchanges that are spread over the interval, and \
-           three at once. The full protocol spreads its own.",
-    source: "Independent computations of both models. The full protocol: with one exchange, up to 15 % more time than the model; \
-             with three, up to 10 % more than the model that spreads them, and without loss 13 % less at least than the burst \
-             takes; up to 5 % more copies. Of 10,000: up to 15 % more than the burst. Rumors before rounds: half of the time that \
-             rounds alone take on the mean, and three copies at most.",
+    what: "Measures how long a 64-byte write takes to reach up to 10,000 Tidings nodes through periodic \
+           gossip alone, with one and with three exchanges per gossip interval. Two models serve for \
+           comparison: `event` spaces the three exchanges evenly over the interval, as Tidings does, and \
+           `burst` starts all three at once.",
+    source: "Both models were computed independently. With one exchange per interval, Tidings may take up to \
+             15 % longer than the model. With three, it may take up to 10 % longer than `event`, and without \
+             message loss it must be at least 13 % faster than `burst`. It may send up to 5 % more copies. \
+             With 10,000 nodes, it may take up to 15 % longer than `burst`. With rumors (immediate \
+             forwarding of updates) turned on, a write must take at most half the mean time of periodic \
+             gossip alone, and at most three copies per node.",
     notes: &[
-        "A node sends at most three times what came from it to an address that is not proved. In the calm a SYN has 46 \
-         bytes, so that an answer with updates does not fit, and the exchange is begun again with a cookie. **That costs a write among nodes \
-         that have not met a fifth of its time**, and a fifth more copies: so it is with 10,000 nodes, who never have, and was among \
-         100 (2.7 intervals with three exchanges, 1.6 copies) and 1,000 (3.6, 1.5) that began just then. Those of the \
-         table have gossiped for 150 and 600 intervals before. Rumors do not wait for rounds.",
-        "Of 10,000 nodes there are two writes, one after the other in one cluster, of 1,000 forty in two clusters, of 100 two \
-         hundred in twenty. Everybody has each in the end, or the run fails. Where messages are lost, the full protocol asks again, \
-         which the models do not.",
+        "To prevent traffic amplification, a node sends an unverified address at most three times as many \
+         bytes as it received from that address. In an idle cluster, the opening message (SYN) has 46 bytes, \
+         so a reply with updates exceeds this limit and the exchange must be repeated with a cookie that \
+         verifies the address. Among nodes that have not been in contact before, this costs a write about a \
+         fifth of its time and a fifth more copies. That applies to the cluster of 10,000 nodes. The \
+         clusters of 100 and 1,000 nodes gossip for 150 and 600 intervals before the measurement, so their \
+         addresses are verified. Rumors are not affected, because they do not wait for an exchange.",
+        "The results come from 200 writes in 20 clusters of 100 nodes, 40 writes in two clusters of 1,000, \
+         and two consecutive writes in one cluster of 10,000. A run fails unless every write reaches every \
+         node. When messages are lost, Tidings retries, which the models do not.",
     ],
 };
 
 const RUMOR_MODEL_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "A rumour that 1000 sites spread until they lose interest: who never gets it (residue), how many copies each site \
-           sends (traffic), when a site that gets it does so on the mean (t_ave) and at last (t_last), in cycles. Table 1: \
-           push, until k contacts in a row were unnecessary. Table 2: push, and after each contact one in k loses interest. \
-           Table 3: pull, until in k cycles in a row whoever asked needed nothing.",
-    source: "Demers et al. 1987, tables 1 to 3; residue and traffic of table 1 to one more figure by an independent computation \
-             with the two rules below, which the paper's figures round.",
+    what: "Reproduces the rumor mongering model of Demers et al., in which 1,000 sites (nodes) pass on a \
+           rumor until they lose interest. `residue` is the fraction of sites that never receive the rumor, \
+           and `traffic` is the number of copies that each site sends. `t_ave` and `t_last` are the mean and \
+           the longest delay, in cycles (rounds). In table 1 of the paper, a site pushes until k consecutive \
+           peers already had the rumor. In table 2, it pushes and stops with probability 1/k after each \
+           contact. In table 3, sites pull, and a site stops after k consecutive cycles in which no peer \
+           that contacted it needed the rumor.",
+    source: "Demers et al. 1987, tables 1 to 3. For residue and traffic in table 1, an independent \
+             computation with the two rules described below adds one more digit to the paper's rounded \
+             values.",
     notes: &[
-        "Two rules that the paper does not state give table 1: whether a contact was unnecessary is judged by what the other \
-         knew when the cycle began, and a useful contact resets the counter. Without them the residue for k = 2 is 0.059, not \
-         0.037.",
-        "**t_ave of tables 1 and 2 is not reproduced**, by us or by the independent computation. The paper has 11.0 to 12.8 \
-         in table 1, growing with k, and we get 9.8 to 10.1; in table 2 it has 19 to 13.8, and we get 20.2 to 11.9. All else \
-         of these tables fits, and so does t_ave of table 3. The paper's figures stand beside ours and are not judged.",
-        "`ln_residue_plus_traffic` is zero by section 1.4 of the paper: a rumour that is pushed leaves e^-m, whatever the rule. \
-         Of table 3, k = 3, four sites in a million are left out: too few for a narrow band.",
+        "Reproducing table 1 requires two rules that the paper does not state. A contact counts as \
+         unnecessary if the peer had the rumor at the start of the cycle, and a useful contact resets the \
+         counter. Without these rules, the residue for k = 2 is 0.059 instead of 0.037.",
+        "Neither this experiment nor the independent computation reproduces `t_ave` in tables 1 and 2. In \
+         table 1, the paper gives 11.0 to 12.8 as k grows, and the experiment gives 9.8 to 10.1. In table 2, \
+         the paper gives 19 to 13.8, and the experiment gives 20.2 to 11.9. These values are shown but not \
+         checked. All other values in the two tables match, and so does `t_ave` in table 3.",
+        "`ln_residue_plus_traffic` should be zero, because pushing m copies per site leaves a residue of \
+         e^-m under any stopping rule (section 1.4 of the paper). In table 3 with k = 3, only four sites in \
+         a million miss the rumor, which is too few for a narrow accepted range.",
     ],
 };
 
 const RUMOR_STRATEGIES_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "One write of 64 bytes in the full protocol, on a local network (0.5 to 1.5 ms one way), with one round a second \
-           behind it. `ring`: whoever learns it offers it to the nodes 1, 4, 16, ... places away on the ring of ids, both ways, \
-           and who lacks it asks; `ring+1` sends it unasked to the farthest of them. The others send it to a random node every \
-           20 ms until they lose interest, as Demers et al. have it. `trouble` is what makes it harder: a tenth of the nodes \
-           just died and is not missed yet; a tenth just came and is not known to all; or every node writes within the same \
-           second.",
-    source: "Goals: without loss the last of 128 nodes within 100 ms, of 1,000 within 120 ms, in 99 runs of 100; at a quarter lost \
-             within 200 ms on the median and 1.2 s in 99 of 100; at most 1.6 copies for each node.",
+    what: "Compares strategies for rumors, with which Tidings forwards an update immediately instead of \
+           waiting for periodic gossip. One 64-byte write spreads on a local network (0.5 to 1.5 ms one \
+           way), while periodic gossip runs once a second. With `ring`, a node that receives the write \
+           announces it to the nodes 1, 4, 16, ... positions away in both directions on the ring of node \
+           IDs, and those that lack the write request it. `ring+1` also sends the write itself to the \
+           farthest of those nodes. The other strategies, from Demers et al., send the write to a random \
+           node every 20 ms until a stopping rule applies. The `trouble` column names an added difficulty: a \
+           tenth of the nodes have just crashed undetected, a tenth have just joined and are not yet known \
+           to all, or every node writes within the same second.",
+    source: "The project's targets. Without message loss, 99 % of writes reach all of 128 nodes within 100 \
+             ms, and all of 1,000 nodes within 120 ms. With 25 % loss, the median is at most 200 ms and the \
+             99th percentile at most 1.2 s. At most 1.6 copies are sent per node.",
     notes: &[
-        "`half_ms` and `last_ms` are medians over runs of when half of the nodes, and the last one, had it; 20 ms of both are \
-         what the writer waits for more writes. `bytes` are all that each node was sent beside the idle rounds. `late` is the \
-         share of runs in which a node had it only after more than half a second: only the rounds brought it there.",
-        "Offers along links to the nodes 1, 2, 4, ... places ahead reach all as soon, and take 6.4 rumors for each of 128 nodes, \
-         9.8 of 1,000, where links both ways to those 1, 4, 16, ... away take 4.6 and 7.0: of the two ends of a link, the one \
-         that learns first offers it to the other, and gets no offer.",
-        "Where more than every sixth message is lost, a node offers twice, and asks up to twelve times for what was offered: \
-         with six, the last of 128 had it after 1.1 s in one run of a hundred, now after a quarter of a second.",
+        "`half_ms` and `last_ms` are the median times until half of the nodes and all nodes have the write. \
+         Both include the 20 ms for which the writer waits to batch further writes. `bytes` is the traffic \
+         per node beyond idle gossip. `late` is the fraction of runs in which some node waited more than \
+         half a second, which means that rumors missed the node and periodic gossip delivered the write.",
+        "Announcing to the nodes 1, 2, 4, ... positions ahead would be equally fast, but needs 6.4 rumors \
+         per node with 128 nodes and 9.8 with 1,000. Announcing in both directions to the nodes 1, 4, 16, \
+         ... positions away needs only 4.6 and 7.0, because on each link only the node that receives the \
+         write first announces it.",
+        "When more than one message in six is lost, a node announces each update twice, and requests an \
+         announced update up to twelve times. This keeps the 99th percentile for 128 nodes at about a \
+         quarter of a second.",
     ],
 };
 
 const TOPIC_DELIVERY_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "Messages of 64 bytes on a topic, with a subscriber at each of 30 nodes, in the default configuration and on links of \
-           0.5 ms, as on one host or a local network. `to_one` is how long a message takes to a subscriber at another node, and \
-           `to_all` to the last one.",
-    source: "Serf: 30 agents on one machine, measured by others; it sends each event 4 ceil(log10 31) times for each node. Goals for \
-             one message alone: a fifth of serf's times. Copies: one for each node, which is Plumtree's optimum (Leitão, Pereira \
-             and Rodrigues 2007). What is sustained: what a node may keep for a minute.",
+    what: "Measures the delivery of 64-byte messages published on a topic. Each of 30 nodes has a subscriber \
+           and the default configuration, and the latency is 0.5 ms, as on a local network. `to_one` is the \
+           time until a message reaches a subscriber on another node, and `to_all` is the time until it \
+           reaches the last subscriber.",
+    source: "The values for Serf were measured by others, with 30 agents on one machine; Serf sends each \
+             event 4 ceil(log10 31) times per node. The target for a single message is a fifth of Serf's \
+             times. The expected number of copies is one per node, the optimum of Plumtree (Leitão, Pereira \
+             and Rodrigues 2007). The expected sustainable rate follows from how many messages a node may \
+             retain for a minute.",
     notes: &[
-        "`datagrams` and `bytes` are those of all nodes together, without what the idle cluster sends. 20 ms of each time are what a \
-         publisher waits for more messages.",
-        "A rate is sustained if all subscribers get each message, no subscriber has a gap, and no node refuses to publish. Rates grow from 1,000 by 500 \
-         until that fails. To make it quick, nodes keep messages for a twentieth of the usual time, and have a twentieth of the usual \
-         room for them. Nodes take no time to compute here.",
+        "`datagrams` and `bytes` are totals over all nodes, excluding the traffic of the idle cluster. Each \
+         time includes the 20 ms for which a publisher waits to batch further messages.",
+        "A rate counts as sustained if every subscriber receives every message and no node refuses to \
+         publish. The rate starts at 1,000 messages per second and rises in steps of 500 until it is no \
+         longer sustained. To keep the run short, both the retention time and the space for retained \
+         messages are a twentieth of their defaults. CPU time is not simulated.",
     ],
 };
 
 const BROADCAST_CHALLENGE_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "The broadcast challenge of fly.io: 25 nodes, of which each message takes 100 ms to another one, and 100 broadcasts in a second from \
-           all nodes, for 20 s. Each broadcast is a message on a topic. `to_all` is how long it takes to the last node. \
-           `messages_per_broadcast` counts all messages between nodes, those of the rounds as well.",
-    source: "The limits of the challenge. 3d: fewer than 30 messages for each operation, all nodes within 400 ms on the median and 600 ms at \
-             the most. 3e: fewer than 20, within 1 s and 2 s.",
+    what: "Runs the workload of fly.io's broadcast challenge: 25 nodes with a one-way latency of 100 ms \
+           together publish 100 broadcasts per second for 20 s. Each broadcast is a message on a topic. \
+           `to_all` is the time until a broadcast reaches the last node. `messages_per_broadcast` counts all \
+           messages between nodes, including periodic gossip.",
+    source: "The limits of the challenge. Part 3d allows fewer than 30 messages per operation, a median \
+             latency of 400 ms and a maximum of 600 ms. Part 3e allows fewer than 20 messages, a median of 1 \
+             s and a maximum of 2 s.",
     notes: &[
-        "Half of the challenge's operations are reads, which need no messages. Here all are broadcasts, so that there are twice as many.",
-        "`exponential` links take 100 ms on the mean. The limits are not for these. `parted` cuts one half of the nodes off from the other for the \
-         last 10 s, and `missing` is what some node lacks 10 s after that.",
+        "In the original challenge, half of the operations are reads, which need no messages. Here every \
+         operation is a broadcast, so there are twice as many broadcasts.",
+        "`exponential` links have a random latency with a mean of 100 ms, and the challenge's limits do not \
+         apply to them. In the `parted` runs, the cluster is split in half for the last 10 s, and `missing` \
+         counts what some node still lacks 10 s after the partition heals.",
     ],
 };
 
 const REPLICA_STALENESS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "128 participants with 64 keys each gossip once a second; an exchange carries 100 updates each way from 15 s on. Each \
-           writes once a second, twice from 25 to 75 s, once again until 120 s, and then not at all. Which updates go first \
-           is the ordering. Then owners that adapt how much they write to what fits. `protocol` is the full protocol under the same \
-           load, by rounds alone, with datagrams of 4,000 bytes, which carry about a hundred updates.",
-    source: "Van Renesse, Dumitriu, Gough and Thomas 2008 (Scuttlebutt), figures 2a, 2b and 3a, read by eye; the accepted ranges \
-             hold both the paper's curves and an independent computation of four runs.",
+    what: "Reproduces the overload experiment of the Scuttlebutt paper. 128 nodes with 64 keys each gossip \
+           once a second, and from 15 s on, an exchange carries at most 100 updates in each direction. Each \
+           node writes once a second until 120 s, and twice a second from 25 to 75 s. The `ordering` decides \
+           which updates are sent first. Further rows let the nodes adapt their write rate to the capacity. \
+           `protocol` is Tidings under the same load, with periodic gossip only and with 4,000-byte \
+           datagrams, which carry about 100 updates.",
+    source: "Van Renesse, Dumitriu, Gough and Thomas 2008 (Scuttlebutt), read off figures 2a, 2b and 3a. The \
+             accepted ranges cover both the paper's curves and four runs of an independent computation.",
     notes: &[
-        "Stale copies are counted for each participant: the paper's figure 2b only fits if they are counted at one.",
-        "**The stalest copy is staler here than in the paper**, which shows one run: 41 s in depth order where it has 23, and \
-         64 s in precise-oldest where it has 44. How it defines staleness is not clear; here it is the time since the first \
-         write to that key that the participant has not seen. The order is the paper's: depth is best by far, so depth is \
-         accepted up to 55 s and the others from 60 s on.",
-        "The full protocol exchanges again at once, up to four times a round, while that brings updates, and fetches much by a stream: \
-         what one message has no room for does not wait for the next round.",
-        "`writes_per_interval` is 1.28 times the room of a message, for any number of participants: two thirds of what could be \
-         taken in, one exchange begun and one answered.",
+        "Stale copies are counted per node, because the results match figure 2b of the paper only when \
+         counted that way.",
+        "The maximum staleness is higher here than in the single run that the paper shows: 41 s instead of \
+         23 s with the depth ordering, and 64 s instead of 44 s with precise-oldest. The paper does not \
+         define staleness precisely. Here it is the time since the oldest write to a key that the node has \
+         not received. As in the paper, the depth ordering is by far the best, so up to 55 s is accepted for \
+         depth, and at least 60 s for the other orderings.",
+        "In Tidings, updates that do not fit into one message need not wait for the next gossip round. A \
+         node repeats the exchange up to four times while it keeps receiving updates, and fetches a large \
+         backlog over a stream (TCP).",
+        "`writes_per_interval` is 1.28 times the capacity of a message, for any number of nodes. That is \
+         about two thirds of the theoretical maximum, because in each interval a node starts one exchange \
+         and replies to one.",
     ],
 };
 
 const FLOW_CONTROL_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "All nodes would write twenty datagrams' worth in an interval together, by rounds alone, and where nothing else is said no \
-           stream can be had: more than datagrams carry. `datagrams_of_writes_per_interval` is what they do write. With `greed`, \
-           one would write forty times as much as each other, who want a quarter of that. Staleness is the age of \
-           the oldest write that one of eight viewers lacks, over all owners.",
-    source: "Van Renesse, Dumitriu, Gough and Thomas 2008, section 4 and figure 3: all owners together write in proportion to the \
-             room of a message, whatever their number, and alike; copies are some five intervals stale, and 21 at most when the \
-             room is suddenly halved.",
-    notes: &[
-        "**With streams there is nothing to hold back**: who lacks more than datagrams carry fetches it, once, in fewer bytes, and \
-         what was written over meanwhile is never sent. Nobody is limited as long as streams bring what they were opened for \
-         within an interval.",
-    ],
+    what: "Measures how flow control throttles nodes that write more than gossip can carry. Together, the \
+           nodes try to write twenty datagrams' worth of updates per gossip interval. Only periodic gossip \
+           spreads the updates, and streams (TCP) are refused unless the row says otherwise. \
+           `datagrams_of_writes_per_interval` is how much the nodes actually write. In the rows with a \
+           `greed` above 1, one node tries to write forty times as much as each of the others, which try to \
+           write only a quarter of their share. Staleness is the age of the oldest write that any of eight \
+           observed nodes still lacks.",
+    source: "Van Renesse, Dumitriu, Gough and Thomas 2008, section 4 and figure 3. The total write rate is \
+             proportional to the capacity of a message, does not depend on the number of nodes, and is \
+             shared equally. Copies are about five gossip intervals out of date, and at most 21 when the \
+             capacity is suddenly halved.",
+    notes: &["With streams (TCP), no throttling is needed. A node that lacks more than datagrams can carry \
+              fetches the backlog once, in fewer bytes, and values that were overwritten in the meantime are \
+              never sent. No writer is throttled as long as each stream completes within a gossip interval."],
 };
 
 const DIGEST_DIFFERENCES_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "How many owners two nodes differ in when they gossip, if U owners change in an interval and each node begins f \
-           exchanges in it: d. And what it takes to encode them in a rateless sketch.",
-    source: "d = c U / f, where c is the copies that each node is sent, by conservation: every change must reach all nodes, in \
-             exchanges of two that differ. The values of c: an independent computation. Sketches: Yang, Gilad and Alizadeh \
-             2024 (arXiv 2402.02668), whose limit is 1.35, and an independent computation of its mapping.",
+    what: "Measures d, the number of nodes whose state differs between two peers when they gossip. U nodes \
+           change their state per gossip interval, and each node starts f exchanges per interval. The \
+           experiment also measures the cost of encoding such a difference in a rateless sketch, a data \
+           structure for set reconciliation.",
+    source: "d = c U / f, where c is the number of copies that each node receives, because every change must \
+             reach every node through an exchange between two nodes that differ. The values of c come from \
+             an independent computation. The values for sketches come from Yang, Gilad and Alizadeh 2024 \
+             (arXiv 2402.02668), who give a limit of 1.35 symbols per element, and from an independent \
+             computation of their mapping.",
     notes: &[
-        "With changes alone in the versions, d does not depend on the number of nodes. **With a heartbeat in them, as in \
-         Cassandra, two nodes differ in 65 % of all owners** (32 % with three exchanges), and no way of telling differences \
-         helps. It is here as the anti-pattern: Tidings keeps signs of life out of its versions.",
-        "Without loss every exchange of two that differ sends one copy, so `f_d_per_u_over_copies` could be off only by a \
-         mistake in the model.",
+        "If only real changes raise a node's version, the size of the difference does not depend on the \
+         number of nodes. If heartbeats raise the version too, as in Cassandra, two peers differ in the \
+         state of 65 % of all nodes (32 % with three exchanges per interval), and no encoding of differences \
+         can save much. This is why Tidings keeps heartbeats out of its versions.",
+        "Without message loss, every exchange between two nodes that differ sends exactly one copy. A \
+         deviation in `f_d_per_u_over_copies` would therefore indicate a bug in the model.",
     ],
 };
 
 const DETECTOR_MODELS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "How soon a crash is seen, and how often running nodes are suspected. `swim`: each member probes one other at random in \
-           each period, and asks helpers if it gets no answer. `phi`: the accrual detector with a normal distribution. \
-           `protocol`: the full protocol, a tenth of the interval one way, with its recommended configuration.",
-    source: "Das, Gupta and Motivala 2002 (SWIM), sections 3.1 and 4: the first detection takes 1 / (1 - (1 - 1/(n-1))^(n-1)) \
-             periods, 1.58 for many; a living member is suspected with (1 - q^2) (1 - q^4)^k. Hayashibara et al. 2004, \
-             figures 8 and 9, read by eye. The protocol: what its design computed for evidence from attempts, at any number \
-             of nodes 2.9 intervals (median) and 7.0 (one in a hundred) to the first conviction.",
+    what: "Compares failure detectors by how soon they detect a crash and how often they suspect a running \
+           node. With `swim`, each member probes one random member per period, and asks helpers to probe \
+           indirectly if it gets no reply. `phi` is the phi accrual detector with a normal distribution. \
+           `protocol` is Tidings with its recommended configuration and a one-way latency of a tenth of the \
+           gossip interval.",
+    source: "For SWIM, Das, Gupta and Motivala 2002, sections 3.1 and 4: the first detection takes 1 / (1 - \
+             (1 - 1/(n-1))^(n-1)) periods, which approaches 1.58 in large clusters, and a running member is \
+             suspected with probability (1 - q^2) (1 - q^4)^k. For phi accrual, values read off figures 8 \
+             and 9 of Hayashibara et al. 2004. For Tidings, the design calculation: at any cluster size, the \
+             first node marks a crashed node as unreachable after 2.9 gossip intervals (median) or 7.0 (99th \
+             percentile).",
     notes: &[
-        "The trace of Hayashibara et al. is not to be had. Ours has their mean interval, 103.9 ms, their loss of 0.4 % (half \
-         of it single heartbeats, half in bursts of 28.7 on the mean, as theirs), and heartbeats 13 ms early or late, chosen so \
-         that the gap which a single loss leaves is beyond threshold 8 and within threshold 12. That is their explanation of \
-         the cliff, and **the cliff alone is judged**: mistakes fall at least fourfold from 8 to 12, and detection takes at \
-         most 2.5 times as long. Their other figures stand beside ours and are not judged; ours know no network outages, \
-         and detect sooner.",
-        "The protocol's first conviction is expected after 3.35 intervals, where its design computed 2.9: answers take a fifth of \
-         an interval here and none there, so that an attempt has failed after half an interval. `all_convict` may take as long as the design's 2.9 and a write's spread together.",
+        "The heartbeat trace of Hayashibara et al. is not available, so the experiment generates a similar \
+         one. It has the paper's mean interval of 103.9 ms and its loss of 0.4 %, half in single heartbeats \
+         and half in bursts of 28.7 heartbeats on average. A jitter of 13 ms makes a single lost heartbeat \
+         exceed threshold 8 but not threshold 12, which is how the paper explains the sharp drop in mistakes \
+         between those thresholds. Only that drop is checked: from threshold 8 to 12, mistakes must fall at \
+         least fourfold, and detection may take at most 2.5 times as long. The paper's other values are \
+         shown but not checked. The generated trace has no network outages, and detection is faster with it.",
+        "Tidings is expected to first mark a crashed node as unreachable after 3.35 gossip intervals rather \
+         than the calculated 2.9. The calculation assumes instant replies, but here a reply takes a fifth of \
+         an interval, so a probe counts as failed only after half an interval. `all_convict`, the time until \
+         all nodes have marked the crashed node, may be as long as 2.9 intervals plus the time that a write \
+         takes to spread.",
     ],
 };
 
 const FAILURE_DETECTION_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "The full protocol on a local network (0.5 to 1.5 ms one way), one exchange an interval. `crash`: when the first, the median \
-           and the last observer mark a crashed node as unreachable (convict it), as the median of all runs. Others: how often running \
-           nodes are marked, while none crashes; each observer counts. `probes` are SYNs and messages about helpers.",
-    source: "Goals: 3.2 intervals for the median observer and 3.5 for the last, at any number of nodes, with a patience of two \
-             intervals and losses up to a quarter; no false positive, and 0.01 per node-hour where a quarter is lost. Stalls: \
-             an independent computation. Dadgar, Phillips and Currey 2018 (Lifeguard) for stalling, starved and mute nodes, \
-             Suresh et al. 2018 (Rapid) for lossy and deaf ones. Beside plain SWIM: at most 3 % of its convictions of those who \
-             are well, and 4 % of those by others who are well, where Lifeguard has 1.5 and 1.9 %; a crash seen as soon on the \
-             median, at most a tenth later in one run of a hundred, for at most 15 % more messages.",
+    what: "Measures failure detection in Tidings on a local network (0.5 to 1.5 ms one way), with one \
+           exchange per gossip interval. The `crash` rows show when the first, the median and the last node \
+           mark a crashed node as unreachable, as the median over all runs. The other rows show how often \
+           running nodes are wrongly marked, counting each node that marks one. In metric names, marking a \
+           node as unreachable is called a conviction. `probes` counts direct probes (SYN messages) and the \
+           messages of indirect probes.",
+    source: "The project's targets, for the default `patience` (the time that a suspected node has to \
+             respond) of two gossip intervals. At any cluster size and with up to 25 % message loss, the \
+             median node detects a crash within 3.2 intervals and the last node within 3.5. There are no \
+             false positives, except for up to 0.01 per node-hour at 25 % loss. The values for stalls come \
+             from an independent computation. The scenarios with stalling, starved and mute nodes follow \
+             Dadgar, Phillips and Currey 2018 (Lifeguard), and those with lossy and deaf nodes follow Suresh \
+             et al. 2018 (Rapid). Compared with plain SWIM, Tidings may mark healthy nodes as unreachable at \
+             most 3 % as often, or 4 % counting only marks made by healthy nodes; Lifeguard achieves 1.5 % \
+             and 1.9 %. Tidings must also detect a crash as soon as SWIM in the median and at most 10 % \
+             later in the 99th percentile, with at most 15 % more messages.",
     notes: &[
-        "**Where the time goes**: 0.7 intervals (median) until a node probes the crashed one, two of patience, a last attempt \
-         and its time to answer, and some milliseconds until all know. Of this only the first grows shorter with more exchanges an \
-         interval.",
-        "Variants, measured before one was kept (128 nodes; median and last observer in intervals at a loss of a quarter, then SYNs, \
-         messages about helpers, bytes per node-second at that loss): evidence sent with heads alone, help after two failures 2.65 / 3.27, \
-         4.0, 8.9, 1,702, and one crash in fifteen not seen by some node within a minute; sent at once by those who get it 2.92 / 2.93, \
-         2.9, 5.1, 1,562; the share of failures counted by own attempts alone 2.80 / 2.80, 2.2, 1.8, 773; alarms after two \
-         fifths of the patience, attempts at most 0.3 intervals apart (kept) 2.60 / 2.60, 2.2, 1.8, 770. Of the kept: three helpers \
-         2.74 / 2.96 and 610 bytes, five 2.62 / 2.62 and 686; no verdict 2.80 / 3.15; no alarm 2.78 / 2.78 and 754, but then nobody can \
-         say in time that the node runs; a threshold of 12: 2.77 / 2.77, of 6: 2.64 / 2.64 and 1,048 bytes; with five \
-         nodes attempts up to half an interval apart give 2.96 / 3.27 where 0.3 gives 2.71 / 3.00.",
-        "`mute` nodes' messages wait, both ways, for up to 33 s, while their clocks run on: what Lifeguard's interval experiment does to \
-         them. In plain SWIM (memberlist's settings: helpers after half a period, three of them, gossip five times a period) such \
-         a node convicts one other for each period of its silence, and all believe it until that one refutes. In the full protocol one \
-         node that reports failed probes is not enough, and a node's threshold rises with the share of others that do not answer it either. \
-         `patience` is as long for both: what a suspect has to refute. The counts are means over runs of two minutes, and are of \
-         this schedule, not the paper's.",
-        "`deaf` nodes receive nothing, and what they send refutes the suspicion. A node whose messages reach no other one is marked, \
-         like any that crashed, and is back when they do.",
-        "The seed takes more than its share of datagrams while all start at once: each begins with it. What is much goes by streams, \
-         which are not in that figure.",
+        "The detection time has four parts: 0.7 gossip intervals (median) until some node probes the crashed \
+         node, two intervals of `patience` in which the node could still respond, one last probe with its \
+         timeout, and a few milliseconds to inform all nodes. More exchanges per interval shorten only the \
+         first part.",
+        "The messages to and from `mute` nodes are delayed by up to 33 s while their clocks keep running, as \
+         in Lifeguard's interval experiment. Plain SWIM uses memberlist's settings: three helpers after half \
+         a period, and gossip five times per period. In SWIM, a mute node declares one healthy node dead per \
+         period, and all nodes believe that until the healthy node refutes it. In Tidings, failed probes \
+         from a single node are not enough, and a node becomes more cautious as more of its peers fail to \
+         reply. Both detectors give a suspected node the same time to respond (`patience`). The counts are \
+         means over two-minute runs, with a fault schedule that differs from the paper's.",
+        "`deaf` nodes receive nothing, but the messages that they send prove that they are running. A node \
+         whose messages reach no other node is marked as unreachable, like a crashed node, and becomes live \
+         again when its messages get through.",
+        "When all nodes start at once, the seed handles more datagrams than other nodes, because every node \
+         contacts it first. Large transfers use streams (TCP), which that figure does not include.",
     ],
 };
 
 const FAULTY_LINKS_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "Three hundred nodes of which three have sick links; ten of a thousand that crash at once; a thousand that join through one \
-           seed. The full protocol beside plain SWIM, which has memberlist's settings for a local network and the same sick \
-           links.",
-    source: "Suresh et al. 2018 (Rapid), figures 5 to 10 and table 1, which have memberlist, Akka, ZooKeeper and Rapid itself. What is \
-             marked as published is theirs, on machines of theirs. Goals: no healthy node marks another one as unreachable; \
-             ten crashes known to all within 12 intervals; all that join know each other within 15.",
+    what: "Compares Tidings with plain SWIM in three situations: three of 300 nodes have faulty links, ten \
+           of 1,000 nodes crash at once, and 1,000 nodes join through one seed. SWIM uses memberlist's \
+           settings for a local network, and faces the same faults.",
+    source: "Suresh et al. 2018 (Rapid), figures 5 to 10 and table 1, which cover memberlist, Akka, \
+             ZooKeeper and Rapid. Rows marked as published were measured by those authors on their own \
+             machines. The project's targets are that no healthy node marks another healthy node as \
+             unreachable, that all nodes detect the ten crashes within 12 gossip intervals, and that all \
+             joining nodes know each other within 15 intervals.",
     notes: &[
-        "The paper has a thousand nodes and ten with sick links: the same share takes minutes here.",
-        "The paper's verdict on sick links is in pictures: memberlist and ZooKeeper go to and fro or never remove the ill, Akka removes \
-         healthy nodes too, and Rapid removes just the ill.",
-        "`cluster_sizes_seen` are all numbers of live nodes that any healthy node showed at any look. **Rapid shows four while a \
-         thousand join**, since all agree on each view before anybody sees it. Here, as with memberlist, each node sees others as it \
-         learns of them: as soon, and never all at once.",
+        "The paper uses 1,000 nodes, ten of them with faulty links. This experiment keeps the proportion but \
+         uses 300 nodes, because the larger cluster takes minutes to simulate.",
+        "The paper reports its results for faulty links only as charts. They show that memberlist and \
+         ZooKeeper either flap or never remove the faulty nodes, that Akka also removes healthy nodes, and \
+         that Rapid removes exactly the faulty nodes.",
+        "`cluster_sizes_seen` counts the different numbers of live nodes that healthy nodes reported during \
+         the run. Rapid reports only four sizes while 1,000 nodes join, because its nodes agree on each \
+         membership list before using it. In Tidings, as in memberlist, each node adds members as it learns \
+         of them. That is equally fast, but the nodes do not all change at the same moment.",
     ],
 };
 
 const PARTITION_RECOVERY_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "How soon all agree. `sync`: from a share of nodes that know to all of them, by synchronous push-pull. `protocol`: two \
-           halves saw nothing of each other for sixty intervals, in which every owner wrote once.",
-    source: "An independent computation of the same rounds. With three calls it has two, three and four rounds as whole numbers, \
-             and ours may be 0.4 off. After a partition: the goal of three rounds with three exchanges an interval, five with \
-             one.",
+    what: "Measures how soon a cluster converges after a network partition. The `sync` rows use a model with \
+           synchronous push-pull rounds, in which a fraction of the nodes starts with an update. The \
+           `protocol` rows use Tidings: the cluster is split in half for 60 gossip intervals, during which \
+           every node writes once.",
+    source: "The values for the model come from an independent computation. With a fan-out of three, that \
+             computation gives whole numbers (two, three and four rounds), so a deviation of 0.4 is \
+             accepted. For Tidings, the project's target is three gossip intervals with a fan-out of three, \
+             and five with a fan-out of one.",
     notes: &[
-        "`intervals_to_equal` asks that all hold the same and believe the same of each other. In sixty intervals the halves have given \
-         each other up; a round turns to somebody unreachable with a probability of one half of all over the other, so that the \
-         data crosses in the first. The return of a node is sent at once, and its head before others'.",
+        "`intervals_to_equal` is the mean time until all nodes agree on the state of the nodes that they \
+         consider live, and `intervals_to_all_live` is the mean time until every node considers every other \
+         node live. After 60 gossip intervals, each half has marked the other half as unreachable. Nodes \
+         keep contacting unreachable nodes, with a probability that is the ratio of unreachable to live \
+         nodes, so data crosses in the first interval after the partition heals. A node that sees another \
+         node return tells its peers immediately, and sends that node's heartbeat ahead of other heartbeats.",
     ],
 };
 
 const JOIN_TIME_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "How soon newcomers are known, and know all, in the full protocol: one newcomer that is given one of the others as its \
-           seed, and all nodes starting at once with the first as their seed.",
-    source: "Word of a newcomer spreads like a write: the model of free timers, and one interval more in which it may ask who \
-             has its name. Goals: a newcomer knows all within 10 intervals, all that start at once within 15.",
+    what: "Measures how soon joining nodes and the rest of the cluster learn about each other. In one case, \
+           a single new node joins with an existing node as its seed. In the other case, all nodes start at \
+           once with the first node as their seed.",
+    source: "A join spreads like a write, so the expected time is that of the `event` model in the `spread` \
+             experiment, plus one gossip interval in which the new node checks that its name is not in use. \
+             The project's targets are that a new node knows all nodes within 10 intervals, and that nodes \
+             that start at once all know each other within 15.",
     notes: &[
-        "A newcomer is accepted to be known from the model's time without that interval to a quarter more than with it: its \
-         first exchange may already carry its name.",
+        "The accepted time until all nodes know a new node runs from the model's time to 25 % above the \
+         expected time. The lower bound omits the interval for the name check, because the node's first \
+         exchange may already announce it.",
     ],
 };
 
 const LOAD_BALANCING_DESCRIPTION: ExperimentDescription = ExperimentDescription {
-    what: "Thirty servers are busy for 80 % of their time, and ten callers choose among them, each by itself. Each server says how many \
-           requests it has, so often that what is known of it is `age_s` old on the mean. `wait` is how long a request waits until \
-           it is begun, as a multiple of how long it takes. `oracle` sees all queues as they are.",
-    source: "Dahlin 2000 (Interpreting Stale Load Information) for `adaptive`; Mitzenmacher 2000 (How Useful Is Old Information?) for what \
-             old figures do to the others. Goals: at most 5 % worse than round robin at any age, and at most twice the oracle's wait \
-             with fresh figures.",
+    what: "Compares load balancing strategies when load reports are out of date. Ten independent callers \
+           choose among thirty servers, which are busy 80 % of the time. Each server periodically reports \
+           its number of requests, and `age_s` is the mean age of those reports in seconds. `wait` is how \
+           long a request queues, as a multiple of the time that it takes to serve. `oracle` is an ideal \
+           strategy that always sees the current queues.",
+    source: "`adaptive` follows Dahlin 2000 (Interpreting Stale Load Information). Mitzenmacher 2000 (How \
+             Useful Is Old Information?) describes how stale reports affect the other strategies. The \
+             project's targets are that `adaptive` is at most 5 % worse than round robin with reports of any \
+             age, and waits at most twice as long as the oracle with fresh reports.",
     notes: &[
-        "With old figures all callers send their requests to the same few servers: the least loaded of two is worse than any server \
-         from a tenth of a second on, the least loaded of all sooner.",
+        "With stale load reports, all callers send their requests to the same few servers. Choosing the less \
+         loaded of two servers becomes worse than ignoring load once reports are a tenth of a second old, \
+         and choosing the least loaded of all servers becomes worse even sooner.",
     ],
 };
 
@@ -436,7 +510,7 @@ mod tests {
         }
         assert_eq!(
             "gossip".parse::<Experiment>().expect_err("there is none").to_string(),
-            "there is no experiment \"gossip\": there are spread, scale, rumors, mongering, messages, broadcast, staleness, flow, digest, detect, detection, sick-links, heal, join, balancing"
+            "unknown experiment \"gossip\": expected one of spread, scale, rumors, mongering, messages, broadcast, staleness, flow, digest, detect, detection, sick-links, heal, join, balancing"
         );
     }
 }

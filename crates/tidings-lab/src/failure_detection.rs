@@ -441,16 +441,16 @@ fn plot_false_positive_tradeoff(rows: &[Row]) -> Figure {
         };
         let points = [0.0, 2.0, 5.0].into_iter().filter_map(point).collect();
         Series::new(
-            format!("{} % lost, patience 0, 2 and 5", loss * 100.0),
+            format!("{} % loss; patience of 0, 2 and 5 intervals", loss * 100.0),
             colour,
             SeriesStyle::Points,
             points,
         )
     };
     Figure {
-        title: "False convictions and the time to detect".to_owned(),
-        x: Axis::linear("intervals until the median observer convicts a crash"),
-        y: Axis::linear("false convictions per node-hour"),
+        title: "False positives against detection time".to_owned(),
+        x: Axis::linear("gossip intervals until the median node detects a crash"),
+        y: Axis::linear("false positives per node-hour"),
         series: [0.0, 0.1, 0.25].into_iter().enumerate().map(series_for_loss).collect(),
     }
 }

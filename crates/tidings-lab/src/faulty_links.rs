@@ -323,10 +323,10 @@ fn build_figure(
         Series::new(name, colour, SeriesStyle::Line, points)
     };
     Figure {
-        title: format!("Nodes that the healthy take for live: {}", fault.name()),
-        x: Axis::linear("intervals"),
+        title: format!("Live nodes as seen by healthy nodes: {}", fault.name()),
+        x: Axis::linear("gossip intervals"),
         y: Axis::linear("mean over 297 healthy nodes"),
-        series: [("the full protocol", protocol_runs), ("plain SWIM, as memberlist has it", swim_runs)]
+        series: [("Tidings", protocol_runs), ("plain SWIM with memberlist's settings", swim_runs)]
             .into_iter()
             .enumerate()
             .map(to_series)

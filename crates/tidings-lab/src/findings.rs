@@ -146,11 +146,11 @@ impl Row {
         }
     }
 
-    /// Returns `ok` or `NOT OK`, or `not judged` if the row has no accepted range.
+    /// Returns `ok` or `NOT OK`, or `not checked` if the row has no accepted range.
     #[must_use]
     pub fn verdict_label(&self) -> &'static str {
         match (self.has_accepted_range(), self.is_accepted()) {
-            (false, _) => "not judged",
+            (false, _) => "not checked",
             (true, true) => "ok",
             (true, false) => "NOT OK",
         }
@@ -278,7 +278,7 @@ mod tests {
         let findings = Findings { experiment: Experiment::Spread, rows, figures: Vec::new() };
         assert_eq!(findings.column_names(), ["nodes", "mode", "k", "measured", "expected", "accepted", ""]);
         assert_eq!(findings.formatted_rows()[0], ["100", "push", "", "5.20", "5.00", "4.75 – 5.25", "ok"]);
-        assert_eq!(findings.formatted_rows()[1], ["", "", "2", "4.00e-6", "", "", "not judged"]);
+        assert_eq!(findings.formatted_rows()[1], ["", "", "2", "4.00e-6", "", "", "not checked"]);
         assert_eq!(findings.formatted_rows()[2][6], "NOT OK");
         assert_eq!(findings.failure_count(), 1);
     }

@@ -59,9 +59,9 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
         series.push(Series::new(setup.name(), colour, SeriesStyle::Line, points));
     }
     let figure = Figure {
-        title: "The stalest copy, while more is written than datagrams carry".to_owned(),
-        x: Axis::linear("intervals"),
-        y: Axis::linear("age of the oldest write that somebody lacks"),
+        title: "Maximum staleness while writes exceed the capacity of datagrams".to_owned(),
+        x: Axis::linear("gossip intervals"),
+        y: Axis::linear("age of the oldest undelivered write"),
         series,
     };
     Findings { experiment: Experiment::Flow, rows, figures: vec![figure] }
@@ -90,9 +90,9 @@ impl Setup {
         let Self { nodes, deltas, greed, flow_control, streams } = self;
         let flow_control_suffix = if flow_control { "" } else { ", without flow control" };
         let streams_suffix = if streams { ", with streams" } else { "" };
-        let greed_suffix = if greed > 1.0 { ", one greedy" } else { "" };
+        let greed_suffix = if greed > 1.0 { ", one greedy writer" } else { "" };
         format!(
-            "{nodes} nodes, {deltas} writes a datagram{greed_suffix}{flow_control_suffix}{streams_suffix}"
+            "{nodes} nodes, {deltas} writes per datagram{greed_suffix}{flow_control_suffix}{streams_suffix}"
         )
     }
 

@@ -16,7 +16,8 @@ pub fn render_html_report(all_findings: &[Findings], seed: u64) -> String {
     let failure_count: usize = all_findings.iter().map(Findings::failure_count).sum();
     let _ = writeln!(
         page,
-        "<p>Measured beside expected: {row_count} rows, {failure_count} of them not ok. Seed {seed}, tidings {}.</p>",
+        "<p>This report compares {row_count} simulated measurements with their expected values. Measurements \
+         outside their accepted range: {failure_count}. Random seed {seed}, tidings {}.</p>",
         env!("CARGO_PKG_VERSION")
     );
     for findings in all_findings {
@@ -30,7 +31,7 @@ fn write_experiment_section(page: &mut String, findings: &Findings) {
     let description = findings.experiment.description();
     let _ =
         writeln!(page, "<section><h2>{}</h2><p>{}</p>", findings.experiment, prose_to_html(description.what));
-    let _ = writeln!(page, "<p><b>Expected</b>: {}</p>", prose_to_html(description.source));
+    let _ = writeln!(page, "<p><b>Expected values</b>: {}</p>", prose_to_html(description.source));
     for figure in &findings.figures {
         let _ = writeln!(page, "<figure>{}</figure>", figure.to_svg());
     }
@@ -93,7 +94,7 @@ td:last-child { font-weight: 600; }
 .bad td:last-child { color: var(--bad); }
 .told td:last-child { color: var(--soft); font-weight: normal; }
 </style></head><body><main>
-<h1>The theory lab</h1>
+<h1>Tidings simulation results</h1>
 "#;
 
 #[cfg(test)]
@@ -118,7 +119,7 @@ mod tests {
         for external_reference in ["src=", "href", "@import", "url("] {
             assert!(!page.contains(external_reference), "{external_reference}");
         }
-        assert!(page.contains("2 rows, 1 of them not ok. Seed 7"), "{page}");
+        assert!(page.contains("outside their accepted range: 1. Random seed 7"), "{page}");
         assert!(page.contains("<td>&lt;pull&gt;</td>") && page.contains("A title"), "{page}");
         assert!(page.contains("<tr class=\"bad\">") && page.contains("prefers-color-scheme: dark"));
     }

@@ -151,24 +151,24 @@ fn build_figure(rows: &[Row]) -> Figure {
         rows.filter_map(|row| Some((row.numeric_param("nodes"), y_value(row)?))).collect()
     };
     Figure {
-        title: "Joining, the full protocol".to_owned(),
+        title: "Time to join a Tidings cluster".to_owned(),
         x: Axis::log("nodes"),
-        y: Axis::linear("intervals T"),
+        y: Axis::linear("gossip intervals"),
         series: vec![
             Series::new(
-                "a newcomer is known by all, expected",
+                "all nodes know the new node, expected",
                 0,
                 SeriesStyle::Line,
                 points("known_by_all_intervals", |row| row.expected),
             ),
             Series::new(
-                "a newcomer is known by all",
+                "all nodes know the new node",
                 0,
                 SeriesStyle::Points,
                 points("known_by_all_intervals", |row| Some(row.measured)),
             ),
             Series::new(
-                "all that start at once know all",
+                "simultaneous start: all know each other",
                 1,
                 SeriesStyle::Points,
                 points("all_know_all_intervals", |row| Some(row.measured)),

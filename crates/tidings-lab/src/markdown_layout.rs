@@ -1,12 +1,11 @@
-//! The layout of the manual's page `docs/lab.md`: its sections, their text, and which measured rows go into
-//! each table.
+//! The layout of the Markdown report: its sections, their text, and which measured rows go into each table.
 //!
 //! Each section answers one question that a user might ask. `markdown_report.rs` renders the page from these
 //! declarations.
 
 use crate::experiment::Experiment;
 
-/// A section of the manual's lab page: a question as the title, and tables that answer it.
+/// A section of the Markdown report: a question as the title, and tables that answer it.
 pub(crate) struct PageSection {
     pub(crate) title: &'static str,
     /// The paragraph below the title, which explains the setup that the section's tables share.
@@ -73,13 +72,14 @@ const fn column_with_expected(
 const LOSS_ROW_PARAM: (&str, &str) = ("loss", "messages lost");
 const NODES_ROW_PARAM: (&str, &str) = ("nodes", "nodes");
 
-/// All sections of the manual's lab page, in order.
+/// All sections of the Markdown report, in order.
 pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
     PageSection {
         title: "How soon does a write reach all nodes?",
-        introduction: "One write of 64 bytes with the default settings, `rumors = \"ring\"`. Times are in milliseconds. They contain the \
-                20 ms for which a node collects writes before it sends them. Bytes are what each node was sent beyond the idle \
-                traffic.",
+        introduction: "One 64-byte write spreads with the default setting `rumors = \"ring\"`, with which \
+                       nodes forward an update immediately. Times are in milliseconds, and include the 20 ms \
+                       for which a node batches writes before sending them. The bytes per node exclude idle \
+                       traffic.",
         tables: &[
             TableSpec {
                 experiment: Experiment::Mongering,
@@ -96,25 +96,28 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
             },
             TableSpec {
                 experiment: Experiment::Mongering,
-                introduction: "The same for 128 nodes with other settings of `rumors`, and under trouble: a tenth of the nodes has just \
-                        crashed, or has just joined, or all nodes write within one second. Then the budget for rumors \
-                        (`rumor_datagrams`, `rumor_bytes`) delays writes. Milliseconds until all nodes have the write:",
+                introduction: "The next table compares settings of `rumors` for 128 nodes, and shows the \
+                               milliseconds until all nodes have the write. In some rows, a tenth of the \
+                               nodes have just crashed or just joined. In the row where all nodes write \
+                               within one second, the rate limits for rumors (`rumor_datagrams` and \
+                               `rumor_bytes`) delay the writes.",
                 result_filter: &[("nodes", "128"), ("loss", "0")],
-                row_header_params: &[("trouble", "trouble")],
+                row_header_params: &[("trouble", "difficulty")],
                 columns: &[
                     filtered_column("`ring`", "last_ms", &[("way", "ring")]),
                     filtered_column("`ring+1`", "last_ms", &[("way", "ring+1")]),
                     filtered_column("`feedback-counter-2`", "last_ms", &[("way", "feedback-counter-2")]),
-                    filtered_column("rounds alone", "last_ms", &[("way", "off")]),
+                    filtered_column("`off` (periodic gossip only)", "last_ms", &[("way", "off")]),
                 ],
             },
         ],
         figure: Some((Experiment::Mongering, 0)),
     },
     PageSection {
-        title: "How soon do rounds alone bring a write?",
-        introduction: "Rounds repair what rumors lost. Times are in intervals, with a latency of a tenth of an interval one way. The \
-                model is an ideal push-pull epidemic with the same timers.",
+        title: "How soon does periodic gossip alone spread a write?",
+        introduction: "Periodic gossip (anti-entropy) delivers any update that immediate forwarding missed. \
+                       Times are in gossip intervals, and the one-way latency is a tenth of an interval. The \
+                       model is an ideal push-pull epidemic with the same timers.",
         tables: &[TableSpec {
             experiment: Experiment::Scale,
             introduction: "",
@@ -131,8 +134,10 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
     },
     PageSection {
         title: "How soon is a crash detected?",
-        introduction: "Intervals from the crash until all other nodes show the node as unreachable, with the default `patience` of two \
-                intervals. Each figure comes from 60 crashes, except for 1,000 nodes (40 crashes) and 10,000 nodes (5 crashes):",
+        introduction: "The table shows the gossip intervals from a crash until all other nodes mark the \
+                       crashed node as unreachable. `patience`, the time that a suspected node has to \
+                       respond, is at its default of two intervals. Each figure comes from 60 crashes, \
+                       except for 1,000 nodes (40 crashes) and 10,000 nodes (5 crashes).",
         tables: &[
             TableSpec {
                 experiment: Experiment::Detection,
@@ -142,17 +147,14 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
                 columns: &[
                     filtered_column("median", "last_observer_intervals", &[("loss", "0")]),
                     filtered_column("90th percentile", "last_observer_p90", &[("loss", "0")]),
-                    filtered_column(
-                        "25 % of messages lost: median",
-                        "last_observer_intervals",
-                        &[("loss", "0.25")],
-                    ),
-                    filtered_column("90th percentile", "last_observer_p90", &[("loss", "0.25")]),
+                    filtered_column("median, 25 % loss", "last_observer_intervals", &[("loss", "0.25")]),
+                    filtered_column("90th percentile, 25 % loss", "last_observer_p90", &[("loss", "0.25")]),
                 ],
             },
             TableSpec {
                 experiment: Experiment::Detection,
-                introduction: "Median for 128 nodes, by `patience`:",
+                introduction: "The next table shows the median detection time for 128 nodes with different \
+                               settings of `patience`.",
                 result_filter: &[("what", "crash"), ("nodes", "128")],
                 row_header_params: &[LOSS_ROW_PARAM],
                 columns: &[
@@ -166,8 +168,10 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
     },
     PageSection {
         title: "How often is a running node marked as unreachable?",
-        introduction: "False positives per node and hour among 64 nodes, by `patience`. Each node that marks another one counts. The last \
-                columns are for the default `patience`.",
+        introduction: "The table shows false positives per node and hour in a cluster of 64 nodes, for three \
+                       settings of `patience` (the time that a suspected node has to respond). Each node \
+                       that wrongly marks a running node counts as one false positive. The last two columns \
+                       use the default of two intervals.",
         tables: &[
             TableSpec {
                 experiment: Experiment::Detection,
@@ -192,7 +196,9 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
             },
             TableSpec {
                 experiment: Experiment::Detection,
-                introduction: "A node that stalls for longer than the `patience` can be marked. Share of stalls after which it is:",
+                introduction: "A node that stalls for longer than `patience` can be marked as unreachable. \
+                               The next table shows the fraction of stalls after which that happened, for \
+                               two settings of `patience`.",
                 result_filter: &[("what", "stall")],
                 row_header_params: &[("stall", "stall, intervals")],
                 columns: &[
@@ -205,13 +211,16 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
     },
     PageSection {
         title: "How does failure detection compare with SWIM?",
-        introduction: "The same network and the same faults for Tidings and for plain SWIM with the settings of memberlist. Published \
-                figures are those of Suresh et al. 2018 (Rapid), from their machines.",
+        introduction: "Tidings and plain SWIM, with memberlist's settings, run on the same simulated network \
+                       with the same faults. Rows marked as published come from Suresh et al. 2018 (Rapid), \
+                       who measured them on their own machines.",
         tables: &[
             TableSpec {
                 experiment: Experiment::Detection,
-                introduction: "Seconds until a crash among 128 nodes is detected, by the time that a suspected node has to refute. This experiment \
-                        samples its own 40 crashes, so its median for Tidings differs slightly from the one above:",
+                introduction: "The first table shows the seconds until a crash among 128 nodes is detected. \
+                               `patience` is the time that a suspected node has to respond. This comparison \
+                               simulates its own 40 crashes, so its median for Tidings differs slightly from \
+                               the median in the section on crash detection.",
                 result_filter: &[("what", "crash beside SWIM")],
                 row_header_params: &[("patience", "patience"), ("detector", "detector")],
                 columns: &[
@@ -222,8 +231,9 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
             },
             TableSpec {
                 experiment: Experiment::Detection,
-                introduction: "Messages of some of 128 nodes are delayed by up to 33 s, both ways. How often healthy nodes marked healthy \
-                        nodes as unreachable in two minutes:",
+                introduction: "In the next table, the messages to and from some of the 128 nodes are delayed \
+                               by up to 33 s. The figures show how often a healthy node marked another \
+                               healthy node as unreachable within two minutes.",
                 result_filter: &[("what", "mute nodes"), ("patience", "2")],
                 row_header_params: &[("ill", "nodes with delays")],
                 columns: &[
@@ -241,8 +251,9 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
             },
             TableSpec {
                 experiment: Experiment::SickLinks,
-                introduction: "The same where 3 of 300 nodes have faulty links. For 20 of each 40 intervals, deaf nodes receive nothing, and \
-                        mute ones send nothing.",
+                introduction: "In the next table, 3 of 300 nodes have faulty links, and the figures again \
+                               count false positives among the healthy nodes. For 20 of every 40 gossip \
+                               intervals, deaf nodes receive nothing and mute nodes send nothing.",
                 result_filter: &[("nodes", "300")],
                 row_header_params: &[("what", "fault")],
                 columns: &[
@@ -260,11 +271,12 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
             },
             TableSpec {
                 experiment: Experiment::SickLinks,
-                introduction: "Ten of 1,000 nodes crash at once. **Tidings sends far more than others then**:",
+                introduction: "In the next table, ten of 1,000 nodes crash at once. **In this situation, \
+                               Tidings sends far more traffic than the other systems.**",
                 result_filter: &[("what", "10 crash at once")],
                 row_header_params: &[("detector", "system")],
                 columns: &[
-                    column("all detected, intervals", "all_know_intervals"),
+                    column("intervals until all are detected", "all_know_intervals"),
                     column("kB sent per node and second", "kilobytes_sent_per_node_second"),
                 ],
             },
@@ -272,9 +284,10 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
         figure: None,
     },
     PageSection {
-        title: "How soon does a new node know the cluster?",
-        introduction: "A new node gets one other node as its seed. Or all nodes start at once, with the first one as their seed. Times \
-                are in intervals.",
+        title: "How soon does a new node join the cluster?",
+        introduction: "In the first two columns of results, one new node joins with an existing node as its \
+                       seed. In the last column, all nodes start at once with the first node as their seed. \
+                       Times are in gossip intervals.",
         tables: &[
             TableSpec {
                 experiment: Experiment::Join,
@@ -282,20 +295,21 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
                 result_filter: &[],
                 row_header_params: &[NODES_ROW_PARAM],
                 columns: &[
-                    column("the new node knows all", "knows_all_intervals"),
-                    column("all know the new node", "known_by_all_intervals"),
-                    column("all start at once: all know all", "all_know_all_intervals"),
+                    column("the new node knows all nodes", "knows_all_intervals"),
+                    column("all nodes know the new node", "known_by_all_intervals"),
+                    column("simultaneous start: all know each other", "all_know_all_intervals"),
                 ],
             },
             TableSpec {
                 experiment: Experiment::SickLinks,
-                introduction: "Many nodes that join through one seed, beside published figures. Nodes of Rapid agree on each view, so that \
-                        they show few sizes of the cluster on the way:",
+                introduction: "The next table shows many nodes joining through one seed, next to published \
+                               figures for other systems. Rapid's nodes agree on each membership list before \
+                               using it, so they report only a few different cluster sizes during the join.",
                 result_filter: &[("what", "all join through one seed")],
                 row_header_params: &[("detector", "system"), NODES_ROW_PARAM],
                 columns: &[
-                    column("all know all, seconds", "all_know_all_seconds"),
-                    column("sizes of the cluster seen", "cluster_sizes_seen"),
+                    column("seconds until all know each other", "all_know_all_seconds"),
+                    column("different cluster sizes reported", "cluster_sizes_seen"),
                 ],
             },
         ],
@@ -303,24 +317,27 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
     },
     PageSection {
         title: "How soon do nodes agree after a network partition?",
-        introduction: "Two halves were apart for sixty intervals, in which every node wrote once. Intervals from the end of the partition \
-                until all nodes hold the same and see each other as live:",
+        introduction: "The cluster is split in half for 60 gossip intervals, during which every node writes \
+                       once. The table shows the intervals from the end of the partition until the nodes' \
+                       state has converged.",
         tables: &[TableSpec {
             experiment: Experiment::Heal,
             introduction: "",
             result_filter: &[("model", "protocol")],
             row_header_params: &[NODES_ROW_PARAM, ("fanout", "fan-out")],
             columns: &[
-                column("median", "intervals_to_equal"),
+                column("mean", "intervals_to_equal"),
                 column("99th percentile", "intervals_to_equal_p99"),
             ],
         }],
         figure: None,
     },
     PageSection {
-        title: "What if nodes write more than messages carry?",
-        introduction: "The overload of the Scuttlebutt paper (van Renesse et al. 2008): for 50 s, 128 nodes write twice as much as \
-                messages carry. The first lines are the orderings of the paper, with its own figures in brackets.",
+        title: "What happens when nodes write more than gossip can carry?",
+        introduction: "This is the overload experiment of the Scuttlebutt paper (van Renesse et al. 2008): \
+                       for 50 s, 128 nodes write twice as much as gossip messages can carry. The first rows \
+                       are the paper's orderings, which decide which updates are sent first. The paper's own \
+                       figures are in brackets.",
         tables: &[
             TableSpec {
                 experiment: Experiment::Staleness,
@@ -328,23 +345,29 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
                 result_filter: &[("nodes", "128"), ("room", "100")],
                 row_header_params: &[("ordering", "ordering")],
                 columns: &[
-                    column_with_expected("stalest copy, seconds", "peak_staleness_s", &[]),
-                    column_with_expected("stale copies at a node at the end", "stale_at_75_s", &[]),
+                    column_with_expected("maximum staleness, seconds", "peak_staleness_s", &[]),
+                    column_with_expected(
+                        "stale copies per node when the overload ends",
+                        "stale_at_75_s",
+                        &[],
+                    ),
                 ],
             },
             TableSpec {
                 experiment: Experiment::Flow,
-                introduction: "Flow control limits writers when datagrams carry too little and no stream (TCP) can be opened. All nodes \
-                        together want to write twenty datagrams in each interval, without rumors:",
+                introduction: "Flow control throttles writers when datagrams cannot carry all updates and no \
+                               stream (TCP) can be opened. In the next table, the nodes together try to \
+                               write twenty datagrams' worth of updates per gossip interval, and only \
+                               periodic gossip spreads them.",
                 result_filter: &[("greed", "1"), ("flow_control", "on")],
                 row_header_params: &[
                     NODES_ROW_PARAM,
-                    ("writes_in_a_datagram", "writes in a datagram"),
+                    ("writes_in_a_datagram", "writes per datagram"),
                     ("streams", "streams"),
                 ],
                 columns: &[
                     column("datagrams of writes per interval", "datagrams_of_writes_per_interval"),
-                    column("age of the stalest copy, intervals", "staleness_settled_intervals"),
+                    column("maximum staleness, intervals", "staleness_settled_intervals"),
                 ],
             },
         ],
@@ -352,8 +375,9 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
     },
     PageSection {
         title: "Does the simulator reproduce published results?",
-        introduction: "Synchronous rounds until all nodes have a write, and in brackets what theory expects (Pittel 1987; Karp et al. 2000; \
-                Doerr and Kostrygin 2017):",
+        introduction: "The table shows the number of synchronous gossip rounds until all nodes have a write. \
+                       The values that theory predicts are in brackets (Pittel 1987; Karp et al. 2000; Doerr \
+                       and Kostrygin 2017).",
         tables: &[TableSpec {
             experiment: Experiment::Spread,
             introduction: "",

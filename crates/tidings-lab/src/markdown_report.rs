@@ -1,4 +1,4 @@
-//! Renders experiment results as the manual's page `docs/lab.md`.
+//! Renders experiment results as a self-contained Markdown report, which `tidings sim lab --docs` writes.
 //!
 //! `markdown_layout.rs` declares the page's sections and tables, and this module fills them with measured
 //! rows. Unlike the HTML report, the page shows only a selection of the rows.
@@ -10,7 +10,7 @@ use crate::figure::Figure;
 use crate::findings::{Findings, Param, Row};
 use crate::markdown_layout::{CellFormat, ColumnSpec, PAGE_SECTIONS, PageSection, TableSpec};
 
-/// Renders `all_findings` as the Markdown page of the manual.
+/// Renders `all_findings` as a Markdown page that links to nothing but its own charts.
 ///
 /// The page has one section per question about performance, and ends with a count of the rows that were
 /// checked against an accepted range. Sections without results are omitted. `seed` is the lab's random seed,
@@ -20,14 +20,13 @@ use crate::markdown_layout::{CellFormat, ColumnSpec, PAGE_SECTIONS, PageSection,
 pub fn render_markdown_page(all_findings: &[Findings], seed: u64, figures_dir: &str) -> String {
     let mut page = format!(
         "# Measured in the simulator\n\n\
-         How soon and at what cost Tidings does its work, at which size and under which faults. The simulator runs the real \
-         protocol with its real encoding in virtual time: no figure depends on a machine, and none counts the time to \
-         compute. Unless a table says otherwise, a datagram takes 0.5 to 1.5 ms one way. An interval is one second by \
-         default. [Figures](figures.md) has what real agents take, [messages](messages.md#figures) how soon subscribers get them, \
-         and [services](services.md#balance) how well requests are balanced.\n\n\
-         Each section names the command that prints its figures and the rest of the experiment. It also writes a report, with \
-         sources, accepted ranges and charts. `tidings sim lab all --docs docs/lab.md` generates this page. Random seed {seed} \
-         gives these figures on every machine; a new release can change them a little.\n"
+         This report shows how fast Tidings works and how much traffic it causes, at different cluster sizes \
+         and under different faults. The simulator runs the real protocol with its real encoding in virtual \
+         time, so the figures do not depend on the machine and do not include CPU time. Unless a table says \
+         otherwise, a datagram takes 0.5 to 1.5 ms one way. The gossip interval is one second by default.\n\n\
+         Each section ends with the command that runs its experiment. That command prints all the results, and \
+         writes an HTML report with sources, accepted ranges and charts. The random seed {seed} gives the \
+         same figures on every machine, but a new release can change them slightly.\n"
     );
     for section in PAGE_SECTIONS {
         write_section(&mut page, section, all_findings, figures_dir);
@@ -82,7 +81,7 @@ fn write_section(page: &mut String, section: &PageSection, all_findings: &[Findi
     let mut experiment_names: Vec<_> = tables.iter().map(|(table, _)| table.experiment.name()).collect();
     experiment_names.dedup();
     let commands: Vec<_> = experiment_names.iter().map(|name| format!("`tidings sim lab {name}`")).collect();
-    let _ = writeln!(page, "\n{}", commands.join(", "));
+    let _ = writeln!(page, "\nReproduce with {}.", commands.join(", "));
 }
 
 /// Returns the cells of a table's body. There is one table row for each distinct combination of the table's
@@ -121,7 +120,7 @@ fn table_rows(table: &TableSpec, rows: &[Row]) -> Vec<Vec<String>> {
     row_keys.into_iter().map(append_cells).collect()
 }
 
-/// Formats the parameter `name` of `row` for the manual, for example a loss of 0.25 as `25 %`. Returns an
+/// Formats the parameter `name` of `row` for the report, for example a loss of 0.25 as `25 %`. Returns an
 /// empty string if the row has no such parameter.
 fn format_param(row: &Row, name: &str) -> String {
     match row.param(name) {
@@ -178,11 +177,13 @@ fn group_thousands(digits: &str) -> String {
 fn write_range_check_summary(page: &mut String, all_findings: &[Findings]) {
     let _ = write!(
         page,
-        "\n## How much is checked\n\n\
-         Where a published result, a formula or a goal says what to expect, the lab accepts a range, and the command fails \
-         outside of it. The report names the sources. Two published figures are not reproduced: the mean delay of rumor \
-         mongering (Demers et al. 1987, tables 1 and 2), and the stalest copy of Scuttlebutt, which is staler here.\n\n\
-         | experiment | figures | with a range | within it |\n|---|--:|--:|--:|\n"
+        "\n## Which results are checked?\n\n\
+         If a publication, a formula or a design target says what to expect, a result has an accepted range, \
+         and `tidings sim lab` fails when the result is outside that range. The HTML report cites the sources. \
+         The simulator does not reproduce two published figures: the mean delay of rumor mongering (Demers et \
+         al. 1987, tables 1 and 2), and the maximum staleness in the Scuttlebutt paper, which is lower than \
+         the simulated one.\n\n\
+         | experiment | results | with an accepted range | within the range |\n|---|--:|--:|--:|\n"
     );
     for findings in all_findings {
         let checked_count = findings.rows.iter().filter(|row| row.has_accepted_range()).count();
@@ -238,6 +239,23 @@ mod tests {
         );
         assert!(page.contains("| `mongering` | 4 | 1 | 1 |") && page.contains("seed 7 "), "{page}");
         assert!(!page.contains("crash detected"), "nothing was measured of it: {page}");
+    }
+
+    #[test]
+    fn page_links_to_no_other_page() {
+        let rows = vec![ring_strategy_row(0.0, "last_ms", 47.38)];
+        let findings = Findings { experiment: Experiment::Mongering, rows, figures: Vec::new() };
+        let page = render_markdown_page(&[findings], 7, "lab");
+        assert!(!page.contains("](") && !page.contains(".md"), "{page}");
+    }
+
+    #[test]
+    fn partition_table_labels_the_mean_as_a_mean() {
+        let params = vec![("model", "protocol".into()), ("nodes", 10.into()), ("fanout", 1.into())];
+        let rows = vec![Row::new(Experiment::Heal, params, 1.5).with_param("metric", "intervals_to_equal")];
+        let findings = Findings { experiment: Experiment::Heal, rows, figures: Vec::new() };
+        let page = render_markdown_page(&[findings], 7, "lab");
+        assert!(page.contains("| nodes | fan-out | mean | 99th percentile |"), "{page}");
     }
 
     #[test]

@@ -139,7 +139,7 @@ fn build_figure(rows: &[Row]) -> Figure {
                 .filter_map(|row| Some((row.numeric_param("nodes"), y_value(row)?)))
                 .collect()
         };
-        let name = format!("{} % know at the beginning", informed_fraction * 100.0);
+        let name = format!("{} % start with the update", informed_fraction * 100.0);
         series.push(Series::new(
             format!("{name}, expected"),
             colour,
@@ -149,7 +149,7 @@ fn build_figure(rows: &[Row]) -> Figure {
         series.push(Series::new(name, colour, SeriesStyle::Points, points(|row| Some(row.measured))));
     }
     Figure {
-        title: "Synchronous rounds from a share that knows to all".to_owned(),
+        title: "Synchronous rounds until all nodes have an update".to_owned(),
         x: Axis::log("nodes"),
         y: Axis::linear("rounds"),
         series,

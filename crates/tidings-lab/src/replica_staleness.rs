@@ -102,7 +102,7 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     rows.extend(write_overload::measure_tidings_overload(lab));
     rows.extend(measure_flow_control(lab));
     let figure = Figure {
-        title: "Stale copies at one of 128, overloaded from 25 to 75 s".to_owned(),
+        title: "Stale copies per node (128 nodes, overloaded from 25 to 75 s)".to_owned(),
         x: Axis::linear("seconds"),
         y: Axis::linear("stale copies"),
         series,

@@ -327,11 +327,11 @@ fn build_figure(rows: &[Row]) -> Figure {
     let theory_curve =
         (0..=70).map(|tenth| (f64::from(tenth) / 10.0, (-f64::from(tenth) / 10.0).exp())).collect();
     Figure {
-        title: "Residue for its price, 1000 sites".to_owned(),
-        x: Axis::linear("traffic: copies sent for each site"),
-        y: Axis::log("residue"),
+        title: "Sites missed against traffic, 1,000 sites".to_owned(),
+        x: Axis::linear("traffic: copies sent per site"),
+        y: Axis::log("residue: fraction of sites missed"),
         series: vec![
-            Series::new("push: e to the minus traffic", 0, SeriesStyle::Line, theory_curve),
+            Series::new("push, theory: exp(-traffic)", 0, SeriesStyle::Line, theory_curve),
             Series::new("table 1: push, counter", 1, SeriesStyle::Points, points_of_table(1)),
             Series::new("table 2: push, coin", 2, SeriesStyle::Points, points_of_table(2)),
             Series::new("table 3: pull, counter", 3, SeriesStyle::Points, points_of_table(3)),

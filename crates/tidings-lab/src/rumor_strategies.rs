@@ -258,8 +258,8 @@ fn build_figure(rows: &[Row]) -> Figure {
         series.push(Series::new(strategy, colour, SeriesStyle::Line, points));
     }
     Figure {
-        title: "One write to the last of 128 nodes".to_owned(),
-        x: Axis::linear("share of messages lost"),
+        title: "Time for a write to reach all 128 nodes".to_owned(),
+        x: Axis::linear("fraction of messages lost"),
         y: Axis::log("milliseconds"),
         series,
     }

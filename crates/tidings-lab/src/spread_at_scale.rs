@@ -301,9 +301,9 @@ fn build_figure(rows: &[Row]) -> Figure {
         series.push(Series::new(name, colour, SeriesStyle::Points, points(fanout, "protocol")));
     }
     Figure {
-        title: "A write to the last node by rounds alone, the full protocol".to_owned(),
+        title: "Time for a write to reach all nodes by periodic gossip alone".to_owned(),
         x: Axis::log("nodes"),
-        y: Axis::linear("intervals T"),
+        y: Axis::linear("gossip intervals"),
         series,
     }
 }

@@ -40,13 +40,13 @@ pub(crate) fn run(lab: &Lab<'_>) -> Findings {
     rows.push(measure_max_sustained_rate(lab));
     let serf_points = vec![(SERF_LATENCY_TO_ALL_NODES_MS.0, 50.0), (SERF_LATENCY_TO_ALL_NODES_MS.1, 99.0)];
     let figure = Figure {
-        title: "Messages that all of 30 nodes have".to_owned(),
+        title: "Time for a message to reach all 30 nodes".to_owned(),
         x: Axis::log("milliseconds"),
-        y: Axis::linear("per cent"),
+        y: Axis::linear("per cent of messages"),
         series: vec![
-            cdf_series("one alone", 0, &isolated_latencies),
-            cdf_series("100 a second", 1, &steady_load_latencies),
-            Series::new("serf, measured by others", 2, SeriesStyle::Points, serf_points),
+            cdf_series("single message", 0, &isolated_latencies),
+            cdf_series("100 messages per second", 1, &steady_load_latencies),
+            Series::new("Serf, measured by others", 2, SeriesStyle::Points, serf_points),
         ],
     };
     Findings { experiment: Experiment::Messages, rows, figures: vec![figure] }

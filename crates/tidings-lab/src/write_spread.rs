@@ -348,16 +348,16 @@ fn build_figures(settings: &SpreadSettings, rows: &[Row]) -> Vec<Figure> {
         series.push(Series::new(name, colour, SeriesStyle::Points, measured));
     }
     let mut figures = vec![Figure {
-        title: "Synchronous rounds until the last node knows".to_owned(),
+        title: "Synchronous rounds until all nodes have a write".to_owned(),
         x: Axis::log("nodes"),
         y: Axis::linear("rounds"),
         series,
     }];
     let timings_and_names = [
-        ("event", "free timers"),
-        ("event-0.1T", "free timers, 0.1 T one way"),
+        ("event", "independent timers"),
+        ("event-0.1T", "independent timers, latency 0.1 intervals"),
         ("burst-0.1T", "the same, all exchanges at once"),
-        ("protocol", "the full protocol, 0.1 T one way"),
+        ("protocol", "Tidings, latency 0.1 intervals"),
     ];
     let mut series = Vec::new();
     for (colour, (timing, name)) in timings_and_names.into_iter().enumerate() {
@@ -369,9 +369,9 @@ fn build_figures(settings: &SpreadSettings, rows: &[Row]) -> Vec<Figure> {
         series.push(Series::new(name, colour, SeriesStyle::Points, measured));
     }
     figures.push(Figure {
-        title: "Intervals until the last node knows, push-pull".to_owned(),
+        title: "Time until all nodes have a write, push-pull".to_owned(),
         x: Axis::log("nodes"),
-        y: Axis::linear("intervals T"),
+        y: Axis::linear("gossip intervals"),
         series,
     });
     figures.retain_mut(|figure| {

@@ -65,7 +65,7 @@ fn measure_scenario(scenario: &Scenario) -> Result<(), Box<dyn Error>> {
     let outcome = run(scenario);
     let cpu_secs = timer.elapsed().as_secs_f64();
     if let Some(violation) = outcome.broken {
-        return Err(format!("{} is broken: {}", violation.promise, violation.what).into());
+        return Err(format!("promise {} was broken: {}", violation.promise, violation.what).into());
     }
     let simulated_secs = outcome.simulated.as_secs_f64();
     let speedup = simulated_secs / cpu_secs;

@@ -15,11 +15,12 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn main() {
     let requested_sizes: Vec<usize> =
-        std::env::args().skip(1).map(|arg| arg.parse().expect("NODES is a number")).collect();
+        std::env::args().skip(1).map(|arg| arg.parse().expect("NODES must be a number")).collect();
     let sizes = if requested_sizes.is_empty() { vec![1_000, 2_000, 4_000] } else { requested_sizes };
     println!(
-        "  nodes | at rest, a node and second: bytes, processor time | a write, ms | a crash, s | \
-         a tenth killed: first and last know all, s, messages, processor time, false verdicts"
+        "  nodes | idle cost per node and second: bytes, CPU time | write reaches all, s | crash detected by \
+         all, s | a tenth of the nodes crash: s until the first and the last node detect all, messages and \
+         CPU time per node, false positives"
     );
     for node_count in sizes {
         measure_cluster_of_size(node_count);
@@ -62,7 +63,11 @@ fn measure_cluster_of_size(node_count: usize) {
         (Some(first), Some(last)) if detection_times.len() == survivors.len() => {
             format!("{:.1} {:.1}", first.as_secs_f64(), last.as_secs_f64())
         }
-        _ => format!("{} of {} know all after two minutes", detection_times.len(), survivors.len()),
+        _ => format!(
+            "{} of {} detected all crashes within two minutes",
+            detection_times.len(),
+            survivors.len()
+        ),
     };
     let messages_per_node = (sim.counts().messages() - messages_before) as f64 / survivors.len() as f64;
     let cpu_ms_per_node = cpu_timer.elapsed().as_secs_f64() * 1e3 / survivors.len() as f64;
@@ -82,7 +87,7 @@ fn measure_secs_until_done(
     is_done: impl Fn(&Gossiper) -> bool,
 ) -> f64 {
     let times = sim.run_until_each(nodes, 60 * SECOND, is_done);
-    assert_eq!(times.len(), nodes.len(), "all are done within a minute");
+    assert_eq!(times.len(), nodes.len(), "every node must finish within a minute");
     times.last().map_or(0.0, Duration::as_secs_f64)
 }
 

@@ -11,8 +11,9 @@ use tidings_core::{Config, RumorSpread};
 use tidings_sim::Simulation;
 
 fn main() {
-    let mut args =
-        std::env::args().skip(1).map(|arg| arg.parse::<usize>().expect("NODES, FANOUT and RUNS are numbers"));
+    let mut args = std::env::args()
+        .skip(1)
+        .map(|arg| arg.parse::<usize>().expect("NODES, FANOUT and RUNS must be numbers"));
     let mut next_arg_or = |default| args.next().unwrap_or(default).max(1);
     let node_count = next_arg_or(100);
     let fanout = next_arg_or(1);
@@ -24,12 +25,13 @@ fn main() {
     let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
     println!("{node_count} nodes, fan-out {fanout}, {run_count} runs");
     println!(
-        "  the last has it after {:.2} T (median {:.2}, worst {:.2})",
+        "  the write reached the last node after {:.2} gossip intervals on average (median {:.2}, worst \
+         {:.2})",
         mean(&times),
         times[run_count / 2],
         times[run_count - 1]
     );
-    println!("  {:.2} copies for each node", mean(&copies));
+    println!("  {:.2} copies of the value were sent per node", mean(&copies));
 }
 
 /// Simulates one write, and returns the number of gossip intervals until the last node has it and the number
@@ -46,7 +48,7 @@ fn simulate_write_spread(node_count: usize, fanout: usize, seed: usize) -> (f64,
     sim.set(writer, "key", "value");
     let arrival_times =
         sim.run_until_each(&nodes, Duration::from_secs(60), |core| core.value(&owner, "key").is_some());
-    assert_eq!(arrival_times.len(), node_count, "seed {seed}: somebody never learns");
+    assert_eq!(arrival_times.len(), node_count, "seed {seed}: the write did not reach every node");
     let last_arrival = arrival_times.last().expect("there is a node").as_secs_f64();
     (last_arrival, (sim.counts().entries - entries_before) as f64 / node_count as f64)
 }

@@ -14,7 +14,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const NODES_PER_HOST: usize = 50;
 
 fn main() {
-    let node_count = std::env::args().nth(1).map_or(2_000, |arg| arg.parse().expect("NODES is a number"));
+    let node_count =
+        std::env::args().nth(1).map_or(2_000, |arg| arg.parse().expect("NODES must be a number"));
     let mut sim = Simulation::new(node_count as u64);
     sim.network.latency = (SECOND / 10_000, SECOND / 1_000);
     let nodes = sim.start_with_known_members(node_count, &Config::new("third"));
@@ -49,7 +50,9 @@ fn main() {
             let cpu_ms_per_node =
                 (total_cpu_time(&sim) - cpu_time_before).as_secs_f64() * 1e3 / survivors.len() as f64;
             println!(
-                "{elapsed_secs:>4} s: {fully_informed} of {} know all {}, {detected_percent:.2} % is known; {messages_per_node} messages and {cpu_ms_per_node:.0} ms each",
+                "{elapsed_secs:>4} s: {fully_informed} of {} running nodes have detected all {} crashes \
+                 ({detected_percent:.2} % of all detections); {messages_per_node} messages and \
+                 {cpu_ms_per_node:.0} ms of CPU time per node",
                 survivors.len(),
                 crashed.len()
             );

@@ -273,7 +273,7 @@ impl Simulation {
             Promise::S10,
             now,
             node_index,
-            format_args!("has always something more to say"),
+            format_args!("the node never stopped producing output within one step"),
         );
     }
 

@@ -145,7 +145,7 @@ pub enum ScenarioError {
     #[error("{0}")]
     Syntax(String),
     /// A setting of the scenario is outside its allowed range.
-    #[error("{what} is {given}: {bound}")]
+    #[error("`{what}` is {given}: {bound}")]
     Range {
         /// The name of the invalid setting.
         what: &'static str,
@@ -155,7 +155,7 @@ pub enum ScenarioError {
         bound: String,
     },
     /// A step has an invalid value.
-    #[error("step {number}, {name} at {at}: {what} is {given}: {bound}")]
+    #[error("step {number} (at {at}): `{what}` is {given}: {bound}")]
     Step {
         /// The position of the step in the scenario, counted from one.
         number: usize,
@@ -300,8 +300,9 @@ pub(crate) mod serde_duration {
     }
 
     pub(super) fn parse(text: &str) -> Result<Duration, String> {
-        humantime::parse_duration(text)
-            .map_err(|_| format!("`{text}` is no duration: write it as 500ms, 1s or 2m"))
+        humantime::parse_duration(text).map_err(|_| {
+            format!("invalid duration `{text}`: expected a number with a unit, such as 500ms, 1s or 2m")
+        })
     }
 }
 
@@ -344,7 +345,8 @@ mod serde_mode {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Mode, D::Error> {
         let text = String::deserialize(deserializer)?;
-        text.parse().map_err(|_| D::Error::custom(format!("`{text}` is no mode: push-pull, push or pull")))
+        text.parse()
+            .map_err(|_| D::Error::custom(format!("invalid mode `{text}`: expected push-pull, push or pull")))
     }
 }
 

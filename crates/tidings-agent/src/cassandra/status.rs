@@ -186,10 +186,11 @@ impl CassandraStatusReport {
             } else if node.has_any_status(&[Status::Hibernating]) {
                 format!("{name} is hibernating: it was started without joining, or is being replaced at the same address")
             } else if node.started_at.is_none() {
-                format!("{name} does not answer, and has been down since the other nodes started")
+                format!("{name} does not respond, and has been down since the other nodes started")
             } else {
                 format!(
-                    "{name} does not answer, and no node has heard of it for {} seconds",
+                    "{name} does not respond, and no other node has reported a newer heartbeat from it for \
+                     {} seconds",
                     POLL_ALL_NODES_TIMEOUT.as_secs()
                 )
             });
@@ -205,11 +206,14 @@ impl CassandraStatusReport {
             tokenless_nodes.map(|node| format_node_address(&node.address)).collect();
         let mut notes = Vec::new();
         if !gone_nodes.is_empty() {
-            let explanation = "still in gossip, until the nodes forget them, after three days at most";
+            let explanation = "no longer in the ring, but kept in gossip for up to three days";
             notes.push(format!("{explanation}: {}", format_truncated_list(&gone_nodes, 5)));
         }
         if !tokenless_nodes.is_empty() {
-            notes.push(format!("in gossip without tokens: {}", format_truncated_list(&tokenless_nodes, 5)));
+            notes.push(format!(
+                "in gossip but not in the ring, because they own no tokens: {}",
+                format_truncated_list(&tokenless_nodes, 5)
+            ));
         }
         Self { cluster: cluster_name, reasons, notes, nodes }
     }
@@ -220,15 +224,17 @@ impl CassandraNodeBody {
     /// there are none, or if this node is not up.
     fn describe_lag(&self) -> Option<String> {
         let format_lag = |lag: &ReplicaLagBody| {
-            let missing =
-                lag.versions.map_or_else(|| "all".to_owned(), |versions| format!("{versions} versions"));
+            let missing = lag.versions.map_or_else(
+                || "not known to be running".to_owned(),
+                |versions| format!("{versions} versions behind"),
+            );
             format!("{} ({missing})", format_node_address(&lag.on))
         };
         let lags: Vec<_> = self.behind.iter().map(format_lag).collect();
         let is_behind = !lags.is_empty() && self.up == Some(true);
         is_behind.then(|| {
             format!(
-                "{} does not hear what other nodes hear: it lacks news of {}",
+                "{} has outdated gossip state for {}",
                 format_node_address(&self.address),
                 format_truncated_list(&lags, 5)
             )
@@ -256,7 +262,8 @@ fn describe_schema_disagreement(nodes: &[CassandraNodeBody]) -> Option<String> {
     let version_count = format_count(nodes_by_schema.len(), "schema version");
     (!minority_schemas.is_empty()).then(|| {
         format!(
-            "{version_count}: most nodes have {majority_schema}, and there is {}",
+            "the nodes disagree on the schema ({version_count}): most have {majority_schema}, but there is \
+             also {}",
             minority_schemas.join(", ")
         )
     })
@@ -373,7 +380,7 @@ mod tests {
             UN  10.0.0.1  ?     1       ?     ?        r1
 
             1 problem:
-              ! 10.0.0.2 does not answer, and has been down since the other nodes started"#]]
+              ! 10.0.0.2 does not respond, and has been down since the other nodes started"#]]
         .assert_eq(&format_table(&CassandraStatusReport::new("shop".to_owned(), nodes), false));
     }
 
@@ -419,12 +426,12 @@ mod tests {
             DN  10.0.0.4  119.52 KiB  16      ?     12b6612c-b32b-428d-b724-844cd04ca685  r1
 
             4 problems:
-              ! 10.0.0.3 does not answer, and no node has heard of it for 5 seconds
+              ! 10.0.0.3 does not respond, and no other node has reported a newer heartbeat from it for 5 seconds
               ! 10.0.0.4 was stopped or drained
-              ! 10.0.0.2 does not hear what other nodes hear: it lacks news of 10.0.0.1 (70 versions)
-              ! 2 schema versions: most nodes have d03783d7-b468-3c1a-82f1-8e30b2eded8b, and there is 0ther on 10.0.0.2
-              - still in gossip, until the nodes forget them, after three days at most: 10.0.0.5 (left)
-              - in gossip without tokens: 10.0.0.9"#]].assert_eq(&format_table(&CassandraStatusReport::new("shop".to_owned(), nodes), false));
+              ! 10.0.0.2 has outdated gossip state for 10.0.0.1 (70 versions behind)
+              ! the nodes disagree on the schema (2 schema versions): most have d03783d7-b468-3c1a-82f1-8e30b2eded8b, but there is also 0ther on 10.0.0.2
+              - no longer in the ring, but kept in gossip for up to three days: 10.0.0.5 (left)
+              - in gossip but not in the ring, because they own no tokens: 10.0.0.9"#]].assert_eq(&format_table(&CassandraStatusReport::new("shop".to_owned(), nodes), false));
         assert_eq!([12.0, 1_024.0, 1_288_490_189.0].map(format_size), ["12 bytes", "1 KiB", "1.2 GiB"]);
     }
 }

@@ -85,7 +85,7 @@ async fn watch_cluster(args: &WatchArgs) -> Result<(), CliError> {
         driver.handle_next_event().await;
         match (was_connected, driver.observer.is_connected()) {
             (true, false) => {
-                let detail = "no node answers, so the state of the cluster is unknown".to_owned();
+                let detail = "no Cassandra node responds, so the state of the cluster is unknown".to_owned();
                 print_event(
                     &CassandraEventBody::connection_event("disconnected"),
                     Some(detail),

@@ -59,8 +59,8 @@ impl HostCheckResults {
             if let Some(address) = config.api_address.tcp_address
                 && let Err(error) = TcpListener::bind(address).await
             {
-                let hint = "stop the process that uses the port, or choose another one with `api`";
-                port_conflicts.push(format!("the API can't be served on {address} ({error}): {hint}"));
+                let hint = "stop the process that uses the port, or choose another API address with --api";
+                port_conflicts.push(format!("cannot bind the API address {address} ({error}): {hint}"));
             }
             if let Some(address) = config.dns_address {
                 port_conflicts.extend(DnsSockets::bind(address).err().map(format_error));
@@ -107,16 +107,17 @@ impl HostCheckResults {
         match (&self.agent_status, self.running_agent_status(diagnosis)) {
             (_, Some(status)) => {
                 let agent_problems = status_problems(status);
-                findings
-                    .problems
-                    .extend(agent_problems.iter().map(|reason| format!("the agent says: {reason}")));
+                findings.problems.extend(
+                    agent_problems.iter().map(|reason| format!("the running agent reports: {reason}")),
+                );
             }
             (Ok(status), None) => findings.problems.push(format!(
-                "the agent of another node, {}, has the API's place {}: choose another one with `api`",
+                "the agent of another node, {}, already uses the API address {}: choose another address with \
+                 --api",
                 status.name, config.api_address
             )),
             (Err(error), None) if is_running => {
-                findings.notes.push(format!("the agent did not return its status: {error}"));
+                findings.notes.push(format!("cannot get the status of the running agent: {error}"));
             }
             (Err(_), None) => {}
         }
@@ -124,7 +125,8 @@ impl HostCheckResults {
             && self.running_agent_status(diagnosis).is_none()
         {
             findings.problems.push(format!(
-                "the name {} is taken by a process at {conflicting_address}: give this node another name with --name, or stop that process",
+                "the node name {} is already in use by a process at {conflicting_address}: choose another \
+                 name with --name, or stop that process",
                 diagnosis.name
             ));
         }
@@ -133,7 +135,8 @@ impl HostCheckResults {
         );
         if self.open_file_limit < MIN_OPEN_FILE_LIMIT {
             findings.problems.push(format!(
-                "an agent may open {} files here, connections among them: allow it {MIN_OPEN_FILE_LIMIT} or more, by `ulimit -n` or LimitNOFILE",
+                "the open file limit is only {}, and each connection needs a file descriptor: raise the \
+                 limit to at least {MIN_OPEN_FILE_LIMIT} with `ulimit -n` or systemd's LimitNOFILE",
                 self.open_file_limit
             ));
         }
@@ -142,13 +145,14 @@ impl HostCheckResults {
         });
         if receives_nothing && has_remote_seed_answered(diagnosis) {
             findings.problems.push(format!(
-                "seeds answer another port of this machine, but its agent receives nothing: let UDP in to port {} here",
+                "the running agent receives no gossip, although the seeds replied to this command's probes \
+                 from another port: allow incoming UDP on port {} of this machine",
                 diagnosis.listen.port()
             ));
         } else if is_running {
             findings.notes.push(format!(
-                "the node runs, so that others were asked from another port: what a firewall or a router does with port {} is \
-                 not known",
+                "the running agent occupies gossip port {}, so the probes were sent from another port and \
+                 did not test the firewall or NAT rules for the gossip port",
                 diagnosis.listen.port()
             ));
         }
@@ -184,9 +188,9 @@ fn format_error(error: CliError) -> String {
 /// Creates a client for the API of the local agent that `config` describes.
 fn local_agent_client(config: &AgentConfig, timeout: Duration) -> Result<AgentClient, CliError> {
     let address = config.api_address.unix_socket_url().unwrap_or_else(|| config.api_address.to_string());
-    let api = address
-        .parse()
-        .map_err(|message: String| CliError::new(ExitKind::Usage, message, "correct `api`"))?;
+    let api = address.parse().map_err(|message: String| {
+        CliError::new(ExitKind::Usage, message, "set --api to a valid address, such as 127.0.0.1:8435")
+    })?;
     let output_args = OutputArgs { output: OutputFormat::Json };
     let api_token_file = config.api_token_file.clone();
     let api_ca = config.api_tls_cert_file.clone();

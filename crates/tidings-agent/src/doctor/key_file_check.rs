@@ -13,14 +13,15 @@ pub(super) fn unreplaceable_key_file_warning(path: &Path) -> Option<String> {
     // For a symbolic link, the agent replaces the link's target. A missing file is reported by another check.
     let real_path = path.canonicalize().ok()?;
     let reason = if is_mount_point(&real_path) {
-        "it is mounted by itself".to_owned()
+        "the file is a mount point".to_owned()
     } else {
         let directory = real_path.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
         access(&directory, Access::WRITE_OK).err()?.kind().to_string()
     };
     Some(format!(
-        "the key file {} can't be replaced ({reason}), so that changes by `tidings keyring` are lost at a restart: keep it in a folder that the \
-         agent can write to, or change it by hand as well",
+        "the agent cannot rewrite the key file {} ({reason}), so changes made with `tidings keyring` are \
+         lost when the agent restarts: move the file to a directory that the agent can write to, or make \
+         each change in the file by hand as well",
         path.display()
     ))
 }

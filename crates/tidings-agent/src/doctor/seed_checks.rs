@@ -50,25 +50,29 @@ pub(super) fn no_peers_note(
         && let Some(seed) = status.and_then(|status| status.seeds.first())
     {
         return Some(format!(
-            "the running agent has seeds, which were not probed: give this command the agent's flags, such as --seed {}",
+            "the running agent's seeds were not probed, because this command was given no seeds: repeat it \
+             with the agent's flags, such as --seed {}",
             seed.address
         ));
     }
     let mut probes = diagnosis.seeds.iter().flat_map(|seed| &seed.addresses);
     let reason = if diagnosis.seeds.is_empty() {
-        "there are no seeds"
+        "no seeds are configured"
     } else if diagnosis.seeds.iter().all(|seed| !seed.addresses.is_empty())
         && probes.all(|probe| probe.is_self)
     {
-        "all seeds are the node itself"
+        "every configured seed is this node's own address"
     } else {
         return None;
     };
     if is_loopback_only {
-        return Some(format!("{reason}, so this node joins no other node"));
+        return Some(format!("{reason}, so this node will not try to join a cluster"));
     }
     let seed = address_argument(status.map_or(diagnosis.advertised, |status| status.gossip));
-    Some(format!("{reason}, so this node joins no other node; other agents join it with --seed {seed}"))
+    Some(format!(
+        "{reason}, so this node will not try to join a cluster; other agents can join this node with --seed \
+         {seed}"
+    ))
 }
 
 /// Returns the problem with a seed that has no address to probe, or `None` if at least one address is usable.
@@ -76,15 +80,18 @@ fn dns_resolution_problem(seed: &SeedDiagnosis) -> Option<String> {
     let name = &seed.seed;
     if let Some(error) = &seed.error {
         return Some(format!(
-            "the seed {name} is not found ({error}): check the name, and this machine's name servers"
+            "cannot resolve the seed {name} ({error}): check the hostname and this machine's DNS settings"
         ));
     }
     if seed.addresses.is_empty() {
-        return Some(format!("the seed {name} has no address: check the name"));
+        return Some(format!("the seed {name} resolves to no IP address: check the hostname"));
     }
     let has_wrong_ip_version = seed.addresses.iter().all(|probe| !probe.is_covered);
     has_wrong_ip_version.then(|| {
-        format!("the seed {name} has only addresses of the other IP version: listen on [::], and advertise an address")
+        format!(
+            "the seed {name} has no address of the IP version that this node listens on: use --listen [::] \
+             to listen on both IPv4 and IPv6, and set --advertise"
+        )
     })
 }
 
@@ -106,16 +113,20 @@ impl ProbedSeedAddress<'_> {
     fn add_findings(&self, findings: &mut DoctorFindings) {
         let Self { probe_result: probe, display_name, .. } = self;
         if probe.is_self {
-            findings.notes.push(format!("{display_name} is the node itself"));
+            findings.notes.push(format!("the seed {display_name} is this node's own address"));
             return;
         }
         if !probe.answers {
             findings.problems.push(self.explain_no_udp_reply());
+            findings.absent_seed_count += usize::from(self.seems_absent());
             return;
         }
         if probe.is_plain {
             let problem = self.encryption_key_problem().unwrap_or_else(|| {
-                format!("{display_name} does not encrypt, and this node does: give it the key file, too")
+                format!(
+                    "this node encrypts gossip, but the seed {display_name} does not: give the seed the same \
+                     key file"
+                )
             });
             findings.problems.push(problem);
             return;
@@ -128,19 +139,29 @@ impl ProbedSeedAddress<'_> {
         self.check_advertised_address(findings);
     }
 
+    /// Returns whether a seed that did not reply over UDP may simply not have been started: this machine could
+    /// send the probes, and there is no sign of a process at the seed's address.
+    fn seems_absent(&self) -> bool {
+        let probe = self.probe_result;
+        let is_confined_to_loopback =
+            self.diagnosis.listen.ip().is_loopback() && !probe.address.ip().is_loopback();
+        let accepts_tcp = matches!(probe.stream, StreamDiagnosis::Answered | StreamDiagnosis::Opened);
+        probe.other_key.is_none() && probe.unsent.is_none() && !is_confined_to_loopback && !accepts_tcp
+    }
+
     fn describe_successful_probes(&self) -> String {
         let Self { probe_result: probe, display_name, diagnosis, .. } = self;
         let tcp = if probe.stream == StreamDiagnosis::Answered { " and TCP" } else { "" };
-        let mut text = format!("{display_name} answers by UDP{tcp}");
+        let mut text = format!("the seed {display_name} is reachable over UDP{tcp}");
         if probe.longest.is_none() {
             text.push_str(
-                "; its release can't say how datagrams arrive, so that their length, its clock and the address that it sees are \
-                 not known",
+                "; the seed runs an older release, so the datagram size, the clock difference and NAT could \
+                 not be checked",
             );
         }
         if probe.longest.is_some_and(|largest_size| largest_size >= diagnosis.datagram) {
             text.push_str(&format!(
-                "; datagrams get there and back up to the longest, {} bytes",
+                "; datagrams of the maximum size ({} bytes) get through in both directions",
                 diagnosis.datagram
             ));
         }
@@ -148,10 +169,11 @@ impl ProbedSeedAddress<'_> {
             let max_skew = clock.magnitude() + clock.error;
             let direction = if clock.ahead < 0 { "behind" } else { "ahead" };
             text.push_str(&if max_skew < MIN_REPORTED_CLOCK_SKEW {
-                format!("; its clock and this one agree within {} ms", max_skew.as_millis())
+                format!("; the two machines' clocks agree within {} ms", max_skew.as_millis())
             } else {
                 format!(
-                    "; its clock is {} {direction}, which is harmless below a day",
+                    "; the seed's clock is {} {direction}, which is harmless because the difference is less \
+                     than a day",
                     format_whole_seconds(clock.magnitude())
                 )
             });
@@ -170,37 +192,45 @@ impl ProbedSeedAddress<'_> {
         if listen.ip().is_loopback() && !probe.address.ip().is_loopback() {
             return if config.gossip_listen_address.is_some() {
                 format!(
-                    "the node listens on {listen}, from where {display_name} is not reached: set `listen` to an address that the others reach"
+                    "this node listens on the loopback address {listen}, so it cannot reach the seed \
+                     {display_name}: set --listen to an address that the other nodes can reach"
                 )
             } else {
                 // Without `listen`, the node would have chosen the local address of the route to the seed, so
                 // there is no such route.
-                format!("this machine has no way to {display_name}: look at its network and its routes")
+                format!(
+                    "this machine has no route to the seed {display_name}: check this machine's network \
+                     interfaces and routing table"
+                )
             };
         }
         if let Some(error) = &probe.unsent {
             return format!(
-                "this machine sends nothing to {display_name} ({error}): look at its firewall and its routes"
+                "cannot send to the seed {display_name} ({error}): check this machine's firewall and routing \
+                 table"
             );
         }
         match probe.stream {
             StreamDiagnosis::Answered => format!(
-                "TCP gets through to {display_name}, and UDP does not: let UDP through to port {port}, and the answers back"
+                "the seed {display_name} is reachable over TCP but not over UDP: allow UDP traffic to and \
+                 from port {port}"
             ),
             StreamDiagnosis::Opened => format!(
-                "{display_name} takes connections, and does not answer as a node of the cluster {:?}: check that a node has that port, \
-                 that its `cluster` and its key file are those of this node, and that UDP gets through",
+                "the seed {display_name} accepts TCP connections but does not reply as a node of the cluster \
+                 {:?}: check that this is the seed's gossip port, that both nodes have the same cluster name \
+                 and key file, and that UDP is not blocked",
                 config.cluster_name
             ),
             StreamDiagnosis::Refused => {
                 format!(
-                    "nothing listens at {display_name}, or connections are refused on the way: start the node there, or correct the seed{}",
+                    "nothing listens at the seed address {display_name}, or a firewall rejects the \
+                     connection: start the agent there, or correct the address{}",
                     self.loopback_hint()
                 )
             }
             StreamDiagnosis::Silent | _ => format!(
-                "nothing comes back from {display_name}, by UDP or by TCP: check that the machine runs and has this address, and let both \
-                 through to port {port}{}",
+                "no reply from the seed {display_name} over UDP or TCP: check that the machine is up and has \
+                 this address, and allow UDP and TCP traffic to port {port}{}",
                 self.loopback_hint()
             ),
         }
@@ -214,8 +244,8 @@ impl ProbedSeedAddress<'_> {
             return String::new();
         }
         format!(
-            ". If an agent there was started without a seed, it listens on loopback only; restart it on that machine \
-             with --listen {}",
+            ". If the agent there is running but was started without a seed, it listens on loopback only; \
+             restart it on that machine with --listen {}",
             address_argument(address)
         )
     }
@@ -226,14 +256,19 @@ impl ProbedSeedAddress<'_> {
         let key = self.probe_result.other_key.as_ref()?;
         Some(match (&self.config.encryption_key_file, self.config.encryption) {
             (Some(_), Encryption::Off) => {
-                format!("{display_name} encrypts, and this node does not: set `encryption = \"on\"`")
+                format!(
+                    "the seed {display_name} encrypts gossip, but this node does not: set `encryption = \
+                     \"on\"` on this node"
+                )
             }
             (Some(_), _) => format!(
-                "{display_name} encrypts with the key {key}, which this node does not have: give all nodes the same key file"
+                "the seed {display_name} uses the encryption key {key}, which is not in this node's key \
+                 file: give all nodes the same key file"
             ),
             (None, _) => {
                 format!(
-                    "{display_name} encrypts, and this node has no keys: give it the key file of the others (key: {key})"
+                    "the seed {display_name} encrypts gossip (with the encryption key {key}), but this node \
+                     has no key file: copy the seed's key file to this machine and pass it with --key-file"
                 )
             }
         })
@@ -243,7 +278,8 @@ impl ProbedSeedAddress<'_> {
         let Self { probe_result: probe, display_name, .. } = self;
         (probe.stream != StreamDiagnosis::Answered).then(|| {
             format!(
-                "UDP gets through to {display_name}, and TCP does not: let TCP through to port {}, since all that is large goes that way",
+                "the seed {display_name} is reachable over UDP but not over TCP: allow TCP traffic to port \
+                 {}, because nodes transfer large amounts of state over TCP",
                 probe.address.port()
             )
         })
@@ -256,12 +292,16 @@ impl ProbedSeedAddress<'_> {
             self.probe_result.longest.filter(|largest_size| *largest_size < configured_size)?;
         let min_size = *tidings_core::Config::DATAGRAM_SIZE_RANGE.start();
         let hint = if largest_size < min_size {
-            "let longer ones through".to_owned()
+            "allow larger UDP datagrams on that network path".to_owned()
         } else {
-            format!("let them through, or set `datagram = \"{largest_size}B\"` on all nodes")
+            format!(
+                "allow larger UDP datagrams on that network path, or set `datagram = \"{largest_size}B\"` on \
+                 all nodes"
+            )
         };
         Some(format!(
-            "datagrams of more than {largest_size} bytes do not get to {display_name} and back, and nodes send up to {configured_size}: {hint}"
+            "datagrams larger than {largest_size} bytes are lost between this node and the seed \
+             {display_name}, but nodes send up to {configured_size} bytes: {hint}"
         ))
     }
 
@@ -278,13 +318,15 @@ impl ProbedSeedAddress<'_> {
         let Some(observed) = self.probe_result.seen.filter(differs_from_advertised) else { return };
         if self.config.advertise_address.is_some() {
             findings.notes.push(format!(
-                "{display_name} sees this node at {}, and `advertise` says {advertised}: that is right if a router forwards {advertised} to this machine",
+                "the seed {display_name} sees this node's traffic coming from {}, but this node advertises \
+                 {advertised}: this works as long as {advertised} is forwarded to this machine",
                 observed.ip()
             ));
         } else {
             findings.problems.push(format!(
-                "{display_name} sees this node at {}, but the node advertises {advertised}: publish its port there by UDP and TCP, and set \
-                 `advertise = \"{}\"`",
+                "the seed {display_name} sees this node's traffic coming from {}, probably because of NAT, \
+                 but this node advertises {advertised}: forward the gossip port (UDP and TCP) to this \
+                 machine, and set `advertise = \"{}\"`",
                 observed.ip(),
                 SocketAddr::new(observed.ip(), advertised.port())
             ));
@@ -300,7 +342,8 @@ fn clock_skew_problem(display_name: &str, ahead_ms: i64) -> Option<String> {
     (skew >= ClockDifference::MAX_TOLERATED).then(|| {
         let skew = format_whole_seconds(skew);
         format!(
-            "the clock of {display_name} is {skew} {direction} this machine's, and nodes ignore one that is more than a day ahead: correct the wrong clock"
+            "the clock of the seed {display_name} is {skew} {direction} this machine's, and nodes ignore a \
+             peer whose clock is more than a day ahead: correct whichever clock is wrong"
         )
     })
 }
@@ -319,7 +362,7 @@ mod tests {
         const DAY_MS: i64 = 24 * 3_600 * 1_000;
         let problem_for = |ahead_ms| clock_skew_problem("bob", ahead_ms).unwrap_or_default();
         assert!(
-            problem_for(DAY_MS).starts_with("the clock of bob is 1day ahead of this machine's, "),
+            problem_for(DAY_MS).starts_with("the clock of the seed bob is 1day ahead of this machine's, "),
             "{}",
             problem_for(DAY_MS)
         );

@@ -18,14 +18,14 @@ use super::run::{fail_on_violation, read_scenario, replay_command};
 /// The arguments of `tidings sim compare`.
 #[derive(Debug, Args)]
 pub(crate) struct CompareArgs {
-    /// The folder with the scenarios, and with the recorded figures: baseline.toml
+    /// The directory that contains the scenario files and the recorded baseline (baseline.toml)
     #[arg(value_name = "DIR", default_value = "scenarios")]
     folder: PathBuf,
-    /// Record the present figures
+    /// Save the results of this run to baseline.toml as the new baseline
     #[arg(long)]
     update: bool,
-    /// By how many per cent a figure may differ
-    #[arg(long, value_name = "PER CENT", default_value_t = 5.0, value_parser = parse_tolerance_percent)]
+    /// How far a result may differ from the baseline before the command fails, in per cent
+    #[arg(long, value_name = "PERCENT", default_value_t = 5.0, value_parser = parse_tolerance_percent)]
     tolerance: f64,
     #[command(flatten)]
     output_args: OutputArgs,
@@ -35,7 +35,7 @@ fn parse_tolerance_percent(text: &str) -> Result<f64, String> {
     let percent = text.trim_end_matches('%').parse().ok();
     percent
         .filter(|percent| (0.0..=1_000.0).contains(percent))
-        .ok_or_else(|| "give a number like 5".to_owned())
+        .ok_or_else(|| "expected a percentage from 0 to 1000, such as 5".to_owned())
 }
 
 /// The contents of `baseline.toml`: each scenario's cost, keyed by its file name without the extension.
@@ -114,12 +114,14 @@ pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
     }
     let baseline = read_baseline(&baseline_path)?;
     if let Some(missing_name) = baseline.keys().find(|name| !current_costs.contains_key(*name)) {
-        let message =
-            format!("{} has {missing_name}, and there is no {missing_name}.toml", baseline_path.display());
+        let message = format!(
+            "the baseline {} lists the scenario {missing_name}, but {missing_name}.toml does not exist",
+            baseline_path.display()
+        );
         return Err(CliError::new(
             ExitKind::Failed,
             message,
-            "restore the file, or record the present scenarios with --update",
+            "restore the scenario file, or record a new baseline with --update",
         ));
     }
     let comparisons: Vec<_> = current_costs
@@ -147,12 +149,12 @@ pub(crate) fn run(args: &CompareArgs) -> Result<(), CliError> {
         changed_count => Err(CliError::new(
             ExitKind::Failed,
             format!(
-                "{changed_count} of {} figures differ by more than {} % from {}",
+                "{changed_count} of {} figures differ by more than {} % from the baseline in {}",
                 comparisons.len(),
                 args.tolerance,
                 baseline_path.display()
             ),
-            "find out why. If the change is intended, record the new figures with --update",
+            "check the differences in the table; if they are intended, record a new baseline with --update",
         )),
     }
 }
@@ -189,7 +191,7 @@ fn format_table(comparisons: &[MetricComparison]) -> String {
     let columns = [
         Column::LeftAligned("SCENARIO"),
         Column::LeftAligned("FIGURE"),
-        Column::RightAligned("BEFORE"),
+        Column::RightAligned("BASELINE"),
         Column::RightAligned("NOW"),
         Column::RightAligned("DIFFERENCE"),
     ];
@@ -213,8 +215,8 @@ fn format_table(comparisons: &[MetricComparison]) -> String {
 /// Returns the sorted paths of the scenario files in `folder`. Fails if there are none.
 fn list_scenario_files(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
     let read_error = |error: std::io::Error| {
-        let message = format!("{} can't be read: {error}", folder.display());
-        CliError::new(ExitKind::Usage, message, "name a folder of scenarios")
+        let message = format!("cannot read the directory {}: {error}", folder.display());
+        CliError::new(ExitKind::Usage, message, "pass a directory that contains scenario files")
     };
     let entries = fs::read_dir(folder).map_err(read_error)?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path())).collect::<Result<Vec<_>, _>>();
@@ -225,27 +227,31 @@ fn list_scenario_files(folder: &Path) -> Result<Vec<PathBuf>, CliError> {
     let mut files: Vec<_> = paths.map_err(read_error)?.into_iter().filter(is_scenario).collect();
     files.sort();
     if files.is_empty() {
-        let message = format!("{} has no scenarios", folder.display());
-        return Err(CliError::new(ExitKind::Usage, message, "name a folder with files that end in .toml"));
+        let message = format!("the directory {} contains no scenario files", folder.display());
+        return Err(CliError::new(
+            ExitKind::Usage,
+            message,
+            "pass a directory that contains scenario files (*.toml)",
+        ));
     }
     Ok(files)
 }
 
 fn read_baseline(path: &Path) -> Result<Baseline, CliError> {
-    let hint = "record the present figures with --update";
+    let hint = "record a new baseline with --update";
     let text = fs::read_to_string(path).map_err(|error| {
-        CliError::new(ExitKind::Usage, format!("{} can't be read: {error}", path.display()), hint)
+        CliError::new(ExitKind::Usage, format!("cannot read the baseline {}: {error}", path.display()), hint)
     })?;
     toml::from_str(&text).map_err(|error| {
         CliError::new(
             ExitKind::Usage,
-            format!("{} is not a baseline: {}", path.display(), error.to_string().trim()),
+            format!("invalid baseline {}: {}", path.display(), error.to_string().trim()),
             hint,
         )
     })
 }
 
 fn file_write_error(path: &Path, error: &str) -> CliError {
-    let message = format!("{} can't be written: {error}", path.display());
-    CliError::new(ExitKind::Failed, message, "run it in a folder where you may write")
+    let message = format!("cannot write the baseline {}: {error}", path.display());
+    CliError::new(ExitKind::Failed, message, "make the scenario directory and its baseline.toml writable")
 }

@@ -16,20 +16,21 @@ use tidings_api::text_format::format_count;
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::swarm::{Campaign, FailingSeed, Report, Shard};
 
-use super::{format_trace_hash, violation_json};
+use super::{ALL_PROMISES_KEPT, event_label, format_trace_hash, violation_json};
 
 /// The arguments of `tidings sim fuzz`.
 #[derive(Debug, Args)]
 pub(crate) struct FuzzArgs {
-    /// The seeds, from the first one up to the second one, which is not among them
+    /// The range of random seeds to generate scenarios from, for example 0..1000 (the end is excluded)
     #[arg(long, value_name = "A..B", value_parser = parse_seed_range)]
     seeds: Range<u64>,
-    /// Run the K-th of N parts alone: a cluster's scheduler can share a campaign
-    #[arg(long, value_name = "K/N", value_parser = parse_shard)]
-    shard: Option<Shard>,
-    /// On how many threads [default: all cores]. It changes how long it takes, and nothing else
+    /// The number of threads, which affects only the speed and not the results [default: one per CPU core]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     threads: Option<u16>,
+    /// Split the seeds into N parts and run only part K, for example 3/16, to spread the work over several
+    /// machines
+    #[arg(long, value_name = "K/N", value_parser = parse_shard, help_heading = "Advanced options")]
+    shard: Option<Shard>,
     #[command(flatten)]
     output_args: OutputArgs,
 }
@@ -40,9 +41,11 @@ const MAX_SEEDS_PER_CAMPAIGN: u64 = 1_000_000_000;
 fn parse_seed_range(text: &str) -> Result<Range<u64>, String> {
     let bounds = text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
     let seeds = bounds.filter(|seeds: &Range<u64>| !seeds.is_empty());
-    let seeds = seeds.ok_or("give two numbers, the first one below the second, like 0..1000")?;
+    let seeds = seeds.ok_or("expected a range START..END with START below END, such as 0..1000")?;
     if seeds.end - seeds.start > MAX_SEEDS_PER_CAMPAIGN {
-        return Err(format!("that is more than {MAX_SEEDS_PER_CAMPAIGN} seeds: run them in several parts"));
+        return Err(format!(
+            "the range has more than {MAX_SEEDS_PER_CAMPAIGN} seeds; split it into smaller ranges"
+        ));
     }
     Ok(seeds)
 }
@@ -52,7 +55,7 @@ fn parse_shard(text: &str) -> Result<Shard, String> {
         text.split_once('/').and_then(|(number, count)| Some((number.parse().ok()?, count.parse().ok()?)));
     let shard = parts.filter(|(number, count)| (1..=*count).contains(number));
     let shard = shard.map(|(number, count)| Shard { number, of: count });
-    shard.ok_or_else(|| "give which part of how many, like 3/16".to_owned())
+    shard.ok_or_else(|| "expected K/N with K from 1 to N, such as 3/16 for the third of 16 parts".to_owned())
 }
 
 /// Runs `tidings sim fuzz`.
@@ -97,20 +100,22 @@ fn report_json(report: &Report) -> Value {
 }
 
 fn format_report(report: &Report) -> Result<String, CliError> {
-    let columns = [Column::RightAligned("TIMES"), Column::LeftAligned("WHAT HAPPENED")];
-    let rows = report.coverage.iter().map(|(name, count)| vec![count.to_string(), (*name).to_owned()]);
+    let columns = [Column::RightAligned("COUNT"), Column::LeftAligned("EVENT")];
+    let rows =
+        report.coverage.iter().map(|(name, count)| vec![count.to_string(), event_label(name).to_owned()]);
     let mut text = output::format_table(&columns, rows);
     let seconds = report.processor.as_secs_f64();
     #[allow(clippy::cast_precision_loss)] // The number of seeds is small enough to be exact in an `f64`.
     let seconds_per_seed = seconds / (report.seeds.max(1)) as f64;
     text += &format!(
-        "\n\n{} seeds, {:.1} hours simulated in {seconds:.1} core-seconds ({seconds_per_seed:.3} each), trace {}",
+        "\n\n{} seeds, {:.1} hours simulated in {seconds:.1} s of CPU time ({seconds_per_seed:.3} s per seed), trace hash {}",
         report.seeds,
         report.simulated.as_secs_f64() / 3_600.0,
         format_trace_hash(report.trace_hash),
     );
     if report.failures.is_empty() {
-        text += "\nall promises kept";
+        text += "\n";
+        text += ALL_PROMISES_KEPT;
     }
     for failure in &report.failures {
         text += &save_and_describe_failure(failure)?;
@@ -127,14 +132,18 @@ fn save_and_describe_failure(failure: &FailingSeed) -> Result<String, CliError> 
         fs::write(&path, failure.scenario.to_toml())
     };
     save_scenario().map_err(|error| {
-        let message = format!("{} can't be written: {error}", path.display());
-        CliError::new(ExitKind::Failed, message, "run it in a folder where you may write, or with -o json")
+        let message = format!("cannot save the failing scenario to {}: {error}", path.display());
+        CliError::new(
+            ExitKind::Failed,
+            message,
+            "run the command in a writable directory, or use -o json to print the scenario instead",
+        )
     })?;
     Ok(format!(
-        "\n\nseed {seed} breaks {}\n  replay: {}\n  {}: {}, for `tidings sim run`",
+        "\n\nwith seed {seed}, the protocol broke {}\n  replay: {}\n  {}: {} (run it with `tidings sim run`)",
         super::format_violation(violation),
         replay_command(seed),
-        if failure.is_shrunk { "smaller" } else { "scenario" },
+        if failure.is_shrunk { "minimised scenario" } else { "scenario" },
         path.display(),
     ))
 }
@@ -142,15 +151,27 @@ fn save_and_describe_failure(failure: &FailingSeed) -> Result<String, CliError> 
 fn check_failures_and_coverage(report: &Report) -> Result<(), CliError> {
     let gaps = report.coverage_gaps();
     if !report.failures.is_empty() {
-        let message = format!("{} broke a promise", format_count(report.failures.len(), "seed"));
-        return Err(CliError::new(ExitKind::Failed, message, "replay one, and fix the cause"));
-    }
-    if !gaps.is_empty() {
-        let message = format!("in {} seeds these never happened: {}", report.seeds, gaps.join(", "));
+        let message = format!(
+            "{} produced a scenario in which the protocol broke a promise (an invariant)",
+            format_count(report.failures.len(), "seed")
+        );
         return Err(CliError::new(
             ExitKind::Failed,
             message,
-            "the generator of scenarios has to produce them again",
+            "run `tidings sim replay SEED` with a failing seed to see the events that led to the violation",
+        ));
+    }
+    if !gaps.is_empty() {
+        let message = format!(
+            "the scenarios of {} seeds never triggered these kinds of event, so they went untested: {}",
+            report.seeds,
+            gaps.join(", ")
+        );
+        return Err(CliError::new(
+            ExitKind::Failed,
+            message,
+            "try a larger range with --seeds; if the events still never occur, the scenario generator needs \
+             fixing",
         ));
     }
     Ok(())

@@ -24,37 +24,43 @@ use tidings_sim::lab::{
 
 use super::DEFAULT_OUTPUT_DIR;
 
+/// The heading in `--help` for the options that only the `spread` experiment accepts.
+const SPREAD_HELP_HEADING: &str = "Options for the spread experiment";
+
 /// The arguments of `tidings sim lab`.
 #[derive(Debug, Args)]
 pub(crate) struct LabArgs {
-    /// The experiment, or all of them
+    /// The experiment to run, or `all` to run every experiment
     #[arg(value_parser = experiment_name_parser())]
     name: ExperimentSelection,
-    /// Of `spread`: in which directions nodes exchange updates
-    #[arg(long, value_name = "MODE", value_delimiter = ',', value_parser = parse_mode)]
+    /// The gossip modes to measure, separated by commas: push, pull or push-pull
+    #[arg(long, value_name = "MODE", value_delimiter = ',', value_parser = parse_mode, help_heading = SPREAD_HELP_HEADING)]
     mode: Vec<Mode>,
-    /// Of `spread`: how many nodes there are
-    #[arg(long, value_name = "NUMBER", value_delimiter = ',', value_parser = parse_node_count)]
+    /// The cluster sizes to measure, separated by commas, for example 100,1000
+    #[arg(long, value_name = "NUMBER", value_delimiter = ',', value_parser = parse_node_count, help_heading = SPREAD_HELP_HEADING)]
     nodes: Vec<usize>,
-    /// Of `spread`: with how many others a node gossips in a round [default: 1]
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=32))]
+    /// The number of peers that each node gossips with per gossip interval, from 1 to 32 [default: 1]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=32),
+          help_heading = SPREAD_HELP_HEADING)]
     fanout: Option<u8>,
-    /// Of `spread`: lose this share of all messages at random, from 0 to 0.9 [default: 0]
-    #[arg(long, value_name = "SHARE", value_parser = parse_loss_rate, allow_negative_numbers = true)]
+    /// The fraction of messages that the simulated network drops at random, from 0 to 0.9 [default: 0]
+    #[arg(long, value_name = "SHARE", value_parser = parse_loss_rate, allow_negative_numbers = true,
+          help_heading = SPREAD_HELP_HEADING)]
     loss: Option<f64>,
-    /// How often to repeat each measurement; by default as often as its accepted range needs
+    /// How many times to repeat each measurement [default: enough for a reliable comparison with theory]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     runs: Option<u32>,
-    /// The random seed: the same number gives the same figures on every machine
+    /// Seed for the random number generator; the same seed gives the same results on every machine
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed_number: u64,
-    /// The folder that the report and the plots are written into [default: tidings-lab, and none with -o json or jsonl]
+    /// The directory for the HTML report and its charts [default: tidings-lab; with -o json or jsonl, no report
+    /// is written unless you pass --out]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Write no report
+    /// Only print the results, without writing the HTML report and its charts
     #[arg(long, conflicts_with = "out")]
     no_report: bool,
-    /// Write the results as Markdown into this file, and the plots into a folder beside it
+    /// Also write a Markdown report to this file, with its charts in a directory of the same name
     #[arg(long, value_name = "FILE", hide = true)]
     docs: Option<PathBuf>,
     #[command(flatten)]
@@ -93,12 +99,12 @@ fn experiment_name_parser() -> impl clap::builder::TypedValueParser<Value = Expe
 }
 
 fn parse_mode(text: &str) -> Result<Mode, String> {
-    text.parse().map_err(|error| format!("{error}, or several with commas"))
+    text.parse().map_err(|error| format!("{error} (separate several modes with commas)"))
 }
 
 fn parse_node_count(text: &str) -> Result<usize, String> {
     let nodes = text.parse().ok().filter(|nodes| (2..=10_000_000).contains(nodes));
-    nodes.ok_or_else(|| "give a number from 2 to 10000000, or several with commas".to_owned())
+    nodes.ok_or_else(|| "expected a number from 2 to 10000000, or several separated by commas".to_owned())
 }
 
 /// Runs `tidings sim lab`.
@@ -122,7 +128,10 @@ pub(crate) fn run(args: &LabArgs) -> Result<(), CliError> {
     if let Some(folder) = folder {
         let path = write_html_report(folder, args, &findings)?;
         if args.output_args.output.is_human_readable() {
-            output::print_line(&format!("report: {}, plots beside it", path.display()))?;
+            output::print_line(&format!(
+                "report: {} (the charts are in the same directory)",
+                path.display()
+            ))?;
         }
     }
     if let Some(file) = &args.docs {
@@ -139,8 +148,8 @@ fn spread_experiment_settings(args: &LabArgs) -> Result<SpreadSettings, CliError
     if args.name != ExperimentSelection::One(Experiment::Spread) && !has_no_spread_flags {
         return Err(CliError::new(
             ExitKind::Usage,
-            "--mode, --nodes, --fanout and --loss are only for the experiment spread",
-            "leave them out, or experiment with `tidings sim lab spread`",
+            "--mode, --nodes, --fanout and --loss apply only to the `spread` experiment",
+            "remove these flags, or run `tidings sim lab spread`",
         ));
     }
     let defaults = SpreadSettings::default();
@@ -211,9 +220,9 @@ fn format_findings(findings: &Findings) -> String {
     let columns: Vec<_> = columns.iter().map(aligned_column).collect();
     let judged_count = findings.rows.iter().filter(|row| row.has_accepted_range()).count();
     let verdict = match (judged_count, findings.failure_count()) {
-        (0, _) => "none of them judged: there were too few runs or nodes to compare with theory".to_owned(),
-        (_, 0) => format!("{judged_count} of them judged, all ok"),
-        (_, failures) => format!("{judged_count} of them judged, {failures} NOT OK"),
+        (0, _) => "none checked, because there were too few runs or nodes to compare with theory".to_owned(),
+        (_, 0) => format!("{judged_count} checked against an accepted range, all ok"),
+        (_, failures) => format!("{judged_count} checked against an accepted range, {failures} NOT OK"),
     };
     let summary =
         summary::summarise_findings(findings).map(|lines| lines.join("\n") + "\n\n").unwrap_or_default();
@@ -258,8 +267,8 @@ fn with_write_error_context(path: &Path, write: impl FnOnce() -> io::Result<()>)
     write().map_err(|error| {
         CliError::new(
             ExitKind::Failed,
-            format!("{} can't be written: {error}", path.display()),
-            "name another place with --out or --docs, or use --no-report",
+            format!("cannot write {}: {error}", path.display()),
+            "choose a writable location with --out or --docs, or skip the report with --no-report",
         )
     })
 }
@@ -270,8 +279,9 @@ fn fail_if_outside_range(findings: &[Findings]) -> Result<(), CliError> {
         0 => Ok(()),
         failures => Err(CliError::new(
             ExitKind::Failed,
-            format!("{failures} of {} are outside of the accepted range", format_count(row_count, "row")),
-            "see those that are not ok. With few --runs, they may be chance: try another --seed-number",
+            format!("{failures} of {} fell outside the accepted range", format_count(row_count, "row")),
+            "look at the rows marked NOT OK; a measurement can miss its range by chance, so try more --runs \
+             or another --seed-number",
         )),
     }
 }

@@ -7,7 +7,7 @@ mod json;
 mod summary;
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::escape_for_terminal;
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
-use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioFile};
+use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioError, ScenarioFile};
 use tidings_sim::swarm;
 
-use super::{format_trace_hash, format_violation, violation_json};
+use super::{ALL_PROMISES_KEPT, event_label, format_trace_hash, format_violation, violation_json};
 
 /// The arguments of `tidings sim run`.
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// The scenario, in TOML
+    /// The scenario file (TOML), for example scenarios/crash.toml
     file: String,
-    /// The random seed, instead of that in the file
+    /// Seed for the random number generator; overrides `seed` in the scenario file
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
     #[command(flatten)]
@@ -36,19 +36,19 @@ pub(crate) struct RunArgs {
 /// The arguments of `tidings sim replay`.
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
-    /// A seed of `sim fuzz`, or a scenario's file
+    /// A random seed from `sim fuzz`, such as 4711, or the path of a scenario file
     #[arg(value_name = "SEED|FILE")]
     what: String,
-    /// The random seed for a scenario's file, instead of that in the file
+    /// Seed for the random number generator; overrides `seed` in the scenario file
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
-    /// Print only what happens from this time on
+    /// Print only events at or after this simulated time, for example 2s
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     from: Option<Duration>,
-    /// Print only what happens until this time
+    /// Print only events up to this simulated time, for example 10s
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     to: Option<Duration>,
-    /// Print only what happens at this node, by its number
+    /// Print only events on the node with this number (nodes are numbered from 0)
     #[arg(long, value_name = "NUMBER")]
     node: Option<usize>,
     #[command(flatten)]
@@ -58,21 +58,54 @@ pub(crate) struct ReplayArgs {
 /// Reads and parses the TOML scenario in `file`.
 pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
     let text = fs::read_to_string(file).map_err(|error| {
-        let message = format!("{} can't be read: {error}", file.display());
+        let message = format!("cannot read the scenario file {}: {error}", file.display());
         CliError::new(
             ExitKind::Usage,
             message,
-            "name a scenario's file; there are some in the folder scenarios",
+            "pass the path of a scenario file; the scenarios directory of the source tree has examples",
         )
     })?;
     ScenarioFile::parse(&text).map_err(|error| {
-        let message = format!("{} is not a scenario: {error}", file.display());
-        CliError::new(
-            ExitKind::Usage,
-            message,
-            "correct the file; those in the folder scenarios show how it is written",
-        )
+        let message = format!("invalid scenario file {}: {error}", file.display());
+        CliError::new(ExitKind::Usage, message, scenario_fix(&error))
     })
+}
+
+/// Returns the advice for a scenario file that was rejected with `error`.
+fn scenario_fix(error: &ScenarioError) -> String {
+    match error {
+        ScenarioError::Syntax(message) => syntax_fix(message).to_owned(),
+        ScenarioError::Range { what: "start", .. } => "lower `start`, or raise `chaos`".to_owned(),
+        ScenarioError::Range { what, .. } => format!("set `{what}` to a value in the allowed range"),
+        ScenarioError::Step { number, what, .. } => match *what {
+            "at" => format!("give step {number} an earlier `at`, or raise `chaos`"),
+            "for" => format!("change or remove `for` in step {number}"),
+            "every" => format!("change `every` in step {number}, or set a `for` that fits it"),
+            "shape" => format!("remove step {number}, or set `shape = \"full\"`"),
+            "node" => format!("use the number of an existing node in step {number}, or raise `nodes`"),
+            "value" => format!("remove either `value` or `bytes` from step {number}"),
+            field => format!("change `{field}` in step {number}"),
+        },
+    }
+}
+
+/// Returns the advice for a [`ScenarioError::Syntax`]. The TOML parser reports its errors only as text, whose
+/// last line states the cause.
+fn syntax_fix(message: &str) -> &'static str {
+    let cause = message.lines().last().unwrap_or_default();
+    if cause.starts_with("unknown field") {
+        "rename or remove that field; settings of the whole scenario must come before the first [[step]]"
+    } else if cause.starts_with("missing field") {
+        "add the missing field; docs/simulator.md lists the fields of a scenario and of each step"
+    } else if cause.starts_with("unknown variant") {
+        "use one of the values that the error lists"
+    } else if cause.contains("expected") && cause.starts_with("invalid ") {
+        "replace the value with one of the expected kind"
+    } else if message.starts_with("TOML parse error") {
+        "edit the line shown above; text and durations need quotes, as in `chaos = \"40s\"`"
+    } else {
+        "change that setting to an allowed value"
+    }
 }
 
 /// Runs `tidings sim run`.
@@ -114,12 +147,13 @@ pub(super) fn replay_command(file: &str, seed: Option<u64>) -> String {
 /// Prints a note on stderr for each step of the scenario that had no effect.
 fn warn_about_skipped_steps(scenario: &Scenario, outcome: &Outcome) {
     for step in outcome.idle.iter().filter_map(|step_index| scenario.steps.get(*step_index)) {
-        let name = step.action.name();
+        let name = event_label(step.action.name());
         let step_time = humantime::format_duration(step.at);
         // If stderr is closed, the note cannot be delivered anyway.
         let _ = writeln!(
             io::stderr(),
-            "note: the step of {step_time}, {name}, did nothing: its node was down, or up already, or refused it"
+            "note: the step at {step_time} ({name}) had no effect, because its node was down, was already \
+             running, or refused the action"
         );
     }
 }
@@ -161,42 +195,23 @@ fn format_counts_table(scenario: &Scenario, outcome: &Outcome) -> String {
         ("datagrams", counts.messages()),
         ("bytes in datagrams", counts.bytes),
         ("bytes in the largest datagram", counts.largest as u64),
-        ("bytes on streams", counts.stream_bytes),
+        ("bytes sent over streams (TCP)", counts.stream_bytes),
         ("copies of values sent", counts.entries),
     ];
     let events = outcome.coverage.iter().map(|(name, count)| (event_label(name), *count));
     let rows = totals.into_iter().chain(events).filter(|(_, count)| *count > 0);
     let rows = rows.map(|(label, count)| vec![count.to_string(), label.to_owned()]);
     let columns = [Column::RightAligned("COUNT"), Column::LeftAligned("WHAT")];
-    let verdict = outcome.broken.as_ref().map_or("all promises kept".to_owned(), |violation| {
-        format!("breaks {}", format_violation(violation))
+    let verdict = outcome.broken.as_ref().map_or(ALL_PROMISES_KEPT.to_owned(), |violation| {
+        format!("the protocol broke {}", format_violation(violation))
     });
     format!(
-        "{}, seed {}\n\n{}\n\n{verdict}, trace {}",
+        "{}, seed {}\n\n{}\n\n{verdict}, trace hash {}",
         escape_for_terminal(&scenario.name),
         scenario.seed,
         output::format_table(&columns, rows),
         format_trace_hash(outcome.trace_hash)
     )
-}
-
-/// Returns a readable label for an event name in [`Outcome::coverage`]. JSON output keeps the short names.
-fn event_label(name: &str) -> &str {
-    match name {
-        "calls for help" => "messages of indirect probes",
-        "convictions" => "times a node marked another as unreachable",
-        "false convictions" => "times the marked node was in fact running",
-        "revivals" => "times a node saw an unreachable node as live again",
-        "restarts seen" => "times a node noticed that another had restarted",
-        "departures seen" => "times a node noticed that another had left",
-        "pushes" => "PUSH messages",
-        "pieces" => "messages that request or carry a piece of a large delta",
-        "sets" => "writes of one key",
-        "sets of several keys" => "writes of several keys",
-        "sets for a time" => "writes of a key that expires",
-        "requests" => "change requests",
-        other => other,
-    }
 }
 
 pub(super) fn fail_on_violation(
@@ -205,12 +220,23 @@ pub(super) fn fail_on_violation(
     replay_command_line: &str,
 ) -> Result<(), CliError> {
     let Some(violation) = &outcome.broken else { return Ok(()) };
-    let message = format!("{} breaks {}", escape_for_terminal(&scenario.name), format_violation(violation));
+    let message = format!(
+        "in the scenario \"{}\", the protocol broke {}",
+        escape_for_terminal(&scenario.name),
+        format_violation(violation)
+    );
     Err(CliError::new(
         ExitKind::Failed,
         message,
-        format!("`{replay_command_line}` prints what happened before"),
+        format!("run `{replay_command_line}` to see the events that led to the violation"),
     ))
+}
+
+/// Returns a note on how to filter a replay that printed `event_count` events, if that is too many to read.
+fn long_trace_note(event_count: usize) -> Option<String> {
+    const MAX_READABLE_EVENTS: usize = 1_000;
+    (event_count > MAX_READABLE_EVENTS)
+        .then(|| format!("note: printed {event_count} events; use --from, --to or --node to see fewer"))
 }
 
 /// Runs `tidings sim replay`.
@@ -218,11 +244,12 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
     let mut scenario_file = match args.what.parse() {
         Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario(fuzz_seed).into(),
         Ok(_) => {
-            let message = format!("{} is a seed already", args.what);
+            let message =
+                format!("--seed applies only to a scenario file, but {} is itself a random seed", args.what);
             return Err(CliError::new(
                 ExitKind::Usage,
                 message,
-                "leave out --seed, or name a scenario's file",
+                "remove --seed, or pass a scenario file instead of the number",
             ));
         }
         Err(_) => read_scenario(Path::new(&args.what))?,
@@ -246,15 +273,19 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
             if args.what.parse::<u64>().is_ok() {
                 output::print_line(&scenario_file.scenario.to_toml())?;
             }
-            output::print_line("          us NODE WHAT HAPPENS")?;
+            output::print_line("   TIME (us) NODE EVENT")?;
             for line in &lines {
                 output::print_line(&escape_for_terminal(line))?;
             }
             let verdict = match &outcome.broken {
-                Some(violation) => format!("breaks {}", format_violation(violation)),
-                None => "all promises kept".to_owned(),
+                Some(violation) => format!("the protocol broke {}", format_violation(violation)),
+                None => ALL_PROMISES_KEPT.to_owned(),
             };
             output::print_line(&verdict)?;
+            if let Some(note) = long_trace_note(lines.len()).filter(|_| io::stdout().is_terminal()) {
+                // If stderr is closed, the note cannot be delivered anyway.
+                let _ = writeln!(io::stderr(), "{note}");
+            }
         }
         OutputFormat::Json | OutputFormat::Jsonl => {
             let violation = outcome.broken.as_ref().map(violation_json);
@@ -263,4 +294,38 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
         }
     }
     fail_on_violation(&scenario_file.scenario, &outcome, &replay_command(&args.what, args.seed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_scenario_gets_a_fix_for_its_mistake() {
+        for (extra_toml, expected_fix) in [
+            ("fanuot = 2", "rename or remove that field"),
+            ("interval = 1s", "edit the line shown above"),
+            ("interval = \"1\"", "replace the value"),
+            ("fanout = 99", "change that setting"),
+            ("seeds = 4", "set `seeds` to a value in the allowed range"),
+            ("[[step]]\nat = \"1s\"\ndo = \"crash\"", "add the missing field"),
+            ("[[step]]\nat = \"1s\"\ndo = \"crush\"", "use one of the values"),
+            ("[[step]]\nat = \"20s\"\ndo = \"crash\"\nnode = 1", "give step 1 an earlier `at`"),
+            (
+                "[[step]]\nat = \"1s\"\ndo = \"crash\"\nnode = 3",
+                "use the number of an existing node in step 1",
+            ),
+        ] {
+            let toml = format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{extra_toml}\n");
+            let error = ScenarioFile::parse(&toml).expect_err(&toml);
+            let fix = scenario_fix(&error);
+            assert!(fix.starts_with(expected_fix), "{error}: {fix}");
+        }
+    }
+
+    #[test]
+    fn only_a_long_replay_suggests_filters() {
+        assert_eq!(long_trace_note(1_000), None);
+        assert!(long_trace_note(1_001).is_some_and(|note| note.contains("--from, --to or --node")));
+    }
 }

@@ -219,7 +219,7 @@ fn search_is_deterministic() {
 fn partial_garbage_collection_can_hide_a_key_temporarily() {
     let counterexample = explore(PARTIAL_GC_BOUNDS).broken.expect("the search finds a hidden key");
     assert_eq!(counterexample.promise, Invariant::OnlyDeleted);
-    assert!(counterexample.story.last().unwrap().contains("tells"), "{counterexample}");
+    assert!(counterexample.story.last().unwrap().contains("delivers to"), "{counterexample}");
 }
 
 const STATE_LIMITS: StateSize = StateSize { keys: 10, bytes: 1_000 };

@@ -155,7 +155,7 @@ impl Checker {
         let is_first_outcome = requests.answered.insert(*id);
         let request = requests.pending.remove(id);
         if !is_first_outcome {
-            let description = format_args!("is told twice what became of its request {id}");
+            let description = format_args!("the node received the outcome of its change request {id} twice");
             self.record_violation(Promise::S11, now, node_index, description);
             return;
         }
@@ -176,7 +176,8 @@ impl Checker {
             let (generation, version) = revision;
             let name = self.display_name(owner);
             let description = format_args!(
-                "is told that {name} set {key} as {generation}:{version}, and holds {held_revision:?}"
+                "the node was told that {name} set the key {key} at {generation}:{version}, but its replica \
+                 has {held_revision:?}"
             );
             self.record_violation(Promise::S11, now, node_index, description);
         }

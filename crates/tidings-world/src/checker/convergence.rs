@@ -139,7 +139,10 @@ impl Checker {
         if let Some((&(owner, version), pending_write)) = overdue {
             let name = self.display_name(owner);
             let node_index = pending_write.pending_receivers.first().copied();
-            let description = format_args!("still lacks version {version} of {name}, which writes little");
+            let description = format_args!(
+                "the node still lacks version {version} of {name}, whose few writes must not be starved by a \
+                 busier writer"
+            );
             self.record_violation(Promise::L4, now, node_index, description);
         }
     }
@@ -179,7 +182,8 @@ impl Simulation {
                 max_intervals += refutation_allowance;
             }
             if elapsed_intervals >= max_intervals {
-                let description = format_args!("{description}, after {elapsed_intervals} calm intervals");
+                let description =
+                    format_args!("{description} after {elapsed_intervals} gossip intervals without faults");
                 self.record_violation(promise, node_index, description);
                 return;
             }
@@ -232,7 +236,8 @@ impl Simulation {
             / (CPU_SAMPLE_INTERVALS * interval).as_secs_f64();
         if used_cpu_cores > 2.0 * idle_cpu_cores {
             let description = format_args!(
-                "all take {used_cpu_cores:.3} processors after an overload, and {idle_cpu_cores:.3} at rest"
+                "the nodes still use {used_cpu_cores:.3} CPU cores after an overload has ended, compared \
+                 with {idle_cpu_cores:.3} when idle"
             );
             self.record_violation(Promise::L6, None, description);
             return;
@@ -247,7 +252,8 @@ impl Simulation {
             Some((node_index, self.name(*running.iter().find(is_not_live)?).clone()))
         });
         if let Some((node_index, name)) = not_live_peer {
-            let description = format_args!("does not see {name} as live after an overload");
+            let description =
+                format_args!("the node does not consider {name} live after an overload has ended");
             self.record_violation(Promise::L6, node_index, description);
         }
     }
@@ -263,7 +269,11 @@ impl Simulation {
             self.run_fault_free_interval(interval);
             self.check_crashed_nodes_marked_unreachable(down_nodes, interval);
         }
-        self.record_violation(Promise::F1, None, format_args!("somebody takes for live who is down"));
+        self.record_violation(
+            Promise::F1,
+            None,
+            format_args!("a node that is down is still considered live by another node"),
+        );
     }
 
     /// Runs fault-free intervals until membership has been stable long enough for all temporary state to
@@ -294,7 +304,7 @@ impl Simulation {
         self.record_violation(
             Promise::L3,
             None,
-            format_args!("some go on to believe else of others in the calm"),
+            format_args!("the node states keep changing although all faults have ended"),
         );
         stable_intervals
     }
@@ -360,15 +370,19 @@ impl Simulation {
         for &node_index in running {
             let core = self.core(node_index);
             if !core.has_started() {
-                return Some((Promise::L2, node_index, "has not begun".to_owned()));
+                return Some((Promise::L2, node_index, "the node has not finished starting".to_owned()));
             }
             for &peer in running.iter().filter(|&&peer| self.name(peer) != self.name(node_index)) {
                 let name = self.name(peer);
                 match core.member_state(self.id(peer)) {
                     Some(MemberState::Live) => {}
-                    None => return Some((Promise::L2, node_index, format!("does not know {name}"))),
+                    None => return Some((Promise::L2, node_index, format!("the node does not know {name}"))),
                     Some(state) => {
-                        return Some((Promise::L3, node_index, format!("takes {name} for {state}")));
+                        return Some((
+                            Promise::L3,
+                            node_index,
+                            format!("the node considers the running node {name} {state}"),
+                        ));
                     }
                 }
             }
@@ -382,7 +396,7 @@ impl Simulation {
             let owner_revision = self.replica_revision(owner, owner)?;
             let name = self.name(owner);
             let description = format!(
-                "holds {}/{} of {name}, which is at {}/{}",
+                "the node's replica is at generation/version {}/{}, but its owner {name} is at {}/{}",
                 replica_revision.0, replica_revision.1, owner_revision.0, owner_revision.1
             );
             Some((Promise::L1, node_index, description))
@@ -451,7 +465,7 @@ impl Simulation {
                 self.record_violation(
                     Promise::F1,
                     node_index,
-                    format_args!("takes {name} for live, which is down"),
+                    format_args!("the node considers {name} live, but {name} is down"),
                 );
             }
         }
@@ -485,7 +499,7 @@ impl Simulation {
 
     fn check_final_state(&mut self, stable_intervals: u32) {
         if let Some((promise, node_index, description)) = self.find_convergence_violation() {
-            self.record_violation(promise, node_index, format_args!("{description} at the end of the calm"));
+            self.record_violation(promise, node_index, format_args!("{description} at the end of the run"));
         }
         let running = self.running_nodes();
         let now = self.now;
@@ -497,7 +511,7 @@ impl Simulation {
             groups.iter().flat_map(|group| group.iter().map(move |&node_index| (node_index, group)))
         {
             if let Some(name) = self.find_missed_departure(node_index, group) {
-                let description = format_args!("does not know that {name} departed");
+                let description = format_args!("the node does not know that {name} departed");
                 self.record_violation(Promise::F6, node_index, description);
             }
             let node = &self.nodes[node_index.0];
@@ -518,7 +532,7 @@ impl Simulation {
                 self.record_violation(
                     Promise::L5,
                     node_index,
-                    format_args!("keeps {stats:?} after the calm"),
+                    format_args!("the node still has temporary state at the end of the run: {stats:?}"),
                 );
             }
             let now = self.now;

@@ -80,8 +80,9 @@ impl Checker {
             });
         if is_unanimous {
             let name = self.display_name(id);
-            let description =
-                format_args!("meets {name} as live, which all others have marked as unreachable");
+            let description = format_args!(
+                "the node added {name} as live, although all other nodes had marked {name} as unreachable"
+            );
             self.record_violation(Promise::F5, now, node_index, description);
         }
     }
@@ -95,7 +96,7 @@ impl Simulation {
         let now = self.now;
         if let Some(checker) = &mut self.checker {
             let name = checker.display_name(id);
-            let description = format_args!("still takes {name} for live, long after it crashed");
+            let description = format_args!("the node still considers {name} live long after {name} crashed");
             checker.record_violation(Promise::F1, now, node_index, description);
         }
     }

@@ -69,8 +69,10 @@ impl Checker {
                 && !staying_nodes.is_empty()
                 && let Some(id) = departed_ids.into_iter().find(is_departure_lost)
             {
-                let description =
-                    format!("ends, and nobody who runs holds that {} departed", self.display_name(id));
+                let description = format!(
+                    "the node stopped, but no running node knows that {} departed",
+                    self.display_name(id)
+                );
                 self.record_violation(Promise::F6, now, node_index, format_args!("{description}"));
             }
             return;
@@ -89,7 +91,9 @@ impl Checker {
         if self.assumptions.is_heard
             && let Some(peer) = staying_nodes.iter().find(could_confirm)
         {
-            let description = format!("leaves, and {peer:?}, which stays, did not confirm it");
+            let description = format!(
+                "the node departed without a confirmation from {peer:?}, which remains in the cluster"
+            );
             self.record_violation(Promise::F6, now, node_index, format_args!("{description}"));
         }
     }

@@ -72,7 +72,8 @@ impl Checker {
         if let Some((version, accepted_at)) = overdue_write.map(|staged| (staged.version, staged.accepted_at))
         {
             let description = format_args!(
-                "does not show version {} of its present after {:?}",
+                "the node's write of version {}, which must not wait for the disk, is still not visible \
+                 after {:?}",
                 version.0,
                 now.since(accepted_at)
             );

@@ -46,23 +46,37 @@ impl StateFromEvents {
         match &event.kind {
             EventKind::Joined => {
                 self.generation = Some(event_generation);
-                known_generation.map(|_| "joins twice".to_owned())
+                known_generation.map(|_| "joined twice".to_owned())
             }
             EventKind::Restarted => {
                 self.generation = Some(event_generation);
                 let is_valid_successor = known_generation
                     .is_some_and(|known| known < event_generation || is_own && known != event_generation);
-                (!is_valid_successor)
-                    .then(|| format!("begins life {event_generation} after {known_generation:?}"))
+                (!is_valid_successor).then(|| {
+                    format!(
+                        "restarted in generation {event_generation}, which cannot follow generation \
+                         {known_generation:?}"
+                    )
+                })
             }
-            EventKind::Live | EventKind::Unreachable { .. } | EventKind::Departed => (known_generation
-                != Some(event_generation))
-            .then(|| format!("is told of in life {event_generation}, and was in {known_generation:?}")),
+            EventKind::Live | EventKind::Unreachable { .. } | EventKind::Departed => {
+                (known_generation != Some(event_generation)).then(|| {
+                    format!(
+                        "changed its node state in generation {event_generation}, but the last reported \
+                         generation was {known_generation:?}"
+                    )
+                })
+            }
             EventKind::Set { .. } | EventKind::Deleted { .. } => (known_generation != Some(event_generation))
-                .then(|| format!("changes in life {event_generation}, and was in {known_generation:?}")),
-            EventKind::Forgotten { .. } => {
-                known_generation.is_none().then(|| "is forgotten, and was not known".to_owned())
-            }
+                .then(|| {
+                    format!(
+                        "changed a key in generation {event_generation}, but the last reported generation \
+                         was {known_generation:?}"
+                    )
+                }),
+            EventKind::Forgotten { .. } => known_generation
+                .is_none()
+                .then(|| "was forgotten, but never reported that it joined".to_owned()),
             EventKind::StreamFailed { .. } => None,
         }
     }
@@ -71,7 +85,11 @@ impl StateFromEvents {
     /// description of a generation mismatch, and `None` if they agree.
     pub(super) fn find_mismatch_with_replica(&self, replica: &Replica) -> Option<String> {
         if self.generation != Some(replica.generation()) {
-            return Some(format!("its life: {:?}, and it holds {}", self.generation, replica.generation()));
+            return Some(format!(
+                "the events give generation {:?}, but the replica has generation {}",
+                self.generation,
+                replica.generation()
+            ));
         }
         let mut view_entries = self.entries.iter();
         for (key, version, value) in visible_entries(replica) {
@@ -119,12 +137,15 @@ impl Checker {
         let mismatched_name =
             snapshot.nodes.iter().find(|state| !matches_events(state)).map(|state| state.member.name.clone());
         if let Some(name) = mismatched_name {
-            let description = format_args!("its events of {name} do not lead to what it shows");
+            let description =
+                format_args!("the node's events about {name} do not add up to the state in its snapshot");
             self.record_violation(Promise::S11, now, node_index, description);
         } else if reported_count != snapshot.nodes.len() {
             let snapshot_count = snapshot.nodes.len();
-            let description =
-                format_args!("its events tell of {reported_count} nodes, and it shows {snapshot_count}");
+            let description = format_args!(
+                "the node's events mention {reported_count} nodes, but its snapshot contains \
+                 {snapshot_count}"
+            );
             self.record_violation(Promise::S11, now, node_index, description);
         }
     }

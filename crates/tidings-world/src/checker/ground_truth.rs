@@ -400,8 +400,10 @@ impl Checker {
         let highest_sent = if has_intact_disk { highest_sent } else { Generation(0) };
         self.node_observations_mut(node_index).highest_sent_generation = highest_sent;
         if has_intact_disk && generation <= highest_sent {
-            let description =
-                format_args!("boots in generation {}, and told {} before", generation.0, highest_sent.0);
+            let description = format_args!(
+                "the node started in generation {} after announcing {}",
+                generation.0, highest_sent.0
+            );
             self.record_violation(Promise::S9, now, node_index, description);
         }
         let has_run = self.owner_histories.contains_key(&id);
@@ -441,19 +443,17 @@ impl Checker {
         );
         let max_version = replica.max_version();
         if let Some(key) = unexplained_key {
-            self.record_violation(
-                Promise::S9,
-                now,
-                node_index,
-                format_args!("boots with {key}, which it never wrote"),
-            );
+            let description = format_args!("the node started with the key {key}, which it never wrote");
+            self.record_violation(Promise::S9, now, node_index, description);
         }
         if has_intact_disk
             && let Some(acknowledged) = acknowledged_version
             && max_version < acknowledged
         {
-            let description =
-                format_args!("boots with version {}, and {} was acknowledged", max_version.0, acknowledged.0);
+            let description = format_args!(
+                "the node restarted at version {} after acknowledging {}",
+                max_version.0, acknowledged.0
+            );
             self.record_violation(Promise::S9, now, node_index, description);
         }
         self.node_observations_mut(node_index).needs_own_state_check = true;
@@ -728,13 +728,22 @@ fn find_own_state_violation(
     let is_reused = mismatch.as_ref().is_some_and(|(_, version)| incarnation.is_version_used(*version));
     let expected_version = incarnation.max_version;
     if is_reused && let Some((key, version)) = mismatch {
-        Some((Promise::S3, format!("shows {key} as version {}, which is another write", version.0)))
+        Some((
+            Promise::S3,
+            format!(
+                "the node shows its own key {key} at version {}, but that version belongs to a different write",
+                version.0
+            ),
+        ))
     } else if let Some((key, version)) = mismatch {
-        let description = format!("holds {key} of its own as version {}, which it never wrote", version.0);
+        let description =
+            format!("the node stores its own key {key} at version {}, which it never wrote", version.0);
         Some((Promise::S6, description))
     } else if is_key_missing || max_version != expected_version {
-        let description =
-            format!("is at version {} of its own, and wrote up to {}", max_version.0, expected_version.0);
+        let description = format!(
+            "the node's own state is at version {}, but it has only written up to version {}",
+            max_version.0, expected_version.0
+        );
         Some((Promise::S6, description))
     } else {
         None

@@ -108,7 +108,8 @@ impl Checker {
                 let old_heartbeat = previous.heartbeat;
                 let new_heartbeat = current.heartbeat;
                 let description = format_args!(
-                    "its heartbeat goes from {old_heartbeat} to {new_heartbeat}: {max_heartbeat} is the highest"
+                    "the node's heartbeat went from {old_heartbeat} to {new_heartbeat}, but it must never \
+                     fall or exceed {max_heartbeat}"
                 );
                 self.record_violation(Promise::S6, now, node_index, description);
             }
@@ -124,7 +125,8 @@ impl Checker {
             let old_generation = previous.generation;
             let new_generation = current.generation;
             let description = format_args!(
-                "goes from generation {old_generation} to {new_generation}, and nobody called for that"
+                "the node changed its generation from {old_generation} to {new_generation}, although no \
+                 message required that"
             );
             self.record_violation(Promise::S6, now, node_index, description);
         }

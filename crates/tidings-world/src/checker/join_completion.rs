@@ -103,7 +103,8 @@ impl Checker {
             .any(|digest| holds_all_revisions(core, node.local_monotonic_time(now), digest));
         if are_claims_plausible && !(has_no_seeds || is_cold_start || has_fetched_state) {
             let description = format_args!(
-                "has joined without the state of any of {} informed nodes",
+                "the node reported that it had joined, but has not received the full state of any of the {} \
+                 established nodes that replied",
                 offered_digests.len()
             );
             self.record_violation(Promise::S11, now, node_index, description);

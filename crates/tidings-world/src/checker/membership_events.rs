@@ -38,7 +38,7 @@ impl Checker {
                 Promise::S11,
                 now,
                 node_index,
-                format_args!("tells that {name} {description}"),
+                format_args!("the node reported that {name} {description}"),
             );
         }
         let is_membership_event = !matches!(
@@ -75,7 +75,8 @@ impl Checker {
                     && observed.departed_generation >= Some(event.generation);
                 observed.departed_generation = observed.departed_generation.max(Some(event.generation));
                 if is_duplicate {
-                    let description = format!("tells twice that {} departed", self.display_name(id));
+                    let description =
+                        format!("the node reported twice that {} departed", self.display_name(id));
                     self.record_violation(Promise::S11, now, node_index, format_args!("{description}"));
                 }
             }
@@ -115,7 +116,8 @@ impl Checker {
         self.node_observations_mut(node_index).forgotten_nodes.push(id);
         self.topic_oracle.on_publisher_forgotten(node_index, id);
         if was_live {
-            let description = format!("forgets {}, which it takes for live", self.display_name(id));
+            let description =
+                format!("the node forgot {} while it considered that node live", self.display_name(id));
             self.record_violation(Promise::F2, now, node_index, format_args!("{description}"));
         }
     }
@@ -181,7 +183,8 @@ impl Checker {
             || heartbeat.generation == certificate_heartbeat.generation && !has_run
         {
             let description = format!(
-                "knows {} again, forgotten at {certificate_heartbeat:?}, by {heartbeat:?}",
+                "the node re-added {}, forgotten at {certificate_heartbeat:?}, because of {heartbeat:?}, \
+                 which does not prove that it has run since",
                 self.display_name(id)
             );
             self.record_violation(Promise::S5, now, node_index, format_args!("{description}"));
@@ -218,26 +221,32 @@ impl Checker {
         }
         let name = self.display_name(id);
         if is_back_after_departure {
-            let description =
-                format_args!("takes {name} back in generation {}, which departed", event.generation);
+            let description = format_args!(
+                "the node marked {name} as live again in generation {}, which had departed",
+                event.generation
+            );
             self.record_violation(Promise::S5, now, node_index, description);
         } else if previous_state == Some(MemberState::Live) {
             self.record_violation(
                 Promise::S11,
                 now,
                 node_index,
-                format_args!("tells twice that {name} is live"),
+                format_args!("the node reported twice that {name} is live"),
             );
         } else if is_unfounded {
-            let description =
-                format_args!("takes {name} back on no newer sign of life than it was convicted with");
+            let description = format_args!(
+                "the node marked {name} as live again without a heartbeat newer than when it marked {name} \
+                 as unreachable"
+            );
             self.record_violation(Promise::F5, now, node_index, description);
         } else if previous_state == Some(MemberState::Unreachable)
             && unanswered_since
                 .is_some_and(|unanswered_since| self.went_down_before(node_index, id, unanswered_since))
         {
-            let description =
-                format_args!("takes {name} back, which has been down since before it did not answer");
+            let description = format_args!(
+                "the node marked {name} as live again, but {name} has been down since before the failed \
+                 probes"
+            );
             self.record_violation(Promise::F5, now, node_index, description);
         }
     }
@@ -292,14 +301,14 @@ impl Checker {
                 Promise::F3,
                 now,
                 node_index,
-                format_args!("convicts {name} just after it slept"),
+                format_args!("the node marked {name} as unreachable right after its own pause"),
             );
         } else if !is_new_incarnation && !was_live {
             self.record_violation(
                 Promise::S11,
                 now,
                 node_index,
-                format_args!("convicts {name} twice: {kind:?}"),
+                format_args!("the node marked {name} as unreachable twice: {kind:?}"),
             );
         } else if was_live
             && assumptions.no_false_conviction
@@ -309,20 +318,23 @@ impl Checker {
                 Promise::F2,
                 now,
                 node_index,
-                format_args!("convicts {name}, which runs: {kind:?}"),
+                format_args!("the node marked the running node {name} as unreachable: {kind:?}"),
             );
         } else if was_live
             && assumptions.is_close
             && self.is_running_generation(id, event.generation)
             && self.was_pair_fault_free(now, node_index, id, STARTUP_GRACE_INTERVALS * interval)
         {
-            let description = format_args!("convicts {name}, which is as well as itself: {kind:?}");
+            let description = format_args!(
+                "the node marked {name} as unreachable, although neither of them had a fault: {kind:?}"
+            );
             self.record_violation(Promise::F2, now, node_index, description);
         } else if was_live
             && let Some(elapsed) = time_since_conviction
             && elapsed < MIN_INTERVALS_BETWEEN_UNREACHABLE_EVENTS * interval
         {
-            let description = format_args!("convicts {name} again after {elapsed:?}: {kind:?}");
+            let description =
+                format_args!("the node marked {name} as unreachable again after only {elapsed:?}: {kind:?}");
             self.record_violation(Promise::F4, now, node_index, description);
         }
         if was_live && self.owner_history(id).is_some_and(|history| !history.running_processes.is_empty()) {
@@ -383,7 +395,7 @@ impl Checker {
                 Promise::F5,
                 now,
                 node_index,
-                format_args!("tells heartbeat {heartbeat} of {name}"),
+                format_args!("the node relayed heartbeat {heartbeat} for {name}, which {name} never reached"),
             );
         }
     }

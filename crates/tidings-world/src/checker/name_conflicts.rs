@@ -77,7 +77,7 @@ impl Checker {
                 Promise::S14,
                 now,
                 node_index,
-                format_args!("gives way to the process that it replaced"),
+                format_args!("the node gave up its name to the older process that it had replaced"),
             );
         }
     }

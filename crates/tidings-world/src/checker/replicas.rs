@@ -124,8 +124,8 @@ impl Checker {
         let cluster = own_id.and_then(|own_id| self.owner_history(own_id)).map(|history| &history.cluster);
         let history = self.owner_history(id).filter(|history| Some(&history.cluster) == cluster);
         let violation = match history.map(|history| history.incarnations.get(&revision.0)) {
-            None => Some((Promise::S8, "is of no node of this cluster".to_owned())),
-            Some(None) => Some((Promise::S1, format!("is of generation {}, which never was", revision.0))),
+            None => Some((Promise::S8, "belongs to no node of this cluster".to_owned())),
+            Some(None) => Some((Promise::S1, format!("has generation {}, which never existed", revision.0))),
             Some(Some(incarnation)) => find_replica_violation(incarnation, now, replica, own_id == Some(id)),
         };
         if let Some((promise, description)) = violation {
@@ -134,13 +134,15 @@ impl Checker {
                 promise,
                 now,
                 node_index,
-                format_args!("what it holds of {name} {description}"),
+                format_args!("the node's replica of {name} {description}"),
             );
         }
         let max_bytes = 2 * core.config().max_bytes;
         if replica.bytes() > max_bytes {
-            let description =
-                format_args!("holds {} bytes of one node: {max_bytes} are allowed", replica.bytes());
+            let description = format_args!(
+                "the node stores {} bytes for one node, but the limit is {max_bytes}",
+                replica.bytes()
+            );
             self.record_violation(Promise::B1, now, node_index, description);
         }
         self.record_propagation(node_index, id, revision.1);
@@ -171,7 +173,8 @@ impl Checker {
             let name = self.display_name(id);
             let (previous_generation, previous_version) = previous_revision;
             let description = format_args!(
-                "what it holds of {name} falls from {previous_generation}/{previous_version} to {}/{}",
+                "the node's replica of {name} went back from generation/version \
+                 {previous_generation}/{previous_version} to {}/{}",
                 revision.0, revision.1
             );
             self.record_violation(Promise::S2, now, node_index, description);
@@ -179,14 +182,15 @@ impl Checker {
         if reported_state != actual_state && !is_own {
             let name = self.display_name(id);
             let description = format_args!(
-                "its events say that {name} is {reported_state:?}, and it takes it for {actual_state:?}"
+                "the node's events say that {name} is {reported_state:?}, but the node considers it \
+                 {actual_state:?}"
             );
             self.record_violation(Promise::S11, now, node_index, description);
         }
         if let Some(description) = mismatch {
             let name = self.display_name(id);
             let description =
-                format_args!("its events of {name} do not lead to what it holds: {description}");
+                format_args!("the node's events about {name} do not add up to its replica: {description}");
             self.record_violation(Promise::S11, now, node_index, description);
         }
     }
@@ -217,7 +221,9 @@ impl Checker {
         if let Some((key, version, _)) = stale_entry {
             let key = key.clone();
             let name = self.display_name(id);
-            let description = format_args!("shows {key} of {name}, whose life as version {version} is over");
+            let description = format_args!(
+                "the node still shows the key {key} of {name}, although version {version} has expired"
+            );
             self.record_violation(Promise::S4, now, node_index, description);
         }
     }
@@ -277,18 +283,22 @@ impl Checker {
         if is_regression {
             let previous_revision = previous_entry
                 .map(|(previous_generation, previous_version, _)| (previous_generation, previous_version));
-            let description =
-                format_args!("tells of {key} of {name} as version {version}, after {previous_revision:?}");
+            let description = format_args!(
+                "the node reported the key {key} of {name} at version {version}, out of order after \
+                 {previous_revision:?}"
+            );
             self.record_violation(Promise::S2, now, node_index, description);
         } else if is_duplicate {
-            let description = format_args!("tells twice of {key} of {name} as version {version}");
+            let description =
+                format_args!("the node reported version {version} of the key {key} of {name} twice");
             self.record_violation(Promise::S11, now, node_index, description);
         } else if deletes_unknown_key {
-            let description =
-                format_args!("tells that {key} of {name} goes, and never told that it was there");
+            let description = format_args!(
+                "the node reported that the key {key} of {name} was deleted, but had never reported the key"
+            );
             self.record_violation(Promise::S11, now, node_index, description);
         } else if !is_change_justified {
-            let description = format_args!("loses {key} of {name}, which was not deleted");
+            let description = format_args!("the node lost the key {key} of {name}, which was not deleted");
             self.record_violation(Promise::S7, now, node_index, description);
         }
     }
@@ -352,7 +362,10 @@ fn find_replica_violation(
     if max_version > incarnation.max_version {
         return Some((
             Promise::S1,
-            format!("is at version {max_version}, and the owner at {}", incarnation.max_version),
+            format!(
+                "is at version {max_version}, but the owner is only at version {}",
+                incarnation.max_version
+            ),
         ));
     }
     for (key, entry) in replica.entries() {
@@ -360,10 +373,19 @@ fn find_replica_violation(
         match incarnation.writes.get(&(entry.version, key.clone())) {
             Some(written_value) if incarnation.entry_matches_write(now, key, entry, written_value) => {}
             Some(_) => {
-                return Some((Promise::S3, format!("shows another write of {key} as {}", entry.version)));
+                return Some((
+                    Promise::S3,
+                    format!(
+                        "shows a value of the key {key} that differs from what the owner wrote as version {}",
+                        entry.version
+                    ),
+                ));
             }
             None => {
-                return Some((Promise::S1, format!("has {key} as version {}, never written", entry.version)));
+                return Some((
+                    Promise::S1,
+                    format!("has the key {key} at version {}, which the owner never wrote", entry.version),
+                ));
             }
         }
     }
@@ -389,13 +411,16 @@ fn find_replica_violation(
         if value.is_none() && is_visible {
             return Some((
                 Promise::S4,
-                format!("shows {key}, deleted as version {version}, at {max_version}"),
+                format!(
+                    "shows the key {key}, which was deleted in version {version}, although the replica is at \
+                     version {max_version}"
+                ),
             ));
         }
         // A missing tombstone is harmless by itself, but the replica is still required to hold it.
         return Some((
             Promise::S7,
-            format!("is at version {max_version} without {key} of version {version}"),
+            format!("is at version {max_version}, but lacks the key {key} written in version {version}"),
         ));
     }
     None

@@ -21,7 +21,7 @@ impl Simulation {
                 Promise::L1,
                 self.now,
                 node_index,
-                format_args!("{reason} at the end of the chaos"),
+                format_args!("{reason} at the end of the fault phase"),
             );
         }
     }
@@ -36,11 +36,17 @@ impl Simulation {
                 core.rejected_owners().iter().any(|rejected| rejected.name == *self.name(owner));
             let is_current = version_at(node_index) == version_at(owner);
             if is_current && is_reported {
-                return Some(format!("reports that it rejects {}, whose updates it has", self.name(owner)));
+                return Some(format!(
+                    "the node reports that it rejects the state of {}, although it has all of that state",
+                    self.name(owner)
+                ));
             } else if !is_current && !is_reported {
-                return Some(format!("lacks updates of {}, and does not report it", self.name(owner)));
+                return Some(format!(
+                    "the node lacks updates from {} without reporting that it rejects them",
+                    self.name(owner)
+                ));
             }
         }
-        (running.len() > 1 && !core.has_joined()).then(|| "has not joined".to_owned())
+        (running.len() > 1 && !core.has_joined()).then(|| "the node has not joined the cluster".to_owned())
     }
 }

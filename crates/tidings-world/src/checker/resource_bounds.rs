@@ -130,8 +130,10 @@ impl Checker {
         len: usize,
     ) {
         if len > node.config.datagram {
-            let description =
-                format_args!("sends a datagram of {len} bytes: {} are allowed", node.config.datagram);
+            let description = format_args!(
+                "the node sent a datagram of {len} bytes, but the limit is {}",
+                node.config.datagram
+            );
             self.record_violation(Promise::B2, now, node_index, description);
         }
         self.check_sent_heartbeats(now, node_index, message);
@@ -153,7 +155,8 @@ impl Checker {
             let started_exchanges = rates.exchanges_started.increment(now, interval);
             if started_exchanges > max_exchanges {
                 let description = format_args!(
-                    "begins {started_exchanges} exchanges in an interval: {max_exchanges} are allowed"
+                    "the node started {started_exchanges} gossip exchanges in one interval, but the limit is \
+                     {max_exchanges}"
                 );
                 self.record_violation(Promise::B3, now, node_index, description);
             }
@@ -169,8 +172,10 @@ impl Checker {
         let sent_count =
             self.node_observations_mut(node_index).send_rates.failure_reports_sent.increment(now, interval);
         if sent_count > max_datagrams {
-            let description =
-                format_args!("gives alarms {sent_count} times in an interval: {max_datagrams} are allowed");
+            let description = format_args!(
+                "the node sent {sent_count} alarms about unresponsive nodes in one interval, but the limit \
+                 is {max_datagrams}"
+            );
             self.record_violation(Promise::B3, now, node_index, description);
         }
     }
@@ -202,7 +207,8 @@ impl Checker {
         let max_datagrams = budget * 5 / 4 + RUMOR_BURST_ALLOWANCE;
         if sent_count > max_datagrams {
             let description = format_args!(
-                "tells or asks for {sent_count} rumors in a second: {max_datagrams} are allowed"
+                "the node sent or requested {sent_count} rumors in one second, but the limit is \
+                 {max_datagrams}"
             );
             self.record_violation(Promise::B3, now, node_index, description);
         } else if let Body::Rumor(rumor) = &message.body
@@ -211,7 +217,9 @@ impl Checker {
             && self.carries_only_publications(now, node_index, rumor)
             && self.node_observations_mut(node_index).send_rates.record_topic_rumor_on_general_budget()
         {
-            let description = format_args!("tells of publications at the cost of other news");
+            let description = format_args!(
+                "the node sent topic messages from the rumor budget that is meant for other updates"
+            );
             self.record_violation(Promise::B3, now, node_index, description);
         }
     }
@@ -285,7 +293,8 @@ impl Checker {
     ) {
         let max_len = node.config.max_stream_message_len();
         if len > max_len {
-            let description = format_args!("sends {len} bytes in a frame: {max_len} are allowed");
+            let description =
+                format_args!("the node sent a stream frame of {len} bytes, but the limit is {max_len}");
             self.record_violation(Promise::B2, now, node_index, description);
         }
         self.check_generation_saved(now, node_index, node, message);
@@ -307,8 +316,10 @@ impl Checker {
         *highest_sent = (*highest_sent).max(generation);
         let saved_generation = node.state_on_disk.as_ref().map(|disk| disk.generation).unwrap_or_default();
         if generation > saved_generation {
-            let description =
-                format_args!("tells generation {generation}, and {saved_generation} is on its disk");
+            let description = format_args!(
+                "the node announced generation {generation}, but its disk still has generation \
+                 {saved_generation}"
+            );
             self.record_violation(Promise::S9, now, node_index, description);
         }
     }
@@ -341,35 +352,49 @@ impl Checker {
                 Promise::B1,
                 now,
                 node_index,
-                format_args!("knows {known_nodes} nodes: {max_nodes} are allowed"),
+                format_args!("the node knows {known_nodes} nodes, but the limit is {max_nodes}"),
             );
         }
         if stats.certificates > max_nodes {
-            let description =
-                format_args!("keeps {} certificates: {max_nodes} are allowed", stats.certificates);
+            let description = format_args!(
+                "the node keeps {} records of forgotten nodes (death certificates), but the limit is \
+                 {max_nodes}",
+                stats.certificates
+            );
             self.record_violation(Promise::B1, now, node_index, description);
         }
         if stats.recent > known_nodes + stats.certificates {
-            let description = format_args!("keeps {} changes of {known_nodes} nodes", stats.recent);
+            let description = format_args!(
+                "the node keeps {} recent changes, which is too many for {known_nodes} known nodes",
+                stats.recent
+            );
             self.record_violation(Promise::B1, now, node_index, description);
         }
         let has_stale_exchange = was_undisturbed && stats.oldest_exchange > max_exchange_age;
         if stats.exchanges > MAX_PENDING_EXCHANGES || has_stale_exchange {
             let description = format_args!(
-                "keeps {} exchanges, one of them for {:?}",
+                "the node has {} unfinished gossip exchanges, the oldest for {:?}, which is too many or too \
+                 long",
                 stats.exchanges, stats.oldest_exchange
             );
             self.record_violation(Promise::B5, now, node_index, description);
         }
         if stats.fetching > MAX_OUTGOING_STREAMS || stats.serving > MAX_INCOMING_STREAMS || stats.queued > 0 {
-            self.record_violation(Promise::B5, now, node_index, format_args!("keeps {stats:?}"));
+            self.record_violation(
+                Promise::B5,
+                now,
+                node_index,
+                format_args!("the node has too many open streams or unsent output: {stats:?}"),
+            );
         }
         if stats.accused > known_nodes || stats.acquitted > known_nodes {
             self.record_violation(
                 Promise::B5,
                 now,
                 node_index,
-                format_args!("keeps {stats:?} of {known_nodes} nodes"),
+                format_args!(
+                    "the node tracks probe results for more nodes than the {known_nodes} it knows: {stats:?}"
+                ),
             );
         }
     }
@@ -392,8 +417,10 @@ impl Checker {
     ) {
         let started_exchanges = self.node_observations_mut(node_index).send_rates.exchanges_since_convergence;
         if started_exchanges > max_exchanges {
-            let description =
-                format_args!("begins {started_exchanges} exchanges in the calm: {max_exchanges} are allowed");
+            let description = format_args!(
+                "the node started {started_exchanges} gossip exchanges while the cluster was idle, but the \
+                 limit is {max_exchanges}"
+            );
             self.record_violation(Promise::B3, now, node_index, description);
         }
     }

@@ -189,7 +189,8 @@ impl TopicOracle {
             let missed = progress.reported_missed_count;
             let skipped_count = skipped.len();
             return Some(format!(
-                "lacks {expected_count} to {skipped_count} messages, and was told of {missed}"
+                "missed between {expected_count} and {skipped_count} messages, but was told that it missed \
+                 {missed}"
             ));
         }
         let unclean_restarts = self.unclean_restart_counts.get(&id).copied().unwrap_or_default();
@@ -206,7 +207,10 @@ impl TopicOracle {
             && unclean_restarts == 0
             && let Some(retained) = retained
         {
-            return Some(format!("misses message {}, which was young", retained.seq));
+            return Some(format!(
+                "missed message {}, which was still within the retention period",
+                retained.seq
+            ));
         }
         None
     }
@@ -320,9 +324,9 @@ impl Checker {
                 let position =
                     publications.and_then(|publications| publications.iter().rposition(matches_message));
                 let violation = match position {
-                    None => Some("gets what was never published".to_owned()),
+                    None => Some("received a message that was never published".to_owned()),
                     Some(position) if position < progress.next_publication_index => {
-                        Some("gets it again, or too late".to_owned())
+                        Some("received a message twice or out of order".to_owned())
                     }
                     Some(position) => {
                         let incarnation = publications
@@ -343,7 +347,7 @@ impl Checker {
                     is_publisher_forgotten: false,
                     ..progress
                 };
-                violation.map(|violation| format!("{violation}: message {}", message.seq))
+                violation.map(|violation| format!("{violation} (message {})", message.seq))
             }
             Delivery::Gap(gap) => match gap.missed {
                 Some(missed) => {
@@ -359,7 +363,7 @@ impl Checker {
                     progress.unknown_size_gap_count += u32::from(!is_replica_empty);
                     let is_unjustified = !is_replica_empty
                         && !self.is_gap_of_unknown_size_justified(now, subscriber_index, publisher, progress);
-                    is_unjustified.then(|| "is told of a gap, and nothing was lost".to_owned())
+                    is_unjustified.then(|| "was told that it missed messages, but none were lost".to_owned())
                 }
             },
             _ => None,
@@ -368,8 +372,10 @@ impl Checker {
         if let Some(violation) = violation
             && self.has_linear_history(publisher)
         {
-            let description =
-                format!("reader {subscriber_index} of {} {violation}", self.display_name(publisher));
+            let description = format!(
+                "for publisher {}, subscriber {subscriber_index} {violation}",
+                self.display_name(publisher)
+            );
             self.record_violation(Promise::S12, now, node_index, format_args!("{description}"));
         }
     }
@@ -458,7 +464,10 @@ impl Checker {
                 {
                     violation = Some((
                         node_index,
-                        format!("reader {subscriber_index} {problem}, of {}", self.display_name(*id)),
+                        format!(
+                            "for publisher {}, subscriber {subscriber_index} {problem}",
+                            self.display_name(*id)
+                        ),
                     ));
                 }
             }
@@ -468,7 +477,7 @@ impl Checker {
                 Promise::S12,
                 now,
                 node_index,
-                format_args!("{description} at the end of the calm"),
+                format_args!("{description} at the end of the run"),
             );
         }
     }

@@ -19,16 +19,16 @@ impl InvariantViolation {
     /// a panic in the protocol core.
     pub(super) fn from_core_failure(invariant: Invariant) -> Self {
         let description = match invariant {
-            Invariant::NoPanic => "the code panics",
-            Invariant::Growth => "something fell, or moved when nothing was taken",
-            Invariant::Told => "other changes are told than those that were made",
+            Invariant::NoPanic => "the protocol code panicked",
+            Invariant::Growth => "a version decreased, or the replica changed although no delta was applied",
+            Invariant::Told => "the reported changes differ from the changes that were made",
             Invariant::NoInvention
             | Invariant::OneMeaning
             | Invariant::NoResurrection
             | Invariant::Kept
             | Invariant::OnlyDeleted
             | Invariant::Together
-            | Invariant::Settles => "the code is wrong",
+            | Invariant::Settles => "the protocol code violated the invariant",
         };
         new_violation(invariant, format!("in the last step, {description}"))
     }
@@ -46,7 +46,7 @@ pub(super) fn check_replica(owner: &ModelOwner, replica: &CompactReplica) -> Res
     let Some(incarnation) = owner.incarnation(replica.generation) else {
         return Err(new_violation(
             Invariant::NoInvention,
-            format!("there was no life {}", replica.generation),
+            format!("the owner never had generation {}", replica.generation),
         ));
     };
     for (key_index, key_name) in KEYS.iter().enumerate() {
@@ -73,14 +73,14 @@ fn check_entry_was_written(
         CompactKeyEntry::Absent => Ok(()),
         CompactKeyEntry::Tombstone(version) if incarnation.keys[key_index].was_deleted_at(version) => Ok(()),
         CompactKeyEntry::Tombstone(version) if incarnation.keys[key_index].can_expire_at(version) => Ok(()),
-        CompactKeyEntry::Tombstone(_) => Err("a tombstone of a delete that never was"),
+        CompactKeyEntry::Tombstone(_) => Err("a tombstone for a delete that never happened"),
         CompactKeyEntry::Value(version, tag) => {
             let matches_history = tag.origin_generation == incarnation.origin_generation
                 && tag.version == version
                 && usize::from(tag.key_index) == key_index
                 && tag.can_expire == incarnation.keys[key_index].can_expire_at(version)
                 && version <= incarnation.max_version;
-            if matches_history { Ok(()) } else { Err("a write that never was") }
+            if matches_history { Ok(()) } else { Err("a value that the owner never wrote") }
         }
     }
 }
@@ -93,7 +93,7 @@ fn check_latest_write_visible(
     let entry = replica.keys[key_index];
     let history = incarnation.keys[key_index];
     if entry.version().is_some_and(|version| version > replica.max_version) {
-        return Err((Invariant::Kept, "is of a version that is not known yet"));
+        return Err((Invariant::Kept, "has a version above the replica's highest version"));
     }
     if history.latest_version == 0 || history.latest_version > replica.max_version {
         return Ok(());
@@ -101,7 +101,7 @@ fn check_latest_write_visible(
     if history.was_deleted_at(history.latest_version) {
         let is_visible = entry.visible_version().is_some();
         return if is_visible {
-            Err((Invariant::NoResurrection, "is shown, and was deleted"))
+            Err((Invariant::NoResurrection, "is visible although it was deleted"))
         } else {
             Ok(())
         };
@@ -113,7 +113,11 @@ fn check_latest_write_visible(
             CompactKeyEntry::Value(..) => false,
         };
     let is_correct = entry.visible_version() == Some(history.latest_version) || has_expired;
-    if is_correct { Ok(()) } else { Err((Invariant::Kept, "is not its newest write, which is known")) }
+    if is_correct {
+        Ok(())
+    } else {
+        Err((Invariant::Kept, "does not show its newest write, although the replica covers that version"))
+    }
 }
 
 /// Checks that a write to both keys is applied atomically. If one key holds that write, the other key must
@@ -134,8 +138,11 @@ fn check_write_atomicity(
             && sibling_entry.version() != Some(version)
             && !is_legitimately_absent
         {
-            let description =
-                format!("{} is there of {version}, {} is not", KEYS[key_index], KEYS[1 - key_index]);
+            let description = format!(
+                "{} is present at version {version}, but {} from the same write is missing",
+                KEYS[key_index],
+                KEYS[1 - key_index]
+            );
             return Err(new_violation(Invariant::Together, description));
         }
     }
@@ -162,7 +169,7 @@ pub(super) fn check_replicas_agree(
             && first_entry != second_entry
             && !has_expired
         {
-            let description = format!("{key_name} is two things at the same version");
+            let description = format!("{key_name} has two different values at the same version");
             return Err(new_violation(Invariant::OneMeaning, description));
         }
     }
@@ -190,7 +197,7 @@ pub(super) fn check_no_key_lost(
             && !is_hidden
             && !incarnation.keys[key_index].may_value_be_missing(old_version, new.max_version)
         {
-            let description = format!("{key_name} was shown, and went without a delete");
+            let description = format!("{key_name} was visible and disappeared without a delete");
             return Err(new_violation(Invariant::OnlyDeleted, description));
         }
     }

@@ -142,7 +142,7 @@ impl fmt::Display for Counterexample {
         for (step_index, line) in self.story.iter().enumerate() {
             writeln!(f, "{:>3}. {line}", step_index + 1)?;
         }
-        write!(f, "broken: {}: {}", self.promise, self.what)
+        write!(f, "violated: {}: {}", self.promise, self.what)
     }
 }
 
@@ -150,15 +150,15 @@ impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoInvention => "S1 no invention",
-            Self::Growth => "S2 growth",
-            Self::OneMeaning => "S3 one meaning",
+            Self::Growth => "S2 versions never decrease",
+            Self::OneMeaning => "S3 one write per version",
             Self::NoResurrection => "S4 no resurrected delete",
-            Self::Kept => "S7 the replica's promise",
-            Self::OnlyDeleted => "S7 a key goes only by a delete",
-            Self::Together => "S7 together",
+            Self::Kept => "S7 the newest known write is visible",
+            Self::OnlyDeleted => "S7 only a delete removes a key",
+            Self::Together => "S7 writes are atomic",
             Self::NoPanic => "S10 no panic",
-            Self::Told => "S11 changes are told",
-            Self::Settles => "L1 all settle",
+            Self::Told => "S11 changes are reported",
+            Self::Settles => "L1 replicas converge",
         })
     }
 }

@@ -282,7 +282,10 @@ impl BreadthFirstSearch {
                     }
                     check_replica(owner, &self.core.compact_replica(result.resulting_replica))?;
                     if result.outcome == DeltaOutcome::VersionGap {
-                        return convergence_failure("one is told what is of no use to it");
+                        return convergence_failure(
+                            "a node received a delta that it cannot apply, because earlier versions are \
+                             missing",
+                        );
                     }
                     has_changed |= result.resulting_replica != other_replicas[to];
                     other_replicas[to] = result.resulting_replica;
@@ -295,7 +298,7 @@ impl BreadthFirstSearch {
         if has_converged {
             Ok(())
         } else {
-            convergence_failure("all told each other everything, and they differ")
+            convergence_failure("the replicas still differ after all nodes have exchanged their state")
         }
     }
 

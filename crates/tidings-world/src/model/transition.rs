@@ -47,21 +47,21 @@ impl Transition {
             Self::DeliverDeltaImmediately { from, to, delta, result } => {
                 let delta_text = describe_delta(core.delta(delta));
                 let outcome = result.outcome.describe();
-                format!("{} tells {} {delta_text}: {outcome}", node_name(from), names[to])
+                format!("{} delivers to {} {delta_text}: {outcome}", node_name(from), names[to])
             }
             Self::SendDelayedDelta { from, delta } => {
-                format!("{} sends {}; it takes a while", node_name(from), describe_delta(core.delta(delta)))
+                format!("{} sends {}, which is delayed", node_name(from), describe_delta(core.delta(delta)))
             }
             Self::DeliverDelayedDelta { to, delta, result } => {
                 let delta_text = describe_delta(core.delta(delta));
                 let outcome = result.outcome.describe();
-                format!("{} gets, late, {delta_text}: {outcome}", names[to])
+                format!("{} receives the delayed {delta_text}: {outcome}", names[to])
             }
             Self::DropDelayedDelta { delta } => {
-                format!("on its way no more: {}", describe_delta(core.delta(delta)))
+                format!("the network drops the delayed {}", describe_delta(core.delta(delta)))
             }
-            Self::ExpireValues { node } => format!("at {} all expires that can", names[node]),
-            Self::RestartWithoutState { node } => format!("{} starts again and knows nothing", names[node]),
+            Self::ExpireValues { node } => format!("{} expires all values that have a TTL", names[node]),
+            Self::RestartWithoutState { node } => format!("{} restarts without its state", names[node]),
         }
     }
 }
@@ -73,15 +73,15 @@ impl OwnerAction {
             Self::Write(changes) => {
                 let descriptions = KEYS.iter().zip(changes).filter_map(|(key, change)| match change? {
                     KeyChange::Put => Some(format!("writes {key}")),
-                    KeyChange::PutExpiring => Some(format!("writes {key} for a time")),
+                    KeyChange::PutExpiring => Some(format!("writes {key} with a TTL")),
                     KeyChange::Delete => Some(format!("deletes {key}")),
                 });
-                descriptions.collect::<Vec<_>>().join(" and, together, ")
+                descriptions.collect::<Vec<_>>().join(" and in the same write ")
             }
-            Self::ExpireValues => "lets expire what can".to_owned(),
+            Self::ExpireValues => "expires all values that have a TTL".to_owned(),
             Self::RaiseGcVersion(gc_version) => format!("raises its gc_version to {gc_version}"),
-            Self::RestartWithState => "begins another life with all that it has".to_owned(),
-            Self::RestartWithoutState => "begins another life with nothing".to_owned(),
+            Self::RestartWithState => "restarts with its state".to_owned(),
+            Self::RestartWithoutState => "restarts without its state".to_owned(),
         }
     }
 }
@@ -89,9 +89,9 @@ impl OwnerAction {
 impl DeltaOutcome {
     fn describe(self) -> &'static str {
         match self {
-            Self::IgnoredAsStale => "old news",
-            Self::VersionGap => "of no use there",
-            Self::Applied => "taken",
+            Self::IgnoredAsStale => "ignored as stale",
+            Self::VersionGap => "ignored because earlier versions are missing",
+            Self::Applied => "applied",
         }
     }
 }
@@ -99,10 +99,10 @@ impl DeltaOutcome {
 fn describe_delta(delta: &Delta) -> String {
     let Delta { generation, through, gc, max, .. } = delta;
     let mut text = match &delta.span {
-        DeltaSpan::Forgotten(_) => format!("that life {generation} is forgotten"),
-        DeltaSpan::Reset => format!("everything of life {generation}, through {through}, gc {gc}"),
+        DeltaSpan::Forgotten(_) => format!("notice that generation {generation} is forgotten"),
+        DeltaSpan::Reset => format!("full state of generation {generation}, through {through}, gc {gc}"),
         DeltaSpan::After(after) => {
-            format!("life {generation} after {after} through {through} of {max}, gc {gc}")
+            format!("delta of generation {generation} after {after} through {through} of {max}, gc {gc}")
         }
     };
     text += " (";
@@ -110,12 +110,12 @@ fn describe_delta(delta: &Delta) -> String {
         let separator = if position > 0 { ", " } else { "" };
         let _ = match CompactKeyEntry::from_entry(entry) {
             CompactKeyEntry::Absent => Ok(()),
-            CompactKeyEntry::Tombstone(version) => write!(text, "{separator}{version}: no {key}"),
+            CompactKeyEntry::Tombstone(version) => write!(text, "{separator}{version}: {key} deleted"),
             CompactKeyEntry::Value(version, tag) if tag.version == version => {
                 write!(text, "{separator}{version}: {key}")
             }
             CompactKeyEntry::Value(version, tag) => {
-                write!(text, "{separator}{version}: {key} of {}", tag.version)
+                write!(text, "{separator}{version}: {key} as written in {}", tag.version)
             }
         };
     }

@@ -71,7 +71,7 @@ impl ScenarioFile {
             return Err(ScenarioError::Range {
                 what: "start",
                 given: humantime::format_duration(setup.start).to_string(),
-                bound: "the nodes must start before the chaos ends".to_owned(),
+                bound: "the nodes must start before the fault phase (`chaos`) ends".to_owned(),
             });
         }
         Ok(Self { scenario, setup })

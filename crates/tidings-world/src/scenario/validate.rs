@@ -70,11 +70,15 @@ impl Scenario {
             return invalid_value_error(
                 "latency",
                 &given,
-                "the second must not be less than the first, and a day at most",
+                "the maximum latency must be at least the minimum latency, and at most one day",
             );
         }
         if let Some(drift) = self.drift.iter().find(|drift| drift.unsigned_abs() > 100_000) {
-            return invalid_value_error("drift", drift, "it must be within 100000 millionths");
+            return invalid_value_error(
+                "drift",
+                drift,
+                "clock drift must be from -100000 to 100000 parts per million",
+            );
         }
         Ok(())
     }
@@ -92,14 +96,14 @@ impl Scenario {
             return invalid_value_error(
                 "at",
                 &start_time,
-                "after the chaos nothing happens but writes: make the chaos longer",
+                "only writes are allowed after the fault phase (`chaos`) has ended",
             );
         }
         if *at >= self.chaos + self.load {
             return invalid_value_error(
                 "at",
                 &start_time,
-                "the chaos and the load are over by then: make one of them longer",
+                "the fault phase (`chaos`) and the load phase (`load`) have both ended by then",
             );
         }
         if let Some(duration) = duration {
@@ -108,7 +112,7 @@ impl Scenario {
                 return invalid_value_error(
                     "for",
                     &humantime::format_duration(*duration),
-                    "it happens at once: leave it out",
+                    "this action is instantaneous, so it cannot have a duration",
                 );
             }
         }
@@ -116,11 +120,16 @@ impl Scenario {
             validate_repeat_interval(*period, *duration, action)?;
         }
         if self.shape != Topology::Full && action.may_disconnect_topology() {
-            let requirement = "where nodes have neighbours, nobody joins, leaves, moves or stays down: others might lose their only way";
-            return invalid_value_error("shape", &"no full one", requirement);
+            let requirement = "in a ring, line or star, nodes cannot join, depart, change their address or \
+                               stay down, because that could disconnect their neighbours";
+            return invalid_value_error("shape", &"not \"full\"", requirement);
         }
         if let Some(node) = action.referenced_nodes().into_iter().find(|node| *node >= node_count) {
-            return invalid_value_error("node", &node, format!("there are {node_count}, numbered from 0"));
+            return invalid_value_error(
+                "node",
+                &node,
+                format!("the scenario has only {node_count} nodes, which are numbered from 0"),
+            );
         }
         validate_short_lived_node_wave(action)?;
         validate_probabilities(action)?;
@@ -131,7 +140,11 @@ impl Scenario {
 
 fn validate_duration(field: &'static str, duration: Duration) -> Result<(), InvalidValue> {
     if duration > MAX_DURATION {
-        return invalid_value_error(field, &humantime::format_duration(duration), "it must be a day at most");
+        return invalid_value_error(
+            field,
+            &humantime::format_duration(duration),
+            "it must be at most one day",
+        );
     }
     Ok(())
 }
@@ -144,18 +157,23 @@ fn validate_repeat_interval(
     let given = humantime::format_duration(period);
     validate_duration("every", period)?;
     if period < Duration::from_millis(1) {
-        return invalid_value_error("every", &given, "it must be a millisecond at least");
+        return invalid_value_error("every", &given, "it must be at least 1ms");
     }
     match duration {
-        None if action.can_have_duration() => {
-            invalid_value_error("every", &given, "say for how long it lasts each time, with `for`")
-        }
+        None if action.can_have_duration() => invalid_value_error(
+            "every",
+            &given,
+            "a repeated fault also needs `for`, which says how long each repetition lasts",
+        ),
         Some(duration) if duration > period => {
             let duration_text = humantime::format_duration(duration);
             invalid_value_error(
                 "every",
                 &given,
-                format!("it must be as long as it lasts at least, which is {duration_text}"),
+                format!(
+                    "it must be at least as long as `for` ({duration_text}), so that repetitions do not \
+                     overlap"
+                ),
             )
         }
         Some(_) | None => Ok(()),
@@ -185,7 +203,7 @@ fn validate_probabilities(action: &Action) -> Result<(), InvalidValue> {
         Vec::new()
     };
     match shares.iter().find(|(_, share)| !(0.0..=1.0).contains(share)) {
-        Some((field, share)) => invalid_value_error(field, share, "a share must be from 0 to 1"),
+        Some((field, share)) => invalid_value_error(field, share, "it must be a fraction from 0 to 1"),
         None => Ok(()),
     }
 }
@@ -196,7 +214,7 @@ fn validate_action_durations(action: &Action) -> Result<(), InvalidValue> {
     }
     if let Action::SetFor { ttl: Some(ttl), .. } | Action::Request { ttl: Some(ttl), .. } = action {
         if ttl.is_zero() {
-            return invalid_value_error("ttl", &"0s", "it must be a millisecond at least");
+            return invalid_value_error("ttl", &"0s", "it must be at least 1ms");
         }
         validate_duration("ttl", *ttl)?;
     }
@@ -215,7 +233,11 @@ fn validate_action_durations(action: &Action) -> Result<(), InvalidValue> {
     if let Action::Clock { by, .. } = action
         && by.unsigned_abs() > MAX_CLOCK_JUMP_SECS
     {
-        return invalid_value_error("by", by, "a clock jumps by a hundred years at most, in seconds");
+        return invalid_value_error(
+            "by",
+            by,
+            "a clock jump is given in seconds and must be at most 100 years",
+        );
     }
     Ok(())
 }
@@ -233,7 +255,7 @@ fn validate_write(action: &Action) -> Result<(), InvalidValue> {
     } else if let Action::Publish { bytes, .. } = action {
         return match bytes {
             Some(len) if *len > MAX_VALUE_BYTES => {
-                invalid_value_error("bytes", len, format!("it must be {MAX_VALUE_BYTES} at most"))
+                invalid_value_error("bytes", len, format!("it must be at most {MAX_VALUE_BYTES}"))
             }
             Some(_) | None => Ok(()),
         };
@@ -245,23 +267,27 @@ fn validate_write(action: &Action) -> Result<(), InvalidValue> {
         return Ok(());
     };
     if let (Some(value), Some(_)) = (value, bytes) {
-        return invalid_value_error("value", &format_args!("{value:?}"), "give it or bytes, not both");
+        return invalid_value_error(
+            "value",
+            &format_args!("{value:?}"),
+            "a step cannot have both `value` and `bytes`",
+        );
     }
     let len = value.map(str::len).or(bytes).unwrap_or(0);
     if len > MAX_VALUE_BYTES {
-        return invalid_value_error("bytes", &len, format!("it must be {MAX_VALUE_BYTES} at most"));
+        return invalid_value_error("bytes", &len, format!("it must be at most {MAX_VALUE_BYTES}"));
     }
     if keys.is_empty() {
-        return invalid_value_error("keys", &"empty", "name one at least");
+        return invalid_value_error("keys", &"empty", "the list must contain at least one key");
     }
     for (position, key_text) in keys.iter().enumerate() {
         let key = Key::new(key_text)
             .or_else(|error| invalid_value_error("key", &format_args!("{key_text:?}"), error.to_string()))?;
         if key.as_str().starts_with(Key::RESERVED_PREFIX) {
-            return invalid_value_error("key", &key, "it belongs to the protocol: take another one");
+            return invalid_value_error("key", &key, "keys with this prefix are reserved for the protocol");
         }
         if keys[..position].contains(key_text) {
-            return invalid_value_error("key", &key, "it is there twice: name it once");
+            return invalid_value_error("key", &key, "this key is listed twice");
         }
     }
     Ok(())

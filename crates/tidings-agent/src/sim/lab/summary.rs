@@ -69,10 +69,17 @@ fn summarise_balancing(rows: &[Row]) -> Option<Vec<String>> {
     };
     Some(vec![
         format!(
-            "With round robin, which ignores load, a request waited {:.2} times as long as it takes to serve.",
+            "With round robin, which ignores load, a request waited {:.2} times as long as it takes to \
+             serve.",
             wait_factor("round-robin", 0.0)?
         ),
-        format!("With the least loaded server, that factor was {}.", describe_fresh_and_stale("least-load")?),
-        format!("With the default, adaptive, it was {}.", describe_fresh_and_stale("adaptive")?),
+        format!(
+            "When callers chose the least loaded server, that factor was {}.",
+            describe_fresh_and_stale("least-load")?
+        ),
+        format!(
+            "With the default strategy, adaptive, that factor was {}.",
+            describe_fresh_and_stale("adaptive")?
+        ),
     ])
 }

@@ -53,7 +53,7 @@ pub(super) fn summarise_traffic(measurements: &Measurements) -> Vec<String> {
     let targets = traffic.targets;
     let mut lines = vec![
         format!(
-            "Targets: Of {} rounds, {} contacted a live node, {} an unreachable node and {} a seed.",
+            "Targets: Of {} gossip rounds, {} contacted a live node, {} an unreachable node and {} a seed.",
             targets.rounds, targets.live, targets.unreachable, targets.seed
         ),
         format!("Messages: The nodes sent {}.", format_message_counts(traffic)),
@@ -64,7 +64,7 @@ pub(super) fn summarise_traffic(measurements: &Measurements) -> Vec<String> {
     );
     let idle_rates = measurements.at_rest.as_ref().and_then(format_traffic_rates);
     lines.extend(
-        idle_rates.map(|rates| format!("At rest: Once nothing changed any more, each node sent {rates}.")),
+        idle_rates.map(|rates| format!("At rest: Once the cluster was idle, each node sent {rates}.")),
     );
     lines
 }
@@ -216,9 +216,9 @@ fn describe_change_request_result(request: &RequestResult) -> &'static str {
         Some(Ok(RequestOutcome::Absent)) => "was refused because the key did not exist",
         Some(Ok(RequestOutcome::Refused(_))) => "was refused by the owner",
         Some(Err(UnansweredReason::Late)) => "timed out",
-        Some(Err(UnansweredReason::Left)) => "was withdrawn because the requester left",
+        Some(Err(UnansweredReason::Left)) => "was withdrawn because the requester departed",
         Some(Err(UnansweredReason::Unsaved)) => "could not be saved by the requester",
-        None => "got no answer before the requester or the run stopped",
+        None => "got no reply before the requester or the run stopped",
     }
 }
 

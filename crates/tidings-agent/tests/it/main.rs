@@ -43,6 +43,7 @@ mod resilience;
 mod sd_notify;
 mod service_discovery;
 mod service_drain;
+mod service_zones;
 mod signals;
 #[cfg(feature = "sim")]
 mod sim_lab_command;

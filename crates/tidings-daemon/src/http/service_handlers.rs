@@ -102,7 +102,7 @@ impl ServiceParams {
                 }
                 "node" => params.node = Some(value.to_owned()),
                 "zone" => {
-                    params.zone = value.parse().map_err(|_| invalid_value("use a zone name or `any`"))?
+                    params.zone = value.parse().map_err(|_| invalid_value("use a zone name or `any`"))?;
                 }
                 "wait" => {
                     let fix = "use a duration of at most 1h, including the unit, for example 30s";

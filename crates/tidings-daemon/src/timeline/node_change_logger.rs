@@ -111,11 +111,11 @@ impl ChangeLogger {
                 tracing::warn!(%node, phi = phi.unwrap_or_default(), %cause, "a node is unreachable");
             }
             (NodeOrInstanceState::Departed, _) => {
-                tracing::info!(%node, "a node departed (left the cluster gracefully)")
+                tracing::info!(%node, "a node departed (left the cluster gracefully)");
             }
             (NodeOrInstanceState::Restarted, _) => tracing::info!(%node, "a node restarted"),
             (NodeOrInstanceState::Forgotten, _) => {
-                tracing::info!(%node, "a node was forgotten (removed from the member list)")
+                tracing::info!(%node, "a node was forgotten (removed from the member list)");
             }
             (_, None) => tracing::info!(%node, "a node is live"),
         }

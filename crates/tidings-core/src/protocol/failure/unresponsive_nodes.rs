@@ -1,5 +1,5 @@
 //! Reports live nodes that have stopped responding, before any verdict marks them as unreachable (rule D8 in
-//! PROTOCOL.md, "Silent nodes").
+//! PROTOCOL.md, "Unresponsive nodes").
 //!
 //! This is an early warning for users and for service lookups, and never changes a node's member state. The
 //! module also produces the breakdown of a node's phi for diagnostics.

@@ -78,7 +78,8 @@ pub fn node_error_to_cli_error(error: &tidings::Error) -> CliError {
     let exit_kind = if is_usage_error { ExitKind::Usage } else { ExitKind::Failed };
     let suggested_fix = if let tidings::Error::NameTaken { there: other_address, .. } = error {
         format!(
-            "give this node another name with --name (the default is the hostname), or stop the process at {other_address}"
+            "choose a different node name with --name (the default is the hostname), or stop the process at \
+             {other_address}"
         )
     } else {
         error.suggested_fix().unwrap_or_else(|| "see `tidings agent --help`".to_owned())
@@ -99,7 +100,7 @@ async fn start_node(
             if Instant::now() >= deadline {
                 return Err(node_error_to_cli_error(&error));
             }
-            tracing::info!("another process uses the data directory: waiting until it ends");
+            tracing::info!("another process is using the data directory: waiting for that process to exit");
         }
     }
     let mut is_state_full = false;
@@ -139,10 +140,15 @@ async fn start_node(
                 continue;
             }
             Err(tidings::Error::NameTaken { there: other_address, .. }) if Instant::now() < deadline => {
-                tracing::info!(there = %other_address, "another process has the name: waiting until it ends");
+                tracing::info!(
+                    there = %other_address,
+                    "another process is using this node's name: waiting for that process to exit"
+                );
             }
             Err(tidings::Error::DataDirInUse { .. }) if Instant::now() < deadline => {
-                tracing::info!("another process uses the data directory: waiting until it ends");
+                tracing::info!(
+                    "another process is using the data directory: waiting for that process to exit"
+                );
             }
             Err(error) => return Err(node_error_to_cli_error(&error)),
         }
@@ -157,7 +163,7 @@ async fn run_unless_shutdown<T>(startup: impl Future<Output = T>, signals: &mut 
     tokio::select! {
         output = startup => Some(output),
         () = signals.wait_for_shutdown() => {
-            tracing::info!("stopped before the node started");
+            tracing::info!("the agent was stopped before it had finished starting");
             None
         }
     }
@@ -342,15 +348,15 @@ fn agent_exit_result(node: &Node, has_left: bool) -> Result<(), CliError> {
         tracing::info!("left");
         return Ok(());
     }
-    Err(CliError::new(ExitKind::Failed, "the node has stopped by itself", "see the log above for the cause"))
+    Err(CliError::new(ExitKind::Failed, "the node stopped unexpectedly", "see the log above for the cause"))
 }
 
 /// Leaves the cluster gracefully. If that is not finished by `deadline`, logs a warning and gives up.
 async fn leave_cluster(state: &AppState, deadline: Instant) -> Result<(), CliError> {
-    tracing::info!("asked to stop: leaving the cluster");
+    tracing::info!("received a stop signal: leaving the cluster");
     match timeout_at(deadline, state.leave()).await {
         Ok(result) => result.map_err(|error| node_error_to_cli_error(&error))?,
-        Err(_) => tracing::warn!("leaving takes too long: the agent stops now"),
+        Err(_) => tracing::warn!("timed out while leaving the cluster: the agent is exiting now"),
     }
     Ok(())
 }
@@ -418,7 +424,7 @@ fn announce_ready(node: &Node, state: &AppState, dns: Option<SocketAddr>, consul
     };
     tracing::info!(name = %ready_body.name, gossip = %ready_body.gossip, api = %ready_body.api, "started");
     if let Some(url) = state.ui_url() {
-        tracing::info!("the web page is at {url}");
+        tracing::info!("serving the web page at {url}");
     }
     if let Some(notice) = state.loopback_notice() {
         loopback::log_loopback_notice(&notice);

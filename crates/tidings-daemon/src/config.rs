@@ -25,6 +25,8 @@ pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
 #[cfg(feature = "cassandra")]
 pub mod cassandra;
 mod gossip_address;
+mod help_groups;
+mod misplaced_setting;
 pub mod precedence;
 pub mod settings_table;
 pub(crate) mod token_scope;
@@ -195,10 +197,10 @@ impl AgentConfig {
     pub fn validate(&self) -> Result<String, CliError> {
         let usage_error = |message: String, fix: &str| CliError::new(ExitKind::Usage, message, fix);
         let Some(name) = self.name.clone().or_else(node_name_from_hostname) else {
-            let fix = "give it by --name, by TIDINGS_NAME, or as `name` in the file of --config";
+            let fix = "set the node name with --name, TIDINGS_NAME, or `name` in the configuration file";
             let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
             return Err(usage_error(
-                format!("the node has no name, and that of this host, {hostname:?}, can't be one"),
+                format!("no node name is set, and the hostname {hostname:?} cannot be used as a node name"),
                 fix,
             ));
         };
@@ -210,8 +212,15 @@ impl AgentConfig {
         if let Some(address) =
             advertised.filter(|address| address.ip().is_unspecified() || address.ip().is_multicast())
         {
-            let fix = "give one that they can send to by --advertise, TIDINGS_ADVERTISE or `advertise`";
-            return Err(usage_error(format!("no other node can reach this one at {address}"), fix));
+            let fix = "set an address that other nodes can reach with --advertise, TIDINGS_ADVERTISE, or \
+                 `advertise` in the configuration file";
+            return Err(usage_error(
+                format!(
+                    "cannot advertise {address}: other nodes cannot connect to a wildcard or multicast \
+                     address"
+                ),
+                fix,
+            ));
         }
         if !self.seeds.is_empty() && !self.neighbours.is_empty() {
             let error = tidings::Error::SeedsAndNeighbours;
@@ -220,21 +229,24 @@ impl AgentConfig {
         match (&self.api_tls_cert_file, &self.api_tls_key_file) {
             (Some(_), None) => {
                 return Err(usage_error(
-                    "api_cert is given without api_key".to_owned(),
-                    "name the file with the private key of the certificate, too",
+                    "api_cert is set, but api_key is not".to_owned(),
+                    "set api_key to the file that contains the certificate's private key",
                 ));
             }
             (None, Some(_)) => {
                 return Err(usage_error(
-                    "api_key is given without api_cert".to_owned(),
-                    "name the file with the certificate of the key, too",
+                    "api_key is set, but api_cert is not".to_owned(),
+                    "set api_cert to the file that contains the HTTPS certificate for this private key",
                 ));
             }
             _ => {}
         }
         if self.api_token_scope == TokenScope::All && self.api_token_file.is_none() {
-            let fix = "name a file with a token by api_token_file, or leave api_token_for out";
-            return Err(usage_error("api_token_for is all, and there is no api_token_file".to_owned(), fix));
+            let fix = "set api_token_file to a file that contains a token, or remove api_token_for";
+            return Err(usage_error(
+                "api_token_for is set to \"all\", but api_token_file is not set".to_owned(),
+                fix,
+            ));
         }
         Ok(name)
     }

@@ -60,7 +60,10 @@ impl LogHandle {
         tracing_subscriber::registry().with(filter).with(format_layer).init();
         let run_writer = || {
             LOG_QUEUE.run_writer(io::stderr(), |dropped_lines| {
-                tracing::warn!("{dropped_lines} lines of the log were lost: nobody read it for a while");
+                tracing::warn!(
+                    "dropped {dropped_lines} log lines, because the program that reads the log was not \
+                     keeping up"
+                );
             });
         };
         // If no thread can be spawned, building the runtime fails too, and that error is reported.

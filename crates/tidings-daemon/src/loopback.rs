@@ -91,7 +91,7 @@ impl GossipAddressSettings {
         });
         let fix = match (flags.as_ref().zip(suggested_address), &machine_addresses) {
             (Some((flags, address)), Some(addresses)) => {
-                let condition = if is_explicit { "if they should, " } else { "" };
+                let condition = if is_explicit { "to let them join, " } else { "" };
                 format!(
                     "{condition}{action} with {flags}{}{}",
                     self.describe_fix_without_flags(&setting_keys, address),
@@ -99,9 +99,10 @@ impl GossipAddressSettings {
                 )
             }
             (_, Some(_)) => format!(
-                "this machine has no network address yet; once it has one, {action} with --{first_key} ADDRESS"
+                "this machine has no network address yet; once the network is up, {action} with \
+                 --{first_key} ADDRESS"
             ),
-            (_, None) => format!("{action} with --{first_key} and an address of this machine"),
+            (_, None) => format!("{action} with --{first_key} set to an IP address of this machine"),
         };
         let cause = if first_key == "listen" {
             "listening on loopback only"
@@ -229,7 +230,7 @@ mod tests {
         let notice = DEFAULT_ADDRESS_SETTINGS
             .build_loopback_notice(LOOPBACK.parse().unwrap(), "restart", || None)
             .unwrap();
-        assert!(notice.message.ends_with("restart with --listen and an address of this machine"));
+        assert!(notice.message.ends_with("restart with --listen set to an IP address of this machine"));
     }
 
     #[test]
@@ -247,7 +248,7 @@ mod tests {
         };
         assert_eq!(
             suggested_fix(&with_variable, &["10.0.0.11"]),
-            "if they should, restart with --listen 10.0.0.11:9000, or with TIDINGS_LISTEN=10.0.0.11:9000"
+            "to let them join, restart with --listen 10.0.0.11:9000, or with TIDINGS_LISTEN=10.0.0.11:9000"
         );
     }
 

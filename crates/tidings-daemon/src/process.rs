@@ -25,7 +25,9 @@ pub fn run(flags: &AgentFlags) -> ExitCode {
         match container_init::run() {
             Ok(code) => return code,
             // The agent still works without an init, so run it in this process.
-            Err(error) => eprintln!("warning: processes that end are not collected: {error}"),
+            Err(error) => eprintln!(
+                "warning: cannot reap orphaned child processes, so zombie processes may accumulate: {error}"
+            ),
         }
     }
     let result = agent::run(flags);

@@ -10,9 +10,13 @@ pub fn build_runtime(max_threads: usize) -> Result<Runtime, CliError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let result = builder.worker_threads(max_threads.min(cores)).enable_all().build();
-    result.map_err(|error| system_error("no threads can be started", &error))
+    result.map_err(|error| system_error("cannot start the worker threads", &error))
 }
 
 pub(crate) fn system_error(message: &str, error: &io::Error) -> CliError {
-    CliError::new(ExitKind::Failed, format!("{message}: {error}"), "look at this host's limits")
+    CliError::new(
+        ExitKind::Failed,
+        format!("{message}: {error}"),
+        "check this machine's limits on threads, open files and memory (`ulimit -a`)",
+    )
 }

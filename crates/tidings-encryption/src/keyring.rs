@@ -29,10 +29,13 @@ pub struct Keyring(Vec<Key>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The string is not valid base64 or, for a fingerprint, not eight hexadecimal digits.
-    #[error("it is not base64")]
+    #[error(
+        "invalid encoding: an encryption key must be base64, and a fingerprint must be eight hexadecimal \
+         digits"
+    )]
     Text,
     /// The string decodes to this number of bytes instead of 32.
-    #[error("it has {0} bytes, and a key has 32")]
+    #[error("the text decodes to {0} bytes, but an encryption key must be 32 bytes")]
     Length(usize),
 }
 
@@ -40,10 +43,10 @@ pub enum KeyError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
     /// There are no keys.
-    #[error("there is no key in it")]
+    #[error("no encryption key was found")]
     Empty,
     /// A line of the key file is not a valid key.
-    #[error("line {line} has no key: {error}")]
+    #[error("line {line} is not a valid encryption key: {}", describe_invalid_key(error))]
     Line {
         /// The line number, starting at 1.
         line: usize,
@@ -51,8 +54,17 @@ pub enum KeyringError {
         error: KeyError,
     },
     /// There are this many keys, which is more than [`Keyring::MAX_KEYS`].
-    #[error("it has {0} keys, and 16 are the most")]
+    #[error("there are {0} encryption keys, but the limit is 16")]
     TooMany(usize),
+}
+
+/// Describes why a line of a key file is invalid. [`KeyError::Text`] also mentions fingerprints, which a key
+/// file never contains.
+fn describe_invalid_key(error: &KeyError) -> String {
+    match error {
+        KeyError::Text => "the text is not base64".to_owned(),
+        KeyError::Length(_) => error.to_string(),
+    }
 }
 
 impl Key {
@@ -287,6 +299,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn errors_name_the_expected_encoding() {
+        let fingerprint_error = "not-hex!".parse::<Fingerprint>().unwrap_err().to_string();
+        assert!(
+            fingerprint_error.contains("a fingerprint must be eight hexadecimal digits"),
+            "{fingerprint_error}"
+        );
+        assert_eq!(
+            Keyring::parse("!").unwrap_err().to_string(),
+            "line 1 is not a valid encryption key: the text is not base64"
+        );
+    }
+
+    #[test]
     fn parses_key_files_with_a_bom_crlf_comments_and_duplicates() {
         let first_key = Key::new([1; 32]);
         let second_key = Key::new([0xff; 32]);
@@ -309,10 +334,14 @@ mod tests {
     #[test]
     fn parse_errors_reveal_only_the_line_number() {
         for (text, error) in [
-            ("", "there is no key in it"),
-            ("# none\n", "there is no key in it"),
-            ("\nsecret!\n", "line 2 has no key: it is not base64"),
-            ("c2hvcnQ=\n", "line 1 has no key: it has 5 bytes, and a key has 32"),
+            ("", "no encryption key was found"),
+            ("# none\n", "no encryption key was found"),
+            ("\nsecret!\n", "line 2 is not a valid encryption key: the text is not base64"),
+            (
+                "c2hvcnQ=\n",
+                "line 1 is not a valid encryption key: the text decodes to 5 bytes, but an encryption key \
+                 must be 32 bytes",
+            ),
         ] {
             assert_eq!(Keyring::parse(text).expect_err(text).to_string(), error);
         }

@@ -41,22 +41,24 @@ use tidings_core::wire::WireError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptError {
     /// The data is not encrypted, and this node requires encryption.
-    #[error("it is not encrypted")]
+    #[error("the message is not encrypted")]
     Plain,
     /// The data was encrypted with the key that has this fingerprint, which is not in this node's keyring.
-    #[error("it was sealed with the key {0}, which is not here")]
+    #[error(
+        "the message was encrypted with an encryption key that this node does not have (fingerprint {0})"
+    )]
     Key(Fingerprint),
     /// Authentication failed, because the data was modified in transit or was encrypted for another session.
-    #[error("it was changed on the way, or is for another process")]
+    #[error("the message failed authentication: it was altered in transit, or was meant for another process")]
     Unauthentic,
     /// The datagram was already received, or is too old for the replay filter to tell.
-    #[error("it was sent again")]
+    #[error("the message is a replay of an earlier message")]
     Replayed,
     /// The datagram is a handshake that was not answered, because the rate limit on replies was reached.
-    #[error("too many greetings came in to answer this one")]
+    #[error("the handshake was dropped, because too many handshakes are arriving")]
     Greetings,
     /// The data does not follow the format of encrypted datagrams or streams.
-    #[error("it breaks the format")]
+    #[error("the encrypted message is malformed")]
     Malformed,
     /// The datagram is unencrypted, which this node accepts, but is not a valid message of this cluster.
     #[error(transparent)]

@@ -22,13 +22,13 @@ pub struct Label(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LabelError {
     /// The string is empty.
-    #[error("a service and an instance need a name: give 1 to 63 of a-z, 0-9 and -")]
+    #[error("the service name or instance ID is empty: use 1 to 63 characters from a-z, 0-9 and -")]
     Empty,
     /// The string has this many characters, which is more than [`Label::MAX_LEN`].
-    #[error("the name of a service, or the ID of an instance, can't have {0} characters: 63 are possible")]
+    #[error("the service name or instance ID is {0} characters long, but the limit is 63")]
     TooLong(usize),
     /// The string contains this character, which labels do not allow.
-    #[error("the name of a service, or the ID of an instance, can't have {0:?}: use a-z, 0-9 and -")]
+    #[error("a service name or instance ID cannot contain {0:?}: use only a-z, 0-9 and -")]
     Character(char),
 }
 

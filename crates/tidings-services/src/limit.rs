@@ -66,10 +66,10 @@ pub struct PeerLedger {
 #[non_exhaustive]
 pub enum InvalidLimit {
     /// The rate is zero, negative, above 10¹² or NaN.
-    #[error("{0} requests a second can't be a limit: give a number above 0, up to 1e12")]
+    #[error("invalid rate limit of {0} requests per second: use a number above 0, up to 1e12")]
     Rate(f64),
     /// The name is empty, is too long, or contains a control character.
-    #[error("{0:?} can't be the name of a limit: give 1 to 128 bytes without control characters")]
+    #[error("invalid rate limit name {0:?}: use 1 to 128 bytes without control characters")]
     Name(String),
 }
 

@@ -56,7 +56,7 @@ pub enum BalancingStrategy {
 
 /// The error for a string that is not the name of a [`BalancingStrategy`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("give adaptive, two-choices, least-load, round-robin or random")]
+#[error("expected adaptive, two-choices, least-load, round-robin or random")]
 pub struct ParseStrategyError;
 
 /// The load balancer's state for one instance.

@@ -95,22 +95,29 @@ pub enum Health {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRegistration {
     /// The port is 0, to which no client can connect.
-    #[error("port 0 is no port that others can ask: give the one that the service listens on")]
+    #[error("cannot register an instance on port 0: use the port that the service listens on")]
     NoPort,
     /// The address is unspecified or multicast, so no client can reach it.
-    #[error("no client can reach {0}: give the instance's own address, or none for its node's")]
+    #[error(
+        "clients cannot connect to {0}: use the instance's own IP address, or omit the address to use the \
+         node's"
+    )]
     Nowhere(IpAddr),
     /// The weight is 0, so the instance would get no requests.
-    #[error("the weight is 0: give 1 to 65535, and use maintenance to take an instance out of service")]
+    #[error(
+        "an instance's weight cannot be 0: use 1 to 65535, or put the instance in maintenance to stop \
+         traffic to it"
+    )]
     NoWeight,
     /// The registration has this many tags, which is more than [`Registration::MAX_TAGS`].
-    #[error("there are {0} tags: 32 are possible")]
+    #[error("the instance has {0} tags, but the limit is 32")]
     TooManyTags(usize),
     /// A text field is invalid. Either a tag, the zone or the reason is too long or contains a control
     /// character, or a tag key or the zone is empty. The variant holds the first 64 characters of the invalid
     /// text.
     #[error(
-        "{0:?} can't be a tag or a zone: give text without control characters, 128 bytes at most, or 63 for a zone"
+        "invalid tag, zone or reason {0:?}: use text without control characters, of at most 128 bytes (63 \
+         for a zone)"
     )]
     Text(String),
 }

@@ -78,14 +78,15 @@ pub enum LookupError {
     /// The result is not known yet, so try again later. Either the local node has not joined its cluster, or
     /// the service's instances are [still being discovered](Directory::is_pending).
     #[error(
-        "the node has not joined its cluster yet, or the instances of the service are still being discovered"
+        "the service's instances are not known yet: this node has not joined its cluster, or is still \
+         discovering the instances"
     )]
     Unknown,
     /// No node has registered the service.
     #[error("no such service is registered")]
     NoSuchService,
     /// The service has instances, but no instance that matches the lookup is live.
-    #[error("no instance that was asked for is live")]
+    #[error("the service has no live instance that matches the lookup")]
     NoneLive,
 }
 

@@ -185,7 +185,7 @@ pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) 
             if displaced.contains(&state.member.name) && instance.address.ip() == state.member.address.ip() {
                 instance.is_doubtful = false;
                 instance.is_node_address_reused = true;
-                instance.reason = Some("another node has taken its node's address".to_owned());
+                instance.reason = Some("another node has taken over its node's address".to_owned());
             }
             instances.push(instance);
         }
@@ -218,9 +218,9 @@ fn may_still_be_running(member: &Member, unresponsive: &UnresponsiveNodes) -> bo
 fn unavailability_reason(member: &Member, unresponsive: &UnresponsiveNodes) -> Option<&'static str> {
     match member.standing {
         MemberState::Unreachable => Some("its node is unreachable"),
-        MemberState::Departed => Some("its node has left"),
+        MemberState::Departed => Some("its node has departed"),
         MemberState::Live if !member.is_self && unresponsive.excludes(&member.name) => {
-            Some("its node does not answer")
+            Some("its node is suspected (not responding)")
         }
         MemberState::Live => None,
     }
@@ -243,11 +243,22 @@ fn parse_instance(
     let is_rejected = unresponsive.rejected.binary_search(&state.member.name).is_ok();
     let is_stale = unresponsive.is_stale(&state.member.name);
     let reason = unavailability_reason(&state.member, unresponsive).map(str::to_owned).or(match health {
-        Health::Passing if is_rejected => Some("its node's updates are rejected here".to_owned()),
-        Health::Passing if is_stale => Some("its node's latest updates may not have arrived".to_owned()),
-        Health::Passing if doubtful => Some(reason.unwrap_or_else(|| "its node can't observe it".to_owned())),
+        Health::Passing if is_rejected => Some(
+            "its health may be stale, because this node rejects updates from the instance's node".to_owned(),
+        ),
+        Health::Passing if is_stale => Some(
+            "its health may be stale, because the latest updates from its node may not have arrived"
+                .to_owned(),
+        ),
+        Health::Passing if doubtful => {
+            Some(reason.unwrap_or_else(|| {
+                "its node cannot determine the instance's health at the moment".to_owned()
+            }))
+        }
         Health::Passing => None,
-        Health::Failing => Some(reason.unwrap_or_else(|| "it says so".to_owned())),
+        Health::Failing => {
+            Some(reason.unwrap_or_else(|| "it was marked as failing, with no reason given".to_owned()))
+        }
         Health::Maintenance => Some(reason.unwrap_or_else(|| "it is in maintenance".to_owned())),
     });
     let is_unobserved = (doubtful || is_stale) && is_responsive(&state.member, unresponsive);

@@ -40,7 +40,7 @@ async fn main() -> Result<(), Error> {
             // dropped.
         }
     }
-    println!("asked: {request_counts:?}");
+    println!("requests per instance: {request_counts:?}");
 
     let crashed = servers.remove(0);
     println!("{} crashes", crashed.name());
@@ -51,6 +51,6 @@ async fn main() -> Result<(), Error> {
         let instance = balancer.pick().await?.expect("two instances are live");
         *request_counts.entry(instance.address).or_default() += 1;
     }
-    println!("asked: {request_counts:?}");
+    println!("requests per instance: {request_counts:?}");
     Ok(())
 }

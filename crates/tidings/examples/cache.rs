@@ -23,7 +23,7 @@ async fn start_cache_server(name: &str, seeds: &[String]) -> Result<Node, Box<dy
         while let Ok((mut client, _)) = listener.accept().await {
             let mut key = String::new();
             if client.read_to_string(&mut key).await.is_ok() {
-                let cache_status = if cached_keys.insert(key) { "worked out" } else { "found" };
+                let cache_status = if cached_keys.insert(key) { "computed" } else { "found" };
                 // The client may have disconnected.
                 let _ = client.write_all(format!("{cache_status} by {own_name}").as_bytes()).await;
             }

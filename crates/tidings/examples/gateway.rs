@@ -170,8 +170,8 @@ async fn demonstrate_shared_rate_limit() -> Result<(), Error> {
         let rate_limit = node.rate_limit("model", RATE_LIMIT_PER_SECOND.into()).await?;
         gateways.push((node, rate_limit));
     }
-    println!("\nadmitted a second, with a limit of {RATE_LIMIT_PER_SECOND}:");
-    println!("{:26}{:>8}{:>16}{:>14}", "", "mean", "busiest second", "fixed eighths");
+    println!("\nrequests admitted per second, with a limit of {RATE_LIMIT_PER_SECOND}:");
+    println!("{:26}{:>8}{:>16}{:>14}", "", "mean", "busiest second", "static split");
     let arrival_rate = |gateway: usize, second: usize| {
         let base_demand = |gateway: usize| ARRIVAL_RATE_PER_GATEWAY[(gateway + second / 5) % 8];
         match gateway {
@@ -184,12 +184,12 @@ async fn demonstrate_shared_rate_limit() -> Result<(), Error> {
     let mut admitted_per_step = Vec::new();
     let mut second = 0;
     for (phase, end_second) in
-        [("", 5), ("all run", 20), ("one was killed", 30), ("cut in halves", 60), ("together again", 80)]
+        [("", 5), ("all running", 20), ("one was killed", 30), ("partitioned", 60), ("partition healed", 80)]
     {
         match phase {
             "one was killed" => gateways[3].0.stop().await,
-            "cut in halves" => network.cut([0, 1, 2, 3].map(worker_name), [4, 5, 6, 7].map(worker_name)),
-            "together again" => network.heal(),
+            "partitioned" => network.cut([0, 1, 2, 3].map(worker_name), [4, 5, 6, 7].map(worker_name)),
+            "partition healed" => network.heal(),
             _ => {}
         }
         let first_step = admitted_per_step.len();
@@ -227,7 +227,7 @@ async fn demonstrate_shared_rate_limit() -> Result<(), Error> {
     let started_at = std::time::Instant::now();
     let admitted = (0..100_000).filter(|_| rate_limit.try_acquire(1).is_ok()).count();
     println!(
-        "\nasking for room takes {} ns ({admitted} of 100000 had some)",
+        "\ntry_acquire takes {} ns per call ({admitted} of 100000 calls were admitted)",
         started_at.elapsed().as_nanos() / 100_000
     );
     Ok(())
@@ -239,12 +239,12 @@ fn worker_name(number: impl Display) -> String {
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("requests that find a worker which remembers their beginning, of 100:");
+    println!("percentage of requests that reach a worker with their prefix in its cache:");
     println!("{:16}{:>12}{:>12}", "", "1 gateway", "8 gateways");
     for (name, routing) in [
         ("random", RoutingPolicy::LoadBalancer(BalancingStrategy::Random)),
-        ("in turn", RoutingPolicy::LoadBalancer(BalancingStrategy::RoundRobin)),
-        ("by beginning", RoutingPolicy::PrefixHash),
+        ("round robin", RoutingPolicy::LoadBalancer(BalancingStrategy::RoundRobin)),
+        ("by prefix", RoutingPolicy::PrefixHash),
     ] {
         println!(
             "{name:16}{:12.1}{:12.1}",

@@ -94,7 +94,7 @@ async fn get_replica(
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [name, gossip_address, http_address, seeds @ ..] = &args[..] else {
-        panic!("give NAME GOSSIP HTTP [SEED]...")
+        panic!("usage: kv NAME GOSSIP_ADDRESS HTTP_ADDRESS [SEED]...")
     };
     let listener = tokio::net::TcpListener::bind(http_address).await?;
     let builder = Node::builder(name).listen(gossip_address.parse::<std::net::SocketAddr>()?).seeds(seeds);

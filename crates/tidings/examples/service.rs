@@ -49,6 +49,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // A server that leaves disappears from the list at once. One that crashes does so after a few intervals.
     bob.leave().await?;
     let remaining = greeters.wait_for(|instances| instances.len() == 2).await?;
-    println!("still there: {} and {}", remaining[0].node, remaining[1].node);
+    println!("still live: {} and {}", remaining[0].node, remaining[1].node);
     Ok(())
 }

@@ -18,9 +18,9 @@ fn validate_request(incoming: &IncomingRequest) -> Result<(), String> {
     let Request { key, value, .. } = &incoming.request;
     let worker_count = value.as_ref().and_then(|value| value.as_str()?.parse::<u32>().ok());
     match worker_count {
-        _ if *key != "config/workers" => Err(format!("{key} is no setting")),
+        _ if *key != "config/workers" => Err(format!("{key} is not a setting")),
         Some(1..=64) => Ok(()),
-        _ => Err("give a number from 1 to 64".to_owned()),
+        _ => Err("use a number from 1 to 64".to_owned()),
     }
 }
 
@@ -42,7 +42,7 @@ async fn main() -> Result<(), Error> {
                 RequestOutcome::Applied((_, version)) => {
                     format!("{value} workers, version {version}")
                 }
-                RequestOutcome::Refused(reason) => format!("not {value}: {reason}"),
+                RequestOutcome::Refused(reason) => format!("refused {value}: {reason}"),
                 RequestOutcome::NotAllowed | RequestOutcome::Absent | RequestOutcome::Conflict(_) => {
                     format!("{outcome:?}")
                 }

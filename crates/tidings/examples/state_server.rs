@@ -47,8 +47,7 @@ async fn delete_key(
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let mut next_arg =
-        || args.next().ok_or("give a name, the address to gossip on, the one for HTTP, and seeds");
+    let mut next_arg = || args.next().ok_or("usage: state_server NAME GOSSIP_ADDRESS HTTP_ADDRESS [SEED]...");
     let name = next_arg()?;
     let gossip_address = next_arg()?.parse::<SocketAddr>()?;
     let http_address = next_arg()?;

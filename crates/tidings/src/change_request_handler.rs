@@ -33,7 +33,11 @@ impl ChangeRequestHandler {
         tokio::task::spawn_blocking(move || {
             let decision = catch_unwind(AssertUnwindSafe(|| decide(&request)));
             let decision = decision.unwrap_or_else(|_| {
-                tracing::error!(requester = %request.requester, "the policy for requests panicked: the request is refused");
+                tracing::error!(
+                    requester = %request.requester,
+                    "refused a change request, because the application's callback for change requests \
+                     panicked"
+                );
                 Err("its policy for requests failed".to_owned())
             });
             (request, decision)

@@ -225,13 +225,13 @@ impl Disk {
         let newest = self
             .scan_state_slots()?
             .newest
-            .ok_or_else(|| damage_error("both copies of the state are damaged"))?;
+            .ok_or_else(|| damage_error("both copies of the saved state are damaged"))?;
         let journal =
             self.files.read(JOURNAL_FILE).map_err(add_file_name_context(JOURNAL_FILE))?.unwrap_or_default();
         match journal::replay(&*self.files, &journal, newest.snapshot_sequence, newest.saved_state) {
             (saved, JournalIntegrity::Intact) => self.save(&saved),
             (_, JournalIntegrity::TornEnd | JournalIntegrity::RecordsLost) => {
-                Err(damage_error("the journal is damaged"))
+                Err(damage_error("the journal (the log of recent writes) is damaged"))
             }
         }
     }

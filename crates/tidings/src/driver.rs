@@ -405,7 +405,10 @@ impl Driver {
         self.event_loop().await;
         self.flush_core_output().await;
         if self.core.has_left() && !self.core.is_departure_confirmed() {
-            tracing::warn!("nobody confirmed the departure: other nodes may report this one as unreachable");
+            tracing::warn!(
+                "no other node confirmed that this node is leaving, so the cluster may report this node as \
+                 unreachable instead of departed"
+            );
         }
         self.streams.abort_connection_attempts().await;
         self.shut_down().await;
@@ -505,7 +508,10 @@ impl Driver {
     /// notifies the caller of `Builder::start` once the node has started.
     fn should_shut_down(&mut self) -> bool {
         if let Some(conflict) = self.core.name_conflict() {
-            tracing::error!(here = %conflict.here, there = %conflict.there, "another process uses this node's name");
+            tracing::error!(
+                here = %conflict.here, there = %conflict.there,
+                "another process is using this node's name"
+            );
             // This cannot fail, because nothing else sets the cell.
             let _ = self.name_conflict.set(conflict);
             return true;
@@ -600,7 +606,12 @@ impl Driver {
             match self.seed_socket.rebind(&self.socket, seed).await {
                 Ok(true) => self.core.handle_seed_source_port_changed(self.clock.now(), seed),
                 Ok(false) => {}
-                Err(error) => tracing::debug!(%seed, %error, "no other port was free to ask the seed from"),
+                Err(error) => {
+                    tracing::debug!(
+                        %seed, %error,
+                        "cannot open another UDP port from which to retry the seed"
+                    );
+                }
             }
         }
     }
@@ -613,7 +624,13 @@ impl Driver {
                 self.stats.received.streams += 1;
                 match self.core.handle_stream(self.clock.now()) {
                     Some(stream_id) => self.streams.accept(stream_id, stream, self.stats.accepts_plaintext),
-                    None => tracing::debug!(%from, "a stream was refused: there are enough"),
+                    None => {
+                        tracing::debug!(
+                            %from,
+                            "refused an incoming TCP stream, because the limit on concurrent streams has \
+                             been reached"
+                        );
+                    }
                 }
             }
             Err(error) => {
@@ -633,7 +650,10 @@ impl Driver {
                 self.stats.received.stream_bytes += len as u64;
                 let result = self.core.handle_message(now, MessageSource::Stream { stream, len }, *message);
                 if let Err(rejected) = result {
-                    tracing::debug!(stream = stream.0, %rejected, "a message was refused");
+                    tracing::debug!(
+                        stream = stream.0, %rejected,
+                        "rejected a gossip message received over a stream"
+                    );
                 }
             }
             StreamEvent::InvalidData(reason) => self.stats.record_dropped_message(reason),
@@ -680,7 +700,7 @@ impl Driver {
             }
         }
         if let Err(error) = result {
-            tracing::warn!(%error, "the socket reported an error");
+            tracing::warn!(%error, "the gossip socket reported an error");
             self.stats.record_dropped_message("socket");
             self.receive_paused_until = Some(Instant::now() + SOCKET_ERROR_BACKOFF);
         }
@@ -695,7 +715,10 @@ impl Driver {
             let decoded = encryption.decrypt_datagram(now, from, bytes);
             let key = encryption.unknown_peer_key_fingerprint(now);
             if let (Some(key), None) = (&key, &self.stats.unknown_peer_key_fingerprint) {
-                tracing::warn!(key, %from, "another node uses a key that this one does not have");
+                tracing::warn!(
+                    key, %from,
+                    "another node uses an encryption key that this node does not have"
+                );
             }
             self.stats.unknown_peer_key_fingerprint = key;
             decoded
@@ -715,14 +738,14 @@ impl Driver {
                 let answered_exchange = contact_attempts::answered_exchange_id(&message);
                 if let Err(rejected) = self.core.handle_message(self.clock.now(), source, message) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
-                    tracing::debug!(%from, %rejected, "a message was refused");
+                    tracing::debug!(%from, %rejected, "rejected a gossip message");
                 } else if let Some(exchange) = answered_exchange {
                     self.stats.seed_attempts.on_exchange_answered(exchange);
                 }
             }
             Ok(None) => {}
             Err(reason) => {
-                tracing::debug!(%from, reason, "a datagram was refused");
+                tracing::debug!(%from, reason, "rejected a datagram that could not be decrypted or decoded");
                 self.stats.record_rejected_sender(reason, from);
                 self.stats.record_dropped_message(reason);
             }

@@ -56,16 +56,16 @@ pub enum Error {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// A seed or neighbour cannot be parsed.
-    #[error("the seed {seed:?} is not host:port")]
+    #[error("invalid seed address {seed:?}: expected HOST:PORT")]
     Seed {
         /// The invalid seed, as it was given.
         seed: String,
     },
     /// Both seeds and neighbours were configured, but a node can have only one of the two.
-    #[error("a node has seeds or neighbours, and not both")]
+    #[error("seeds and neighbours cannot both be configured")]
     SeedsAndNeighbours,
     /// Another process in the cluster uses this node's name.
-    #[error("the name {name} is taken: a process at {there} has it, and this one is at {here}")]
+    #[error("the node name {name} is already in use by a process at {there} (this process is at {here})")]
     NameTaken {
         /// The node name that both processes use.
         name: NodeName,
@@ -75,14 +75,14 @@ pub enum Error {
         there: SocketAddr,
     },
     /// The address to advertise is unspecified or multicast, so no other node could reach it.
-    #[error("no other node can reach this one at {address}")]
+    #[error("cannot advertise {address}: other nodes cannot connect to a wildcard or multicast address")]
     Advertise {
         /// The rejected address.
         address: SocketAddr,
     },
     /// The address to advertise has an IP version that the node does not listen on.
     #[error(
-        "others would look for this node at {address}, and it listens on {listen}, which is of the other IP version"
+        "cannot advertise {address} while listening on {listen}: one address is IPv4 and the other is IPv6"
     )]
     OtherFamily {
         /// The rejected address.
@@ -92,7 +92,7 @@ pub enum Error {
     },
     /// The address to advertise is link-local. Other machines cannot use it, because its meaning depends on
     /// the network interface.
-    #[error("other machines can't use the link-local address {address}")]
+    #[error("cannot advertise {address}: other machines cannot use a link-local address")]
     LinkLocal {
         /// The rejected address.
         address: SocketAddr,
@@ -114,13 +114,13 @@ pub enum Error {
         source: io::Error,
     },
     /// The data directory is locked by another process, or by another node in this process.
-    #[error("another process uses the data directory {}, or another node of this one", path.display())]
+    #[error("the data directory {} is in use by another process, or by another node in this process", path.display())]
     DataDirInUse {
         /// The path of the data directory.
         path: PathBuf,
     },
     /// The data directory was written by a node with a different name.
-    #[error("the data directory {} belongs to the node {owner}", path.display())]
+    #[error("the data directory {} belongs to a different node, {owner}", path.display())]
     DataDirOfAnother {
         /// The path of the data directory.
         path: PathBuf,
@@ -136,23 +136,29 @@ pub enum Error {
         reason: String,
     },
     /// The node has no encryption keys, so there are none to change.
-    #[error("this node has no keys")]
+    #[error("this node has no encryption keys")]
     NoKeys,
     /// The node has no encryption key with the given fingerprint.
-    #[error("this node has no key {key}")]
+    #[error("this node has no encryption key with the fingerprint {key}")]
     UnknownKey {
         /// The fingerprint that was given.
         key: String,
     },
     /// A change to the encryption settings was rejected, because some nodes lack a key and would be cut off
     /// from the cluster. Nothing has changed.
-    #[error("this would lock out {}", format_node_names(nodes))]
+    #[error(
+        "this change would lock out nodes that lack the required encryption key: {}",
+        format_node_names(nodes)
+    )]
     LockedOut {
         /// The nodes that would be locked out.
         nodes: Vec<NodeName>,
     },
     /// Some nodes have not received the current encryption keys yet, or could not save them.
-    #[error("these nodes have other keys, or can't save them: {}", format_node_names(nodes))]
+    #[error(
+        "some nodes have not received the current encryption keys, or cannot save them: {}",
+        format_node_names(nodes)
+    )]
     KeysLate {
         /// The nodes whose keys are out of date or unsaved.
         nodes: Vec<NodeName>,
@@ -167,14 +173,15 @@ pub enum Error {
     #[error(transparent)]
     Publish(PublishError),
     /// The position for resuming a subscription cannot be decoded.
-    #[error("this is no position of a subscription")]
+    #[error("cannot resume the subscription: the position is invalid")]
     Position,
     /// A request that another node change one of its keys was rejected locally, and was not sent.
     #[error(transparent)]
     Request(RequestError),
     /// The key's owner did not respond to a request in time. The request has been withdrawn, but the owner
     /// may have applied the change, or may still apply it.
-    #[error("no answer of {owner} came within {} ms: the request is withdrawn, and may still be granted", wait.as_millis())]
+    #[error("{owner} did not reply to the change request within {} ms; the request was withdrawn, but the \
+         change may still be applied", wait.as_millis())]
     NoAnswer {
         /// The node that the request was sent to.
         owner: NodeName,
@@ -199,7 +206,7 @@ pub enum Error {
     /// A write could not be saved to disk. It is not visible, and does not become visible while the node
     /// runs. However, if the node crashes before its disk recovers, the write may be present after the
     /// restart.
-    #[error("the write could not be saved: {0}")]
+    #[error("cannot save the write to the data directory: {0}")]
     Disk(String),
     /// The node has stopped or left the cluster. The operation may have completed just before that.
     #[error("the node has stopped")]
@@ -233,64 +240,99 @@ impl Error {
             | Self::Registration(_)
             | Self::Limit(_) => None,
             Self::Seed { .. } => {
-                Some("give each seed as host:port, for example 10.0.0.7:8434 or [::1]:8434".into())
+                Some("write each seed as HOST:PORT, for example 10.0.0.7:8434 or [::1]:8434".into())
             }
             Self::SeedsAndNeighbours => Some(
-                "give neighbours alone if this node may gossip with nobody else, and seeds alone if it may"
+                "configure only seeds if this node may gossip with any node, or only neighbours to restrict \
+                 gossip to those addresses"
                     .into(),
             ),
             Self::NameTaken { there, .. } => {
-                Some(format!("give this node another name, or stop the process at {there}"))
+                Some(format!("choose a different name for this node, or stop the process at {there}"))
             }
             Self::Advertise { .. } => {
-                Some("advertise an address of this machine that the other nodes can send to".into())
+                Some("advertise an IP address of this machine that the other nodes can reach".into())
             }
-            Self::OtherFamily { .. } => Some("listen on [::], or advertise one of the same version".into()),
-            Self::LinkLocal { .. } => Some("advertise another one, such as [fd00::7]:8434 or 10.0.0.7".into()),
-            Self::Bind { address, source } => Some(suggest_fix_for_bind_error(*address, source)),
-            Self::DataDir { source, .. } if is_storage_full(source) => {
-                Some("make room on the disk of the data directory, and start again".into())
-            }
-            Self::DataDir { .. } => Some("give a directory that this process may write to".into()),
-            Self::DataDirInUse { .. } => Some(
-                "give each node a data directory of its own, and end the one that uses it before it is started again"
+            Self::OtherFamily { .. } => Some(
+                "listen on [::] to accept both IP versions, or advertise an address of the same IP version \
+                 as the listen address"
                     .into(),
             ),
-            Self::DataDirOfAnother { .. } => Some("give each node a data directory of its own".into()),
-            Self::Keys { .. } => {
-                Some("give a file that this process may read, with a key a line: 32 random bytes as base64".into())
+            Self::LinkLocal { .. } => {
+                Some("advertise a routable address, such as 10.0.0.7 or [fd00::7]:8434".into())
             }
-            Self::NoKeys => Some("start it with a key file".into()),
-            Self::UnknownKey { .. } => Some("list the node's keys, and give one of them".into()),
-            Self::LockedOut { .. } => {
-                Some("give these nodes the key first, starting them if needed; or remove them for good".into())
+            Self::Bind { address, source } => Some(suggest_fix_for_bind_error(*address, source)),
+            Self::DataDir { source, .. } if is_storage_full(source) => Some(
+                "free some space on the disk that holds the data directory, then start the node again".into(),
+            ),
+            Self::DataDir { .. } => {
+                Some("choose a data directory that this process is allowed to read and write".into())
             }
-            Self::KeysLate { .. } => {
-                Some("wait for longer; if that does not help, let these nodes write their key files".into())
+            Self::DataDirInUse { .. } => Some(
+                "give each node its own data directory; when you restart a node, wait for the old process \
+                 to exit first"
+                    .into(),
+            ),
+            Self::DataDirOfAnother { .. } => Some("give each node its own data directory".into()),
+            Self::Keys { .. } => Some(
+                "check that this process can read the key file, and that each line holds one \
+                      encryption key (32 random bytes in base64)"
+                    .into(),
+            ),
+            Self::NoKeys => Some("restart the node with a key file".into()),
+            Self::UnknownKey { .. } => {
+                Some("list the node's encryption keys, and use one of the fingerprints shown".into())
             }
+            Self::LockedOut { .. } => Some(
+                "install the encryption key on these nodes first (start any that are stopped), or \
+                      remove them from the cluster"
+                    .into(),
+            ),
+            Self::KeysLate { .. } => Some(
+                "wait a little longer; if the error persists, check that these nodes can write to \
+                      their key files"
+                    .into(),
+            ),
             Self::Write(write_error) => suggest_fix_for_write_error(write_error),
             Self::Publish(PublishError::TooLong { .. }) => {
-                Some("store the large content elsewhere, and publish where it is".into())
+                Some("store large content elsewhere, and publish a reference to it, such as a URL".into())
             }
-            Self::Publish(_) => {
-                Some("publish less, or later; or allow this node's topics more keys and bytes, or a shorter retention".into())
-            }
-            Self::Position => Some("subscribe again, without a position".into()),
+            Self::Publish(_) => Some(
+                "retry later or publish less often; to make more space, raise the limits on retained \
+                      topic messages or shorten their retention"
+                    .into(),
+            ),
+            Self::Position => Some("subscribe again without a position".into()),
             Self::Request(RequestError::UnknownOwner { .. }) | Self::Remove(RemoveError::Unknown { .. }) => {
-                Some("list the members, and give the name of one".into())
+                Some("list the cluster's members, and check the node name".into())
             }
-            Self::Request(RequestError::TooMany) => Some("wait for answers before asking for more".into()),
+            Self::Request(RequestError::TooMany) => {
+                Some("wait for pending change requests to finish before you send more".into())
+            }
             Self::Request(RequestError::Write(write_error)) => suggest_fix_for_write_error(write_error),
-            Self::Remove(RemoveError::Myself { .. }) => {
-                Some("let it leave, or remove it elsewhere once it stopped".into())
+            Self::Remove(RemoveError::Myself { .. }) => Some(
+                "make the node leave the cluster instead, or stop it and then remove it through \
+                      another node"
+                    .into(),
+            ),
+            Self::Remove(RemoveError::Live { node }) => {
+                Some(format!("make {node} leave the cluster, or stop it before you remove it"))
             }
-            Self::Remove(RemoveError::Live { node }) => Some(format!("let {node} leave, or stop it first")),
-            Self::NoAnswer { owner, .. } => {
-                Some(format!("check whether {owner} is live, and read the key, before you ask again"))
+            Self::NoAnswer { owner, .. } => Some(format!(
+                "check that {owner} is live, and read the key to see whether it changed before you retry"
+            )),
+            Self::NoInstance(LookupError::Unknown) => {
+                Some("retry once the node's status shows that it has joined the cluster".into())
             }
-            Self::NoInstance(LookupError::Unknown) => Some("ask again once it has joined, as its status says".into()),
-            Self::NoInstance(_) => Some("list the instances of all services, and see why they are not live".into()),
-            Self::Disk(_) => Some("check the disk of the data directory and its free space, and write again".into()),
+            Self::NoInstance(_) => Some(
+                "list all service instances to check the service name and to see why instances are not live"
+                    .into(),
+            ),
+            Self::Disk(_) => Some(
+                "check the health and free space of the disk that holds the data directory, then retry the \
+                 write"
+                    .into(),
+            ),
             Self::Stopped => Some("start the node again".into()),
         }
     }
@@ -353,13 +395,16 @@ fn is_storage_full(error: &io::Error) -> bool {
 fn suggest_fix_for_bind_error(address: SocketAddr, source: &io::Error) -> String {
     let has_kind = |kind| source.kind() == kind;
     if has_kind(io::ErrorKind::AddrInUse) {
-        format!("stop what uses port {}, or listen on another port; 0 takes any", address.port())
+        format!(
+            "stop the process that is using port {}, or listen on another port (port 0 picks a free port)",
+            address.port()
+        )
     } else if has_kind(io::ErrorKind::ResourceBusy) {
-        "make another transport for each start".into()
+        "create a new transport each time you start a node".into()
     } else if has_kind(io::ErrorKind::Unsupported) {
-        "diagnose a node without a transport of its own".into()
+        "run the diagnosis without a custom transport or an in-memory network".into()
     } else {
-        "listen on an address that this machine has".into()
+        "listen on an IP address of this machine, and on a port that this process is allowed to bind".into()
     }
 }
 
@@ -367,17 +412,22 @@ fn suggest_fix_for_write_error(write_error: &WriteError) -> Option<String> {
     let fix = match write_error {
         WriteError::Key(_) | WriteError::Empty => return None,
         WriteError::Reserved { .. } => "choose a key that does not begin with `tidings/`",
-        WriteError::Repeated { .. } => "give each key once",
-        WriteError::ValueTooLong { .. } => "store the large value elsewhere, and gossip where it is",
-        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => "keep less on this node",
-        WriteError::Lifetime { .. } => "give a time to live as 500ms, 30s or 1h",
-        WriteError::Absent { .. } => "list the node's keys, and give one of them",
-        WriteError::Conflict { .. } => "read the key again, and use its present version",
-        WriteError::TooManyWrites => "check the clock of this machine",
-        WriteError::Busy { .. } => {
-            "write less, or later; or raise the size of datagrams and the budget for rumors"
+        WriteError::Repeated { .. } => "include each key only once in a write",
+        WriteError::ValueTooLong { .. } => {
+            "store large values elsewhere, and set the key to a reference, such as a URL"
         }
-        WriteError::Leaving => "write on another node",
+        WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. } => {
+            "delete keys that this node no longer needs, or raise the limit on all nodes"
+        }
+        WriteError::Lifetime { .. } => "use a time to live such as 500ms, 30s or 1h",
+        WriteError::Absent { .. } => "list the node's keys, and check the spelling",
+        WriteError::Conflict { .. } => "read the key again, then retry with its current version",
+        WriteError::TooManyWrites => "check that this machine's clock is correct",
+        WriteError::Busy { .. } => {
+            "retry later or write less often; to let gossip carry more, raise the datagram size and the \
+             bandwidth limit for rumors"
+        }
+        WriteError::Leaving => "write to another node",
     };
     Some(fix.into())
 }

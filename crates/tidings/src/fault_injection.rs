@@ -83,7 +83,7 @@ impl FaultInjector {
         let &NetworkFaults { loss, delay, ref blocked_addresses } = faults;
         if delay > MAX_INJECTED_DELAY {
             return Err(ConfigError::Range {
-                what: "the delay of datagrams",
+                what: "the simulated datagram delay",
                 given: format!("{delay:?}"),
                 least: "0".to_owned(),
                 most: format!("{MAX_INJECTED_DELAY:?}"),

@@ -150,7 +150,7 @@ async fn run_load_publisher(node: WeakNode, key: Key) {
         match write_result {
             Ok(_) | Err(Error::Write(WriteError::Absent { .. })) => {}
             Err(error) => {
-                tracing::debug!(%key, %error, "a load could not be sent");
+                tracing::debug!(%key, %error, "cannot publish the load of a service instance");
                 // With the entry removed, the next report publishes the load afresh.
                 node.load_reports().remove(&key);
                 sleep_until(now + MIN_PUBLISH_INTERVAL).await;

@@ -106,7 +106,7 @@ mod file {
         let modified_at = file.metadata().and_then(|metadata| metadata.modified()).map_err(io_error)?;
         file.take(MAX_KEY_FILE_BYTES + 1).read_to_end(&mut text).map_err(io_error)?;
         if text.len() as u64 > MAX_KEY_FILE_BYTES {
-            return Err(key_error(format!("it has more than {MAX_KEY_FILE_BYTES} bytes")));
+            return Err(key_error(format!("the file is larger than {MAX_KEY_FILE_BYTES} bytes")));
         }
         let text = String::from_utf8_lossy(&text);
         let keys = Keyring::parse(&text).map_err(|error| key_error(error.to_string()))?;
@@ -148,7 +148,7 @@ mod file {
             use std::os::unix::fs::PermissionsExt as _;
             let mode = fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
             if mode & 0o077 != 0 {
-                tracing::warn!(path = %path.display(), "other users may read the key file: take that away with chmod 600");
+                tracing::warn!(path = %path.display(), "other users can read the key file: restrict it with chmod 600");
             }
         }
         #[cfg(not(unix))]

@@ -44,7 +44,7 @@ fn dual_stack_socket(address: SocketAddr, socket_type: Type) -> io::Result<Socke
     if address.is_ipv6()
         && let Err(error) = socket.set_only_v6(false)
     {
-        tracing::debug!(%address, %error, "this socket can't be used for IPv4");
+        tracing::debug!(%address, %error, "cannot enable IPv4 on this IPv6 socket");
     }
     Ok(socket)
 }

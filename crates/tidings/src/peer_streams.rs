@@ -119,7 +119,7 @@ impl PeerStreams {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => StreamEvent::Unsupported,
                 Err(error) => {
-                    tracing::debug!(%to, %error, "a stream could not be opened");
+                    tracing::debug!(%to, %error, "cannot open a TCP stream to another node");
                     StreamEvent::Closed(StreamEnd::Refused)
                 }
             };
@@ -208,7 +208,10 @@ impl StreamTask {
         let mut buffer = vec![0; READ_BUFFER_BYTES];
         let handshake_result = timeout(OPEN_CLOSE_TIMEOUT, self.handshake(&mut *stream, &mut buffer)).await;
         if let Err(error) = handshake_result.map_err(io::Error::from).flatten() {
-            tracing::debug!(stream = self.id.0, %error, "a stream did not begin");
+            tracing::debug!(
+                stream = self.id.0, %error,
+                "a TCP stream with another node failed during its handshake"
+            );
             self.emit_event(StreamEvent::Closed(StreamEnd::Broken)).await;
             return;
         }
@@ -231,7 +234,7 @@ impl StreamTask {
                 Ok(Some(event)) => self.emit_event(event).await,
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::debug!(stream = self.id.0, %error, "a stream ended");
+                    tracing::debug!(stream = self.id.0, %error, "a TCP stream with another node ended");
                     self.emit_event(StreamEvent::Closed(StreamEnd::Broken)).await;
                     return;
                 }

@@ -241,7 +241,7 @@ pub(crate) async fn resolve_once(
     for (seed, lookup) in lookups {
         let addresses = match lookup.await {
             Ok(Ok(addresses)) => addresses,
-            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server answers")),
+            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
             Err(error) => Err(error.into()),
         };
         results
@@ -348,7 +348,10 @@ impl ResolveSchedule {
                     .failure_logged_at
                     .is_none_or(|warned_at| now - warned_at >= RESOLVE_FAILURE_LOG_INTERVAL)
                 {
-                    tracing::warn!(%seed, %error, "the name of a seed was not found: it is looked up again later");
+                    tracing::warn!(
+                        %seed, %error,
+                        "cannot resolve a seed's hostname; the lookup will be retried"
+                    );
                     self.failure_logged_at = Some(now);
                 }
             }
@@ -423,10 +426,14 @@ pub(crate) async fn default_listen_address(
             return (ip, DEFAULT_PORT).into();
         }
         if !has_warned && started_at.elapsed() >= FIRST_SEED_RESOLVE_TIMEOUT {
-            let wait_reason =
-                if has_no_route { "a network that leads to the seeds" } else { "the name of a seed" };
+            let wait_reason = if has_no_route {
+                "there is no network route to the seeds"
+            } else {
+                "no seed's hostname has resolved"
+            };
             tracing::warn!(
-                "waiting for {wait_reason}, to find the address at which others reach this node; `listen` can set it"
+                "cannot choose a gossip address yet, because {wait_reason}; the node keeps trying, or you \
+                 can set the address with `listen`"
             );
             has_warned = true;
         }

@@ -28,7 +28,7 @@ impl PacketLossSimulator {
     pub(crate) fn new(loss_rate: f64, rng_seed: u64) -> Result<Self, ConfigError> {
         if !(0.0..=MAX_LOSS_RATE).contains(&loss_rate) {
             return Err(ConfigError::Range {
-                what: "the share of datagrams to lose",
+                what: "the fraction of datagrams to drop",
                 given: loss_rate.to_string(),
                 least: "0".to_owned(),
                 most: MAX_LOSS_RATE.to_string(),
@@ -72,7 +72,7 @@ mod tests {
         }
         assert_eq!(
             PacketLossSimulator::new(2.0, 7).unwrap_err().to_string(),
-            "the share of datagrams to lose is 2: it must be from 0 to 0.9"
+            "the fraction of datagrams to drop is 2, but must be between 0 and 0.9"
         );
     }
 }

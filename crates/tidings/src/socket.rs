@@ -143,8 +143,12 @@ impl DatagramSocket {
         match self {
             Self::Udp(socket) => socket.send_to(bytes, to).await.map(drop),
             Self::Custom(transport, _) => {
-                let timeout_error =
-                    |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the transport takes too long"));
+                let timeout_error = |_| {
+                    Err(io::Error::new(
+                        io::ErrorKind::TimedOut,
+                        "the custom transport timed out while sending",
+                    ))
+                };
                 timeout(TRANSPORT_SEND_TIMEOUT, transport.send(bytes, to)).await.unwrap_or_else(timeout_error)
             }
         }

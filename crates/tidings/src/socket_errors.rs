@@ -53,7 +53,10 @@ impl SocketErrors {
         });
         if is_new || now - record.logged_at >= LOG_INTERVAL {
             record.logged_at = now;
-            tracing::warn!(%to, %error, "this machine refuses network traffic; `tidings status` shows further errors");
+            tracing::warn!(
+                %to, %error,
+                "a network operation failed on this machine; run `tidings status` to see any further errors"
+            );
         }
         record.destination = to;
         record.datagram_bytes = datagram_bytes;
@@ -70,14 +73,18 @@ impl SocketErrors {
             let SocketErrorRecord { destination: to, datagram_bytes, kind, .. } = record;
             if *kind == io::ErrorKind::InvalidInput && own_address.ip().is_loopback() {
                 return format!(
-                    "this node listens on {own_address}, which other machines can't reach, and {to} is on one: listen on an address that they \
-                     can reach"
+                    "cannot send to {to} on another machine, because this node listens on the loopback \
+                     address {own_address}: listen on an address that other machines can reach"
                 );
             }
-            let likely_cause =
-                if *kind == io::ErrorKind::PermissionDenied { "its firewall" } else { "its network" };
+            let likely_cause = if *kind == io::ErrorKind::PermissionDenied {
+                "firewall rules"
+            } else {
+                "network configuration"
+            };
             format!(
-                "this machine does not send {datagram_bytes} bytes to {to} ({error}): look at {likely_cause}"
+                "cannot send a datagram of {datagram_bytes} bytes to {to} ({error}): check this machine's \
+                 {likely_cause}"
             )
         };
         self.recent_errors().map(format_warning).collect()
@@ -87,7 +94,11 @@ impl SocketErrors {
     /// "send to".
     pub(crate) fn transport_error_warnings(&self, operation: &str) -> Vec<String> {
         let format_warning = |(error, record): (&String, &SocketErrorRecord)| {
-            format!("the transport does not {operation} {} ({error}): mend it", record.destination)
+            format!(
+                "the custom transport cannot {operation} {} ({error}): check the transport's implementation \
+                 and connection",
+                record.destination
+            )
         };
         self.recent_errors().map(format_warning).collect()
     }
@@ -95,7 +106,10 @@ impl SocketErrors {
     /// Returns a warning for each recent error from accepting streams.
     pub(crate) fn accept_error_warnings(&self) -> Vec<String> {
         let format_warning = |(error, _): (&String, &SocketErrorRecord)| {
-            format!("this machine accepts no more streams ({error}): allow the process more open files")
+            format!(
+                "cannot accept TCP connections on the gossip port ({error}): raise this process's limit on \
+                 open files"
+            )
         };
         self.recent_errors().map(format_warning).collect()
     }

@@ -33,8 +33,8 @@ const SILENT_AFTER_INTERVALS: u32 = 3;
 const MAX_LISTED_NAMES: usize = 5;
 
 /// The warning for a node that gets no response from any other node.
-pub(crate) const ISOLATION_WARNING: &str =
-    "no other node answers: check this machine's network, and that UDP gets through both ways";
+pub(crate) const ISOLATION_WARNING: &str = "no other node is responding: check this machine's network, and \
+     that the gossip port is open for UDP in both directions";
 
 /// Read-only access to the core and the driver's statistics at one instant, as passed to `Command::Inspect`
 /// closures.
@@ -134,7 +134,7 @@ impl DriverStats {
             .last_rejected_senders
             .get(reason)
             .filter(|(_, rejected_at)| rejected_at.elapsed() < WARNING_WINDOW);
-        last_sender.map(|(from, _)| format!(", the last one from {from}")).unwrap_or_default()
+        last_sender.map(|(from, _)| format!(" (most recently from {from})")).unwrap_or_default()
     }
 
     /// Samples the dropped-message counters, and logs when this node starts or stops rejecting another node's
@@ -259,33 +259,39 @@ impl DriverStateView<'_> {
         warnings.extend(self.blocked_streams_warning(blocked_streams));
         if let Some(limit) = self.core.write_limit().filter(|_| self.core.is_throttling_writes()) {
             warnings.push(format!(
-                "the cluster receives more updates than it can process: this node may write only {limit} bytes per interval for \
-                 now; write less, or raise `datagram` and `rumor_bytes`"
+                "the cluster is producing more updates than gossip can spread, so this node's writes are \
+                 limited to {limit} bytes per gossip interval for now: write less, or raise the `datagram` \
+                 and `rumor_bytes` settings"
             ));
         }
         for path in &self.stats.quarantined_files {
             warnings.push(format!(
-                "a damaged file was set aside as {}, and the keys in it are lost: check the disk, and write them again",
+                "a damaged file in the data directory was moved to {}, and the keys saved in that file are \
+                 lost: check the disk, then write the keys again",
                 path.display()
             ));
         }
         if let Some(error) = &self.stats.keyring_save_error {
             warnings.push(format!(
-                "the key file can't be written ({error}): write the present keys into it, or the node has the former ones after a restart"
+                "cannot write the key file ({error}): save the current encryption keys in that file, or \
+                 this node will revert to its previous encryption keys when it restarts"
             ));
         }
         if let Some(hung_since) = self.stats.disk_hung_since {
             warnings.push(format!(
-                "the disk has not answered for {} s, and writes wait for it: check the disk and its file system",
+                "the disk has not responded for {} s, so writes are blocked: check the disk and file system \
+                 of the data directory",
                 hung_since.elapsed().as_secs()
             ));
         } else if let Some(error) = &self.stats.state_save_error {
             warnings.push(format!(
-                "the state cannot be saved ({error}), and writes are refused: check the disk and its free space"
+                "cannot save this node's state to the data directory ({error}), so writes are refused: \
+                 check the disk and its free space"
             ));
         } else if let Some(error) = &self.stats.peers_save_error {
             warnings.push(format!(
-                "the addresses of others cannot be saved ({error}): check the disk and its free space"
+                "cannot save the addresses of the other nodes to the data directory ({error}): check the \
+                 disk and its free space"
             ));
         }
         warnings.extend(self.stats.custom_warnings.values().flatten().cloned());
@@ -300,8 +306,8 @@ impl DriverStateView<'_> {
             return None;
         }
         Some(format!(
-            "the last {rounds} gossip rounds of this node began late: check whether its machine is overloaded, throttled or \
-             short of memory"
+            "this node's last {rounds} gossip rounds started late: check whether this machine is \
+             overloaded, throttled or short of memory"
         ))
     }
 
@@ -322,15 +328,18 @@ impl DriverStateView<'_> {
         } else {
             format!("{names} and {}", format_count_of_others(unlisted.len()))
         };
-        let (verb, subject_runs, object_pronoun) =
-            if silent_count == 1 { ("does", "it runs", "it") } else { ("do", "they run", "them") };
+        let (verb, subject_runs, object_pronoun) = if silent_count == 1 {
+            ("is", "it is running", "it")
+        } else {
+            ("are", "they are running", "them")
+        };
         // If some other node still responds, this machine's own network works.
         let network = if silent_count + 1 < live_count {
             format!("the network to {object_pronoun}")
         } else {
             "this machine's network".to_owned()
         };
-        Some(format!("{names} {verb} not answer: check whether {subject_runs}, and {network}"))
+        Some(format!("{names} {verb} not responding: check that {subject_runs}, and check {network}"))
     }
 
     /// Returns a warning about members from before this node's restart that are unknown now, for example
@@ -350,15 +359,15 @@ impl DriverStateView<'_> {
             self.stats.missing_previous_members.iter().filter(is_missing).map(ToString::to_string).collect();
         (!missing.is_empty()).then(|| {
             format!(
-                "{} {} there before this node started, and {} not there now: see whether {}",
+                "{} {} in the cluster before this node restarted, but {} now missing: check that {}",
                 missing.join(", "),
                 if missing.len() == 1 { "was" } else { "were" },
                 if missing.len() == 1 { "is" } else { "are" },
                 // If this node knows no other node, it is most likely the one that is cut off.
                 if known_names.len() > 1 {
-                    "it runs, or remove it if it is gone for good"
+                    "each missing node is running, or remove the nodes that were shut down permanently"
                 } else {
-                    "this machine reaches the others"
+                    "this machine can reach the other nodes"
                 }
             )
         })
@@ -370,16 +379,18 @@ impl DriverStateView<'_> {
         let mut warnings = Vec::new();
         if let [first_node, rest @ ..] = unresponsive.one_way.as_slice() {
             let (others_suffix, verb_phrase) = match rest.len() {
-                0 => (String::new(), "runs, but does"),
-                count => (format!(" and {}", format_count_of_others(count)), "run, but do"),
+                0 => (String::new(), "is running, but does"),
+                count => (format!(" and {}", format_count_of_others(count)), "are running, but do"),
             };
             warnings.push(format!(
-                "{first_node}{others_suffix} {verb_phrase} not answer this node: let UDP through both ways between the machines"
+                "{first_node}{others_suffix} {verb_phrase} not respond to this node: allow UDP traffic on \
+                 the gossip port in both directions between the machines"
             ));
         }
         if let [(first_node, max_bytes), ..] = self.core.reduced_path_mtus(self.now.moment).as_slice() {
             warnings.push(format!(
-                "datagrams of more than {max_bytes} bytes do not get to {first_node}: set `datagram` to what all networks on the way carry"
+                "datagrams larger than {max_bytes} bytes do not reach {first_node}: lower the `datagram` \
+                 setting to fit the smallest MTU on the network path"
             ));
         }
         warnings
@@ -412,21 +423,26 @@ impl DriverStateView<'_> {
         let has_peer_key =
             peer_key.is_some_and(|key| self.stats.key_fingerprints.iter().any(|own_key| own_key == key));
         if recent_count("encrypted") > 0 {
-            let key_suffix = peer_key.map(|key| format!(" (key: {key})")).unwrap_or_default();
+            let key_suffix = peer_key
+                .map(|key| format!(" (fingerprint of their encryption key: {key})"))
+                .unwrap_or_default();
             return Some(format!(
-                "the other nodes encrypt what they send, and this node has no key: give it their key file{key_suffix}"
+                "the other nodes encrypt their traffic, but this node has no encryption key: start this \
+                 node with a copy of their key file{key_suffix}"
             ));
         }
         if !has_peer_key && (peer_key.is_some() || recent_count("key") > 0) {
             let peer_key = peer_key.unwrap_or("unknown");
             return Some(format!(
-                "other nodes use a key that this node does not have ({peer_key}; here: {own_keys}): give all nodes the same key file"
+                "other nodes use an encryption key that this node does not have (their fingerprint: \
+                 {peer_key}; this node's: {own_keys}): give all nodes the same key file"
             ));
         }
         (recent_count("plain") > 0).then(|| {
             let sender_suffix = self.stats.format_last_rejected_sender("plain");
             format!(
-                "datagrams without encryption were refused{sender_suffix}: if that node is of this cluster, give it the key file"
+                "rejected unencrypted datagrams{sender_suffix}: if the sender belongs to this cluster, \
+                 start the sender with the cluster's key file"
             )
         })
     }
@@ -449,34 +465,38 @@ impl DriverStateView<'_> {
         };
         warn_if_dropped("cluster", &|count, sender_suffix| {
             format!(
-                "{count} datagrams of another cluster were refused{sender_suffix}: if they were meant for this one, give all nodes \
-                 the cluster name {cluster:?}"
+                "rejected {count} datagrams with a different cluster name{sender_suffix}: if the sender \
+                 belongs to this cluster, set its cluster name to {cluster:?}"
             )
         });
         warn_if_dropped("version", &|count, sender_suffix| {
             format!(
-                "{count} datagrams of another protocol version were refused{sender_suffix}: run the same release on all nodes"
+                "rejected {count} datagrams with an unsupported protocol version{sender_suffix}: run the \
+                 same release on all nodes"
             )
         });
         warn_if_dropped("unbelievable", &|count, sender_suffix| {
             format!(
-                "{count} datagrams had impossible times{sender_suffix}: check the clocks of this and the other machines"
+                "rejected {count} datagrams with implausible timestamps{sender_suffix}: check the clocks of \
+                 this machine and of the sender"
             )
         });
         warn_if_dropped("flood", &|count, sender_suffix| {
             format!(
-                "{count} datagrams were dropped, since their source sends too many{sender_suffix}: check that node"
+                "dropped {count} datagrams{sender_suffix}, because the sender exceeded its rate limit: \
+                 check why the sender is sending so many"
             )
         });
         if self.core.has_seen_duplicate_name() && recent_count("own_name") > 0 {
             warnings.push(format!(
-                "another process uses the name {}: give each node a name of its own",
+                "another process is using the node name {}: give each node a unique name",
                 self.core.name()
             ));
         }
         if self.core.is_generation_refused() {
             warnings.push(
-                "another node refuses this one, since its clock is more than a day ahead: set this machine's clock"
+                "another node rejects this node, because this machine's clock is more than a day ahead: \
+                 correct this machine's clock"
                     .into(),
             );
         }

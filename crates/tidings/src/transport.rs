@@ -224,7 +224,10 @@ impl SingleUseTransport {
     pub(crate) fn take(&self) -> io::Result<Arc<dyn DynTransport>> {
         let transport = self.transport.lock().unwrap_or_else(PoisonError::into_inner).take();
         transport.ok_or_else(|| {
-            io::Error::new(io::ErrorKind::ResourceBusy, "this transport was given to another node")
+            io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "this transport has already been used by another node",
+            )
         })
     }
 }

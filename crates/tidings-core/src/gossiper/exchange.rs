@@ -327,7 +327,7 @@ impl Gossiper {
         let pending_exchange = self.pending_exchanges.remove(received.exchange_id);
         assert!(
             !planted!(PanicsOnUnsolicitedAck) || pending_exchange.is_some(),
-            "an answer to nothing that was asked"
+            "a response that matches no pending request"
         );
         let exchange = pending_exchange.ok_or(RejectedMessageError::Unsolicited)?;
         ack.lines.extend(digest::resolve_missing_fingerprints(&self.cluster, exchange.summary, ack));

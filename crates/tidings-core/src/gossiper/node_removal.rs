@@ -41,19 +41,19 @@ pub struct RemovedNode {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
     /// No node with this name is known.
-    #[error("no node named {node} is known here")]
+    #[error("this node knows of no node named {node}")]
     Unknown {
         /// The name that was passed to `remove`.
         node: NodeName,
     },
     /// The name is this node's own. Use [`Gossiper::leave`] instead.
-    #[error("{node} is the node that was asked: to take it out of the cluster, let it leave")]
+    #[error("cannot remove {node}: a node cannot remove itself from the cluster")]
     Myself {
         /// The name that was passed to `remove`.
         node: NodeName,
     },
     /// The node is live, so it would refute its removal.
-    #[error("{node} is live, and would be back at once: stop it, or let it leave")]
+    #[error("cannot remove {node}: it is live, so it would rejoin immediately")]
     Live {
         /// The name that was passed to `remove`.
         node: NodeName,

@@ -233,19 +233,19 @@ fn decode_views_payload(reader: &mut Reader<'_>) -> Result<QueryPayload, WireErr
     if reader.is_empty() {
         Ok(QueryPayload::ClusterViews(ClusterViewBaseline { digest_entries }))
     } else {
-        Err(WireError::Malformed("a question with a rest"))
+        Err(WireError::Malformed("trailing bytes after a query"))
     }
 }
 
 fn decode_topic_payload(reader: &mut Reader<'_>) -> Result<QueryPayload, WireError> {
     let name = std::str::from_utf8(reader.read_length_prefixed()?)
-        .map_err(|_| WireError::Malformed("a text that is not UTF-8"))?;
-    let topic = Topic::new(name).map_err(|_| WireError::Malformed("a topic out of bounds"))?;
+        .map_err(|_| WireError::Malformed("text that is not UTF-8"))?;
+    let topic = Topic::new(name).map_err(|_| WireError::Malformed("an invalid topic name"))?;
     let value = Value::from(reader.read_length_prefixed()?);
     if reader.is_empty() {
         Ok(QueryPayload::Topic(topic, value))
     } else {
-        Err(WireError::Malformed("a question with a rest"))
+        Err(WireError::Malformed("trailing bytes after a query"))
     }
 }
 

@@ -34,13 +34,13 @@ pub struct Topic(Key);
 #[non_exhaustive]
 pub enum TopicError {
     /// The name is empty.
-    #[error("the topic is empty: give it 1 to 128 bytes")]
+    #[error("the topic name is empty: use a name of 1 to 128 bytes")]
     Empty,
     /// The name is longer than [`Topic::MAX_LEN`].
-    #[error("the topic has {0} bytes: the limit is 128")]
+    #[error("the topic name is {0} bytes long, but the limit is 128")]
     TooLong(usize),
     /// The name contains this control character.
-    #[error("the topic has the control character {0:?}: leave it out")]
+    #[error("the topic name contains the control character {0:?}, which is not allowed")]
     Control(char),
 }
 
@@ -165,7 +165,7 @@ impl PublisherSummary {
 #[non_exhaustive]
 pub enum PublishError {
     /// The payload is longer than the configured limit.
-    #[error("the message has {len} bytes: the limit is {most}")]
+    #[error("the message is {len} bytes long, but the limit is {most}")]
     TooLong {
         /// The payload's length, in bytes.
         len: usize,
@@ -173,7 +173,7 @@ pub enum PublishError {
         most: usize,
     },
     /// The node's space for publications is full, and none is old enough to be dropped.
-    #[error("this node publishes more than it may keep: there is room again in {} ms", wait.as_millis())]
+    #[error("this node's storage for topic messages is full: space becomes free in {} ms", wait.as_millis())]
     Full {
         /// The time until the oldest publication can be dropped.
         wait: Duration,
@@ -225,7 +225,7 @@ impl PublicationEntry {
     /// Decodes a publication up to its payload, which is left empty and comes next in `reader`.
     fn decode_header(reader: &mut Reader<'_>) -> Result<Self, WireError> {
         let topic = Topic::new(decode_utf8(reader.read_length_prefixed()?)?)
-            .map_err(|_| WireError::Malformed("a topic out of bounds"))?;
+            .map_err(|_| WireError::Malformed("an invalid topic name"))?;
         let first_seq = reader.read_varint()?;
         let seq = checked_sequence_number(first_seq, reader.read_varint()?)?;
         let ttl = Duration::from_millis(reader.read_varint()?);
@@ -326,5 +326,5 @@ fn checked_sequence_number(first: u64, offset: u64) -> Result<u64, WireError> {
 }
 
 fn decode_utf8(bytes: &[u8]) -> Result<&str, WireError> {
-    std::str::from_utf8(bytes).map_err(|_| WireError::Malformed("a text that is not UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| WireError::Malformed("text that is not UTF-8"))
 }

@@ -76,15 +76,23 @@ impl fmt::Display for RequestOutcome {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied((_, version)) => {
-                write!(formatter, "the owner made the change, as version {version}")
+                write!(formatter, "the node that owns the key applied the change as version {version}")
             }
-            Self::NotAllowed => formatter.write_str("the owner takes no requests for this key"),
-            Self::Absent => formatter.write_str("the owner has no such key to delete"),
-            Self::Refused(reason) => write!(formatter, "the owner refused: {reason}"),
+            Self::NotAllowed => {
+                formatter.write_str("the node that owns the key does not allow change requests for that key")
+            }
+            Self::Absent => {
+                formatter.write_str("the key cannot be deleted, because it does not exist on that node")
+            }
+            Self::Refused(reason) => {
+                write!(formatter, "the node that owns the key refused the change request: {reason}")
+            }
             Self::Conflict(Some((_, version))) => {
-                write!(formatter, "the key shows another write, version {version}")
+                write!(formatter, "the key is at version {version}, which is not the expected version")
             }
-            Self::Conflict(None) => formatter.write_str("the key shows no write"),
+            Self::Conflict(None) => {
+                formatter.write_str("the key does not exist, so it is not at the expected version")
+            }
         }
     }
 }
@@ -117,13 +125,16 @@ pub struct IncomingRequest {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The owner is unknown, or is this node itself.
-    #[error("no other node {owner} is known")]
+    #[error("cannot send the change request: no other node is named {owner}")]
     UnknownOwner {
         /// The name that was given as the owner.
         owner: NodeName,
     },
     /// This node already has the maximum number of requests in progress.
-    #[error("this node waits for the answers to {MAX_PENDING_REQUESTS} requests: that is the limit")]
+    #[error(
+        "this node already has {MAX_PENDING_REQUESTS} change requests waiting for a reply, which is the \
+         limit"
+    )]
     TooMany,
     /// The request could not be written to this node's state.
     #[error(transparent)]

@@ -188,7 +188,7 @@ impl FromStr for Mode {
 
 /// The error returned when a string is not the name of a [`Mode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("give push, pull or push-pull")]
+#[error("expected push, pull or push-pull")]
 pub struct ParseModeError;
 
 /// The rule that decides when a gossip round includes an extra exchange with a seed.
@@ -207,12 +207,12 @@ pub enum SeedRule {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ConfigError {
     /// The cluster name is empty, is longer than 64 bytes, or contains control characters.
-    #[error("the cluster name {0:?} is not 1 to 64 bytes of text without control characters")]
+    #[error("invalid cluster name {0:?}: use 1 to 64 bytes of text without control characters")]
     Cluster(String),
     /// A setting is outside its allowed range.
-    #[error("{what} is {given}: it must be from {least} to {most}")]
+    #[error("{what} is {given}, but must be between {least} and {most}")]
     Range {
-        /// A description of the setting, for example "the interval".
+        /// A description of the setting, for example "the gossip interval".
         what: &'static str,
         /// The rejected value, as text.
         given: String,
@@ -331,46 +331,58 @@ impl Config {
         if cluster.is_empty() || cluster.len() > 64 || cluster.chars().any(char::is_control) {
             return Err(ConfigError::Cluster(cluster.clone()));
         }
-        check_in_range("the interval", &self.interval, &Self::INTERVAL_RANGE)?;
-        check_in_range("the time that news is held", &self.hold, &Self::HOLD_RANGE)?;
-        check_in_range("the grace of tombstones", &self.grace, &Self::GRACE_RANGE)?;
+        check_in_range("the gossip interval", &self.interval, &Self::INTERVAL_RANGE)?;
+        check_in_range("the delay for batching writes (`hold`)", &self.hold, &Self::HOLD_RANGE)?;
         check_in_range(
-            "the time after which a node is forgotten",
+            "the time for which deleted keys are remembered (`grace`)",
+            &self.grace,
+            &Self::GRACE_RANGE,
+        )?;
+        check_in_range(
+            "the time after which an unreachable or departed node is forgotten (`forget_after`)",
             &self.forget_after,
             &Self::FORGET_AFTER_RANGE,
         )?;
         if !self.mongering.is_valid() {
-            let minimum_text = "one partner, one to stop".to_owned();
-            let maximum_text = "32 of them, a hundred to stop".to_owned();
+            let minimum_text = "1 (for both the number of target nodes and the stop parameter K)".to_owned();
+            let maximum_text = "32 target nodes, with K at most 100".to_owned();
             return Err(ConfigError::Range {
-                what: "the mongering",
+                what: "the rumor strategy",
                 given: self.mongering.to_string(),
                 least: minimum_text,
                 most: maximum_text,
             });
         }
-        check_in_range("the fan-out", &self.fanout, &Self::FANOUT_RANGE)?;
+        check_in_range("the gossip fanout", &self.fanout, &Self::FANOUT_RANGE)?;
         check_in_range("the datagram size", &self.datagram, &Self::DATAGRAM_SIZE_RANGE)?;
-        check_in_range("the number of heads", &self.heads, &(1..=16))?;
-        check_in_range("the longest value", &self.max_value, &(1..=Value::MAX_LEN))?;
-        check_in_range("the number of keys", &self.max_keys, &Self::MAX_KEYS_RANGE)?;
-        check_in_range("the bytes of an owner", &self.max_bytes, &Self::MAX_BYTES_RANGE)?;
-        check_in_range("the retention of what is published", &self.retention, &Self::RETENTION_RANGE)?;
-        check_in_range("the number of nodes", &self.max_nodes, &(2..=1 << 24))?;
-        check_in_range("the patience", &self.patience, &Self::PATIENCE_RANGE)?;
+        check_in_range("the number of heartbeats relayed per message (`heads`)", &self.heads, &(1..=16))?;
+        check_in_range("the maximum size of a value in bytes", &self.max_value, &(1..=Value::MAX_LEN))?;
+        check_in_range("the maximum number of keys per node", &self.max_keys, &Self::MAX_KEYS_RANGE)?;
         check_in_range(
-            "the datagrams of rumors in a second",
+            "the maximum size of a node's keys and values in bytes",
+            &self.max_bytes,
+            &Self::MAX_BYTES_RANGE,
+        )?;
+        check_in_range("the retention time of topic messages", &self.retention, &Self::RETENTION_RANGE)?;
+        check_in_range("the maximum number of nodes", &self.max_nodes, &(2..=1 << 24))?;
+        check_in_range(
+            "the number of intervals of failed probes before a node is marked unreachable (`patience`)",
+            &self.patience,
+            &Self::PATIENCE_RANGE,
+        )?;
+        check_in_range(
+            "the limit on rumor datagrams per second",
             &self.rumor_datagrams,
             &Self::RUMOR_DATAGRAMS_RANGE,
         )?;
-        check_in_range("the bytes of rumors in a second", &self.rumor_bytes, &Self::RUMOR_BYTES_RANGE)?;
+        check_in_range("the limit on rumor bytes per second", &self.rumor_bytes, &Self::RUMOR_BYTES_RANGE)?;
         check_in_range(
-            "the datagrams of topics in a second",
+            "the limit on topic datagrams per second",
             &self.topic_datagrams,
             &Self::RUMOR_DATAGRAMS_RANGE,
         )?;
-        check_in_range("the bytes of topics in a second", &self.topic_rate, &Self::RUMOR_BYTES_RANGE)?;
-        check_in_range("the threshold", &self.threshold, &(1.0..=100.0))
+        check_in_range("the limit on topic bytes per second", &self.topic_rate, &Self::RUMOR_BYTES_RANGE)?;
+        check_in_range("the failure detector's phi threshold", &self.threshold, &(1.0..=100.0))
     }
 }
 
@@ -406,10 +418,13 @@ mod tests {
         let config = Config { interval: Duration::from_millis(1), ..Config::new("test") };
         assert_eq!(
             config.check().unwrap_err().to_string(),
-            "the interval is 1ms: it must be from 10ms to 3600s"
+            "the gossip interval is 1ms, but must be between 10ms and 3600s"
         );
         let config = Config { fanout: 0, ..Config::new("test") };
-        assert_eq!(config.check().unwrap_err().to_string(), "the fan-out is 0: it must be from 1 to 32");
+        assert_eq!(
+            config.check().unwrap_err().to_string(),
+            "the gossip fanout is 0, but must be between 1 and 32"
+        );
         assert!(Config::new("a\nb").check().is_err());
     }
 }

@@ -24,13 +24,13 @@ pub struct Key(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The key is empty.
-    #[error("the key is empty: give it 1 to 256 bytes")]
+    #[error("the key is empty: use a key of 1 to 256 bytes")]
     Empty,
     /// The key is longer than [`Key::MAX_LEN`].
-    #[error("the key has {0} bytes: the limit is 256")]
+    #[error("the key is {0} bytes long, but the limit is 256")]
     TooLong(usize),
     /// The key contains this control character.
-    #[error("the key has the control character {0:?}: leave it out")]
+    #[error("the key contains the control character {0:?}, which is not allowed")]
     Control(char),
 }
 
@@ -274,6 +274,8 @@ pub struct Lifetime {
 /// The error returned when a write is rejected. A rejected write changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
+    // An owner that refuses a change request gossips the text of the error. Keep the texts of `Reserved`,
+    // `Repeated`, `ValueTooLong`, `TooManyKeys` and `TooManyBytes` as they are.
     /// The key is not valid.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -284,7 +286,7 @@ pub enum WriteError {
         key: Key,
     },
     /// The write contains no keys.
-    #[error("there is nothing to write")]
+    #[error("the write contains no keys")]
     Empty,
     /// The write contains the same key twice.
     #[error("the key {key} is given twice in one write")]
@@ -315,19 +317,19 @@ pub enum WriteError {
         most: usize,
     },
     /// The time to live is shorter than [`Lifetime::MIN_TTL`] or longer than [`Lifetime::MAX_TTL`].
-    #[error("a time to live of {ttl:?} is none: it must be from 1 ms to ten years")]
+    #[error("invalid time to live {ttl:?}: it must be between 1 ms and ten years")]
     Lifetime {
         /// The rejected time to live.
         ttl: Duration,
     },
     /// The key to delete does not exist.
-    #[error("there is no key {key} to delete")]
+    #[error("cannot delete the key {key}: it does not exist on this node")]
     Absent {
         /// The key that does not exist.
         key: Key,
     },
     /// A conditional write failed, because the key's current revision is not the expected one.
-    #[error("the key {key} shows {}, and not the write that was expected", format_revision(*current))]
+    #[error("the conditional write failed: the key {key} {}, which does not match the expected version", format_revision(*current))]
     Conflict {
         /// The key whose revision did not match.
         key: Key,
@@ -337,23 +339,27 @@ pub enum WriteError {
     /// The write would raise this node's version above the highest version that other nodes accept as
     /// plausible.
     #[error(
-        "this node has written more than 10,000 times a second since 2025: nobody would believe another version"
+        "cannot write: this node's version counter is too far ahead of its clock (more than 10,000 writes \
+         per second since 2025), so other nodes would reject the update"
     )]
     TooManyWrites,
     /// Flow control is throttling this node, because the cluster produces more updates than gossip can
     /// spread. Retry after `wait`.
-    #[error("the cluster takes in less than is written: this node may write again in {} ms", wait.as_millis())]
+    #[error("writes are throttled, because the cluster is producing more updates than gossip can spread: \
+             this node can write again in {} ms", wait.as_millis())]
     Busy {
         /// The estimated time until this node may write again.
         wait: Duration,
     },
     /// The node is leaving the cluster, and accepts no more writes.
-    #[error("the node is leaving: it takes no more writes")]
+    #[error("the node is leaving the cluster and no longer accepts writes")]
     Leaving,
 }
 
 fn format_revision(current: Option<Revision>) -> String {
-    current.map_or("nothing".to_owned(), |(generation, version)| format!("version {generation}:{version}"))
+    current.map_or("has no value".to_owned(), |(generation, version)| {
+        format!("is at version {generation}:{version}")
+    })
 }
 
 impl Lifetime {

@@ -21,13 +21,13 @@ pub struct NodeName(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The name is empty.
-    #[error("the name is empty: use 1 to 64 of A-Z a-z 0-9 . _ -")]
+    #[error("the node name is empty: use 1 to 64 characters from A-Z a-z 0-9 . _ -")]
     Empty,
     /// The name is longer than [`NodeName::MAX_LEN`].
-    #[error("the name has {0} bytes: use 1 to 64 of A-Z a-z 0-9 . _ -")]
+    #[error("the node name is {0} bytes long: use 1 to 64 characters from A-Z a-z 0-9 . _ -")]
     TooLong(usize),
     /// The name contains this character, which is not allowed.
-    #[error("the name has the character {0:?}: use 1 to 64 of A-Z a-z 0-9 . _ -")]
+    #[error("the node name contains {0:?}: use 1 to 64 characters from A-Z a-z 0-9 . _ -")]
     Character(char),
 }
 

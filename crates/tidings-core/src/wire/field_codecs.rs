@@ -87,7 +87,7 @@ pub(super) fn read_heartbeats(reader: &mut Reader<'_>) -> Result<Vec<HeartbeatEn
     }
     // The generations are still offsets from the lowest one, so at least one of them must be zero.
     if heartbeats.iter().all(|entry| entry.generation > Generation(0)) {
-        return Err(WireError::Malformed("a lowest generation that is none"));
+        return Err(WireError::Malformed("an invalid lowest generation"));
     }
     for entry in &mut heartbeats {
         let generation = min_generation.checked_add(entry.generation.0);
@@ -117,7 +117,7 @@ pub(super) fn read_short_heartbeats(reader: &mut Reader<'_>) -> Result<ShortHear
         Ok(ShortHeartbeat { round: reader.read_u16()?, age: CompactDuration(reader.read_u8()?) })
     })?;
     if beats.is_empty() {
-        Err(WireError::Malformed("a run of no beats"))
+        Err(WireError::Malformed("an empty run of heartbeats"))
     } else {
         Ok(ShortHeartbeats { first: first_index, beats })
     }
@@ -172,7 +172,7 @@ fn read_evidence_item(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
 pub(super) fn read_single_evidence(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
     match <[Evidence; 1]>::try_from(read_evidence_list(reader)?) {
         Ok([evidence]) => Ok(evidence),
-        Err(_) => Err(WireError::Malformed("evidence against none, or several")),
+        Err(_) => Err(WireError::Malformed("a failure report that is not about exactly one node")),
     }
 }
 
@@ -215,7 +215,7 @@ pub(super) fn write_optional_quota(out: &mut Writer, quotas: &[WriteQuota]) {
 pub(super) fn read_quota(reader: &mut Reader<'_>) -> Result<WriteQuota, WireError> {
     let quota = WriteQuota { limit: read_varint_u32(reader)?, wants: read_varint_u32(reader)? };
     let is_in_range = quota.limit <= WriteQuota::MAX_RATE && quota.wants <= WriteQuota::MAX_RATE;
-    if is_in_range { Ok(quota) } else { Err(WireError::Malformed("a share above the most")) }
+    if is_in_range { Ok(quota) } else { Err(WireError::Malformed("a flow control share above the maximum")) }
 }
 
 fn write_digest_entry(out: &mut Writer, digest_entry: &DigestEntry) {
@@ -234,7 +234,7 @@ fn read_digest_entry(reader: &mut Reader<'_>) -> Result<DigestEntry, WireError> 
     let has_version_without_generation =
         digest_entry.known_revision().is_none() && digest_entry.max > Version(0);
     if has_version_without_generation {
-        Err(WireError::Malformed("a version of an unknown owner"))
+        Err(WireError::Malformed("a version for an unknown node"))
     } else {
         Ok(digest_entry)
     }
@@ -272,7 +272,7 @@ pub(super) fn read_digest_fingerprints(reader: &mut Reader<'_>) -> Result<Digest
     let is_whole = match reader.read_u8()? {
         0 => false,
         1 => true,
-        _ => return Err(WireError::Malformed("marks that are neither whole nor cut")),
+        _ => return Err(WireError::Malformed("an invalid completeness flag on its fingerprints")),
     };
     Ok(DigestFingerprints { is_whole, marks: read_fingerprint_list(reader)? })
 }
@@ -301,7 +301,7 @@ pub(super) fn read_unreachable_sums(reader: &mut Reader<'_>) -> Result<Vec<u32>,
     if count.is_power_of_two() && count <= MAX_UNREACHABLE_SUMS {
         read_items(count, || reader.read_u32())
     } else {
-        Err(WireError::Malformed("sums in a wrong number"))
+        Err(WireError::Malformed("the wrong number of sums"))
     }
 }
 
@@ -355,7 +355,7 @@ pub(super) fn read_piece(reader: &mut Reader<'_>) -> Result<Piece, WireError> {
     let content = reader.read_length_prefixed()?.to_vec();
     let end_offset = u64::from(offset) + content.len() as u64;
     if content.is_empty() || end_offset > total.into() {
-        return Err(WireError::Malformed("a piece beyond the whole"));
+        return Err(WireError::Malformed("a fragment that extends past the end of its delta"));
     }
     Ok(Piece { line: digest_entry, total, checksum, age, offset, bytes: content })
 }
@@ -411,7 +411,7 @@ pub(super) fn read_name_holder(reader: &mut Reader<'_>) -> Result<NameHolder, Wi
         0 => Ok(NameHolder::Nobody),
         1 => reader.read_u64().map(|process_id| NameHolder::Me(ProcessId(process_id))),
         2 => read_address(reader).map(NameHolder::At),
-        _ => Err(WireError::Malformed("an unknown kind of namesake")),
+        _ => Err(WireError::Malformed("an unknown kind of name conflict reply")),
     }
 }
 
@@ -426,7 +426,7 @@ pub(super) fn read_digest_window(reader: &mut Reader<'_>) -> Result<DigestWindow
     if first_id <= last_id && are_all_in_range && is_sorted {
         Ok(window)
     } else {
-        Err(WireError::Malformed("a window out of order"))
+        Err(WireError::Malformed("a digest window that is out of order"))
     }
 }
 
@@ -458,7 +458,7 @@ pub(crate) fn encode_delta(delta: &Delta) -> Vec<u8> {
 pub(crate) fn decode_delta(bytes: &[u8]) -> Result<Delta, WireError> {
     let mut reader = Reader::new(bytes);
     let delta = read_delta(&mut reader, None)?;
-    if reader.is_empty() { Ok(delta) } else { Err(WireError::Malformed("a delta with a rest")) }
+    if reader.is_empty() { Ok(delta) } else { Err(WireError::Malformed("trailing bytes after a delta")) }
 }
 
 /// Parses only the header of an encoded delta. Returns the sender's digest entry for the owner, and the
@@ -566,7 +566,7 @@ fn read_delta(reader: &mut Reader<'_>, previous_delta: Option<&Delta>) -> Result
         entries.push((key, entry));
     }
     if has_duplicate_key(&entries) {
-        return Err(WireError::Malformed("a delta that names a key twice"));
+        return Err(WireError::Malformed("a delta that contains the same key twice"));
     }
     Ok(Delta { owner, generation, introduction, span, through, gc: gc_version, max, entries })
 }
@@ -640,7 +640,7 @@ fn read_entry_reusing_key(
     }
     let version = previous_version.0.checked_add(reader.read_varint()?).map(Version);
     let version = version.filter(|&version| version > Version(0) && version <= max_version);
-    let version = version.ok_or(WireError::Malformed("an entry above its delta"))?;
+    let version = version.ok_or(WireError::Malformed("an entry with a version above its delta's version"))?;
     let expires = if flags & ENTRY_FLAG_EXPIRES == 0 { Moment::NEVER } else { read_expiry(reader)? };
     let key_bytes = reader.read_length_prefixed()?;
     let key = match reusable_key {
@@ -660,7 +660,11 @@ fn read_entry_reusing_key(
 fn read_expiry(reader: &mut Reader<'_>) -> Result<Moment, WireError> {
     let ttl = Duration::from_millis(reader.read_varint()?);
     let is_valid = Lifetime::ttl(ttl).validate().is_ok();
-    if is_valid { Ok(Moment::default() + ttl) } else { Err(WireError::Malformed("a life out of bounds")) }
+    if is_valid {
+        Ok(Moment::default() + ttl)
+    } else {
+        Err(WireError::Malformed("a time to live that is out of range"))
+    }
 }
 
 fn parse_utf8(bytes: &[u8]) -> Result<&str, WireError> {

@@ -104,16 +104,16 @@ const MAX_KNOWN_TAG: u8 = TAG_OUTDATED_OWNERS;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The bytes are not a Tidings message: they do not start with the magic byte.
-    #[error("these bytes are no Tidings message")]
+    #[error("the data is not a Tidings message")]
     Alien,
     /// The message is encoded in this protocol version, which this release does not support.
-    #[error("protocol version {0} is not spoken here")]
+    #[error("protocol version {0} is not supported by this node")]
     Version(u8),
     /// The message belongs to a cluster with a different name.
-    #[error("this is a message of another cluster")]
+    #[error("the message belongs to a cluster with a different name")]
     Cluster,
     /// The checksum does not match, so the message was corrupted in transit.
-    #[error("the checksum does not fit: the message was damaged")]
+    #[error("the message is damaged: its checksum does not match")]
     Checksum,
     /// The message exceeds the receiver's size limit.
     #[error("the message is longer than is allowed")]
@@ -479,7 +479,7 @@ fn read_verified_message(
     sections: Reader<'_>,
 ) -> Result<Message, WireError> {
     if highest_version < version {
-        return Err(WireError::Malformed("a version that its sender does not read"));
+        return Err(WireError::Malformed("a protocol version that its own sender does not support"));
     }
     read_message(kind, SectionReader(sections))
 }
@@ -544,7 +544,7 @@ fn read_message(kind: u8, mut sections: SectionReader<'_>) -> Result<Message, Wi
             Body::Check(sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default())
         }
         KIND_CONNECTIVITY_RESPONSE => Body::Seen(read_connectivity_response(&mut sections)?),
-        _ => return Err(WireError::Malformed("an unknown kind")),
+        _ => return Err(WireError::Malformed("an unknown message type")),
     };
     unreachable_flags::read_unreachable_flags(&mut sections, &mut body)?;
     if let Body::Ack(ack) = &mut body {
@@ -609,7 +609,11 @@ impl<'a> SectionReader<'a> {
         let mut content = read_section_content(&mut lookahead)?;
         self.0 = lookahead;
         let value = read_content(&mut content)?;
-        if content.is_empty() { Ok(Some(value)) } else { Err(WireError::Malformed("a section with a rest")) }
+        if content.is_empty() {
+            Ok(Some(value))
+        } else {
+            Err(WireError::Malformed("trailing bytes after a section"))
+        }
     }
 
     /// Reads the list in the next section if that section has the given tag, and otherwise returns an empty
@@ -632,7 +636,7 @@ impl<'a> SectionReader<'a> {
         read_list: impl FnOnce(&mut Reader<'a>) -> Result<Vec<T>, WireError>,
     ) -> Result<Vec<T>, WireError> {
         let list = self.read_optional_list(tag, read_list)?;
-        if list.is_empty() { Err(WireError::Malformed("a section missing")) } else { Ok(list) }
+        if list.is_empty() { Err(WireError::Malformed("a missing section")) } else { Ok(list) }
     }
 
     fn read_required<T>(
@@ -640,7 +644,7 @@ impl<'a> SectionReader<'a> {
         tag: u8,
         read_content: impl FnOnce(&mut Reader<'a>) -> Result<T, WireError>,
     ) -> Result<T, WireError> {
-        self.read_optional(tag, read_content)?.ok_or(WireError::Malformed("a section missing"))
+        self.read_optional(tag, read_content)?.ok_or(WireError::Malformed("a missing section"))
     }
 
     /// Skips the remaining sections, which a later release may have added. Fails unless each one is complete,

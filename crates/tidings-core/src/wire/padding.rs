@@ -15,7 +15,7 @@ pub(super) fn read_padding(bytes: &mut Reader<'_>) -> Result<Padding, WireError>
     let is_all_zeros = padding.iter().all(|byte| *byte == 0);
     match u16::try_from(padding.len()) {
         Ok(len) if len > 0 && is_all_zeros => Ok(Padding(len)),
-        _ => Err(WireError::Malformed("a padding with a meaning")),
+        _ => Err(WireError::Malformed("invalid padding")),
     }
 }
 

@@ -93,29 +93,29 @@ impl fmt::Display for StreamEnd {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RejectedMessageError {
     /// The message is a response, but matches no pending request of this node.
-    #[error("it answers nothing that was asked")]
+    #[error("the message is a response that matches no pending request")]
     Unsolicited,
     /// The sender claims an implausibly high generation, heartbeat or version.
-    #[error("its sender's numbers are beyond belief")]
+    #[error("the sender's start time, heartbeat or version is implausibly high")]
     Unbelievable,
     /// This node sent the message to itself, through a seed address that leads back to this node.
-    #[error("it came from this node itself")]
+    #[error("this node sent the message to itself")]
     Echo,
     /// The sender is another process that uses this node's name.
-    #[error("its sender uses this node's own name")]
+    #[error("the sender is another process that uses this node's name")]
     OwnName,
     /// This node is not participating in the cluster: it has not started to gossip yet, or it has left.
-    #[error("this node is not in the cluster now")]
+    #[error("this node has not started to gossip yet, or has departed")]
     Absent,
     /// The message requests a large response, but its source address has not been validated.
-    #[error("its source has not shown yet that it is where it says")]
+    #[error("the message asks for a large response, but its source address has not been validated yet")]
     Unproved,
     /// The source address exceeded its rate limit for requests.
-    #[error("its source sends too much")]
+    #[error("the sender exceeded its rate limit")]
     Flood,
     /// The message may be outdated, because it may have waited in the socket buffer while this node was
     /// paused for a long time.
-    #[error("it may have waited during a long pause of this node")]
+    #[error("the message may be stale, because it may have arrived while this process was paused")]
     Stale,
 }
 

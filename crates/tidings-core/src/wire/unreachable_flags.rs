@@ -54,7 +54,7 @@ fn mark_listed_owners_unreachable(reader: &mut Reader<'_>, deltas: &mut [Delta])
         let listed_delta = remaining_deltas.find(|(position, _)| *position == listed_position);
         let introduction = listed_delta.and_then(|(_, delta)| delta.introduction.as_mut());
         let Some(introduction) = introduction else {
-            return Err(WireError::Malformed("a verdict without an introduction"));
+            return Err(WireError::Malformed("an unreachable flag for a node that it does not identify"));
         };
         introduction.is_unreachable = true;
         if reader.is_empty() {

@@ -64,7 +64,9 @@ fn lost_address_warning(setting: &str, address: SocketAddr) -> Option<String> {
     let wildcard = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
     is_lost.then(|| {
         format!(
-            "this machine no longer has the address {ip}, which `{setting}` names: set the present one, or {wildcard} for all, and restart the agent"
+            "this machine no longer has the IP address {ip} from the `{setting}` setting: change the \
+             setting to the machine's current address, or to {wildcard} for all addresses, and restart the \
+             agent"
         )
     })
 }
@@ -93,6 +95,6 @@ mod tests {
         assert_eq!(lost_address_warning("api", ([0, 0, 0, 0], 8435).into()), None);
         let warning =
             lost_address_warning("dns", ([192, 0, 2, 1], 53).into()).expect("no machine has this address");
-        assert!(warning.contains("192.0.2.1, which `dns` names"), "{warning}");
+        assert!(warning.contains("192.0.2.1 from the `dns` setting"), "{warning}");
     }
 }

@@ -63,10 +63,13 @@ async fn read_config_files(flags: AgentFlags) -> Result<(ResolvedConfig, AccessC
     };
     let (sender, receiver) = oneshot::channel();
     let spawn_result = thread::Builder::new().spawn(move || drop(sender.send(read_files())));
-    spawn_result.map_err(|error| crate::runtime::system_error("no thread can be started", &error))?;
+    spawn_result.map_err(|error| crate::runtime::system_error("cannot start a thread", &error))?;
     timeout(CONFIG_READ_TIMEOUT, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
-        let message = format!("its files were not read within {} s", CONFIG_READ_TIMEOUT.as_secs());
-        let fix = "check the mounts of the configuration, token and certificate files, and send SIGHUP again";
+        let message = format!(
+            "reading the configuration, token and certificate files timed out after {} s",
+            CONFIG_READ_TIMEOUT.as_secs()
+        );
+        let fix = "check that the file systems that hold these files are responding, then send SIGHUP again";
         Err(CliError::new(ExitKind::Failed, message, fix))
     })
 }
@@ -84,7 +87,10 @@ impl ConfigReloader<'_> {
         match result {
             Ok(()) => {}
             Err(CliError::Message { message, fix, .. }) => {
-                tracing::error!(%fix, "the configuration is not valid, and the agent keeps its former one: {message}");
+                tracing::error!(
+                    %fix,
+                    "cannot reload the configuration, so the agent keeps its previous settings: {message}"
+                );
             }
             Err(CliError::BrokenPipe) => {}
         }
@@ -144,12 +150,15 @@ impl ConfigReloader<'_> {
             applied.push("service");
         }
         let applied_list = if applied.is_empty() { "nothing".to_owned() } else { applied.join(", ") };
-        tracing::info!("the configuration was read again: {applied_list} changed");
+        tracing::info!("reloaded the configuration: {applied_list} changed");
         if switches_topology {
             needs_restart.push("neighbour");
         }
         if !needs_restart.is_empty() {
-            tracing::warn!("restart the agent to apply the changes of {}", needs_restart.join(", "));
+            tracing::warn!(
+                "some changed settings take effect only when you restart the agent: {}",
+                needs_restart.join(", ")
+            );
         }
         // Settings that need a restart keep their old values, so that the next reload warns about them again.
         let (seeds, neighbours) = if switches_topology {

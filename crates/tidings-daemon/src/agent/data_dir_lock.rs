@@ -40,7 +40,10 @@ pub(super) async fn acquire(dir: &Path) -> Result<(), Error> {
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             Err(TryLockError::WouldBlock) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
             Err(TryLockError::Error(error)) => {
-                tracing::info!(path = %dir.join(LOCK_FILE_NAME).display(), %error, "the agent's lock file can't be used");
+                tracing::info!(
+                    path = %dir.join(LOCK_FILE_NAME).display(), %error,
+                    "cannot use the agent's lock file in the data directory"
+                );
                 return Ok(());
             }
         }

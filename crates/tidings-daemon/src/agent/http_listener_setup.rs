@@ -28,7 +28,8 @@ pub(super) async fn bind_listeners(
         // `TIDINGS_API` may have been set to point the command line at another agent.
         (Err(BindError { address, error }), Some(fallback)) => {
             tracing::warn!(
-                %error, "the API can't be served on {address}, as TIDINGS_API says: it is on {fallback}, as in the file. TIDINGS_API_LISTEN takes precedence over both"
+                %error, "cannot serve the API on {address} (from TIDINGS_API), so the agent uses {fallback} \
+                     (from the configuration file) instead; to override both, set TIDINGS_API_LISTEN"
             );
             Listeners::bind(fallback).await
         }
@@ -37,8 +38,9 @@ pub(super) async fn bind_listeners(
     let (listeners, bound_address) = bind_result.map_err(|BindError { address, error }| {
         CliError::new(
             ExitKind::Failed,
-            format!("the API can't be served on {address} ({}): {error}", settings.describe_origin("api")),
-            "choose another address with --api (port 0 takes a free one), or stop the process that uses this one",
+            format!("cannot serve the API on {address} ({}): {error}", settings.describe_origin("api")),
+            "choose another API address with --api (port 0 picks a free port), or stop the process that is \
+             using this address",
         )
     })?;
     for warning in access.warnings(&bound_address) {

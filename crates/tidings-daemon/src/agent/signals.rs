@@ -37,7 +37,8 @@ pub(super) struct Signals {
 impl Signals {
     pub(super) fn new() -> Result<Self, CliError> {
         let ignored_mask = ignored_signal_mask();
-        let listen_for = |kind| signal(kind).map_err(|error| system_error("signals can't be taken", &error));
+        let listen_for =
+            |kind| signal(kind).map_err(|error| system_error("cannot install the signal handlers", &error));
         let listen_unless_ignored = |kind: SignalKind| {
             let is_ignored = ignored_mask >> (kind.as_raw_value() - 1) & 1 == 1;
             (!is_ignored).then(|| listen_for(kind)).transpose()

@@ -58,20 +58,21 @@ fn parse_ip_address(text: &str, default_port: u16) -> Option<SocketAddr> {
 
 pub(crate) fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     parse_ip_address(trim_and_unquote(text), 0)
-        .ok_or_else(|| "give an IP address of this machine, as 10.0.0.9 or 10.0.0.9:7000".to_owned())
+        .ok_or_else(|| "use an IP address of this machine, such as 10.0.0.9 or 10.0.0.9:7000".to_owned())
 }
 
 pub(crate) fn parse_advertise_address(text: &str) -> Result<SocketAddr, String> {
     parse_ip_address(trim_and_unquote(text), 0)
         .filter(|address| !address.ip().is_unspecified() && !address.ip().is_multicast())
         .ok_or_else(|| {
-            "give an IP address that the nodes can reach, such as 10.0.0.9 or 10.0.0.9:7400".to_owned()
+            "use an IP address that the Cassandra nodes can reach, such as 10.0.0.9 or 10.0.0.9:7400"
+                .to_owned()
         })
 }
 
 pub(crate) fn parse_cluster_name(text: &str) -> Result<String, String> {
     let is_valid = (1..=1_024).contains(&text.len());
-    if is_valid { Ok(text.to_owned()) } else { Err("give 1 to 1024 bytes".to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err("use a cluster name of 1 to 1024 bytes".to_owned()) }
 }
 
 /// Parses a partitioner into its fully qualified class name. A name without a package refers to one of
@@ -80,7 +81,7 @@ pub(crate) fn parse_partitioner(text: &str) -> Result<String, String> {
     let text = trim_and_unquote(text);
     let is_valid = (1..=1_024).contains(&text.len()) && !text.contains(char::is_whitespace);
     if !is_valid {
-        return Err("give the name of a class, as Murmur3Partitioner".to_owned());
+        return Err("use the partitioner's class name, such as Murmur3Partitioner".to_owned());
     }
     Ok(if text.contains('.') { text.to_owned() } else { format!("org.apache.cassandra.dht.{text}") })
 }

@@ -57,8 +57,18 @@ impl AdvertiseAddress {
         resolve_host(name, port).ok_or_else(|| {
             let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
             let interface_names: Vec<_> = interfaces.into_iter().map(|interface| interface.name).collect();
-            let message = format!("advertise is {name}, which is neither a network interface of this machine nor a host that can be found");
-            CliError::new(ExitKind::Failed, message, format!("give an address, a host, or one of {}", sort_and_dedup(interface_names).join(", ")))
+            let message = format!(
+                "cannot advertise {name}: it is neither a network interface of this machine nor a hostname \
+                 that resolves"
+            );
+            CliError::new(
+                ExitKind::Failed,
+                message,
+                format!(
+                    "set `advertise` to an IP address, a hostname, or one of these network interfaces: {}",
+                    sort_and_dedup(interface_names).join(", ")
+                ),
+            )
         })
     }
 
@@ -75,7 +85,7 @@ impl AdvertiseAddress {
             }
             if !has_warned {
                 has_warned = true;
-                tracing::warn!("{self}, which `advertise` names, has no address: waiting for one");
+                tracing::warn!("waiting for {self} (the `advertise` setting) to get an IP address");
             }
             sleep(INTERFACE_POLL_INTERVAL).await;
         }

@@ -24,6 +24,8 @@ use tidings_api::user_input::decode_text_file;
 use toml::Spanned;
 
 use crate::config::AgentConfig;
+use crate::config::help_groups::{CONFIG_FLAG_ID, HELP_GROUPS};
+use crate::config::misplaced_setting::{MisplacedSetting, find_misplaced_setting};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
 use crate::config::value_cleanup::{
     describe_invalid_node_name, is_kubernetes_service_variable, normalise_value,
@@ -135,8 +137,12 @@ impl ResolvedConfig {
         };
         from_file.apply(setting, &mut file_config)?;
         if from_variable.apply(setting, &mut self.config).is_err() {
-            let problem = format!("{} names no address to serve", setting.env_var_name());
-            self.warnings.push(format!("{problem}: {} is served, as the file says", file_config.api_address));
+            let problem =
+                format!("{} is not an address that the agent can listen on", setting.env_var_name());
+            self.warnings.push(format!(
+                "{problem}, so the API uses {} from the configuration file",
+                file_config.api_address
+            ));
         } else if file_config.api_address == self.config.api_address
             || !file_config.api_address.includes_listeners_of(&self.config.api_address)
         {
@@ -180,18 +186,18 @@ impl ResolvedConfig {
 }
 
 impl clap::Args for AgentFlags {
-    fn augment_args(command: Command) -> Command {
+    fn augment_args(mut command: Command) -> Command {
         let defaults = AgentConfig::default();
-        let config_arg =
-            Arg::new("config").long("config").value_name("FILE").value_parser(value_parser!(PathBuf));
-        let help = format!(
-            "A TOML file for what neither flags nor variables give. Its keys: {}",
-            toml_paths().join(", ")
-        );
-        let flag_settings = SETTINGS.iter().filter(|setting| !setting.is_file_only());
+        for &(heading, keys) in HELP_GROUPS {
+            for &key in keys {
+                if key == CONFIG_FLAG_ID {
+                    command = command.arg(build_config_file_arg());
+                } else if let Some(setting) = SETTINGS.iter().find(|setting| setting.key == key) {
+                    command = command.arg(build_clap_arg(setting, &defaults).help_heading(heading));
+                }
+            }
+        }
         command
-            .args(flag_settings.map(|setting| build_clap_arg(setting, &defaults)))
-            .arg(config_arg.help(help))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -204,7 +210,7 @@ impl FromArgMatches for AgentFlags {
         let layer_entry =
             |setting: &SettingSpec| raw_setting_from_matches(setting, matches).map(|raw| (setting.key, raw));
         Ok(Self {
-            config_file: matches.get_one::<PathBuf>("config").cloned(),
+            config_file: matches.get_one::<PathBuf>(CONFIG_FLAG_ID).cloned(),
             values: SETTINGS
                 .iter()
                 .filter(|setting| !setting.is_file_only())
@@ -279,11 +285,11 @@ impl RawSetting {
             let bracketed_address =
                 suspect_values.iter().find_map(|text| add_missing_ipv6_brackets(text.as_str()?.trim()));
             bracketed_address
-                .map(|address| format!("an IPv6 address needs brackets before its port: {address}"))
+                .map(|address| format!("an IPv6 address with a port must be in brackets: {address}"))
         };
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
-        let message = format!("{} can't be {source_text} ({}){detail}", setting.key, self.origin);
-        CliError::new(ExitKind::Usage, message, format!("give {}", setting.valid_values_hint))
+        let message = format!("invalid value {source_text} for {} ({}){detail}", setting.key, self.origin);
+        CliError::new(ExitKind::Usage, message, format!("use {}", setting.valid_values_hint))
     }
 
     /// Returns the items of a list value that are invalid when parsed individually.
@@ -306,7 +312,11 @@ impl RawSetting {
         else {
             // Parsing succeeded this time, because a host name that failed to resolve a moment ago resolves
             // now.
-            return CliError::new(ExitKind::Failed, format!("{} was refused", self.origin), "try again");
+            return CliError::new(
+                ExitKind::Failed,
+                format!("cannot resolve a hostname in a [[service]] table ({})", self.origin),
+                "try again",
+            );
         };
         let origin = match (&self.origin, self.service_table_start_lines.get(table_index)) {
             (SettingOrigin::File { path, .. }, Some(line)) => {
@@ -314,7 +324,7 @@ impl RawSetting {
             }
             (origin, _) => origin.clone(),
         };
-        CliError::new(ExitKind::Usage, format!("{origin} is wrong: {message}"), fix)
+        CliError::new(ExitKind::Usage, format!("invalid service definition ({origin}): {message}"), fix)
     }
 }
 
@@ -326,6 +336,13 @@ impl fmt::Display for SettingOrigin {
             Self::File { path, line } => write!(f, "file {}:{line}", path.display()),
         }
     }
+}
+
+fn build_config_file_arg() -> Arg {
+    Arg::new(CONFIG_FLAG_ID).long("config").value_name("FILE").value_parser(value_parser!(PathBuf)).help(
+        "Read settings from this TOML file. Settings are named like the flags, with underscores: for \
+         example, --data-dir becomes data_dir. Flags and environment variables override the file",
+    )
 }
 
 /// Builds the clap argument of a setting: its flag, its environment variable, and its help with the default
@@ -394,17 +411,30 @@ fn raw_setting_from_matches(setting: &SettingSpec, matches: &ArgMatches) -> Opti
 fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
     let usage_error = |message: String, fix: String| CliError::new(ExitKind::Usage, message, fix);
     let bytes = std::fs::read(path).map_err(|error| {
-        let message = format!("the configuration {} can't be read: {error}", path.display());
-        usage_error(message, "give --config a TOML file that this user may read".to_owned())
+        let message = format!("cannot read the configuration file {}: {error}", path.display());
+        usage_error(
+            message,
+            "check the path given to --config, and that this user is allowed to read the file".to_owned(),
+        )
     })?;
-    let text = decode_text_file(bytes)
-        .map_err(|fix| usage_error(format!("the configuration {} is not text", path.display()), fix))?;
+    let text = decode_text_file(bytes).map_err(|fix| {
+        usage_error(format!("the configuration file {} is not a text file", path.display()), fix)
+    })?;
     let line_of_offset = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let table: BTreeMap<Spanned<String>, Spanned<Value>> = toml::from_str(&text).map_err(|error| {
         let line_number = line_of_offset(error.span().map_or(0, |span| span.start));
-        let message = format!("{}:{line_number} is not valid TOML: {}", path.display(), error.message());
+        let message = format!("invalid TOML at {}:{line_number}: {}", path.display(), error.message());
         usage_error(message, "write one `key = value` per line, with text in double quotes".to_owned())
     })?;
+    if let Some(MisplacedSetting { key, offset, table_header }) = find_misplaced_setting(&text) {
+        let message = format!(
+            "`{key}` at {}:{} is a top-level setting, but TOML reads it as part of the {table_header} table \
+             above it",
+            path.display(),
+            line_of_offset(offset)
+        );
+        return Err(usage_error(message, format!("move `{key}` above the first table in the file")));
+    }
     let table_offsets = service_table_offsets(&text);
     let mut layer = ConfigLayer::new();
     for (key, value) in table {
@@ -414,12 +444,12 @@ fn read_config_file(path: &Path) -> Result<ConfigLayer, CliError> {
             flatten_table(key.into_inner(), value.into_inner(), source_text)
         {
             let Some(setting) = SETTINGS.iter().find(|setting| setting.toml_path() == toml_path) else {
-                let message = format!("{}:{line_number} has the unknown key {toml_path:?}", path.display());
+                let message = format!("unknown setting {toml_path:?} at {}:{line_number}", path.display());
                 let (closest, similarity) = most_similar_setting(&toml_path);
                 let fix = if similarity < TYPO_SIMILARITY_THRESHOLD {
-                    format!("the keys are {}", toml_paths().join(", "))
+                    format!("use one of these settings: {}", toml_paths().join(", "))
                 } else {
-                    format!("did you mean {}? `tidings config show` lists all keys", closest.toml_path())
+                    format!("did you mean {}? `tidings config show` lists all settings", closest.toml_path())
                 };
                 return Err(usage_error(message, fix));
             };
@@ -489,7 +519,7 @@ fn unknown_env_var_warnings() -> Vec<String> {
         } else {
             format!("; did you mean {}?", closest.env_var_name())
         };
-        format!("{name} is not a setting, and has no effect{hint}")
+        format!("ignoring the environment variable {name}, because it is not a Tidings setting{hint}")
     };
     unknown_variables.into_iter().map(format_warning).collect()
 }
@@ -523,3 +553,20 @@ const OVERRIDE_ENV_VARS: [(&str, &str); 2] =
 
 /// An environment variable that only client commands read. The agent does not warn about it.
 const CLIENT_ONLY_ENV_VAR: &str = "TIDINGS_API_CA";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_below_a_service_table_is_reported_at_its_own_line() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("tidings.toml");
+        std::fs::write(&path, "[[service]]\nname = \"web\"\nport = 80\n\nseed = [\"a:1\"]\n").unwrap();
+        let Err(CliError::Message { message, fix, .. }) = read_config_file(&path) else {
+            panic!("the file must be refused");
+        };
+        assert!(message.contains("tidings.toml:5 is a top-level setting"), "{message}");
+        assert_eq!(fix, "move `seed` above the first table in the file");
+    }
+}

@@ -16,7 +16,7 @@ use tidings_core::Config;
 
 use crate::config::gossip_address::{AdvertiseAddress, parse_listen_address};
 use crate::config::token_scope::TokenScope;
-use crate::config::units::{format_size, parse_duration, parse_size};
+use crate::config::units::{format_duration, format_size, parse_duration, parse_size};
 use crate::config::{AgentConfig, node_name_from_hostname};
 use crate::log::{LogFormat, parse_log_filter};
 use crate::services::{LocalInstance, parse_service_tables};
@@ -82,13 +82,14 @@ impl SettingSpec {
     }
 }
 
-/// All settings of the agent, in the order in which `--help` lists them.
+/// All settings of the agent, in the order in which `tidings config show` lists them.
 pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "name",
         value_name: "NAME",
-        help: "The node's name, unique in the cluster, the same after a restart; the host's name by default",
-        valid_values_hint: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
+        help: "The node name, which must be unique in the cluster and stay the same across restarts. \
+               Defaults to the hostname",
+        valid_values_hint: "a name of 1 to 64 characters from A-Z a-z 0-9 . _ -",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(&mut config.name, Some(NodeName::new(value.as_str()?).ok()?.to_string()))
@@ -98,10 +99,12 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "listen",
         value_name: "IP:PORT",
-        help: "The address for gossip. By default (auto), it is port 8434 of the address from which this machine reaches its \
-               first seed on another machine, or 127.0.0.1 without such a seed, where other machines cannot join. Port 0 takes \
-               a free one",
-        valid_values_hint: "an address as 10.0.0.7:8434 or [::1]:8434, or auto; port 0 takes a free one",
+        help: "The address and port to listen on for gossip (UDP and TCP), for example 10.0.0.7:8434. With \
+               auto, the agent uses port 8434 on the local address that routes to its first remote seed. If \
+               there is no remote seed, auto means 127.0.0.1, so other machines cannot join. Port 0 picks a \
+               free port",
+        valid_values_hint: "an address such as 10.0.0.7:8434 or [::1]:8434, or auto; port 0 picks a free \
+                            port",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
             "auto" => store_parsed_value(&mut config.gossip_listen_address, None),
@@ -112,10 +115,11 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "advertise",
         value_name: "HOST[:PORT]",
-        help: "The address at which others reach this node, if it differs from --listen: an address, a host, or a network \
-               interface",
-        valid_values_hint: "an address as 10.0.0.7:8434 or [::1]:8434, a host, or a network interface as eth0; port 0, or none, stands for \
-                  the port listened on",
+        help: "The address that other nodes use to reach this node, if it differs from --listen, for \
+               example behind NAT or in a container. Accepts an IP address, a hostname, or a network \
+               interface such as eth0",
+        valid_values_hint: "an address such as 10.0.0.7:8434 or [::1]:8434, a hostname, or a network \
+                            interface such as eth0; if the port is omitted or 0, the listen port is used",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(&mut config.advertise_address, Some(AdvertiseAddress::parse(value.as_str()?)?))
@@ -125,8 +129,12 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "seed",
         value_name: "HOST:PORT",
-        help: "The address of any live node of the cluster. May be given several times, or separated by commas in the variable",
-        valid_values_hint: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
+        help: "The gossip address of an existing node through which to join the cluster, for example \
+               10.0.0.7:8434. For several seeds, repeat the flag, or separate them with commas in the \
+               environment variable",
+        valid_values_hint: "a list of HOST:PORT addresses, with IPv6 in brackets ([fd00::7]:8434). For \
+                            several, repeat the flag, use commas in the environment variable, or write \
+                            [\"a:1\", \"b:2\"] in the configuration file",
         is_repeatable: true,
         parse_into: |config, value| store_parsed_value(&mut config.seeds, parse_seeds(value)?),
         to_json: |config| json!(config.seeds),
@@ -134,9 +142,11 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "neighbour",
         value_name: "HOST:PORT",
-        help: "A node to gossip with, instead of seeds, if not all nodes reach each other: this node gossips only with its \
-               neighbours. Given like a seed",
-        valid_values_hint: "a list of HOST:PORT, with IPv6 as [fd00::7]:8434: the flag several times, commas in the variable, [\"a:1\", \"b:2\"] in the file",
+        help: "Gossip only with the nodes at these addresses. Use this instead of --seed on a network where \
+               not all nodes can reach each other. Repeat the flag for each neighbour",
+        valid_values_hint: "a list of HOST:PORT addresses, with IPv6 in brackets ([fd00::7]:8434). For \
+                            several, repeat the flag, use commas in the environment variable, or write \
+                            [\"a:1\", \"b:2\"] in the configuration file",
         is_repeatable: true,
         parse_into: |config, value| store_parsed_value(&mut config.neighbours, parse_seeds(value)?),
         to_json: |config| json!(config.neighbours),
@@ -144,11 +154,13 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "api",
         value_name: "IP:PORT",
-        help: "Where to serve HTTP: an address, a Unix socket as unix:PATH, or both, each with its own flag. Port 0 takes a free \
-               one. TIDINGS_API also says which agent other commands ask; TIDINGS_API_LISTEN takes precedence, and only says \
-               where to serve",
-        valid_values_hint: "an address as 127.0.0.1:8435 or http://127.0.0.1:8435 (https:// with api_cert), a Unix socket as unix:/run/tidings.sock, \
-                  or one address and one Unix socket; port 0 takes a free one",
+        help: "The address of the HTTP API: IP:PORT, or unix:PATH for a Unix socket. Repeat the flag to \
+               serve both. Port 0 picks a free port. Client commands also read TIDINGS_API to find their \
+               agent, so use TIDINGS_API_LISTEN, which takes precedence, to set the address for the agent \
+               alone",
+        valid_values_hint: "an address such as 127.0.0.1:8435 or http://127.0.0.1:8435 (https:// requires \
+                            api_cert), a Unix socket such as unix:/run/tidings.sock, or one of each; port 0 \
+                            picks a free port",
         is_repeatable: true,
         parse_into: |config, value| {
             store_parsed_value(
@@ -161,10 +173,12 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "api_host",
         value_name: "NAME",
-        help: "A host name that HTTP requests may use, such as that of a service or a proxy; * for any. IP addresses and \
-               localhost always work. May be given several times",
-        valid_values_hint: "a list of host names without ports: the flag several times, commas in the variable, [\"a.example\"] in the \
-                  file",
+        help: "A hostname that the API accepts in the Host header of requests, for example the name of a \
+               proxy in front of the agent, or * for any hostname. IP addresses and localhost are always \
+               accepted. Repeat the flag for several hostnames",
+        valid_values_hint: "a list of hostnames without ports. For several, repeat the flag, use commas in \
+                            the environment variable, or write [\"a.example\", \"b.example\"] in the \
+                            configuration file",
         is_repeatable: true,
         parse_into: |config, value| {
             store_parsed_value(&mut config.api_allowed_hosts, parse_hostnames(value)?)
@@ -174,7 +188,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "api_token_file",
         value_name: "FILE",
-        help: "A file with one or two tokens, one per line. Requests that write need one of them, except on the Unix socket",
+        help: "A file with one or two bearer tokens for the API, one per line. When this is set, HTTP \
+               requests that make changes must present one of the tokens. Requests over the Unix socket \
+               need no token",
         valid_values_hint: "the path of a file",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -185,7 +201,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "api_token_for",
         value_name: "WRITES|ALL",
-        help: "Which requests need a token: writes, or all but /livez and /readyz",
+        help: "Which API requests need a token from --api-token-file: writes (only requests that make \
+               changes), or all (every request except /livez and /readyz)",
         valid_values_hint: "writes or all",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -196,7 +213,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "api_cert",
         value_name: "FILE",
-        help: "The certificate for HTTPS in PEM, and its intermediate certificates",
+        help: "Serve the API over HTTPS with the certificate in this PEM file, followed by any intermediate \
+               certificates. Requires --api-key",
         valid_values_hint: "the path of a file",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -207,7 +225,7 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "api_key",
         value_name: "FILE",
-        help: "The private key of the certificate, in PEM",
+        help: "The PEM file with the private key for the HTTPS certificate in --api-cert",
         valid_values_hint: "the path of a file",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -218,7 +236,7 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "ui",
         value_name: "ON|OFF",
-        help: "Whether to serve the web page, at /: on or off",
+        help: "Whether to serve the web page at the API address",
         valid_values_hint: "on or off",
         is_repeatable: false,
         parse_into: |config, value| store_parsed_value(&mut config.is_ui_enabled, parse_on_off(value)?),
@@ -227,7 +245,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "cluster",
         value_name: "NAME",
-        help: "The cluster's name: nodes of different clusters ignore each other",
+        help: "The cluster name. Nodes with different cluster names ignore each other, which keeps separate \
+               clusters from merging by accident",
         valid_values_hint: "1 to 64 bytes of text without control characters",
         is_repeatable: false,
         parse_into: |config, value| store_parsed_value(&mut config.cluster_name, parse_cluster_name(value)?),
@@ -236,7 +255,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "key_file",
         value_name: "FILE",
-        help: "A file with the cluster's encryption keys, one per line, from `tidings keyring generate`. All traffic between nodes is encrypted",
+        help: "Encrypt all traffic between nodes with the encryption keys in this file, one per line. \
+               Create an encryption key with `tidings keyring generate`",
         valid_values_hint: "the path of a file",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -247,7 +267,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "encryption",
         value_name: "ON|ACCEPT|OFF",
-        help: "Whether to use the key file: on, off, or accept, which also takes unencrypted traffic until all nodes have keys",
+        help: "How to use the encryption keys in --key-file: on requires encrypted traffic, and off \
+               disables encryption. Use accept, which also allows unencrypted traffic, while you roll out \
+               encryption to a running cluster",
         valid_values_hint: "on, accept or off",
         is_repeatable: false,
         parse_into: |config, value| store_parsed_value(&mut config.encryption, value.as_str()?.parse().ok()?),
@@ -256,7 +278,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "data_dir",
         value_name: "DIR",
-        help: "Where to save the keys of this node. Without it, they are lost when the agent stops",
+        help: "The directory in which the node saves its key-value data and the addresses of other nodes. \
+               Without a data directory, this data is lost when the agent stops",
         valid_values_hint: "the path of a directory",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -267,7 +290,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "zone",
         value_name: "NAME",
-        help: "The failure domain of this node: a rack, a site or a zone of a cloud. `tidings route` assigns nodes in different ones",
+        help: "The failure domain of this node, such as a rack or an availability zone (eu-1a). Zone-aware \
+               routing prefers service instances in the local zone, and `tidings route` spreads the nodes \
+               that it picks for a key across zones",
         valid_values_hint: "1 to 63 bytes of text without control characters",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -281,7 +306,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "weight",
         value_name: "NUMBER",
-        help: "How much `tidings route` assigns to this node, in proportion to the weights of the others; 0 for nothing",
+        help: "This node's relative weight when `tidings route` maps keys to nodes by consistent hashing. A \
+               node with weight 2 gets twice as many keys as a node with weight 1, and a node with weight 0 \
+               gets none",
         valid_values_hint: "a number from 0 to 65535",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -292,8 +319,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "dns",
         value_name: "IP:PORT",
-        help: "Where to answer DNS for services and nodes, as 127.0.0.1:8600; or off",
-        valid_values_hint: "an address as 127.0.0.1:8600, or off; port 0 takes a free one",
+        help: "The address on which to answer DNS queries for services and nodes, for example \
+               127.0.0.1:8600, or off",
+        valid_values_hint: "an address such as 127.0.0.1:8600, or off; port 0 picks a free port",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
             "off" => store_parsed_value(&mut config.dns_address, None),
@@ -306,8 +334,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "service",
         value_name: "TABLE",
-        help: "The instances of services that this node has, each in a table [[service]] of the file",
-        valid_values_hint: "each instance as a table [[service]] with `name` and `address`",
+        help: "The service instances to register on this node, each in a [[service]] table of the \
+               configuration file",
+        valid_values_hint: "one [[service]] table for each instance, with `name` and `address`",
         is_repeatable: true,
         parse_into: |config, value| {
             store_parsed_value(&mut config.services, parse_service_tables(value).ok()?)
@@ -318,9 +347,11 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "cassandra_seed",
         value_name: "HOST[:PORT]",
-        help: "A node of a Cassandra cluster to observe. Its nodes become instances of the service `cassandra`. Given like a seed; \
-               in the file as `seed` in the table [cassandra]",
-        valid_values_hint: "a list of HOST[:PORT], with IPv6 as [fd00::7]:7000; in the file as seed = [\"db-1\", \"db-2\"] below [cassandra]",
+        help: "The address of a node in a Cassandra cluster to observe. The agent registers that cluster's \
+               nodes as instances of the service `cassandra`. Repeat the flag for several addresses. In the \
+               configuration file, this is `seed` in the [cassandra] table",
+        valid_values_hint: "a list of HOST[:PORT] addresses, with IPv6 in brackets ([fd00::7]:7000). In the \
+                            configuration file, write seed = [\"db-1\", \"db-2\"] in the [cassandra] table",
         is_repeatable: true,
         parse_into: |config, value| {
             let seeds = parse_list(value)?
@@ -334,7 +365,7 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "cassandra_cluster",
         value_name: "NAME",
-        help: "The name of that cluster, as `nodetool describecluster` prints it",
+        help: "The name of the Cassandra cluster to observe, as `nodetool describecluster` prints it",
         valid_values_hint: "1 to 1024 bytes of text",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -349,8 +380,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "cassandra_partitioner",
         value_name: "NAME",
-        help: "The partitioner of that cluster",
-        valid_values_hint: "the name of a class, as Murmur3Partitioner",
+        help: "The partitioner class of the Cassandra cluster to observe, as `nodetool describecluster` \
+               prints it",
+        valid_values_hint: "the partitioner's class name, such as Murmur3Partitioner",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -364,8 +396,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "cassandra_listen",
         value_name: "IP[:PORT]",
-        help: "Where the nodes of that cluster reach the agent: by default a free port of the address that leads to them",
-        valid_values_hint: "an IP address of this machine, as 10.0.0.9 or 10.0.0.9:7000",
+        help: "The address on which the agent accepts connections from Cassandra nodes. Defaults to a free \
+               port on the local address that routes to the Cassandra cluster",
+        valid_values_hint: "an IP address of this machine, such as 10.0.0.9 or 10.0.0.9:7000",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -379,8 +412,10 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "cassandra_advertise",
         value_name: "IP[:PORT]",
-        help: "The address that those nodes send their replies to, if NAT hides the listen address from them",
-        valid_values_hint: "an IP address that the nodes can reach, such as 10.0.0.9 or 10.0.0.9:7400",
+        help: "The address to which Cassandra nodes send their replies. Set this if NAT prevents them from \
+               reaching the agent at --cassandra-listen",
+        valid_values_hint: "an IP address that the Cassandra nodes can reach, such as 10.0.0.9 or \
+                            10.0.0.9:7400",
         is_repeatable: false,
         parse_into: |config, value| {
             let address = crate::config::cassandra::parse_advertise_address(value.as_str()?).ok()?;
@@ -392,8 +427,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "consul",
         value_name: "IP:PORT",
-        help: "Where to serve the service half of Consul's API for its clients, as 127.0.0.1:8500; or off",
-        valid_values_hint: "an address as 127.0.0.1:8500, or off; port 0 takes a free one",
+        help: "The address on which to serve the service discovery part of Consul's HTTP API to existing \
+               Consul clients, for example 127.0.0.1:8500, or off",
+        valid_values_hint: "an address such as 127.0.0.1:8500, or off; port 0 picks a free port",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
             "off" => store_parsed_value(&mut config.consul_address, None),
@@ -408,8 +444,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "consul_datacenter",
         value_name: "NAME",
-        help: "The datacentre that Consul's clients ask for",
-        valid_values_hint: "a name of 1 to 63 of a-z A-Z 0-9 _ -",
+        help: "The datacentre name that the Consul-compatible API reports. Set this to the name that your \
+               Consul clients expect",
+        valid_values_hint: "a name of 1 to 63 characters from a-z A-Z 0-9 _ -",
         is_repeatable: false,
         parse_into: |config, value| {
             let is_valid_name = |name: &&str| {
@@ -426,8 +463,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "renamed_from",
         value_name: "NAME",
-        help: "The former name of this node: it keeps the data saved under that name",
-        valid_values_hint: "a name of 1 to 64 of A-Z a-z 0-9 . _ -",
+        help: "The node's previous name. Set this when you rename a node, so that it keeps the data that it \
+               saved in its data directory under the old name",
+        valid_values_hint: "a name of 1 to 64 characters from A-Z a-z 0-9 . _ -",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -440,8 +478,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "wait_for_name",
         value_name: "DURATION",
-        help: "How long to wait while another process still uses this node's name",
-        valid_values_hint: "a duration as 30s or 5m, from 0s to 1day",
+        help: "How long to wait at startup if another process is still using this node's name or data \
+               directory, for example 30s to let the previous agent exit during a restart",
+        valid_values_hint: "a duration such as 30s or 5m, from 0s to 24h",
         is_repeatable: false,
         parse_into: |config, value| {
             let day = Duration::from_secs(24 * 3_600);
@@ -450,13 +489,15 @@ pub const SETTINGS: &[SettingSpec] = &[
                 require_in_range(parse_duration(value)?, &(Duration::ZERO..=day))?,
             )
         },
-        to_json: |config| json!(humantime::format_duration(config.name_conflict_timeout).to_string()),
+        to_json: |config| json!(format_duration(config.name_conflict_timeout)),
     },
     SettingSpec {
         key: "interval",
         value_name: "DURATION",
-        help: "How often a gossip round begins",
-        valid_values_hint: "a duration as 500ms, 1s or 2m, from 10ms to 1h",
+        help: "The time between gossip rounds, in each of which this node exchanges state with another \
+               node. A shorter interval detects crashes sooner, but causes more traffic. Use the same value \
+               on all nodes",
+        valid_values_hint: "a duration such as 500ms, 1s or 2m, from 10ms to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -464,12 +505,13 @@ pub const SETTINGS: &[SettingSpec] = &[
                 require_in_range(parse_duration(value)?, &Config::INTERVAL_RANGE)?,
             )
         },
-        to_json: |config| json!(humantime::format_duration(config.gossip_interval).to_string()),
+        to_json: |config| json!(format_duration(config.gossip_interval)),
     },
     SettingSpec {
         key: "mode",
         value_name: "PUSH|PULL|PUSH-PULL",
-        help: "In which direction this node exchanges updates in its rounds: push, pull or push-pull",
+        help: "Whether this node sends updates (push), fetches updates (pull), or does both (push-pull) \
+               when it starts a gossip exchange",
         valid_values_hint: "push, pull or push-pull",
         is_repeatable: false,
         parse_into: |config, value| store_parsed_value(&mut config.gossip_mode, parse_gossip_mode(value)?),
@@ -478,7 +520,7 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "fanout",
         value_name: "NUMBER",
-        help: "With how many nodes to gossip in each interval",
+        help: "The number of nodes that this node gossips with in each gossip interval",
         valid_values_hint: "a number from 1 to 32",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -492,9 +534,13 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "rumors",
         value_name: "HOW",
-        help: "How updates are pushed at once, beside the rounds: ring (offered to a few nodes), ring+N (also sent to N of them without \
-               an offer), or off",
-        valid_values_hint: "off, ring, ring+EAGER, or (blind|feedback)-(counter|coin)-K, with xPARTNERS after it",
+        help: "How to forward new updates immediately as rumors, without waiting for the next gossip \
+               interval. ring announces each update to a few nodes, which fetch the update if they lack it. \
+               ring+N also sends the full update to N of those nodes. off disables rumors. For experiments, \
+               (blind|feedback)-(counter|coin)-K selects one of the random strategies of Demers et al., and \
+               the suffix xN sends to N nodes at a time, for example feedback-coin-2x4",
+        valid_values_hint: "off, ring, ring+N, or (blind|feedback)-(counter|coin)-K with an optional xN, \
+                            for example feedback-coin-2x4",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(&mut config.rumor_spread, value.as_str()?.parse().ok()?)
@@ -504,8 +550,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "hold",
         value_name: "DURATION",
-        help: "How long to collect this node's writes before sending them",
-        valid_values_hint: "a duration as 20ms or 1s, up to 1h",
+        help: "How long to batch this node's writes before sending them to other nodes. A longer delay \
+               sends fewer datagrams, but updates arrive later",
+        valid_values_hint: "a duration such as 20ms or 1s, up to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -513,12 +560,13 @@ pub const SETTINGS: &[SettingSpec] = &[
                 require_in_range(parse_duration(value)?, &Config::HOLD_RANGE)?,
             )
         },
-        to_json: |config| json!(humantime::format_duration(config.write_batch_delay).to_string()),
+        to_json: |config| json!(format_duration(config.write_batch_delay)),
     },
     SettingSpec {
         key: "rumor_datagrams",
         value_name: "NUMBER",
-        help: "How many datagrams pushed updates may take in a second; the rest waits",
+        help: "The maximum number of datagrams per second that this node sends to forward new updates \
+               immediately (rumors). Updates beyond this limit are delayed, not lost",
         valid_values_hint: "a number from 1 to 100000",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -532,8 +580,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "rumor_bytes",
         value_name: "SIZE",
-        help: "How many bytes pushed updates may take in a second",
-        valid_values_hint: "a size as 64KiB, from 1KiB to 16MiB",
+        help: "The maximum number of bytes per second that this node sends to forward new updates \
+               immediately (rumors). Updates beyond this limit are delayed, not lost",
+        valid_values_hint: "a size such as 64KiB, from 1KiB to 16MiB",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -546,8 +595,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "retention",
         value_name: "DURATION",
-        help: "How long messages on topics are kept at least, for nodes that were away",
-        valid_values_hint: "a duration as 30s or 5m, from 100ms to 1h",
+        help: "The minimum time for which messages published to topics are kept, so that a node that was \
+               briefly disconnected can still receive them",
+        valid_values_hint: "a duration such as 30s or 5m, from 100ms to 1h",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -555,13 +605,14 @@ pub const SETTINGS: &[SettingSpec] = &[
                 require_in_range(parse_duration(value)?, &Config::RETENTION_RANGE)?,
             )
         },
-        to_json: |config| json!(humantime::format_duration(config.topic_retention).to_string()),
+        to_json: |config| json!(format_duration(config.topic_retention)),
     },
     SettingSpec {
         key: "topic_keys",
         value_name: "NUMBER",
-        help: "How many messages and topics of this node may be kept, beside its keys",
-        valid_values_hint: "a number from 1 to 16777216; more than half of max_keys counts as half",
+        help: "The maximum number of entries that this node stores for publishing to topics. Each retained \
+               message and each topic counts as one entry. Capped at half of --max-keys",
+        valid_values_hint: "a number from 1 to 16777216; the effective limit is at most half of max_keys",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -574,8 +625,10 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "topic_bytes",
         value_name: "SIZE",
-        help: "How many bytes the messages and topics of this node may have, beside its keys",
-        valid_values_hint: "a size as 2MiB, from 1B to 4GiB; more than half of max_bytes counts as half",
+        help: "The maximum total size of the topic messages that this node has published and still retains. \
+               Capped at half of --max-bytes",
+        valid_values_hint: "a size such as 2MiB, from 1B to 4GiB; the effective limit is at most half of \
+                            max_bytes",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -588,7 +641,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "topic_datagrams",
         value_name: "NUMBER",
-        help: "How many datagrams pushed messages may take in a second, beside other updates",
+        help: "The maximum number of datagrams per second that this node sends to forward topic messages. \
+               This limit is separate from --rumor-datagrams, which covers all other updates",
         valid_values_hint: "a number from 1 to 100000",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -602,8 +656,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "topic_rate",
         value_name: "SIZE",
-        help: "How many bytes pushed messages may take in a second",
-        valid_values_hint: "a size as 2MiB, from 1KiB to 16MiB",
+        help: "The maximum number of bytes per second that this node sends to forward topic messages. This \
+               limit is separate from --rumor-bytes, which covers all other updates",
+        valid_values_hint: "a size such as 2MiB, from 1KiB to 16MiB",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -616,7 +671,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "flow_control",
         value_name: "ON|OFF",
-        help: "Whether to limit this node's writes while the cluster is overloaded: on or off",
+        help: "Whether to throttle this node's writes while the cluster produces more updates than gossip \
+               can spread",
         valid_values_hint: "on or off",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -627,7 +683,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "patience",
         value_name: "NUMBER",
-        help: "For how many intervals probes of a node have to fail before it is marked as unreachable",
+        help: "The number of gossip intervals for which a node must keep failing probes before it is marked \
+               unreachable. A higher value tolerates longer pauses, but detects crashes later",
         valid_values_hint: "a number from 0 to 1000",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -641,8 +698,9 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "datagram",
         value_name: "SIZE",
-        help: "How large a datagram may be",
-        valid_values_hint: "a size as 1200B or 8KiB, from 512B to 65507B",
+        help: "The maximum size of a gossip UDP datagram. Lower this if your network drops large datagrams, \
+               for example in a tunnel with a small MTU",
+        valid_values_hint: "a size such as 1200B or 8KiB, from 512B to 65507B",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -655,7 +713,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "max_keys",
         value_name: "NUMBER",
-        help: "How many keys a node may have, including deleted ones that are still remembered",
+        help: "The maximum number of keys that a node can store, including recently deleted keys (see \
+               --grace). Use the same value on all nodes",
         valid_values_hint: "a number from 1 to 16777216",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -669,8 +728,8 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "max_bytes",
         value_name: "SIZE",
-        help: "How many bytes the keys and values of a node may take",
-        valid_values_hint: "a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB",
+        help: "The maximum total size of a node's keys and values. Use the same value on all nodes",
+        valid_values_hint: "a size such as 1200B, 64KiB or 8MiB, from 1B to 4GiB",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -683,8 +742,10 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "grace",
         value_name: "DURATION",
-        help: "How long a deleted key is remembered; a node that was away for longer gets all keys of this node again",
-        valid_values_hint: "a duration as 10m or 1h, from 10ms to 365d",
+        help: "How long this node keeps a record (tombstone) of each deleted key, so that other nodes learn \
+               of the deletion. A node that was disconnected for longer has to download all of this node's \
+               keys again",
+        valid_values_hint: "a duration such as 10m or 1h, from 10ms to 365d",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -692,13 +753,14 @@ pub const SETTINGS: &[SettingSpec] = &[
                 require_in_range(parse_duration(value)?, &Config::GRACE_RANGE)?,
             )
         },
-        to_json: |config| json!(humantime::format_duration(config.tombstone_grace).to_string()),
+        to_json: |config| json!(format_duration(config.tombstone_grace)),
     },
     SettingSpec {
         key: "forget_after",
         value_name: "DURATION",
-        help: "After how long all nodes forget one that is unreachable or has left; sixty intervals at least",
-        valid_values_hint: "a duration as 10m or 24h, from 10ms to 3650d",
+        help: "How long an unreachable or departed node stays in the member list before the cluster forgets \
+               the node and its keys. The cluster always waits at least 60 gossip intervals",
+        valid_values_hint: "a duration such as 10m or 24h, from 10ms to 3650d",
         is_repeatable: false,
         parse_into: |config, value| {
             store_parsed_value(
@@ -706,28 +768,32 @@ pub const SETTINGS: &[SettingSpec] = &[
                 require_in_range(parse_duration(value)?, &Config::FORGET_AFTER_RANGE)?,
             )
         },
-        to_json: |config| json!(humantime::format_duration(config.forget_node_after).to_string()),
+        to_json: |config| json!(format_duration(config.forget_node_after)),
     },
     SettingSpec {
         key: "ready_alone_after",
         value_name: "DURATION",
-        help: "When /readyz reports ready even if no seed has answered: after this time, or never",
-        valid_values_hint: "a duration as 30s or 5m, or never",
+        help: "How long the agent waits for a seed to answer before /readyz reports ready anyway, or never \
+               to keep waiting",
+        valid_values_hint: "a duration such as 30s or 5m, or never",
         is_repeatable: false,
         parse_into: |config, value| match value.as_str()? {
             "never" => store_parsed_value(&mut config.ready_without_join_after, None),
             _ => store_parsed_value(&mut config.ready_without_join_after, Some(parse_duration(value)?)),
         },
         to_json: |config| match config.ready_without_join_after {
-            Some(delay) => json!(humantime::format_duration(delay).to_string()),
+            Some(delay) => json!(format_duration(delay)),
             None => json!("never"),
         },
     },
     SettingSpec {
         key: "log_level",
         value_name: "LEVEL",
-        help: "The log level: error, warn, info, debug or trace; also by module, as warn,tidings=debug. TIDINGS_LOG is a short name for its variable",
-        valid_values_hint: "a level (error, warn, info, debug, trace), or module=level",
+        help: "The log level: error, warn, info, debug or trace. Levels can also be set per module, for \
+               example warn,tidings=debug. The environment variable TIDINGS_LOG is a shorthand for \
+               TIDINGS_LOG_LEVEL",
+        valid_values_hint: "a log level (error, warn, info, debug or trace), or module=level pairs \
+                            separated by commas",
         is_repeatable: false,
         parse_into: |config, value| {
             let level = value.as_str()?;
@@ -738,7 +804,7 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "log_format",
         value_name: "TEXT|JSON",
-        help: "The log format: text, or json with one object per line",
+        help: "The log format: text, or json for one JSON object per line",
         valid_values_hint: "text or json",
         is_repeatable: false,
         parse_into: |config, value| {
@@ -749,10 +815,12 @@ pub const SETTINGS: &[SettingSpec] = &[
     SettingSpec {
         key: "allow_requests",
         value_name: "PATTERN",
-        help: "Keys of this node that other nodes may change, as config/*; * stands for any text. None by default. Given like a \
-               seed; in the file as `allow` in the table [requests]",
-        valid_values_hint: "a list of patterns: the flag several times, commas in the variable, allow = [\"config/*\"] below [requests] \
-                  in the file",
+        help: "Allow other nodes to change this node's keys that match the pattern, for example config/* (* \
+               matches any text). By default, only this node can change its keys. Repeat the flag for \
+               several patterns. In the configuration file, this is `allow` in the [requests] table",
+        valid_values_hint: "a list of key patterns. For several, repeat the flag, use commas in the \
+                            environment variable, or write allow = [\"config/*\"] in the [requests] table \
+                            of the configuration file",
         is_repeatable: true,
         parse_into: |config, value| {
             store_parsed_value(&mut config.remote_write_patterns, parse_key_patterns(value)?)
@@ -947,15 +1015,17 @@ mod tests {
 
     #[test]
     fn error_messages_quote_the_enforced_ranges() {
-        let format_duration = |duration: &Duration| humantime::format_duration(*duration).to_string();
-        let format_duration_range =
-            |range: &RangeInclusive<Duration>| (format_duration(range.start()), format_duration(range.end()));
+        let format_duration_range = |range: &RangeInclusive<Duration>| {
+            (format_duration(*range.start()), format_duration(*range.end()))
+        };
         let format_size_range =
             |range: &RangeInclusive<usize>| (format_size(*range.start()), format_size(*range.end()));
         let keys_range = Config::MAX_KEYS_RANGE;
         let bytes_range = Config::RUMOR_BYTES_RANGE;
         for (key, (min, max)) in [
             ("interval", format_duration_range(&Config::INTERVAL_RANGE)),
+            ("grace", format_duration_range(&Config::GRACE_RANGE)),
+            ("forget_after", format_duration_range(&Config::FORGET_AFTER_RANGE)),
             ("fanout", (Config::FANOUT_RANGE.start().to_string(), Config::FANOUT_RANGE.end().to_string())),
             (
                 "patience",

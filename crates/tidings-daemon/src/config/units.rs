@@ -12,6 +12,24 @@ pub(super) fn parse_duration(value: &Value) -> Option<Duration> {
     humantime::parse_duration(value.as_str()?).ok()
 }
 
+/// Formats a duration in a form that [`parse_duration`] accepts, such as `500ms`, `24h` or `7d`.
+///
+/// `humantime` alone would print `1day`, and would split longer durations into months of 30.44 days.
+pub(super) fn format_duration(duration: Duration) -> String {
+    let hours = duration.as_secs() / 3_600;
+    if hours < 24 {
+        return humantime::format_duration(duration).to_string();
+    }
+    let remainder = Duration::new(duration.as_secs() % 3_600, duration.subsec_nanos());
+    if !remainder.is_zero() {
+        format!("{hours}h {}", humantime::format_duration(remainder))
+    } else if hours > 24 && hours.is_multiple_of(24) {
+        format!("{}d", hours / 24)
+    } else {
+        format!("{hours}h")
+    }
+}
+
 /// Parses a size such as `1200B`, `64KiB` or `8 MiB` into bytes. The number must be an integer, and the unit
 /// is required because a bare number would be ambiguous.
 pub(super) fn parse_size(value: &Value) -> Option<usize> {
@@ -52,6 +70,13 @@ mod tests {
             assert_eq!(parse(invalid), None, "{invalid:?}");
         }
         assert_eq!(parse("18014398509481984KiB"), None, "more than can be counted");
+    }
+
+    #[test]
+    fn formats_durations_as_they_are_written() {
+        for text in ["0s", "20ms", "1m 30s", "23h 59m", "24h", "24h 1ms", "36h", "48h 30m", "2d", "3650d"] {
+            assert_eq!(parse_duration(&json!(text)).map(format_duration).as_deref(), Some(text));
+        }
     }
 
     #[test]

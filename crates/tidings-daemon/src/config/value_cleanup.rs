@@ -36,7 +36,7 @@ pub(super) fn is_kubernetes_service_variable(variable: &str) -> bool {
 pub(super) fn describe_invalid_node_name(name: &str) -> Option<String> {
     let len = name.chars().count();
     if len > 64 {
-        return Some(format!("it has {len} characters, and at most 64 are allowed"));
+        return Some(format!("the name is {len} characters long, but the limit is 64"));
     }
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let invalid_chars: Vec<char> = name.chars().filter(|c| !is_name_char(*c)).collect();
@@ -44,7 +44,7 @@ pub(super) fn describe_invalid_node_name(name: &str) -> Option<String> {
     for c in invalid_chars.iter().take(5) {
         let _ = write!(char_list, "{}{c:?}", if char_list.is_empty() { "" } else { ", " });
     }
-    (!invalid_chars.is_empty()).then(|| format!("it has {char_list}"))
+    (!invalid_chars.is_empty()).then(|| format!("a node name cannot contain {char_list}"))
 }
 
 #[cfg(test)]

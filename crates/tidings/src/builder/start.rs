@@ -162,7 +162,10 @@ impl Builder {
         let custom_address =
             custom_address.or_else(|| self.network.as_ref().map(|network| network.address(&self.name)));
         if let Some(address) = custom_address {
-            let source = io::Error::new(io::ErrorKind::Unsupported, "only UDP and TCP can be diagnosed");
+            let source = io::Error::new(
+                io::ErrorKind::Unsupported,
+                "diagnostics work only over UDP and TCP, not with a custom transport or an in-memory network",
+            );
             return Err(Error::Bind { address, source });
         }
         let seeds = self.parse_seeds_or_neighbours()?;

@@ -17,31 +17,35 @@ pub(crate) struct DamageReport {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecoverableDamage {
     #[error(
-        "one of the two copies of the state was damaged, and the other one is used: after a crash nothing is missing; \
-         otherwise check the disk, since the last writes may be lost"
+        "one of the two copies of the saved state was damaged, so the node loaded the other copy. If the \
+         node had crashed, this is expected and nothing is lost. Otherwise check the disk, because the \
+         latest writes may be lost"
     )]
     DamagedStateSlot,
     #[error(
-        "the end of the journal was damaged: after a power cut nothing is missing; otherwise check the disk, since the \
-         last writes may be lost"
+        "the end of the journal (the log of recent writes) was damaged. After a power cut, this is expected \
+         and nothing is lost. Otherwise check the disk, because the latest writes may be lost"
     )]
     DamagedJournalEnd,
     #[error(
-        "the journal was damaged or cut short, and the last acknowledged writes before this start are lost: check the \
-         disk, and repeat them"
+        "the journal (the log of recent writes) was damaged or truncated, so the last acknowledged writes \
+         from before this start are lost: check the disk, then repeat those writes"
     )]
     LostJournalRecords,
-    #[error("the journal could only be read at the second attempt ({error}): check the disk")]
+    #[error(
+        "the first attempt to read the journal (the log of recent writes) failed ({error}), but a retry \
+         succeeded: check the disk"
+    )]
     JournalReadRetried { error: String },
     #[error(
-        "the journal could not be read ({error}) and was set aside as {}, so acknowledged writes may be lost: check the \
-         disk, and repeat the last writes",
+        "cannot read the journal, which logs recent writes ({error}). The file was moved to {}, and \
+         acknowledged writes may be lost: check the disk, then repeat the latest writes",
         quarantined_as.display()
     )]
     UnreadableJournal { error: String, quarantined_as: PathBuf },
     #[error(
-        "the file `{file}` in the data directory could not be used ({error}), so this node remembers less about the other \
-         nodes until it reaches one: check the disk"
+        "cannot use the file `{file}` in the data directory ({error}), so some saved information about \
+         other nodes is missing until this node reaches the cluster: check the disk"
     )]
     UnusableNodeListFile { file: &'static str, error: String },
 }
@@ -51,7 +55,10 @@ impl DamageReport {
     /// recovered from.
     pub(crate) fn log(&self) {
         for path in &self.quarantined_files {
-            tracing::error!(path = %path.display(), "a damaged file was set aside, and is ignored");
+            tracing::error!(
+                path = %path.display(),
+                "ignoring a damaged file in the data directory; the file was renamed and kept for inspection"
+            );
         }
         for recovery in &self.recoverable_damage {
             tracing::warn!("{recovery}");

@@ -100,7 +100,7 @@ impl Journal {
             self.record_count,
         ));
         if let Err(error) = files.write_unsynced(RECORD_COUNT_FILE, &count_bytes) {
-            tracing::debug!(%error, "the journal's record count could not be saved");
+            tracing::debug!(%error, "cannot save the journal's record count to the data directory");
         }
     }
 }

@@ -52,7 +52,10 @@ pub(super) fn read_clock_and_renew_session_if_jumped(
     let now = clock.now().moment;
     let has_clock_jumped = clock.take_clock_jump_flag();
     if has_clock_jumped && let Some(encryption) = encryption {
-        tracing::debug!("this machine slept, or its clock was set: what others sealed before is refused");
+        tracing::debug!(
+            "the clock jumped, for example because this machine was suspended: renewing the encryption \
+             session, so datagrams encrypted for the old session will be rejected"
+        );
         encryption.renew_session();
     }
     now
@@ -62,7 +65,10 @@ pub(super) fn read_clock_and_renew_session_if_jumped(
 /// and logs a warning if that fails.
 pub(super) fn publish_own_description(core: &mut Gossiper, now: Time, description: &NodeDescription) {
     if let Err(error) = core.describe(now, description.to_value()) {
-        tracing::warn!(%error, "the other nodes can't be informed of this node's encryption keys or address");
+        tracing::warn!(
+            %error,
+            "cannot publish this node's API address and encryption key fingerprints to the cluster"
+        );
     }
 }
 
@@ -147,10 +153,11 @@ impl KeyringManager<'_> {
         let latest_change_ms =
             descriptions.values().map(|description| description.keys_since).max().unwrap_or_default();
         encryption.change_keys(change, now.wall.0, latest_change_ms)?;
-        tracing::info!("the encryption keys of the cluster were changed");
+        tracing::info!("changed the cluster's encryption keys");
         if !locked_out.is_empty() {
             tracing::warn!(
-                "the key change was forced: copy the key file to {} before they rejoin",
+                "the change of encryption keys was forced and has locked out some nodes: copy the key file \
+                 to {} before they rejoin",
                 format_node_names(&locked_out)
             );
         }
@@ -198,7 +205,7 @@ impl KeyringManager<'_> {
                 self.saved_fingerprints_by_node.insert(node.clone(), keys);
             }
             if keyring.is_some_and(|keyring| encryption.adopt_keyring_if_newer(&keyring)) {
-                tracing::info!(by = %node, "the keys of the cluster were changed");
+                tracing::info!(by = %node, "received new encryption keys from another node");
                 self.save_keys();
                 self.apply_current_keys();
             }
@@ -219,7 +226,11 @@ impl KeyringManager<'_> {
 
     pub(super) fn on_keys_saved(&mut self, result: io::Result<()>) {
         if let Err(error) = &result {
-            tracing::error!(%error, "the key file can't be written: after a restart, this node has its former keys");
+            tracing::error!(
+                %error,
+                "cannot write the key file, so this node will revert to its previous encryption keys when \
+                 it restarts"
+            );
         }
         self.stats.keyring_save_error = result.err().map(|error| error.to_string());
         if self.stats.keys_changed_during_save {

@@ -157,7 +157,10 @@ impl AddressUpdater<'_> {
         if let Some(new_address) = self.choose_new_address(listen_address, is_lost) {
             match bind_sockets(new_address).await {
                 Ok((socket, listener, _)) => {
-                    tracing::info!(from = %listen_address, to = %new_address, "this machine has another address: the node listens there now");
+                    tracing::info!(
+                        from = %listen_address, to = %new_address,
+                        "this machine's IP address has changed: the node now listens on the new address"
+                    );
                     *self.socket = socket;
                     *self.listener = listener;
                     *self.seed_socket = SeedRetrySocket::default();
@@ -170,15 +173,16 @@ impl AddressUpdater<'_> {
                     }
                 }
                 Err(error) => {
-                    warning =
-                        Some(format!("this node can't listen on its new address {new_address}: {error}"));
+                    warning = Some(format!(
+                        "cannot listen for gossip on this machine's new address {new_address}: {error}"
+                    ));
                 }
             }
         }
         let warning = warning.or_else(|| self.lost_address_warning(listen_address.ip(), is_lost));
         match (&self.stats.lost_address_warning, &warning) {
             (None, Some(warning)) => tracing::warn!("{warning}"),
-            (Some(_), None) => tracing::info!("this machine has the address of the node"),
+            (Some(_), None) => tracing::info!("the node's gossip address is available on this machine again"),
             _ => {}
         }
         self.stats.lost_address_warning = warning;
@@ -240,16 +244,18 @@ impl AddressUpdater<'_> {
                 let remote_addresses = self.seed_and_peer_addresses();
                 let ip_version_note = match remote_addresses.first().map(SocketAddr::is_ipv4) {
                     Some(is_ipv4) if remote_addresses.iter().any(|remote| remote.is_ipv4() != is_ipv4) => "",
-                    Some(true) => ", of which only IPv4 addresses are known",
-                    Some(false) => ", of which only IPv6 addresses are known",
+                    Some(true) => " (which are known only by IPv4 addresses)",
+                    Some(false) => " (which are known only by IPv6 addresses)",
                     None => "",
                 };
                 format!(
-                    "this machine no longer has the address {listen_ip}, and no other one leads to the other nodes{ip_version_note}: check its network"
+                    "this machine no longer has the IP address {listen_ip}, and has no other address with a \
+                     route to the other nodes{ip_version_note}: check this machine's network"
                 )
             } else {
                 format!(
-                    "this machine no longer has the address {listen_ip}, on which this node listens: restart the node with the present one"
+                    "this machine no longer has the IP address {listen_ip}, on which this node listens: \
+                     restart the node with the machine's current address"
                 )
             });
         }
@@ -263,7 +269,10 @@ impl AddressUpdater<'_> {
             return None;
         }
         (self.local_address.verified_local_ip == Some(advertised_ip)).then(|| {
-            format!("this machine no longer has the address {advertised_ip}, which this node advertises: advertise the present one")
+            format!(
+                "this machine no longer has the IP address {advertised_ip}, which this node advertises: \
+                 advertise the machine's current address instead"
+            )
         })
     }
 

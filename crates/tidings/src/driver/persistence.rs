@@ -99,7 +99,7 @@ impl Driver {
     /// [`SHUTDOWN_SAVE_TIMEOUT`], so that a hung disk cannot block the shutdown.
     pub(super) async fn shut_down(mut self) {
         if timeout(SHUTDOWN_SAVE_TIMEOUT, self.finish_pending_saves()).await.is_err() {
-            tracing::warn!("the disk does not answer: the last state may not be saved");
+            tracing::warn!("the disk is not responding, so the node's latest state may not be saved");
         }
     }
 
@@ -176,7 +176,7 @@ impl StateSaver<'_> {
         if started_at.elapsed() >= HUNG_DISK_THRESHOLD
             && self.stats.disk_hung_since.replace(started_at).is_none()
         {
-            tracing::error!("the disk does not answer: writes wait for it");
+            tracing::error!("the disk is not responding: writes are blocked until it recovers");
         }
     }
 
@@ -197,21 +197,25 @@ impl StateSaver<'_> {
     pub(super) fn on_state_saved(&mut self, (mark, result): (PersistMark, io::Result<()>)) {
         let now = self.clock.now();
         if self.stats.disk_hung_since.take().is_some() {
-            tracing::info!("the disk answers again");
+            tracing::info!("the disk is responding again");
         }
         // After a failure, all waiting callers are released, because their save may never succeed.
         self.pending_save.notify_waiters(if result.is_ok() { mark } else { PersistMark(u64::MAX) });
         match result {
             Ok(()) => {
                 if self.stats.state_save_error.take().is_some() {
-                    tracing::info!("the state can be saved again");
+                    tracing::info!("saving to the data directory works again");
                 }
                 self.core.handle_persisted(now, mark);
             }
             Err(error) => {
                 // The core retries in every gossip interval, so only the first failure is logged.
                 if self.stats.state_save_error.replace(error.to_string()).is_none() {
-                    tracing::error!(%error, "the state could not be saved: writes are refused until the disk works again");
+                    tracing::error!(
+                        %error,
+                        "cannot save the node's state to the data directory: writes are refused until the \
+                         disk works again"
+                    );
                 }
                 self.core.handle_persist_failed(now, mark);
                 let generation = self.core.generation();
@@ -272,7 +276,10 @@ impl StateSaver<'_> {
             }
             Err(error) => {
                 if self.stats.peers_save_error.replace(error.to_string()).is_none() {
-                    tracing::error!(%error, "the addresses of the other nodes could not be saved");
+                    tracing::error!(
+                        %error,
+                        "cannot save the addresses of the other nodes to the data directory"
+                    );
                 }
             }
         }
@@ -283,7 +290,11 @@ impl StateSaver<'_> {
     async fn compact_journal(&self) {
         let Some(disk) = self.disk.clone() else { return };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.compact_journal()).await {
-            tracing::warn!(%error, "the journal could not be merged into the state, so releases without a journal would miss the last changes");
+            tracing::warn!(
+                %error,
+                "cannot merge the journal (the log of recent writes) into the state file, so a downgrade to \
+                 a release that does not read the journal would lose the latest writes"
+            );
         }
     }
 }

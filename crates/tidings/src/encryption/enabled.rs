@@ -80,7 +80,7 @@ pub(crate) async fn load_encryptor(
     let max_size = *Config::DATAGRAM_SIZE_RANGE.end();
     if !(min_size..=max_size).contains(&config.datagram) {
         return Err(Error::Config(ConfigError::Range {
-            what: "the datagram size with encryption",
+            what: "the datagram size (with encryption enabled)",
             given: config.datagram.to_string(),
             least: min_size.to_string(),
             most: max_size.to_string(),
@@ -151,8 +151,9 @@ impl Encryptor {
         let unknown_key_error = |key: &String| Error::UnknownKey { key: key.clone() };
         let keys = match change {
             KeyChange::Install(text) => {
-                let new_keys = Keyring::parse(text)
-                    .map_err(|error| key_error(format!("of the keys to install: {error}")))?;
+                let new_keys = Keyring::parse(text).map_err(|error| {
+                    key_error(format!("the encryption keys to install are invalid: {error}"))
+                })?;
                 current_keys.merged_with(&new_keys).map_err(|error| key_error(error.to_string()))?
             }
             KeyChange::MakePrimary(key) => {
@@ -163,9 +164,9 @@ impl Encryptor {
                 if !current_keys.fingerprints().contains(&fingerprint) {
                     return Err(unknown_key_error(key));
                 }
-                current_keys
-                    .without(fingerprint)
-                    .ok_or_else(|| key_error("no key would be left".to_owned()))?
+                current_keys.without(fingerprint).ok_or_else(|| {
+                    key_error("the last remaining encryption key cannot be removed".to_owned())
+                })?
             }
         };
         // The addition saturates because another node may report any timestamp.

@@ -45,8 +45,9 @@ impl KeyFileReader {
     pub(crate) async fn read(&self, timeout: Duration) -> KeyFileReadResult {
         let key_error = |reason: String| Error::Keys { path: self.path.clone(), reason };
         let permit = Arc::clone(&self.read_permits).try_acquire_owned();
-        let permit = permit
-            .map_err(|_| key_error(format!("{MAX_CONCURRENT_READS} earlier reads of it still hang")))?;
+        let permit = permit.map_err(|_| {
+            key_error(format!("{MAX_CONCURRENT_READS} earlier attempts to read the file are still blocked"))
+        })?;
         let (sender, receiver) = mpsc::channel();
         let _cancel_guard = CancelReadOnDrop(sender.clone());
         let path = self.path.clone();
@@ -63,7 +64,7 @@ impl KeyFileReader {
         match tokio::task::spawn_blocking(move || receiver.recv_timeout(timeout)).await {
             Ok(Ok(Some(result))) => result,
             Ok(Err(RecvTimeoutError::Timeout)) => {
-                Err(key_error(format!("reading it timed out after {timeout:?}")))
+                Err(key_error(format!("reading the file timed out after {timeout:?}")))
             }
             Ok(Ok(None) | Err(RecvTimeoutError::Disconnected)) | Err(_) => Err(Error::Stopped),
         }

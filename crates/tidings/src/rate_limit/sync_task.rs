@@ -167,7 +167,12 @@ impl RateLimitSyncTask {
         match ShareConfirmationQuery::begin(&self.upgrade_node()?, &claiming_limits).await {
             Ok(confirmation) => self.pending_share_confirmation = Some(confirmation),
             Err(Error::Stopped) => return Err(Error::Stopped),
-            Err(error) => tracing::debug!(%error, "the other nodes could not be asked to confirm a share"),
+            Err(error) => {
+                tracing::debug!(
+                    %error,
+                    "cannot ask the other nodes to confirm this node's share of a rate limit"
+                );
+            }
         }
         Ok(())
     }
@@ -294,8 +299,8 @@ impl RateLimitSyncTask {
             .iter()
             .find(|(_, peer_ledger)| peer_ledger.ledger.limit.total_cmp(&local_rate).is_ne())?;
         Some(format!(
-            "the limit {limit_name:?} is {local_rate} a second here, and {} on {node}: the lowest holds for all nodes until you give \
-             them the same",
+            "the rate limit {limit_name:?} is {local_rate} per second on this node, but {} on {node}, so \
+             the lowest rate applies everywhere: configure the same rate on all nodes",
             peer_ledger.ledger.limit
         ))
     }
@@ -319,7 +324,12 @@ impl RateLimitSyncTask {
                     drop(self.unpublished_share_ledgers.remove(&key));
                 }
                 Err(Error::Stopped) => return Err(Error::Stopped),
-                Err(error) => tracing::debug!(%key, %error, "the end of a limit could not be told"),
+                Err(error) => {
+                    tracing::debug!(
+                        %key, %error,
+                        "cannot tell the cluster that this node no longer uses a rate limit"
+                    );
+                }
             }
         }
         let ledgers_to_write: Vec<_> = self
@@ -334,7 +344,7 @@ impl RateLimitSyncTask {
         match node.set_with_lifetime(ledgers_to_write, Lifetime::ephemeral()).await {
             Ok(_) => self.unpublished_share_ledgers.retain(|_, value| value.is_none()),
             Err(Error::Stopped) => return Err(Error::Stopped),
-            Err(error) => tracing::debug!(%error, "shares of limits could not be told"),
+            Err(error) => tracing::debug!(%error, "cannot publish this node's shares of the rate limits"),
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ async fn search_srv_targets(resolver: &StubResolver, name: &str) -> io::Result<V
         candidates
             .extend(suffixes.filter_map(|suffix| relative.clone().chain(suffix).ok()?.try_to_name().ok()));
     }
-    let mut not_found_error = io::Error::new(io::ErrorKind::NotFound, "it has no SRV records");
+    let mut not_found_error = io::Error::new(io::ErrorKind::NotFound, "the name has no SRV records");
     for name in candidates {
         match query_srv_targets(resolver, &name).await {
             Ok(targets) if targets.is_empty() => {}
@@ -109,7 +109,7 @@ async fn search_srv_targets(resolver: &StubResolver, name: &str) -> io::Result<V
 async fn query_srv_targets(resolver: &StubResolver, name: &Name<Vec<u8>>) -> io::Result<Vec<(String, u16)>> {
     let answer = resolver.query((name, Rtype::SRV)).await?;
     if !answer.is_final() {
-        return Err(io::Error::other(format!("the name server answers {}", answer.header().rcode())));
+        return Err(io::Error::other(format!("the DNS server returned {}", answer.header().rcode())));
     }
     let records = answer.answer().map_err(io::Error::other)?.limit_to_in::<Srv<_>>();
     let records = records.filter_map(Result::ok).map(|record| record.into_data());

@@ -38,7 +38,7 @@ impl SeedWarningLogThrottle {
                 self.0 = Some(Instant::now());
             }
             (None, Some(_)) => {
-                tracing::info!("the seeds answer");
+                tracing::info!("the seeds are answering again");
                 self.0 = None;
             }
             _ => {}
@@ -106,7 +106,8 @@ impl DriverStateView<'_> {
             return None;
         }
         if live_count <= 1 && self.is_the_only_seed(&seeds) {
-            let warning = "the seeds have only this node's own address: start the other nodes, or check what the name of the seeds resolves to";
+            let warning = "the seeds resolve only to this node's own address: start the other nodes, or \
+                           check the DNS records of the seeds";
             return (!self.has_joined()).then(|| warning.into());
         }
         let node_count = u32::try_from(live_count + unreachable_count).unwrap_or(u32::MAX);
@@ -119,9 +120,11 @@ impl DriverStateView<'_> {
             rounds.saturating_add(u32::try_from(seeds.seeds.len()).unwrap_or(u32::MAX).saturating_mul(4));
         let reasons = self.silent_seed_reasons(&seeds, self.core.config().interval.saturating_mul(rounds));
         let summary = match live_count {
-            0 | 1 if self.core.has_joined() => "no other node answers, and none of the seeds",
+            0 | 1 if self.core.has_joined() => {
+                "this node has lost contact with all other nodes, including the seeds"
+            }
             0 | 1 => "no seed has answered",
-            _ => "not all seeds are there",
+            _ => "some seeds cannot be reached",
         };
         (!reasons.is_empty()).then(|| format!("{summary}: {}", reasons.join("; ")))
     }
@@ -167,23 +170,36 @@ impl DriverStateView<'_> {
             seeds_where(&|addresses| are_all_silent(addresses) && has_answered(addresses));
         let cluster = &self.core.config().cluster;
         [
-            (seeds_where(&|addresses| addresses.is_empty()), "has no address: check the name".to_owned()),
             (
-                seeds_where(&|addresses| !addresses.is_empty() && !addresses.iter().any(|to| family.covers(*to))),
-                "has only addresses of the other IP version: listen on [::]".to_owned(),
+                seeds_where(&|addresses| addresses.is_empty()),
+                "did not resolve to any address: check the hostname".to_owned(),
             ),
             (
-                seeds_where(&|addresses| addresses.iter().any(|to| self.core.is_self_seed(*to) && !self.is_own_address(*to))),
-                "is this node itself: give the address of another one".to_owned(),
+                seeds_where(&|addresses| {
+                    !addresses.is_empty() && !addresses.iter().any(|to| family.covers(*to))
+                }),
+                "resolved only to addresses of an IP version that this node does not listen on: listen on \
+                 [::] to use both IPv4 and IPv6"
+                    .to_owned(),
+            ),
+            (
+                seeds_where(&|addresses| {
+                    addresses.iter().any(|to| self.core.is_self_seed(*to) && !self.is_own_address(*to))
+                }),
+                "turned out to be this node itself: use the address of another node as the seed".to_owned(),
             ),
             (
                 never_answered,
                 format!(
-                    "never answered: check that it runs, that its UDP port is open, and that its cluster is {cluster:?}{}",
+                    "never answered: check that a node is running there, that its gossip port is open for \
+                     UDP, and that its cluster name is {cluster:?}{}",
                     hint(false)
                 ),
             ),
-            (stopped_answering, format!("no longer answers: start it again, or give another seed{}", hint(true))),
+            (
+                stopped_answering,
+                format!("stopped answering: restart the node there, or configure another seed{}", hint(true)),
+            ),
         ]
         .into_iter()
         .filter(|(names, _)| !names.is_empty())
@@ -197,13 +213,29 @@ impl DriverStateView<'_> {
 /// addresses.
 fn loopback_hint(silent_addresses: impl Iterator<Item = SocketAddr>) -> String {
     let remote_addresses: Vec<_> = silent_addresses.filter(|address| !address.ip().is_loopback()).collect();
-    let argument = match remote_addresses[..] {
+    let advice = match remote_addresses[..] {
         [] => return String::new(),
-        [address] => address_argument(address),
-        _ => "and its own address".to_owned(),
+        [address] => format!("restart it on that machine with --listen {}", address_argument(address)),
+        _ => "restart each such agent with --listen set to the IP address of its machine".to_owned(),
     };
-    format!(
-        ". If an agent there was started without a seed, it listens on loopback only; restart it on that machine \
-         with --listen {argument}"
-    )
+    format!(". If an agent there was started without a seed, it listens on loopback only; {advice}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hint_for(addresses: &[&str]) -> String {
+        loopback_hint(addresses.iter().map(|address| address.parse().unwrap()))
+    }
+
+    #[test]
+    fn loopback_hint_shows_a_flag_value_only_for_a_single_remote_seed() {
+        assert_eq!(hint_for(&["127.0.0.1:8434"]), "");
+        assert!(hint_for(&["10.0.0.7:8434"]).ends_with("with --listen 10.0.0.7"));
+        assert!(
+            hint_for(&["10.0.0.7:8434", "10.0.0.8:8434"])
+                .ends_with("with --listen set to the IP address of its machine")
+        );
+    }
 }

@@ -29,7 +29,10 @@ impl RejectedUpdateLog {
             self.0.insert(owner.name);
         }
         for name in previously_rejected {
-            tracing::info!(node = %name, "updates of the node are no longer rejected");
+            tracing::info!(
+                node = %name,
+                "accepting updates from a node whose updates were previously rejected"
+            );
         }
     }
 }
@@ -50,21 +53,23 @@ pub(super) fn rejected_update_warnings(core: &Gossiper) -> Vec<String> {
 fn rejected_update_warning(names: &str, cause: RejectionCause, config: &Config) -> String {
     let limit_warning = |setting: &str, limit: usize| {
         format!(
-            "updates from {names} are rejected, because the state exceeds twice this node's `{setting}` ({limit}), so its \
-             keys here are out of date and its instances doubtful: give all nodes the same `{setting}`, or delete keys there"
+            "updates from {names} are rejected, because the data there exceeds twice this node's \
+             `{setting}` limit ({limit}). Keys and service health from there may be out of date on this \
+             node: set the same `{setting}` on all nodes, or delete keys on {names}"
         )
     };
     match cause {
         RejectionCause::Bytes => limit_warning("max_bytes", config.max_bytes),
         RejectionCause::Keys => limit_warning("max_keys", config.max_keys),
         RejectionCause::Nodes => format!(
-            "updates from {names} are rejected, because this node already knows its maximum of {} nodes: remove nodes \
-             that are gone",
+            "updates from {names} are rejected, because this node has reached its limit of {} known nodes: \
+             remove nodes that were shut down permanently",
             config.max_nodes
         ),
         RejectionCause::Peers | _ => format!(
-            "updates from {names} do not arrive, because other nodes reject them, so its keys here are out of date and \
-             its instances doubtful: give all nodes the same `max_bytes` and `max_keys`"
+            "updates from {names} do not arrive, because other nodes reject those updates as too large. \
+             Keys and service health from there may be out of date on this node: set the same `max_bytes` \
+             and `max_keys` on all nodes"
         ),
     }
 }
@@ -86,10 +91,16 @@ impl DriverStateView<'_> {
         if self.has_joined() || self.core.heartbeat().0 <= ROUNDS_BEFORE_JOIN_WARNING {
             None
         } else if self.core.is_joining() {
-            Some("this node is still fetching the state of its cluster: if this lasts, check the link to the seeds".into())
+            Some(
+                "this node is still downloading the cluster's state: if this persists, check the network \
+                  connection to the seeds"
+                    .into(),
+            )
         } else {
             (live_count > 1).then(|| {
-                "only nodes that have not joined either answer: if this lasts, check the seeds".into()
+                "this node has reached only nodes that have not joined the cluster either: if this \
+                 persists, check the seed addresses"
+                    .into()
             })
         }
     }
@@ -106,20 +117,22 @@ impl DriverStateView<'_> {
         }
         let (problem, advice) = match end {
             StreamEnd::Refused => (
-                format!("no stream to {peers} could be opened ({end})"),
-                "if this stays, open the TCP port with the same number as the UDP port",
+                format!("cannot open a TCP connection to {peers} ({end})"),
+                "if this persists, open the gossip port for TCP as well as UDP",
             ),
             StreamEnd::Stalled => (
-                format!("a stream to {peers} stalled"),
-                "if this stays, check that the path carries full-sized TCP packets (its MTU), and that no firewall drops them",
+                format!("a TCP transfer to {peers} stalled"),
+                "if this persists, check the MTU of the network path, and that no firewall drops full-sized \
+                 TCP packets",
             ),
             StreamEnd::Broken => (
-                format!("streams to {peers} broke off"),
-                "if this stays, check whether that node is overloaded, and what closes TCP connections on the way",
+                format!("TCP transfers to {peers} were interrupted"),
+                "if this persists, check whether the receiving node is overloaded, or whether a firewall or \
+                 proxy closes the connections",
             ),
         };
         let advice = if self.stats.has_custom_transport {
-            "see whether the transport opens streams both ways"
+            "check that the custom transport can open streams in both directions"
         } else {
             advice
         };

@@ -61,7 +61,10 @@ async fn the_handler_grants_or_refuses_each_change_request() {
 async fn invalid_or_unanswered_requests_fail_with_a_reason() {
     let (owner, requester_node) = start_owner_and_requester(node_builder("owner")).await;
     let unknown_owner_error = requester_node.request("nobody", "color", None, None).await.unwrap_err();
-    assert_eq!(unknown_owner_error.to_string(), "no other node nobody is known");
+    assert_eq!(
+        unknown_owner_error.to_string(),
+        "cannot send the change request: no other node is named nobody"
+    );
     let reserved_key_result = requester_node.request("owner", "tidings/x", None, None).await;
     assert!(matches!(reserved_key_result, Err(Error::Write(WriteError::Reserved { .. }))));
     let oversize_result = requester_node.request("owner", "color", Some(vec![0; 65_536].into()), None).await;
@@ -74,8 +77,8 @@ async fn invalid_or_unanswered_requests_fail_with_a_reason() {
     let timeout = Duration::from_millis(100);
     let timeout_error =
         requester_node.request_change("owner", Request::new(key("color"), None), timeout).await.unwrap_err();
-    let expected_message =
-        "no answer of owner came within 100 ms: the request is withdrawn, and may still be granted";
+    let expected_message = "owner did not reply to the change request within 100 ms; the request was withdrawn, but the change \
+         may still be applied";
     assert_eq!(timeout_error.to_string(), expected_message);
 }
 

@@ -217,7 +217,10 @@ async fn the_node_stays_responsive_while_sends_hang() {
     let status = bob.status().await.unwrap();
     assert!(status.dropped["unsendable"] > 0);
     assert!(
-        status.warnings.iter().any(|warning| warning.contains("(the transport takes too long)")),
+        status
+            .warnings
+            .iter()
+            .any(|warning| warning.contains("(the custom transport timed out while sending)")),
         "{status:?}"
     );
 }
@@ -255,10 +258,13 @@ async fn custom_transport_rejects_reuse_diagnosis_and_port_zero() {
     let builder = Node::builder("ann").transport(LossyNetworkTransport::new(&hub, 1, false));
     let _ann = builder.clone().start().await.unwrap();
     let error = builder.clone().start().await.unwrap_err();
-    assert!(error.to_string().contains("was given to another node"), "{error}");
-    assert_eq!(error.suggested_fix().unwrap(), "make another transport for each start");
+    assert!(error.to_string().contains("already been used by another node"), "{error}");
+    assert_eq!(error.suggested_fix().unwrap(), "create a new transport each time you start a node");
     let error = builder.diagnose().await.expect_err("there is no UDP");
-    assert!(matches!(error, Error::Bind { .. }) && error.to_string().contains("only UDP and TCP"), "{error}");
+    assert!(
+        matches!(error, Error::Bind { .. }) && error.to_string().contains("only over UDP and TCP"),
+        "{error}"
+    );
     let portless_transport = LossyNetworkTransport {
         address: ([10, 0, 0, 1], 0).into(),
         ..LossyNetworkTransport::new(&hub, 1, false)
@@ -331,6 +337,7 @@ async fn a_slow_but_progressing_stream_does_not_time_out() {
 #[tokio::test(start_paused = true)]
 async fn status_names_the_peer_of_a_stalled_stream() {
     let status = join_over_throttled_streams(Duration::from_secs(3_600)).await;
-    let is_stall_warning = |warning: &String| warning.starts_with("a stream to 10.0.0.1:1 (ann) stalled: ");
+    let is_stall_warning =
+        |warning: &String| warning.starts_with("a TCP transfer to 10.0.0.1:1 (ann) stalled: ");
     assert!(status.warnings.iter().any(is_stall_warning), "{status:?}");
 }

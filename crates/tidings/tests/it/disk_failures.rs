@@ -48,9 +48,9 @@ async fn refuses_writes_while_the_disk_fails_and_recovers_afterwards() {
     set_disk_failing(dir.path(), true);
     let error = ann.set("color", "red").await.unwrap_err();
     assert!(matches!(error, Error::Disk(_)), "{error}");
-    assert!(error.to_string().starts_with("the write could not be saved: "));
-    assert!(error.suggested_fix().unwrap().starts_with("check the disk"));
-    assert!(has_warning(&ann, "the state cannot be saved (").await);
+    assert!(error.to_string().starts_with("cannot save the write to the data directory: "));
+    assert!(error.suggested_fix().unwrap().starts_with("check the health and free space"));
+    assert!(has_warning(&ann, "cannot save this node's state to the data directory (").await);
     assert_eq!(ann.status().await.unwrap().disk, DiskHealth::Failing);
     let mut events = ann.events();
     bob.set("shape", "round").await.unwrap();
@@ -62,7 +62,7 @@ async fn refuses_writes_while_the_disk_fails_and_recovers_afterwards() {
 
     set_disk_failing(dir.path(), false);
     // The node retries the disk in every gossip interval, even without new writes.
-    while has_warning(&ann, "the state cannot be saved").await {}
+    while has_warning(&ann, "cannot save this node's state to the data directory").await {}
     assert_eq!(ann.status().await.unwrap().disk, DiskHealth::Well);
     ann.set("color", "blue").await.unwrap();
     let mut events = bob.events();
@@ -125,7 +125,10 @@ async fn a_node_starts_and_reports_damaged_state_files() {
         assert_eq!(status.disk, expected_health);
         assert_eq!(status.warnings.len(), if is_state_kept { 0 } else { 2 }, "{:?}", status.warnings);
         assert!(
-            status.warnings.iter().all(|warning| warning.starts_with("a damaged file was set aside as "))
+            status
+                .warnings
+                .iter()
+                .all(|warning| warning.starts_with("a damaged file in the data directory was moved to "))
         );
         assert_eq!(ann.get("ann", "color").await.unwrap().is_some(), is_state_kept);
         ann.stop().await;
@@ -195,7 +198,7 @@ async fn instance_health_changes_spread_despite_disk_failures() {
         ann.set_with_lifetime([("session", "a")], Lifetime::ephemeral()).await.unwrap();
         assert!(ann.get("ann", "color").await.unwrap().is_none(), "that has to last");
         if is_hung {
-            while !has_warning(&ann, "the disk has not answered for ").await {
+            while !has_warning(&ann, "the disk has not responded for ").await {
                 tokio::task::yield_now().await;
             }
             assert_eq!(ann.status().await.unwrap().disk, DiskHealth::Failing);

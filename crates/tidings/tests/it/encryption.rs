@@ -115,9 +115,10 @@ async fn a_missing_cluster_key_causes_a_status_warning() {
             status.warnings.iter().any(|warning| warning.contains(expected))
         }
     };
-    let status = wait_for_status(&plaintext_node, has_warning("this node has no key")).await;
+    let status = wait_for_status(&plaintext_node, has_warning("this node has no encryption key")).await;
     assert!(!status.encrypted && status.live == 1);
-    let status = wait_for_status(&wrong_key_node, has_warning("a key that this node does not have")).await;
+    let status =
+        wait_for_status(&wrong_key_node, has_warning("an encryption key that this node does not have")).await;
     assert!(status.encrypted && status.live == 1);
     // No node answers its handshakes, so the messages queued behind them are eventually dropped and counted.
     wait_for_status(&wrong_key_node, |status| status.dropped.contains_key("displaced")).await;
@@ -128,9 +129,9 @@ async fn a_missing_cluster_key_causes_a_status_warning() {
 async fn key_file_error_shows_the_path_but_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");
     for (name, contents, expected_message) in [
-        ("none", "# no key\n", "there is no key in it"),
+        ("none", "# no key\n", "no encryption key was found"),
         ("short", "c2VjcmV0\n", "line 1 has no key: it has 6 bytes"),
-        ("text", "secret word\n", "line 1 has no key: it is not base64"),
+        ("text", "secret word\n", "line 1 is not a valid encryption key: the text is not base64"),
     ] {
         let path = write_key_file(dir.path(), name, &[contents]);
         let error = node_builder("ann", &[]).key_file(&path).start().await.expect_err("it can't start");
@@ -212,7 +213,10 @@ async fn a_running_cluster_migrates_from_plaintext_to_encryption() {
     assert!(!status.encrypted);
     assert_eq!(status.unencrypted.iter().map(ToString::to_string).collect::<Vec<_>>(), ["plain"]);
     let error = mixed_node.require_encryption(true).await.expect_err("the plain one would be locked out");
-    assert_eq!(error.to_string(), "this would lock out plain");
+    assert_eq!(
+        error.to_string(),
+        "this change would lock out nodes that lack the required encryption key: plain"
+    );
     plaintext_node.leave().await.expect("it leaves");
     wait_for_status(&mixed_node, |status| status.live == 2).await;
     mixed_node.require_encryption(true).await.expect("nobody is locked out");
@@ -258,7 +262,12 @@ async fn install_use_and_remove_commands_rotate_the_keys() {
         nodes[2].descriptions().await.expect("the node is running").values().next().expect("a node").keys[1]
             .clone();
     let error = nodes[1].remove_key(&first_fingerprint, false).await.expect_err("all encrypt with it");
-    assert!(error.to_string().starts_with("this would lock out ann, bob"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .starts_with("this change would lock out nodes that lack the required encryption key: ann, bob"),
+        "{error}"
+    );
     nodes[1].use_key(&second_fingerprint, false).await.expect("all have it");
     wait_for_keys(2, &second_fingerprint).await;
     nodes[2].remove_key(&first_fingerprint, false).await.expect("nobody uses it");
@@ -297,7 +306,10 @@ async fn key_rotation_succeeds_only_after_an_unreachable_node_returns() {
     nodes.remove(2).stop().await;
     wait_for_status(&nodes[0], |status| status.live == 2).await;
     let error = nodes[0].rotate_keys(SECOND_KEY, KEY_SYNC_TIMEOUT).await.expect_err("cyd lacks the key");
-    assert_eq!(error.to_string(), "this would lock out cyd");
+    assert_eq!(
+        error.to_string(),
+        "this change would lock out nodes that lack the required encryption key: cyd"
+    );
     let cyd = node_builder("cyd", &[nodes[0].address()]).key_file(dir.path().join("cyd"));
     nodes.push(cyd.start().await.expect("the node starts"));
     wait_for_status(&nodes[0], |status| status.live == 3).await;

@@ -120,7 +120,7 @@ fn the_balancer_example_avoids_the_crashed_server() {
     let [before_crash, crash_line, after_crash] = lines[..] else { panic!("{output}") };
     assert!(["8081", "8082", "8083"].iter().all(|port| before_crash.contains(port)), "{before_crash}");
     assert_eq!(crash_line, "web-8081 crashes");
-    assert_eq!(after_crash, "asked: {127.0.0.1:8082: 4, 127.0.0.1:8083: 4}");
+    assert_eq!(after_crash, "requests per instance: {127.0.0.1:8082: 4, 127.0.0.1:8083: 4}");
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn the_settings_example_lets_each_node_validate_changes() {
     let output = run_example("settings");
     for line in [
         "api-1: 8 workers, version ",
-        "api-2: not 1000: give a number from 1 to 64",
+        "api-2: refused 1000: use a number from 1 to 64",
         "api-1: 16 instead of 8: true",
         "api-1: 32 instead of 8: false",
     ] {
@@ -140,7 +140,7 @@ fn the_settings_example_lets_each_node_validate_changes() {
 fn the_service_example_discovers_instances_and_notices_a_departure() {
     let output = run_example("service");
     let greetings = ["ann", "bob", "cyd"].map(|name| format!("hello from {name}\n")).concat();
-    assert_eq!(output, greetings + "still there: ann and cyd\n");
+    assert_eq!(output, greetings + "still live: ann and cyd\n");
 }
 
 /// Each value is computed once, and is computed again only if its server has left.
@@ -150,7 +150,7 @@ fn the_cache_example_assigns_each_key_to_one_server() {
     let lines: Vec<_> = output.lines().collect();
     assert_eq!(lines.len(), 9, "{output}");
     for (key, first_line) in ["red", "green", "blue"].into_iter().zip(&lines) {
-        let server = first_line.strip_prefix(&format!("{key}: worked out by ")).expect("a place");
+        let server = first_line.strip_prefix(&format!("{key}: computed by ")).expect("a place");
         let cache_hit_line = format!("{key}: found by {server}");
         let key_lines: Vec<_> = lines.iter().filter(|line| line.starts_with(key)).collect();
         assert_eq!(*key_lines[1], cache_hit_line);

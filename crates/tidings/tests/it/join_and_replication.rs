@@ -128,21 +128,24 @@ async fn setting_and_write_errors_include_a_suggested_fix() {
     let wildcard_address = (Ipv4Addr::UNSPECIFIED, 0);
     let (error, fix) =
         error_and_fix(node_builder("ann", &[]).listen(wildcard_address).start().await).unwrap();
-    assert!(error.starts_with("no other node can reach this one at 0.0.0.0:"), "{error}");
-    assert!(fix.unwrap().starts_with("advertise an address"));
+    assert!(error.starts_with("cannot advertise 0.0.0.0:"), "{error}");
+    assert!(fix.unwrap().starts_with("advertise an IP address"));
     let ann = node_builder("ann", &[]).start().await.unwrap();
     let (error, fix) = error_and_fix(node_builder("bob", &[]).listen(ann.address()).start().await).unwrap();
     assert!(error.starts_with("cannot listen for gossip on 127.0.0.1:"), "{error}");
-    assert!(fix.unwrap().starts_with("stop what uses port"));
+    assert!(fix.unwrap().starts_with("stop the process that is using port"));
     assert!(error_and_fix(node_builder("a b", &[]).start().await).unwrap().0.contains("' '"));
     let invalid_seed_result =
         Node::builder("bob").listen(ANY_LOOPBACK_PORT).seeds(["no where"]).start().await;
-    assert_eq!(error_and_fix(invalid_seed_result).unwrap().0, "the seed \"no where\" is not host:port");
+    assert_eq!(
+        error_and_fix(invalid_seed_result).unwrap().0,
+        "invalid seed address \"no where\": expected HOST:PORT"
+    );
     let (error, _) = error_and_fix(node_builder("bob", &[]).packet_loss(2.0).start().await).unwrap();
-    assert_eq!(error, "the share of datagrams to lose is 2: it must be from 0 to 0.9");
+    assert_eq!(error, "the fraction of datagrams to drop is 2, but must be between 0 and 0.9");
     let oversize_error = ann.set("k", vec![0; 65_537]).await.unwrap_err();
     assert_eq!(oversize_error.to_string(), "the value of k has 65537 bytes: the limit is 65536");
-    assert!(ann.delete("k").await.unwrap_err().to_string().contains("no key k"));
+    assert!(ann.delete("k").await.unwrap_err().to_string().contains("cannot delete the key k"));
     assert_eq!(
         ann.set("tidings/x", "").await.unwrap_err().suggested_fix().unwrap(),
         "choose a key that does not begin with `tidings/`"
@@ -240,9 +243,9 @@ async fn peers_learn_a_newly_advertised_address() {
     let mut live_nodes = bob.live_nodes().await.unwrap();
     live_nodes.wait_for(|nodes| nodes.get("ann").is_some()).await.unwrap();
     for (unusable_address, expected_message) in [
-        ("[::1]:0", "of the other IP version"),
+        ("[::1]:0", "one address is IPv4 and the other is IPv6"),
         ("[fe80::1]:0", "the link-local address [fe80::1]:0"),
-        ("0.0.0.0:0", "no other node can reach this one"),
+        ("0.0.0.0:0", "a wildcard or multicast address"),
     ] {
         let unusable_address: SocketAddr = unusable_address.parse().unwrap();
         let error = ann.advertise(unusable_address).await.unwrap_err().to_string();
@@ -310,10 +313,12 @@ async fn status_names_the_sender_of_wrong_cluster_datagrams() {
     let eve = Node::builder("eve").network(&network).cluster("other").seeds(["ann"]).start().await.unwrap();
     let warning = loop {
         let warnings = ann.status().await.unwrap().warnings;
-        if let Some(warning) = warnings.into_iter().find(|warning| warning.contains("another cluster")) {
+        if let Some(warning) =
+            warnings.into_iter().find(|warning| warning.contains("a different cluster name"))
+        {
             break warning;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     };
-    assert!(warning.contains(&format!("were refused, the last one from {}: ", eve.address())), "{warning}");
+    assert!(warning.contains(&format!(" (most recently from {}): ", eve.address())), "{warning}");
 }

@@ -160,7 +160,7 @@ async fn a_node_can_be_started_in_a_spawned_task() {
     let name_error = Node::builder("no name").start().await.unwrap_err();
     assert_eq!(format!("{name_error:?}"), name_error.to_string(), "an error is shown as people read it");
     let seed_error = Node::builder("ann").seeds(["10.0.0.777"]).start().await.unwrap_err();
-    assert!(format!("{seed_error:?}").contains("\nfix: give each seed as host:port"), "{seed_error:?}");
+    assert!(format!("{seed_error:?}").contains("\nfix: write each seed as HOST:PORT"), "{seed_error:?}");
 }
 
 /// A value that does not fit in a datagram travels over a stream, also on the in-memory network.

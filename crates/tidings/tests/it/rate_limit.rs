@@ -115,8 +115,8 @@ async fn invalid_limits_fail_and_the_lowest_configured_rate_wins() {
         ("api", -1.0, "-1 requests"),
         ("api", f64::NAN, "NaN requests"),
         ("api", f64::INFINITY, "inf requests"),
-        ("", 5.0, "\"\" can't be the name of a limit"),
-        ("a\nb", 5.0, "can't be the name"),
+        ("", 5.0, "\"\" invalid rate limit name of a limit"),
+        ("a\nb", 5.0, "invalid rate limit name"),
     ] {
         let error = ann.rate_limit(name, rate).await.unwrap_err();
         assert!(matches!(error, Error::Limit(_)) && error.to_string().contains(expected_message), "{error}");
@@ -132,7 +132,7 @@ async fn invalid_limits_fail_and_the_lowest_configured_rate_wins() {
     assert!((ann_limit.share() + bob_limit.share() - 100.0).abs() < 1.0, "{ann_limit:?} {bob_limit:?}");
     for node in [&ann, &bob] {
         let warnings = node.status().await.unwrap().warnings;
-        assert!(warnings.iter().any(|warning| warning.contains("the lowest holds")), "{warnings:?}");
+        assert!(warnings.iter().any(|warning| warning.contains("the lowest rate applies")), "{warnings:?}");
     }
     bob.rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap();
     sleep(Duration::from_secs(5)).await;

@@ -115,7 +115,7 @@ impl ClusterViewReply {
             let state = match reader.read_u8()? {
                 TAG_UNREACHABLE => MemberState::Unreachable,
                 TAG_DEPARTED => MemberState::Departed,
-                _ => return Err(WireError::Malformed("an unknown state")),
+                _ => return Err(WireError::Malformed("an unknown node state")),
             };
             non_live_nodes.push((NodeId(reader.read_u64()?), state));
         }

@@ -198,7 +198,7 @@ impl IncomingReply {
             u32::try_from(reader.read_varint()?).ok().filter(|subscriber_index| *subscriber_index < count);
         let subscriber_index =
             subscriber_index.filter(|subscriber_index| !self.answered_subscribers.contains(subscriber_index));
-        let subscriber_index = subscriber_index.ok_or(WireError::Malformed("an answer of no subscriber"))?;
+        let subscriber_index = subscriber_index.ok_or(WireError::Malformed("an invalid reply to a query"))?;
         let len = usize::try_from(reader.read_varint()?).ok().filter(|len| *len <= Value::MAX_LEN);
         let value = reader.read_bytes(len.ok_or(WireError::Malformed("a value out of bounds"))?)?;
         self.answered_subscribers.insert(subscriber_index);

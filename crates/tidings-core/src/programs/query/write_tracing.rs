@@ -126,7 +126,7 @@ impl TraceReport {
         let reader = &mut Reader::new(value.as_bytes());
         let arrival_path = PATHS_BY_WIRE_CODE
             .get(usize::from(reader.read_u8()?))
-            .ok_or(WireError::Malformed("an unknown way"))?;
+            .ok_or(WireError::Malformed("an unknown delivery method in a trace report"))?;
         let age = Duration::from_micros(reader.read_varint()?);
         let uncertainty = Duration::from_micros(reader.read_varint()?);
         let copies = u32::try_from(reader.read_varint()?)

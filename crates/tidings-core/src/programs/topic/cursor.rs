@@ -53,7 +53,7 @@ impl TopicCursor {
         let range_start =
             last_read_seq.and_then(|last_read_seq| (last_read_seq + 1).checked_sub(length_and_flag >> 1));
         let (last_read_seq, range_start) =
-            last_read_seq.zip(range_start).ok_or(WireError::Malformed("a place out of bounds"))?;
+            last_read_seq.zip(range_start).ok_or(WireError::Malformed("an invalid subscription position"))?;
         let generation = Generation(reader.read_varint()?);
         Ok(Self {
             range_start_seq: range_start,

@@ -163,7 +163,7 @@ impl TopicReader {
             publishers.insert(id, PublisherProgress { cursor, ..PublisherProgress::default() });
         }
         if !reader.is_empty() {
-            return Err(WireError::Malformed("a position with a rest"));
+            return Err(WireError::Malformed("trailing bytes after a subscription position"));
         }
         let reader_age = Duration::from_millis(reader_age_millis);
         let time_away = elapsed_wall_time(position_wall_time, now.wall, retention);

@@ -80,8 +80,8 @@ impl fmt::Display for RumorSpread {
 /// The error returned when a string is not a valid [`RumorSpread`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no way to spread rumors: say off, ring, ring+EAGER, or (blind|feedback)-(counter|coin)-K, with xPARTNERS \
-     after it for more than one at a time"
+    "invalid rumor strategy {0:?}: use off, ring, ring+N, or (blind|feedback)-(counter|coin)-K with an \
+     optional xN, for example feedback-coin-2x4"
 )]
 pub struct RumorSpreadError(String);
 
@@ -167,7 +167,7 @@ mod tests {
             "x-coin-1",
         ] {
             let error = text.parse::<RumorSpread>().unwrap_err().to_string();
-            assert!(error.starts_with(&format!("{text:?} is no way")), "{error}");
+            assert!(error.starts_with(&format!("invalid rumor strategy {text:?}")), "{error}");
         }
     }
 }

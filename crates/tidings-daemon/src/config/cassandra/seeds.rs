@@ -36,7 +36,7 @@ impl CassandraSeed {
             return Ok(Self { host: address.ip().to_string(), port: address.port() });
         }
         if let Some(address) = add_missing_ipv6_brackets(text) {
-            return Err(format!("an IPv6 address needs brackets before its port: {address}"));
+            return Err(format!("an IPv6 address with a port must be in brackets: {address}"));
         }
         let (host, port) = text.rsplit_once(':').unwrap_or((text, "7000"));
         let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
@@ -44,7 +44,7 @@ impl CassandraSeed {
         match port.parse() {
             Ok(port) if port != 0 && is_valid_host => Ok(Self { host: host.to_owned(), port }),
             _ => {
-                Err("give a host or an IP address, as 10.0.0.7, db-1.example:7000 or [fd00::7]:7000"
+                Err("use a hostname or an IP address, such as 10.0.0.7, db-1.example:7000 or [fd00::7]:7000"
                     .to_owned())
             }
         }
@@ -88,7 +88,7 @@ pub(crate) async fn resolve_all(seeds: &[CassandraSeed]) -> ResolvedSeeds {
                     }
                 }
             }
-            Err(error) => resolved.errors.push(format!("the host {} is not found: {error}", seed.host)),
+            Err(error) => resolved.errors.push(format!("cannot resolve the hostname {}: {error}", seed.host)),
         }
     }
     resolved.addresses.sort_by_key(SocketAddr::is_ipv6);
@@ -120,12 +120,12 @@ mod tests {
             assert_eq!(CassandraSeed::parse(text).map(|seed| seed.to_string()).as_deref(), Ok(expected));
         }
         for (invalid, expected_error) in [
-            ("", "give a host"),
-            ("a b", "give a host"),
-            ("db-1:0", "give a host"),
-            ("10.0.0.7:0", "give a host"),
-            ("http://db-1:7000", "give a host"),
-            ("fd00::7:17000", "brackets before its port: [fd00::7]:17000"),
+            ("", "use a hostname"),
+            ("a b", "use a hostname"),
+            ("db-1:0", "use a hostname"),
+            ("10.0.0.7:0", "use a hostname"),
+            ("http://db-1:7000", "use a hostname"),
+            ("fd00::7:17000", "must be in brackets: [fd00::7]:17000"),
         ] {
             assert!(
                 CassandraSeed::parse(invalid).is_err_and(|error| error.contains(expected_error)),

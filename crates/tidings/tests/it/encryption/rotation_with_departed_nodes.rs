@@ -18,7 +18,10 @@ fn fingerprint(key: &str) -> String {
 }
 
 fn assert_departed_node_lockout(result: Result<(), Error>) {
-    assert_eq!(result.unwrap_err().to_string(), "this would lock out cyd");
+    assert_eq!(
+        result.unwrap_err().to_string(),
+        "this change would lock out nodes that lack the required encryption key: cyd"
+    );
 }
 
 /// Makes the last node, cyd, leave the cluster, and waits until the first node has noticed.

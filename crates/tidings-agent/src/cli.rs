@@ -30,14 +30,14 @@ use crate::sim::SimCommand;
 pub(crate) mod disabled;
 pub(crate) mod serf_hints;
 
-/// Gossip for clusters: membership, failure detection, shared keys and services.
+/// Cluster membership, failure detection, shared keys and service discovery over gossip.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidings",
     version,
     max_term_width = 100,
-    after_help = "Exit codes: 0 done, 1 failed or refused, 2 usage, 3 agent not reachable, 4 timed out.\n\
-                  New here? Run `tidings demo`."
+    after_help = "Exit codes: 0 success, 1 failed or refused, 2 usage error, 3 agent unreachable, 4 timed out.\n\
+                  New to Tidings? Run `tidings demo`."
 )]
 pub(crate) struct Cli {
     /// The subcommand to run.
@@ -48,57 +48,60 @@ pub(crate) struct Cli {
 /// The top-level subcommands of `tidings`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a small cluster on this machine, and explain what happens
+    /// Run a small demo cluster on this machine, with commentary
     Demo(DemoArgs),
-    /// Run a node of the cluster, with its HTTP API
+    /// Run the agent: a cluster node with an HTTP API
     ///
-    /// To form a cluster, start the first agent with --listen and an address of its machine, and the others with --seed and
-    /// that address. An agent with neither flag listens on loopback only, so other machines cannot join it.
+    /// To form a cluster, start the first agent with --listen set to its machine's IP address. Start every
+    /// other agent with --seed set to that same address. An agent started with neither flag listens on
+    /// loopback only, so other machines cannot join it.
     ///
-    /// Flags take precedence over TIDINGS_* variables, these over the file of --config, and the file over the defaults. An
-    /// empty variable is ignored. `tidings config show` prints the values in use.
+    /// Flags override TIDINGS_* environment variables, which override the configuration file (--config).
+    /// Empty variables are ignored. Run `tidings config show` to see the resulting settings.
     Agent(AgentFlags),
-    /// Find out why the node of this machine can't connect to the others
+    /// Diagnose why this machine cannot connect to the cluster
     ///
-    /// Takes the flags of `agent`, and starts nothing. It probes the seeds by UDP and TCP, and says what is wrong and how to
-    /// fix it. It works before the agent runs and while it does. Exit code 1 if anything is wrong.
+    /// Accepts the same flags as `tidings agent`, but does not start an agent. Probes each seed over UDP and
+    /// TCP, and reports each problem with a suggested fix. You can run this command whether or not the agent
+    /// is running. Exits with code 1 if it finds a problem.
     Doctor {
         #[command(flatten)]
         flags: AgentFlags,
         #[command(flatten)]
         output_args: OutputArgs,
     },
-    /// List the nodes of the cluster
+    /// List the nodes in the cluster and their states
     Members {
-        /// Also list nodes that were removed or forgotten
+        /// Also list forgotten nodes, which were dropped from the member list by `tidings remove` or after a
+        /// long absence
         #[arg(long)]
         all: bool,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Explain the state of a node: its changes in the last day, and the evidence
+    /// Show a node's state changes in the last 24 hours, and the reason for each
     Why {
-        /// The node
+        /// The node name
         node: String,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Show what changed lately: nodes, and the health of instances
+    /// List recent changes in node states and service health
     Timeline(TimelineArgs),
-    /// Compare how the nodes see each other
+    /// Compare the member lists of all nodes, to find partitions or lag
     Views {
-        /// Show how this node sees all others
+        /// Show only the named node's member list, and which updates that node is missing
         node: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Write a key, and measure when each node has it
+    /// Write a key and measure how long it takes to reach each node
     Trace(TraceArgs),
-    /// List keys and their values
+    /// List the keys and values of all nodes
     State {
-        /// Only the keys of this node
+        /// List only the keys written by the named node
         node: Option<String>,
-        /// Only the keys of nodes that are live and answer
+        /// List only the keys of live nodes, leaving out suspected, unreachable and departed nodes
         #[arg(long)]
         live: bool,
         #[command(flatten)]
@@ -107,18 +110,19 @@ pub(crate) enum Command {
     /// Print the value of a key
     #[command(allow_missing_positional = true)]
     Get {
-        /// The node that wrote the key; by default the agent's own, which is also `@self`
+        /// The node that wrote the key (each node has its own set of keys). Defaults to this node, which you
+        /// can also write as `@self`
         owner: Option<String>,
-        /// The key
+        /// The name of the key
         key: String,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Write a key of the agent's node, or ask another node to write its own
+    /// Write a key on this node, or on another node with --owner
     Set {
-        /// The key: 1 to 256 bytes
+        /// The name of the key (1 to 256 bytes)
         key: String,
-        /// The value; `-` reads bytes from stdin
+        /// The value to write, or `-` to read it from stdin
         #[arg(allow_negative_numbers = true)]
         value: String,
         #[command(flatten)]
@@ -128,133 +132,139 @@ pub(crate) enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Delete a key of the agent's node, or ask another node to delete its own
+    /// Delete a key on this node, or on another node with --owner
     Delete {
-        /// The key
+        /// The name of the key
         key: String,
         #[command(flatten)]
         write_args: WriteArgs,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Print the present state, and then each change until interrupted
+    /// Print the current nodes and keys, then each change as it happens
     Watch {
-        /// Only keys that begin with this; changes of nodes are always printed
+        /// Print only keys that start with this prefix. Changes in node states are always printed
         #[arg(default_value = "")]
         prefix: String,
-        /// Leave out writes that did not change the value
+        /// Skip writes that set a key to the value it already had
         #[arg(long)]
         changes: bool,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// List the topics on which nodes have published
+    /// List the topics that messages have been published to
     Topics {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Publish a message on a topic
+    /// Publish a message to all subscribers of a topic
     Publish(PublishArgs),
-    /// Print the messages of a topic as they arrive, until interrupted
+    /// Subscribe to a topic and print its messages as they arrive
     ///
-    /// Each message is printed once, in the order of its publisher. If messages were missed, a line says so.
+    /// Each message is printed once. Messages from the same publisher appear in the order in which they were
+    /// published. If any messages were missed, a line in the output reports the gap.
     Subscribe(SubscribeArgs),
-    /// Ask all subscribers of a topic, and print their answers
+    /// Send a query to all subscribers of a topic and print their replies
     Query(QueryArgs),
-    /// Show the health of the agent's node, and how to fix what is wrong
+    /// Show this node's health and a summary of the cluster's services
     Status {
-        /// Exit with code 1 if anything is wrong
+        /// Exit with code 1 if this node reports a problem, such as an unreachable peer. The cluster's
+        /// service health does not affect the exit code
         #[arg(long)]
         check: bool,
-        /// Also print the counters of the protocol
+        /// Also print gossip statistics, and when each seed last replied
         #[arg(long)]
         verbose: bool,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Manage the encryption keys of the cluster
+    /// Manage the encryption keys that protect gossip traffic
     #[command(subcommand)]
     Keyring(KeyringCommand),
-    /// Register services at the agent's node, and manage them
+    /// Register and manage service instances on this node
     #[command(subcommand)]
     Service(ServiceCommand),
-    /// List services and their instances on all nodes
+    /// List the service instances on all nodes, with their health
     Services(ServicesArgs),
-    /// Print the address of a live instance of a service
+    /// Pick a live instance of a service and print its address
     Pick {
-        /// The service
+        /// The service name
         #[arg(value_parser = parse_service_label)]
         service: String,
-        /// How to choose; adaptive considers the load of each instance
+        /// The load-balancing strategy. `adaptive` prefers less busy instances while their load reports are
+        /// recent, and otherwise uses round robin
         #[arg(long, default_value = "adaptive", ignore_case = true, value_parser = balancing_strategy_parser())]
         by: BalancingStrategy,
-        /// Only instances with this tag. May be given several times
+        /// Pick only from instances with this tag, for example version=2. Can be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         tag: Vec<String>,
-        /// Only instances in this zone, or `any`; by default those in the zone of the agent's node, as long as they have room
+        /// Pick only from instances in this zone, or use `any` to ignore zones. By default, this node's zone
+        /// is preferred as long as it has spare capacity
         #[arg(long, value_parser = NonEmptyStringValueParser::new())]
         zone: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// List the nodes that a text is assigned to, by consistent hashing
+    /// Map a string, such as a user ID, to nodes by consistent hashing
     ///
-    /// The text need not be a key of the cluster: it can be the name of a user, a file or a shard. All nodes give the same
-    /// answer. `tidings state` shows which node wrote a key.
+    /// Use this command to decide which nodes are responsible for a user, a file or a shard. Nodes that agree
+    /// on the member list compute the same result. The string is unrelated to the keys written with `tidings
+    /// set`; to see which node wrote such a key, use `tidings state`.
     Route {
-        /// Any text
+        /// The string to hash, for example a user ID or a shard name
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         key: String,
-        /// How many nodes to assign, in different zones where possible
+        /// How many nodes to return. The nodes are chosen from different zones where possible
         #[arg(short = 'n', long = "owners", value_name = "NUMBER", default_value = "3", value_parser = value_parser!(u16).range(1..))]
         owners: u16,
-        /// Assign live instances of this service instead of live nodes
+        /// Map the string to live instances of this service instead of to nodes
         #[arg(long, value_name = "NAME", value_parser = parse_service_label)]
         service: Option<String>,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Remove a node that is gone for good
+    /// Remove an unreachable or departed node from the cluster
     ///
-    /// The node must be unreachable or have left. All nodes forget it and its keys. If it still runs, it joins again. Without
-    /// this command, all nodes forget it after --forget-after.
+    /// All nodes forget the removed node and its keys. Use this command for a node that will not come back,
+    /// because a node that is still running rejoins the cluster. Unreachable and departed nodes are also
+    /// forgotten automatically after the agent's --forget-after period.
     Remove {
-        /// The whole name of the node
+        /// The full node name. Unlike read-only commands, `remove` does not accept a short host name
         node: String,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Leave the cluster gracefully, and stop the agent
+    /// Leave the cluster gracefully and stop the agent
     Leave {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Wait until all given conditions hold
+    /// Wait for nodes, services or keys, for example in a deployment script
     Wait(WaitArgs),
-    /// Observe a Cassandra cluster without joining it
+    /// Observe a Cassandra cluster's gossip without joining the cluster
     #[command(subcommand)]
     Cassandra(
         #[cfg(feature = "cassandra")] CassandraCommand,
         #[cfg(not(feature = "cassandra"))] disabled::DisabledCommand,
     ),
-    /// Simulate clusters in virtual time
+    /// Run simulated clusters, with simulated time and network faults
     #[command(subcommand)]
     Sim(#[cfg(feature = "sim")] SimCommand, #[cfg(not(feature = "sim"))] disabled::DisabledCommand),
-    /// Show the configuration of an agent, without starting it
+    /// Inspect the agent's configuration without starting the agent
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Print the completion script for a shell
+    /// Print a shell completion script
     Completions {
-        /// The shell
+        /// The shell to generate the script for
         #[arg(value_enum)]
         shell: Shell,
-        /// The line to complete, as the printed script has it
+        /// The command line to complete, as passed by the completion script
         #[arg(last = true, hide = true)]
         words: Vec<String>,
     },
-    /// Print a manual page, as roff
+    /// Print a command's manual page in roff format
     Man {
-        /// The command, as `agent` or `config show`
+        /// The command, for example `agent` or `config show`. If omitted, the main manual page is printed
         command: Vec<String>,
     },
 }

@@ -65,9 +65,11 @@ fn write_command_reference(
     };
     let listed_args: Vec<_> = command.get_arguments().filter(is_listed).collect();
     if takes_agent_settings {
-        page.push_str("\nIts options are the [settings](configuration.md).\n");
+        page.push_str(
+            "\nThis command accepts every agent setting as a flag. See [Configuration](configuration.md).\n",
+        );
     } else if !listed_args.is_empty() {
-        page.push_str("\n| | default | |\n|---|---|---|\n");
+        page.push_str("\n| Argument or option | Default | Description |\n|---|---|---|\n");
         for arg in listed_args {
             let takes_value = arg.get_num_args().is_some_and(|range| range.takes_values());
             let default_values: Vec<_> =
@@ -109,7 +111,8 @@ fn documented_command_list_is_up_to_date() {
     command.build();
     let common_options = common_option_ids(&command);
     let mut command_list = format!(
-        "{COMMAND_LIST_HEADING}\nCommands that ask an agent also have {}, as above. Every command has `--help`.\n",
+        "{COMMAND_LIST_HEADING}\nEvery command accepts `--help`. Commands that connect to an agent also accept {}, which are described above. \
+         \"This node\" means the node of the agent that the command connects to.\n",
         ["`--api`", "`--api-token-file`", "`--api-ca` and `-o`"].join(", ")
     );
     for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {

@@ -12,9 +12,11 @@ use tidings_daemon::config::precedence::{AgentFlags, ResolvedConfig};
 /// The subcommands of `tidings config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Print each setting of an agent, and where it comes from
+    /// Print the value of each agent setting, and whether it comes from a flag, a variable, the file or the
+    /// default
     ///
-    /// Takes the flags of `agent`, and starts nothing. Exit code 2 if `agent` would refuse the configuration.
+    /// Accepts the same flags as `tidings agent`, but does not start an agent. Exits with code 2 if the
+    /// configuration is invalid.
     Show {
         #[command(flatten)]
         flags: AgentFlags,

@@ -20,7 +20,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Keys", &["get", "set", "delete", "state", "watch"]),
     ("Services", &["service", "services", "pick", "route"]),
     ("Messages", &["topics", "publish", "subscribe", "query"]),
-    ("Diagnosis", &["doctor", "why", "timeline", "views", "trace", "cassandra"]),
+    ("Troubleshooting", &["doctor", "why", "timeline", "views", "trace", "cassandra"]),
     ("Simulator", &["demo", "sim"]),
     ("Shell", &["completions", "man"]),
 ];
@@ -168,7 +168,7 @@ pub(crate) fn print_man_page(path: &[String]) -> Result<(), CliError> {
             CliError::new(
                 ExitKind::Usage,
                 format!("there is no command `tidings {}`", path.join(" ")),
-                "see which there are with `tidings --help`",
+                "list the commands with `tidings --help`",
             )
         })?;
     }
@@ -176,7 +176,40 @@ pub(crate) fn print_man_page(path: &[String]) -> Result<(), CliError> {
     Man::new(subcommand.clone()).source(concat!("tidings ", env!("CARGO_PKG_VERSION"))).render(&mut roff)?;
     // `clap_mangen` puts the examples under the generic heading EXTRA.
     let roff = String::from_utf8_lossy(&roff).replace(".SH EXTRA\nExamples:\n", ".SH EXAMPLES\n");
-    output::print_bytes(roff.as_bytes())
+    output::print_bytes(format!("{roff}{}", format_see_also(&command, path)).as_bytes())
+}
+
+/// Formats the SEE ALSO section of the manual page for the subcommand at `path`.
+///
+/// A page refers to its parent commands and to its siblings. The siblings of a top-level command are the other
+/// commands of its group in `tidings --help`. The main page refers to the commands that a new user needs first.
+fn format_see_also(root_command: &Command, path: &[String]) -> String {
+    let page_name =
+        |path: &[String]| path.iter().fold("tidings".to_owned(), |page, name| format!("{page}-{name}"));
+    let parent_path = &path[..path.len().saturating_sub(1)];
+    let related_names: Vec<&str> = match path {
+        [] => vec!["agent", "demo", "doctor", "status"],
+        [name] => {
+            let group = COMMAND_GROUPS.iter().find(|(_, names)| names.contains(&name.as_str()));
+            group.map(|(_, names)| names.to_vec()).unwrap_or_default()
+        }
+        _ => {
+            let parent =
+                parent_path.iter().try_fold(root_command, |command, name| command.find_subcommand(name));
+            parent.into_iter().flat_map(Command::get_subcommands).map(Command::get_name).collect()
+        }
+    };
+    let parent_pages = (0..path.len()).map(|depth| page_name(&path[..depth]));
+    let related_pages = related_names
+        .into_iter()
+        .filter(|name| *name != "help" && path.last().is_none_or(|own_name| own_name != name))
+        .map(|name| format!("{}-{name}", page_name(parent_path)));
+    // `deploy/package` treats a line of the form `NAME(1)` as a subcommand, so these references use `.BR`.
+    let references: Vec<_> = parent_pages
+        .chain(related_pages)
+        .map(|page| format!(".BR {} (1)", page.replace('-', "\\-")))
+        .collect();
+    format!(".SH \"SEE ALSO\"\n{}\n", references.join(",\n"))
 }
 
 #[cfg(test)]

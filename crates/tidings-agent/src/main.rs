@@ -90,7 +90,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "cassandra")]
         Command::Cassandra(command) => cassandra::run(&command),
         #[cfg(not(feature = "cassandra"))]
-        Command::Cassandra(command) => Err(command.missing_feature_error("cassandra", "the observer")),
+        Command::Cassandra(command) => Err(command.missing_feature_error("cassandra", "Cassandra support")),
         #[cfg(feature = "sim")]
         Command::Sim(command) => sim::run(&command),
         #[cfg(not(feature = "sim"))]

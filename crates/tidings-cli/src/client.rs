@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tidings_api::bearer_tokens;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::etag::ETag;
-use tidings_api::json_bodies::{ProblemBody, StatusBody};
+use tidings_api::json_bodies::ProblemBody;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tidings_api::user_input::{parse_path, trim_and_unquote};
 use ureq::http::header::AUTHORIZATION;
@@ -36,15 +36,18 @@ pub(crate) use short_hostnames::expand_short_name;
 /// The flags that all client commands share: how to reach the agent, and the output format.
 #[derive(Debug, Args)]
 pub struct ClientArgs {
-    /// The agent to ask: HOST, HOST:PORT, an http:// or https:// URL, or a Unix socket as unix:PATH
+    /// The address of the agent's HTTP API: HOST, HOST:PORT, an http:// or https:// URL, or unix:PATH for a
+    /// Unix socket
     #[arg(long, value_name = "ADDRESS", env = env_var_name_unless_empty("TIDINGS_API"), default_value = "127.0.0.1:8435",
           help_heading = CONNECTION_HELP_HEADING)]
     pub api: ApiEndpoint,
-    /// A file with the token to send, if the agent requires one. Of several, the first one is sent
+    /// A file that contains the API token, if the agent requires a token. If the file lists several tokens,
+    /// the first is sent
     #[arg(long, value_name = "FILE", env = env_var_name_unless_empty("TIDINGS_API_TOKEN_FILE"), value_parser = parse_file_arg,
           help_heading = CONNECTION_HELP_HEADING)]
     pub api_token_file: Option<PathBuf>,
-    /// Use HTTPS, and trust the certificate authorities in this PEM file instead of those of this system
+    /// Connect over HTTPS, and verify the agent's certificate against the CA certificates in this PEM file
+    /// instead of the system's
     #[arg(long, value_name = "FILE", env = env_var_name_unless_empty("TIDINGS_API_CA"), value_parser = parse_file_arg,
           help_heading = CONNECTION_HELP_HEADING)]
     pub api_ca: Option<PathBuf>,
@@ -78,6 +81,8 @@ pub(crate) type EventStream = BufReader<BodyReader<'static>>;
 pub enum RequestError {
     /// The connection to the endpoint could not be established, or broke.
     Unreachable { endpoint: ApiEndpoint, cause: String },
+    /// The server accepted the connection, but closed it without an HTTP response, as a gossip port does.
+    ClosedWithoutResponse { endpoint: ApiEndpoint },
     /// The DNS lookup of the endpoint's host name timed out.
     DnsTimeout { endpoint: ApiEndpoint },
     /// The agent did not respond within the timeout.
@@ -124,7 +129,7 @@ impl AgentClient {
                 // The warning is best effort, because stderr may be closed.
                 let _ = writeln!(
                     io::stderr(),
-                    "warning: the token goes to {endpoint} unencrypted: {USE_HTTPS_HINT}"
+                    "warning: the API token is sent to {endpoint} unencrypted: {USE_HTTPS_HINT}"
                 );
             }
             config = config.middleware(BearerAuth::from_token_file(file)?);
@@ -274,6 +279,11 @@ impl AgentClient {
         if let Some((message, fix)) = tls::describe_tls_error(&endpoint, error) {
             return RequestError::Tls { message, fix };
         }
+        if let ureq::Error::Io(error) = error
+            && matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
+        {
+            return RequestError::ClosedWithoutResponse { endpoint };
+        }
         let cause = if let ureq::Error::Io(error) = error { error.to_string() } else { error.to_string() };
         RequestError::Unreachable { endpoint, cause }
     }
@@ -310,25 +320,31 @@ impl From<RequestError> for CliError {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::Unreachable { endpoint, cause } => {
-                let message = format!("no agent answers at {endpoint}: {cause}");
-                match api_endpoint_if_gossip_port(&endpoint) {
-                    Some(api_endpoint) => {
-                        let suggested_fix =
-                            format!("8434 is the port for gossip; the API is at 8435: --api {api_endpoint}");
-                        Self::new(ExitKind::AgentUnreachable, message, suggested_fix)
-                    }
-                    None => Self::new(ExitKind::AgentUnreachable, message, START_AGENT_HINT),
-                }
+                let fix = gossip_port_hint(&endpoint).unwrap_or_else(|| {
+                    if endpoint.is_remote() { REMOTE_AGENT_HINT } else { START_AGENT_HINT }.to_owned()
+                });
+                Self::new(
+                    ExitKind::AgentUnreachable,
+                    format!("cannot reach an agent at {endpoint}: {cause}"),
+                    fix,
+                )
             }
+            RequestError::ClosedWithoutResponse { endpoint } => Self::new(
+                ExitKind::AgentUnreachable,
+                format!("cannot reach an agent at {endpoint}: the connection was closed without a response"),
+                gossip_port_hint(&endpoint).unwrap_or_else(|| closed_connection_hint(&endpoint).to_owned()),
+            ),
             RequestError::DnsTimeout { endpoint } => Self::new(
                 ExitKind::AgentUnreachable,
-                format!("the name in {endpoint} could not be looked up in time"),
-                "check the name server of this machine, or give an IP address with --api or TIDINGS_API",
+                format!("the DNS lookup for {endpoint} timed out"),
+                "check this machine's DNS resolver, or give an IP address with --api or TIDINGS_API",
             ),
             RequestError::ResponseTimeout { endpoint, timeout } => Self::new(
                 ExitKind::TimedOut,
-                format!("the agent at {endpoint} did not answer within {} ms", timeout.as_millis()),
-                "look at its log; it may be overloaded or stopped",
+                format!("the agent at {endpoint} did not respond within {} ms", timeout.as_millis()),
+                gossip_port_hint(&endpoint).unwrap_or_else(|| {
+                    "check the agent's log, because the agent may be overloaded or suspended".to_owned()
+                }),
             ),
             RequestError::ErrorResponse(problem) => {
                 let exit_kind = if problem.kind.ends_with(":starting") {
@@ -338,35 +354,69 @@ impl From<RequestError> for CliError {
                 } else {
                     ExitKind::Failed
                 };
-                Self::new(exit_kind, problem.detail, problem.fix)
+                let fix = command_line_fix(&problem).to_owned();
+                Self::new(exit_kind, problem.detail, fix)
             }
             RequestError::NotAnAgent { endpoint, status } => Self::new(
                 ExitKind::Failed,
-                format!("{endpoint} answered with status {status}, and not as an agent does"),
-                "name an agent with --api or TIDINGS_API",
+                format!(
+                    "{endpoint} does not look like a Tidings agent: it returned HTTP status {status} in an unknown format"
+                ),
+                "give the agent's API address with --api or TIDINGS_API",
             ),
             RequestError::Tls { message, fix } => Self::new(ExitKind::Failed, message, fix),
         }
     }
 }
 
-/// The suggested fix when no agent is reachable.
-const START_AGENT_HINT: &str = "start one with `tidings agent`, or name another with --api or TIDINGS_API";
+/// The suggested fix when no agent is reachable on this machine.
+const START_AGENT_HINT: &str =
+    "start an agent with `tidings agent`, or give the address of a running agent with --api or TIDINGS_API";
 
-/// Returns the agent's API endpoint if the user mistakenly gave the agent's gossip port, and `None`
-/// otherwise.
-///
-/// If `endpoint` has the default gossip port, this function requests the status from the default API port of
-/// the same host. The agent there must confirm that it gossips on the given port.
-fn api_endpoint_if_gossip_port(endpoint: &ApiEndpoint) -> Option<ApiEndpoint> {
+/// The suggested fix when no agent is reachable on another machine.
+const REMOTE_AGENT_HINT: &str = "an agent serves its API on loopback only by default: run this command on that \
+                                 machine (for example over ssh), or start the agent there with --api ADDRESS";
+
+/// Returns the suggested fix if `endpoint` has the default gossip port, which is easily mistaken for the API
+/// port because `tidings members` shows it.
+fn gossip_port_hint(endpoint: &ApiEndpoint) -> Option<String> {
     let api_endpoint = endpoint.swap_gossip_port_for_api_port()?;
-    let http_agent =
-        Agent::config_builder().proxy(None).timeout_global(Some(CONNECT_TIMEOUT)).build().new_agent();
-    let body =
-        http_agent.get(format!("{api_endpoint}/v1/status")).call().ok()?.into_body().read_to_string().ok()?;
-    serde_json::from_str::<StatusBody>(&body)
-        .is_ok_and(|status| status.gossip.port() == DEFAULT_GOSSIP_PORT)
-        .then_some(api_endpoint)
+    Some(format!(
+        "{DEFAULT_GOSSIP_PORT} is the default gossip port, not the API port: use --api {api_endpoint}"
+    ))
+}
+
+/// Returns the suggested fix when the server at `endpoint` closed the connection without responding.
+fn closed_connection_hint(endpoint: &ApiEndpoint) -> &'static str {
+    match endpoint {
+        ApiEndpoint::Tcp { .. } => {
+            "check that --api gives the agent's API port (8435 by default) and not its gossip port, and that \
+             the agent is still running"
+        }
+        ApiEndpoint::UnixSocket(_) => "check that the agent is still running, and read its log",
+    }
+}
+
+/// Returns the fix to print for an error response. The agent writes its fixes for HTTP clients, so advice
+/// about headers or URL parameters is replaced by advice about flags.
+fn command_line_fix(problem: &ProblemBody) -> &str {
+    if problem.status == UNAUTHORIZED {
+        "put a token that this agent accepts in a file, and pass the file with --api-token-file or \
+         TIDINGS_API_TOKEN_FILE"
+    } else if problem.status == BAD_REQUEST && mentions_url_parameter(&problem.fix) {
+        "run this command with --help to see which values its flags accept"
+    } else {
+        &problem.fix
+    }
+}
+
+/// Returns whether `text` refers to a URL parameter, either in words or in the form `?name=`.
+fn mentions_url_parameter(text: &str) -> bool {
+    let starts_with_parameter = |rest: &str| {
+        rest.split_once('=')
+            .is_some_and(|(name, _)| !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase()))
+    };
+    text.contains("query parameter") || text.split('?').skip(1).any(starts_with_parameter)
 }
 
 /// Returns `name`, or `None` if that environment variable is set but empty. This makes clap treat an empty
@@ -396,7 +446,7 @@ const PERCENT_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'@');
 
 /// The advice that accompanies the warning about sending a token unencrypted.
-const USE_HTTPS_HINT: &str = "have the agent serve HTTPS by --api-cert and --api-key, and ask it by https://";
+const USE_HTTPS_HINT: &str = "start the agent with --api-cert and --api-key, and connect with https://";
 
 /// The timeout for connecting. It is short because the agent is on this machine or nearby.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -404,6 +454,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The HTTP status with which the agent reports that another node, such as a key's owner, did not reply in
 /// time.
 const GATEWAY_TIMEOUT: u16 = 504;
+
+/// The HTTP status for a request with an invalid parameter or body.
+const BAD_REQUEST: u16 = 400;
+
+/// The HTTP status for a request with a missing or invalid token.
+const UNAUTHORIZED: u16 = 401;
 
 /// The HTTP status for a conditional request whose entity tag still matches.
 const NOT_MODIFIED: u16 = 304;
@@ -444,6 +500,64 @@ mod tests {
             Some(ExitKind::TimedOut as i32),
             "an address is no name"
         );
+    }
+
+    fn fix_for(error: RequestError) -> String {
+        match error.into() {
+            CliError::Message { fix, .. } => fix,
+            CliError::BrokenPipe => unreachable!("a request error has a message"),
+        }
+    }
+
+    fn endpoint(text: &str) -> ApiEndpoint {
+        text.parse().expect("a valid endpoint")
+    }
+
+    fn connection_refused(text: &str) -> RequestError {
+        RequestError::Unreachable { endpoint: endpoint(text), cause: "connection refused".to_owned() }
+    }
+
+    #[test]
+    fn suggests_starting_an_agent_only_on_this_machine() {
+        for text in ["127.0.0.1", "localhost", "[::1]:9000", "unix:/run/t.sock"] {
+            assert_eq!(fix_for(connection_refused(text)), START_AGENT_HINT, "{text}");
+        }
+        for text in ["10.0.0.8", "https://node-1.example:8435"] {
+            assert_eq!(fix_for(connection_refused(text)), REMOTE_AGENT_HINT, "{text}");
+        }
+    }
+
+    #[test]
+    fn points_out_the_gossip_port_whether_or_not_anything_listens() {
+        let gossip_address = "10.0.0.8:8434";
+        for error in [
+            connection_refused(gossip_address),
+            RequestError::ClosedWithoutResponse { endpoint: endpoint(gossip_address) },
+            RequestError::ResponseTimeout { endpoint: endpoint(gossip_address), timeout: CONNECT_TIMEOUT },
+        ] {
+            assert_eq!(
+                fix_for(error),
+                "8434 is the default gossip port, not the API port: use --api http://10.0.0.8:8435"
+            );
+        }
+    }
+
+    #[test]
+    fn replaces_advice_that_is_meant_for_http_clients() {
+        let printed_fix = |status, fix: &str| {
+            fix_for(RequestError::ErrorResponse(ProblemBody {
+                kind: String::new(),
+                title: String::new(),
+                status,
+                detail: String::new(),
+                fix: fix.to_owned(),
+            }))
+        };
+        assert!(printed_fix(BAD_REQUEST, "use ?wait=1h or less").contains("--help"));
+        assert!(printed_fix(UNAUTHORIZED, "send the header Authorization").contains("--api-token-file"));
+        for fix in ["did you mean web? or use KEY=VALUE", "use a shorter key"] {
+            assert_eq!(printed_fix(BAD_REQUEST, fix), fix);
+        }
     }
 
     #[test]

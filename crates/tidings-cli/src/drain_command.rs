@@ -22,10 +22,11 @@ use crate::service_commands::{InstanceSelector, instance_url_path, select_local_
 pub struct DrainArgs {
     #[command(flatten)]
     selector: InstanceSelector,
-    /// How long to wait after that for clients that cache DNS answers or keep connections
+    /// Extra time to wait after the drain, for clients that cache DNS records or keep connections open, for
+    /// example 5s
     #[arg(long, value_name = "DURATION", value_parser = parse_wait_duration, default_value = "0s")]
     linger: Duration,
-    /// How long the nodes have to answer
+    /// How long to wait for the other nodes to confirm the drain
     #[arg(long, value_name = "DURATION", value_parser = parse_wait_duration, default_value = "10s")]
     timeout: Duration,
 }
@@ -69,17 +70,18 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
             format_truncated_list(&nodes, MAX_LISTED_NODES)
         ))
     };
-    let timeout_problem = format!("did not answer within {}", humantime::format_duration(*timeout));
+    let timeout_problem =
+        format!("did not confirm the drain within {}", humantime::format_duration(*timeout));
     let problems = [
         describe_problem(silent_nodes, &timeout_problem),
-        describe_problem(older_nodes, "can't be asked, since the release is too old"),
+        describe_problem(older_nodes, "cannot confirm the drain (Tidings release too old)"),
     ];
     let problems: Vec<_> = problems.into_iter().flatten().collect();
     if problems.is_empty() {
         return Ok(());
     }
     let fix = format!(
-        "clients there may still get {}: look at these nodes, or wait before you stop it",
+        "check those nodes or wait before you stop {}, because their lookups may still return the drained instances",
         selector.name
     );
     Err(CliError::new(ExitKind::TimedOut, problems.join("; "), fix))
@@ -88,12 +90,14 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
 fn describe_drain_result(result: &DrainResultBody) -> String {
     let DrainResultBody { service, id, node, known_by, silent, older, took_ms } = result;
     let confirmation = match (known_by, silent.len() + older.len()) {
-        (0, 0) => return format!("{service} {id} of {node} is drained: no other node is live"),
-        (1, 0) => "the other live node knows".to_owned(),
-        (known_by, 0) => format!("all {known_by} other live nodes know"),
+        (0, 0) => {
+            return format!("drained {service} (ID {id}) on {node}; there are no other live nodes to notify");
+        }
+        (1, 0) => "the other live node".to_owned(),
+        (known_by, 0) => format!("all {known_by} other live nodes"),
         (known_by, unconfirmed) => {
-            format!("{known_by} of {} other live nodes say that they know", known_by + unconfirmed)
+            format!("{known_by} of {} other live nodes", known_by + unconfirmed)
         }
     };
-    format!("{service} {id} of {node} is drained: {confirmation} it after {took_ms} ms")
+    format!("drained {service} (ID {id}) on {node}; confirmed by {confirmation} after {took_ms} ms")
 }

@@ -4,6 +4,7 @@
 //! value from stdin.
 
 use std::io::{self, IsTerminal as _, Read as _};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
@@ -23,18 +24,20 @@ use crate::client::{AgentClient, ClientArgs, key_url_path, percent_encode};
 use crate::loopback_warning;
 use crate::member_commands::MemberCounts;
 use crate::output::{self, Column, OutputFormat};
-use crate::suspicion_table;
+use crate::{service_health, suspicion_table};
 
 /// The flags that `set` and `delete` share: the key's owner, a precondition and a timeout.
 #[derive(Debug, Args)]
 pub struct WriteArgs {
-    /// The node whose key to write. Another node is asked through gossip, and its --allow-requests must allow it
+    /// The node that owns the key. Each node writes only its own keys, so another node is sent a change
+    /// request, which its --allow-requests setting must permit
     #[arg(long, value_name = "NODE", default_value = "@self")]
     pub(crate) owner: String,
-    /// Only if the key is still at this version: the generation and version that `get -o json` prints
+    /// Make the change only if the key is still at this generation and version (compare-and-swap). `tidings
+    /// get -o json` prints both numbers
     #[arg(long, value_name = "GENERATION:VERSION")]
     pub(crate) if_version: Option<ETag>,
-    /// How long to wait for the answer of another node. Then the request is withdrawn
+    /// With --owner, how long to wait for the other node's reply before the change request is withdrawn
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_wait_duration)]
     pub(crate) wait: Duration,
 }
@@ -43,13 +46,13 @@ pub struct WriteArgs {
 /// deleted.
 #[derive(Debug, Default, Args)]
 pub struct KeyLifetimeArgs {
-    /// Expire the key on all nodes after this time: 1ms to ten years
+    /// Delete the key from all nodes after this time, for example 30s (from 1ms to ten years)
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) ttl: Option<Duration>,
-    /// Keep the key only until the agent restarts or leaves
+    /// Delete the key when the agent restarts or leaves the cluster
     #[arg(long)]
     pub(crate) ephemeral: bool,
-    /// Only if the key does not exist. With --ttl, this makes a lease that one node holds at a time
+    /// Write the key only if it does not exist yet. Combine with --ttl to take a lease that expires
     #[arg(long, conflicts_with = "if_version")]
     pub(crate) if_absent: bool,
 }
@@ -57,7 +60,7 @@ pub struct KeyLifetimeArgs {
 pub(crate) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
     let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if wait > MAX_BLOCKING_WAIT {
-        return Err("give an hour at most".to_owned());
+        return Err("the maximum is 1h".to_owned());
     }
     Ok(wait)
 }
@@ -101,7 +104,7 @@ pub fn run_get(owner: Option<&str>, key: &str, client_args: &ClientArgs) -> Resu
         });
     }
     let invalid_base64_error = |error| {
-        let message = format!("the agent sent a value that is not base64: {error}");
+        let message = format!("cannot decode the value that the agent sent as base64: {error}");
         CliError::new(ExitKind::Failed, message, "use an agent of the same version as this command")
     };
     output::print_bytes(&entry.value.to_bytes().map_err(invalid_base64_error)?)
@@ -133,13 +136,15 @@ pub fn run_delete(key: &str, write_args: &WriteArgs, client_args: &ClientArgs) -
     })
 }
 
-/// Runs `tidings status`, which prints the health of the agent's node. If `check` is true, any problem makes
-/// the command fail.
+/// Runs `tidings status`, which prints the health of the agent's node. If `check` is true, any problem of the
+/// node makes the command fail. Failing services do not count, because they may be on other nodes.
 pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(client_args)?.get("/v1/status")?;
+    let client = new_client(client_args)?;
+    let body = client.get("/v1/status")?;
     let format = client_args.output_args.output;
     output::print_object(format, &body, |status| {
-        Ok(format_status_table(&status, verbose || format == OutputFormat::Wide))
+        let service_health = service_health::fetch_summary(&client);
+        Ok(format_status_table(&status, &service_health, verbose || format == OutputFormat::Wide))
     })?;
     let problems = if check { status_problems(&output::parse_response(&body)?) } else { Vec::new() };
     if problems.is_empty() {
@@ -147,7 +152,7 @@ pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Resul
     }
     Err(CliError::new(
         ExitKind::Failed,
-        format!("{} found", format_count(problems.len(), "problem")),
+        format!("this node has {}", format_count(problems.len(), "problem")),
         problems.join("; "),
     ))
 }
@@ -156,7 +161,7 @@ pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Resul
 pub fn run_leave(client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.post("/v1/leave")?;
     output::print_object(client_args.output_args.output, &body, |response: LeaveResponseBody| {
-        Ok(format!("{} has left the cluster", response.name))
+        Ok(format!("{} departed from the cluster", response.name))
     })
 }
 
@@ -190,7 +195,7 @@ pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     io::stdin().lock().take(max_bytes.saturating_add(1)).read_to_end(&mut value).map_err(|error| {
         CliError::new(
             ExitKind::Failed,
-            format!("stdin can't be read: {error}"),
+            format!("cannot read stdin: {error}"),
             "give the value as an argument",
         )
     })?;
@@ -199,8 +204,8 @@ pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     }
     Err(CliError::new(
         ExitKind::Failed,
-        format!("stdin has more than {max_bytes} bytes, the most that a value may have"),
-        "store the value elsewhere, and gossip where it is",
+        format!("the value on stdin is too large: the limit is {max_bytes} bytes"),
+        "store the data elsewhere, and send only its location, such as a URL",
     ))
 }
 
@@ -233,9 +238,9 @@ fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> 
     let table = output::format_table(&columns, rows);
     let table = table.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
     let suspicion_table = suspicion_table::format_suspicion_table(nodes, wide)
-        .map_or_else(String::new, |table| format!("\n{table}\n\n"));
+        .map_or_else(String::new, |table| format!("\n{table}\n{}\n\n", suspicion_table::LEGEND));
     format!(
-        "{table}\n{suspicion_table}{key_count} of {}, as seen by {local_name}",
+        "{table}\n{suspicion_table}{key_count} from {}, as seen by {local_name}",
         format_count(nodes.len(), "node")
     )
 }
@@ -258,20 +263,23 @@ pub fn status_problems(status: &StatusBody) -> Vec<String> {
 }
 
 /// Formats the output of `tidings status`. A `verbose` table adds the protocol's counters and the seeds.
-fn format_status_table(status: &StatusBody, verbose: bool) -> String {
-    let mut lines = loopback_warning::format_health_summary(
+fn format_status_table(status: &StatusBody, service_health: &str, verbose: bool) -> String {
+    let mut lines = loopback_warning::format_problem_list(
+        "this node is healthy",
         &status_problems(status),
         &status.notes,
         status.loopback.as_ref(),
     );
     if !status.unencrypted.is_empty() {
         let unencrypted_nodes = format_truncated_list(&status.unencrypted, 5);
-        lines.push(format!("  - without encryption: {unencrypted_nodes}: give the key file to all nodes"));
+        lines.push(format!(
+            "  - gossip with {unencrypted_nodes} is not encrypted: install the key file on every node"
+        ));
     }
     for one_way_node in &status.unanswered {
-        let missed_reply_count = format_count(one_way_node.answers, "answer");
         lines.push(format!(
-            "  - {missed_reply_count} in a row from {} did not arrive here; others reach it",
+            "  - the last {} replies from {} did not reach this node, although other nodes are in contact with it",
+            one_way_node.answers,
             escape_for_terminal(&one_way_node.name)
         ));
     }
@@ -288,62 +296,75 @@ fn format_status_table(status: &StatusBody, verbose: bool) -> String {
             format!("{} in cluster {}{encryption_suffix}", status.name, escape_for_terminal(&status.cluster)),
         ),
         ("members", member_counts.to_string()),
+        ("services", service_health.to_owned()),
         ("gossip", loopback_warning::describe_gossip_address(status.gossip, status.loopback.as_ref())),
         ("api", format_api_addresses(status)),
-        ("disk", escape_for_terminal(&status.disk)),
+        ("disk", describe_disk(&status.disk)),
         ("version", escape_for_terminal(&status.version)),
     ];
     if verbose {
         rows.extend(protocol_counter_rows(status));
-        rows.extend(status.seeds.iter().map(|seed| ("seed", format_seed_contact(seed))));
+        rows.extend(status.seeds.iter().map(|seed| ("seed", format_seed_contact(seed, status.gossip))));
     }
     lines.extend(rows.iter().map(|(label, text)| format!("{label:<10}  {text}")));
     lines.join("\n")
 }
 
-/// Describes when a seed last replied, how many attempts have been made since, and where the seed was
-/// configured.
-fn format_seed_contact(seed: &SeedBody) -> String {
-    let since_last_reply = seed.answered_at.as_deref().and_then(elapsed_since);
-    let last_reply = since_last_reply
-        .map_or("never answered".to_owned(), |elapsed| format!("answered {} ago", format_duration(elapsed)));
-    let attempts = match seed.attempts {
-        0 => String::new(),
-        count => {
-            format!(", {} since", format_count(usize::try_from(count).unwrap_or(usize::MAX), "attempt"))
-        }
+/// Describes the state of the data directory, given the `disk` field of the status.
+fn describe_disk(disk: &str) -> String {
+    escape_for_terminal(match disk {
+        "none" => "none (no data directory, so nothing survives a restart)",
+        "well" => "healthy",
+        "recovered" => "recovered (a damaged file was found at startup; see the agent's log)",
+        "damaged" => "damaged (a file was moved aside at startup, and its contents are lost)",
+        "failing" => "failing (writes cannot be saved)",
+        other => other,
+    })
+}
+
+/// Describes when a seed last replied, how many attempts are unanswered, and where the seed was configured.
+/// A node never contacts `own_address`, so a seed with only that address is not reported as failing.
+fn format_seed_contact(seed: &SeedBody, own_address: SocketAddr) -> String {
+    let attempts = format_count(usize::try_from(seed.attempts).unwrap_or(usize::MAX), "attempt");
+    let contact = match (seed.answered_at.as_deref().and_then(elapsed_since), seed.attempts) {
+        _ if seed.found == [own_address] => "this node's own address".to_owned(),
+        (None, 0) if seed.found.is_empty() => "host name not resolved".to_owned(),
+        (None, 0) => "not contacted yet".to_owned(),
+        (None, _) => format!("no reply after {attempts}"),
+        (Some(elapsed), 0) => format!("replied {} ago", format_duration(elapsed)),
+        (Some(elapsed), _) => format!("replied {} ago, {attempts} since then", format_duration(elapsed)),
     };
     let source = seed
         .source
         .as_deref()
-        .map_or_else(String::new, |source| format!(" ({})", escape_for_terminal(source)));
-    format!("{}: {last_reply}{attempts}{source}", escape_for_terminal(&seed.address))
+        .map_or_else(String::new, |source| format!(" (from {})", escape_for_terminal(source)));
+    format!("{}: {contact}{source}", escape_for_terminal(&seed.address))
 }
 
 /// Returns the rows that `status --verbose` adds, which are mainly of interest when debugging the protocol.
 fn protocol_counter_rows(status: &StatusBody) -> [(&'static str, String); 10] {
-    let or_nothing = |text: String| if text.is_empty() { "nothing".to_owned() } else { text };
+    let or_none = |text: String| if text.is_empty() { "none".to_owned() } else { text };
     let blocked = status.blocked_streams.iter();
     let blocked: Vec<_> = blocked
-        .map(|blocked| format!("{} ({})", blocked.address, escape_for_terminal(&blocked.end)))
+        .map(|blocked| format!("TCP to {} ({})", blocked.address, escape_for_terminal(&blocked.end)))
         .collect();
     let dropped = status.dropped.iter().filter(|(_, count)| **count > 0);
     let dropped: Vec<_> =
-        dropped.map(|(reason, count)| format!("{count} {}", escape_for_terminal(reason))).collect();
-    let write_limit = status
-        .write_limit
-        .map_or("not limited".to_owned(), |max_bytes| format!("{max_bytes} bytes an interval"));
+        dropped.map(|(reason, count)| format!("{count} (reason: {})", escape_for_terminal(reason))).collect();
+    let write_limit = status.write_limit.map_or("not limited".to_owned(), |max_bytes| {
+        format!("limited to {max_bytes} bytes per gossip interval")
+    });
     [
         ("generation", status.generation.to_string()),
         ("converged", if status.converged { "yes" } else { "not yet" }.to_owned()),
         ("digest", escape_for_terminal(&status.digest)),
-        ("rounds", format!("{}, by {}", status.rounds, escape_for_terminal(&status.mode))),
-        ("repairs", status.repairs.to_string()),
+        ("rounds", format!("{} gossip rounds in {} mode", status.rounds, escape_for_terminal(&status.mode))),
+        ("repairs", format!("{} (extra pulls of missing updates)", status.repairs)),
         ("writes", write_limit),
         ("sent", format_traffic(&status.sent)),
         ("received", format_traffic(&status.received)),
-        ("blocked", or_nothing(blocked.join(" · "))),
-        ("dropped", or_nothing(dropped.join(" · "))),
+        ("blocked", or_none(blocked.join(" · "))),
+        ("dropped", or_none(dropped.join(" · "))),
     ]
 }
 
@@ -357,12 +378,12 @@ fn format_api_addresses(status: &StatusBody) -> String {
 fn format_traffic(traffic: &TrafficBody) -> String {
     let TrafficBody { datagrams, datagram_bytes, streams, stream_bytes } = traffic;
     format!(
-        "{datagrams} datagrams, {datagram_bytes} bytes in all · {streams} streams, {stream_bytes} bytes in all"
+        "{datagrams} UDP datagrams ({datagram_bytes} bytes) · {streams} TCP streams ({stream_bytes} bytes)"
     )
 }
 
 fn format_write_receipt(receipt: &WriteReceiptBody, verb: &str) -> String {
-    format!("{verb} {} of {}: version {}", escape_for_terminal(&receipt.key), receipt.owner, receipt.version)
+    format!("{verb} {} on {} (version {})", escape_for_terminal(&receipt.key), receipt.owner, receipt.version)
 }
 
 /// Formats a value for a table cell. Long text is truncated, and binary data is shown only by its length.
@@ -428,7 +449,7 @@ mod tests {
             api-1  a    two\nlines                                         -
             api-1  b    xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…  in 29s
             api-1  c    (2 bytes)                                          on restart
-            3 keys of 1 node, as seen by api-2"#]]
+            3 keys from 1 node, as seen by api-2"#]]
         .assert_eq(&format_state_table(&nodes, "api-2", false));
         let unreachable_nodes =
             [NodeStateBody { state: Some(MemberStateBody::Unreachable), ..nodes[0].clone() }];
@@ -437,7 +458,24 @@ mod tests {
             api-1  a    two\nlines                                         -                 7           1  (owner unreachable)
             api-1  b    xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…  in 29s            7           1  (owner unreachable)
             api-1  c    (2 bytes)                                          on restart        7           1  (owner unreachable)
-            3 keys of 1 node, as seen by api-2"#]].assert_eq(&format_state_table(&unreachable_nodes, "api-2", true));
+            3 keys from 1 node, as seen by api-2"#]].assert_eq(&format_state_table(&unreachable_nodes, "api-2", true));
+    }
+
+    #[test]
+    fn own_address_is_not_reported_as_an_unresponsive_seed() {
+        let seed_address: SocketAddr = ([10, 0, 0, 7], 8434).into();
+        let seed = SeedBody {
+            address: "seed:8434".to_owned(),
+            found: vec![seed_address],
+            attempts: 0,
+            answered_at: None,
+            source: None,
+        };
+        assert_eq!(format_seed_contact(&seed, seed_address), "seed:8434: this node's own address");
+        let other_address = ([10, 0, 0, 8], 8434).into();
+        assert_eq!(format_seed_contact(&seed, other_address), "seed:8434: not contacted yet");
+        let seed = SeedBody { attempts: 3, ..seed };
+        assert_eq!(format_seed_contact(&seed, other_address), "seed:8434: no reply after 3 attempts");
     }
 
     #[test]
@@ -479,7 +517,10 @@ mod tests {
             unanswered: vec![],
             loopback: None,
         };
-        assert_eq!(format_status_table(&status, false).lines().next(), Some("all is well"));
+        assert_eq!(
+            format_status_table(&status, "none registered", false).lines().next(),
+            Some("this node is healthy")
+        );
         status.warnings.push("something is odd: mend it".to_owned());
         status.notes.push("something is worth a look".to_owned());
         status.api_socket = Some("unix:/run/t.sock".to_owned());
@@ -490,30 +531,31 @@ mod tests {
               ! something is odd: mend it
               ! 1 node unreachable: see which with `tidings members`
               - something is worth a look
-              - without encryption: api-2: give the key file to all nodes
+              - gossip with api-2 is not encrypted: install the key file on every node
             node        api-1 in cluster tidings, encrypted
             members     4 live · 1 suspected · 1 unreachable · 0 departed
+            services    none registered
             gossip      127.0.0.1:8434
             api         127.0.0.1:8435 · unix:/run/t.sock
-            disk        well
+            disk        healthy
             version     0.1.0"#]]
-        .assert_eq(&format_status_table(&status, false));
-        let verbose_table = format_status_table(&status, true);
+        .assert_eq(&format_status_table(&status, "none registered", false));
+        let verbose_table = format_status_table(&status, "none registered", true);
         let extra_rows = verbose_table
-            .strip_prefix(&format_status_table(&status, false))
+            .strip_prefix(&format_status_table(&status, "none registered", false))
             .expect("the verbose table only adds rows");
         expect![[r#"
 
             generation  1
             converged   yes
             digest      0123456789abcdef
-            rounds      7, by push-pull
-            repairs     2
-            writes      900 bytes an interval
-            sent        10 datagrams, 1280 bytes in all · 0 streams, 0 bytes in all
-            received    10 datagrams, 1280 bytes in all · 0 streams, 0 bytes in all
-            blocked     127.0.0.1:9 (refused)
-            dropped     3 cluster"#]]
+            rounds      7 gossip rounds in push-pull mode
+            repairs     2 (extra pulls of missing updates)
+            writes      limited to 900 bytes per gossip interval
+            sent        10 UDP datagrams (1280 bytes) · 0 TCP streams (0 bytes)
+            received    10 UDP datagrams (1280 bytes) · 0 TCP streams (0 bytes)
+            blocked     TCP to 127.0.0.1:9 (refused)
+            dropped     3 (reason: cluster)"#]]
         .assert_eq(extra_rows);
     }
 }

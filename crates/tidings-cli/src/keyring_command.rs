@@ -23,19 +23,19 @@ use crate::output::{self, Column, OutputFormat};
 pub enum KeyringCommand {
     /// Print a new random encryption key
     Generate,
-    /// List the encryption keys of each node
+    /// List the fingerprints of the encryption keys installed on each node
     List {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Send the encryption keys in a file to all nodes
+    /// Install the encryption keys from a file on all nodes
     Install {
-        /// The key file
+        /// A file with one encryption key per line, as printed by `tidings keyring generate`
         file: std::path::PathBuf,
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Make all nodes encrypt with a key that they have
+    /// Make all nodes encrypt gossip with an encryption key that is already installed
     Use(EncryptionKeySelector),
     /// Remove an encryption key from all nodes
     Remove(EncryptionKeySelector),
@@ -44,9 +44,10 @@ pub enum KeyringCommand {
 /// The arguments of `keyring use` and `keyring remove`, which select an installed encryption key.
 #[derive(Debug, Args)]
 pub struct EncryptionKeySelector {
-    /// The key: its fingerprint as `list` shows it, or a file that has it
+    /// The encryption key: either its fingerprint from `tidings keyring list`, or a file that contains only
+    /// that key
     key: String,
-    /// Do it even if that locks out nodes
+    /// Make the change even if some nodes could then no longer communicate with the cluster
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -62,7 +63,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
     match command {
         KeyringCommand::Generate => output::print_line(&random_key().map_err(|error| {
-            CliError::new(ExitKind::Failed, error.to_string(), "look at this machine's limits")
+            CliError::new(
+                ExitKind::Failed,
+                format!("cannot generate an encryption key: {error}"),
+                "check that the operating system's random number generator is available",
+            )
         })?),
         KeyringCommand::List { client_args } => {
             let body = new_client(client_args)?.get("/v1/keyring")?;
@@ -114,11 +119,15 @@ impl EncryptionKeySelector {
             [fingerprint] => Ok(fingerprint.clone()),
             fingerprints => {
                 let message = format!(
-                    "{text} has {}: {}",
-                    format_count(fingerprints.len(), "key"),
+                    "{text} contains {}, but this command needs exactly one: {}",
+                    format_count(fingerprints.len(), "encryption key"),
                     fingerprints.join(", ")
                 );
-                Err(CliError::new(ExitKind::Usage, message, "give the fingerprint of one"))
+                Err(CliError::new(
+                    ExitKind::Usage,
+                    message,
+                    "pass one of these fingerprints instead of the file",
+                ))
             }
         }
     }
@@ -133,8 +142,12 @@ fn read_key_file(file: &Path) -> Result<String, CliError> {
 }
 
 fn unusable_key_file_error(file: &Path, reason: &str) -> CliError {
-    let fix = "give a fingerprint as `tidings keyring list` shows it, or a file with one key per line, as `tidings keyring generate` makes it";
-    CliError::new(ExitKind::Usage, format!("{} can't be used: {reason}", file.display()), fix)
+    let fix = "pass a file with one encryption key per line, as printed by `tidings keyring generate`; `keyring use` and `keyring remove` also accept a fingerprint from `tidings keyring list`";
+    CliError::new(
+        ExitKind::Usage,
+        format!("cannot read encryption keys from {}: {reason}", file.display()),
+        fix,
+    )
 }
 
 /// Waits until a keyring change has reached every live node that has encryption keys, and then prints the
@@ -166,15 +179,23 @@ fn wait_for_propagation(
         let all_applied = pending_keyrings.iter().all(|keyring| is_applied(&keyring.keys));
         let all_saves_failed = pending_keyrings.iter().all(|keyring| keyring.save_failed);
         if all_applied && (all_saves_failed || Instant::now() >= deadline) {
-            let problem = if all_saves_failed { "can't save them" } else { "have not saved them" };
-            let message = format!("the keys are changed, and these nodes {problem}: {pending_names}");
+            let problem =
+                if all_saves_failed { "cannot save the change" } else { "have not saved the change" };
+            let message = format!(
+                "the encryption keys were changed, but these nodes {problem} to their key file: {pending_names}"
+            );
             let fix =
-                "let their agents write the key file, or write the keys into it by hand before a restart";
+                "make the key file writable for those agents, or update the file by hand before they restart";
             return Err(CliError::new(ExitKind::Failed, message, fix));
         }
         if Instant::now() >= deadline {
-            let message = format!("these nodes have not applied the change yet: {pending_names}");
-            return Err(CliError::new(ExitKind::TimedOut, message, "look again with `tidings keyring list`"));
+            let message =
+                format!("timed out waiting for these nodes to apply the keyring change: {pending_names}");
+            return Err(CliError::new(
+                ExitKind::TimedOut,
+                message,
+                "check their progress with `tidings keyring list`",
+            ));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -185,7 +206,7 @@ fn format_keyring_table(keyrings: &[KeyringBody]) -> String {
         Column::LeftAligned("NODE"),
         Column::LeftAligned("STATE"),
         Column::LeftAligned("ENCRYPTS WITH"),
-        Column::LeftAligned("ALSO OPENS"),
+        Column::LeftAligned("ALSO DECRYPTS WITH"),
     ];
     let rows = keyrings.iter().map(|keyring| {
         let (primary_key, secondary_keys) = keyring
@@ -199,5 +220,9 @@ fn format_keyring_table(keyrings: &[KeyringBody]) -> String {
     let table = output::format_table(&columns, rows);
     let unsaved_nodes: Vec<_> =
         keyrings.iter().filter(|keyring| !keyring.saved).map(|keyring| keyring.node.as_str()).collect();
-    if unsaved_nodes.is_empty() { table } else { format!("{table}\nnot saved: {}", unsaved_nodes.join(", ")) }
+    if unsaved_nodes.is_empty() {
+        table
+    } else {
+        format!("{table}\nnot saved to the key file on: {}", unsaved_nodes.join(", "))
+    }
 }

@@ -14,6 +14,7 @@ pub mod member_commands;
 pub mod output;
 pub mod pubsub_commands;
 pub mod service_commands;
+mod service_health;
 mod suspicion_table;
 pub mod timeline_command;
 pub mod trace_write_command;

@@ -10,22 +10,28 @@ use tidings_api::text_format::escape_for_terminal;
 use crate::output;
 
 /// Formats the health summary like [`output::format_health_summary`], with one difference. If the node
-/// gossips on loopback only because that is the default, the summary warns that other machines cannot join,
-/// and omits "all is well".
+/// gossips on loopback only because that is the default, the summary warns that other machines cannot join.
 pub fn format_health_summary(
     reasons: &[String],
     notes: &[String],
     notice: Option<&LoopbackNotice>,
 ) -> Vec<String> {
+    format_problem_list(output::NO_PROBLEMS_HEADLINE, reasons, notes, notice)
+}
+
+/// Like [`format_health_summary`], but starts with `healthy_headline` if there are no problems.
+pub(crate) fn format_problem_list(
+    healthy_headline: &str,
+    reasons: &[String],
+    notes: &[String],
+    notice: Option<&LoopbackNotice>,
+) -> Vec<String> {
     let Some(notice) = notice.filter(|notice| !notice.chosen) else {
-        return output::format_health_summary(reasons, notes);
+        return output::format_problem_list(healthy_headline, reasons, notes);
     };
     let notes = [std::slice::from_ref(&notice.message), notes].concat();
-    let mut lines = output::format_health_summary(reasons, &notes);
-    if reasons.is_empty() {
-        "no problems, but only agents on this machine can join".clone_into(&mut lines[0]);
-    }
-    lines
+    let headline = format!("{healthy_headline}, but only agents on this machine can join");
+    output::format_problem_list(&headline, reasons, &notes)
 }
 
 /// Formats the gossip address for a table. If the user explicitly chose a loopback address, appends a short

@@ -31,7 +31,7 @@ pub fn run_members(include_forgotten: bool, client_args: &ClientArgs) -> Result<
     })
 }
 
-/// Runs `tidings remove`, which makes the cluster forget a node that is unreachable or has left.
+/// Runs `tidings remove`, which makes the cluster forget a node that is unreachable or departed.
 pub fn run_remove(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.delete(&format!("/v1/members/{}", percent_encode(node)), None)?;
     output::print_object(client_args.output_args.output, &body, |removed| Ok(describe_removal(&removed)))
@@ -63,7 +63,7 @@ fn format_member_table(
     let local_name = known_members
         .iter()
         .find(|member| member.is_self)
-        .map_or("an agent that is no member", |member| &member.name);
+        .map_or("an agent that is not a member", |member| &member.name);
     let lines: Vec<_> =
         table.lines().map(|line| colourise_member_state(line.trim_end(), use_colour)).collect();
     let forgotten_count = if include_forgotten {
@@ -145,7 +145,7 @@ fn member_row(member: &KnownOrForgottenMember, include_forgotten: bool, wide: bo
                 forgotten.generation.to_string(),
                 text_cell(None),
             ],
-            Some(format!("remembered for {}", format_duration_ms(forgotten.remembered_for_ms))),
+            Some(format!("listed for {} more", format_duration_ms(forgotten.remembered_for_ms))),
             false,
         ),
     };
@@ -173,14 +173,14 @@ fn describe_removal(removed: &RemovedNodeBody) -> String {
     let RemovedNodeBody { name, was, quiet_ms, keys, remembered_for_ms } = removed;
     let elapsed = format_duration_ms(*quiet_ms);
     if *was == MemberStateBody::Forgotten && *remembered_for_ms == 0 {
-        return format!("{name} is not known any more: this agent no longer reports it as missing");
+        return format!("{name} was already forgotten; this agent will no longer report it as missing");
     }
     if *was == MemberStateBody::Forgotten {
         return format!("{name} was already removed {elapsed} ago");
     }
     format!(
-        "removed {name} and its {}; its last contact was {elapsed} ago\n\
-         all nodes forget it within some rounds; if it still runs, it joins again",
+        "removed {name} and its {}; the last contact with the node was {elapsed} ago\n\
+         the removal now spreads to the other nodes; if {name} is still running, it will rejoin",
         format_count(*keys, "key")
     )
 }
@@ -283,9 +283,9 @@ mod tests {
         ];
         expect![[r#"
             NAME   STATE        SINCE      ADDRESS         ZONE  RELEASE  LAST CONTACT  API            KEYS  VERSION  HEARTBEAT     GENERATION  PHI  FORGOTTEN
-            api-1  live         -          127.0.0.1:8434  eu-1  0.1.0    -             10.0.0.7:8435     3       12         42  1763950000000  0.3  -                      this node
+            api-1  live         -          127.0.0.1:8434  eu-1  0.1.0    -             10.0.0.7:8435     3       12         42  1763950000000  0.3  -                       this node
             db     unreachable  -          127.0.0.1:8434  -     0.1.0    1.2s ago      -                 3       12         42  1763950000000  8.2  in 23h 58m
-            old    forgotten    1m 1s ago  -               -     -        -             -                 -        -          7  1763950000000    -  remembered for 1d 23h
+            old    forgotten    1m 1s ago  -               -     -        -             -                 -        -          7  1763950000000    -  listed for 1d 23h more
             1 live · 1 unreachable · 0 departed · 1 forgotten, as seen by api-1"#]].assert_eq(&format_member_table(&members, true, true, false));
     }
 
@@ -299,8 +299,8 @@ mod tests {
             remembered_for_ms: 172_800_000,
         };
         expect![[r#"
-            removed db and its 3 keys; its last contact was 1m 35s ago
-            all nodes forget it within some rounds; if it still runs, it joins again"#]]
+            removed db and its 3 keys; the last contact with the node was 1m 35s ago
+            the removal now spreads to the other nodes; if db is still running, it will rejoin"#]]
         .assert_eq(&describe_removal(&removal_from(MemberStateBody::Unreachable)));
         let with_one_key = RemovedNodeBody { keys: 1, ..removal_from(MemberStateBody::Departed) };
         assert!(describe_removal(&with_one_key).starts_with("removed db and its 1 key; "));

@@ -15,7 +15,7 @@ use tidings_api::text_format::{escape_for_terminal, format_count};
 /// The `--output` flag, which selects the output format.
 #[derive(Debug, Args)]
 pub struct OutputArgs {
-    /// How to print: table, wide (with all columns), json, or jsonl (one element per line)
+    /// Output format: table, wide (a table with extra columns), json, or jsonl (one JSON object per line)
     #[arg(short, long, value_name = "FORMAT", value_enum, default_value_t = OutputFormat::Table, hide_possible_values = true)]
     pub output: OutputFormat,
 }
@@ -23,13 +23,13 @@ pub struct OutputArgs {
 /// The format in which a command prints its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
-    /// For people
+    /// A table
     Table,
-    /// For people, with all columns
+    /// A table with extra columns
     Wide,
     /// One JSON document
     Json,
-    /// One JSON document a line
+    /// One JSON object per line
     Jsonl,
 }
 
@@ -96,8 +96,8 @@ pub fn parse_response<'a, T: serde::Deserialize<'a>>(body: &'a str) -> Result<T,
     serde_json::from_str(body).map_err(|error| {
         CliError::new(
             ExitKind::Failed,
-            format!("the agent's answer is not understood: {error}"),
-            "check that --api is a tidings agent, and that it has the same version as this command",
+            format!("cannot parse the agent's response: {error}"),
+            "check that --api points to a Tidings agent of the same version as this command",
         )
     })
 }
@@ -106,8 +106,20 @@ pub fn parse_response<'a, T: serde::Deserialize<'a>>(body: &'a str) -> Result<T,
 /// `reasons` and each informational message in `notes`. The texts are escaped, because they may come from
 /// other nodes.
 pub fn format_health_summary(reasons: &[String], notes: &[String]) -> Vec<String> {
+    format_problem_list(NO_PROBLEMS_HEADLINE, reasons, notes)
+}
+
+/// The headline of a health summary without problems, unless the command has a more specific one.
+pub(crate) const NO_PROBLEMS_HEADLINE: &str = "no problems found";
+
+/// Like [`format_health_summary`], but starts with `healthy_headline` if there are no problems.
+pub(crate) fn format_problem_list(
+    healthy_headline: &str,
+    reasons: &[String],
+    notes: &[String],
+) -> Vec<String> {
     let mut lines = match reasons.len() {
-        0 => vec!["all is well".to_owned()],
+        0 => vec![healthy_headline.to_owned()],
         count => vec![format!("{}:", format_count(count, "problem"))],
     };
     lines.extend(reasons.iter().map(|reason| format!("  ! {}", escape_for_terminal(reason))));

@@ -27,12 +27,12 @@ use crate::watch_command::follow_events;
 /// The arguments of `tidings publish`.
 #[derive(Debug, Args)]
 pub struct PublishArgs {
-    /// The topic: 1 to 128 bytes
+    /// The topic to publish on (1 to 128 bytes)
     topic: String,
-    /// The message. Without it, or with `-`, it is read from stdin
+    /// The message to publish. If omitted or `-`, the message is read from stdin
     #[arg(allow_negative_numbers = true)]
     message: Option<String>,
-    /// Publish each line of stdin as a message
+    /// Publish each line of stdin as a separate message
     #[arg(long, conflicts_with = "message")]
     lines: bool,
     #[command(flatten)]
@@ -42,16 +42,16 @@ pub struct PublishArgs {
 /// The arguments of `tidings subscribe`.
 #[derive(Debug, Args)]
 pub struct SubscribeArgs {
-    /// The topic
+    /// The topic name
     topic: String,
-    /// Begin with messages that are at most this old, as 5m, if they are still kept
+    /// First print the messages published within this period, for example 5m, if they are still stored
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     since: Option<Duration>,
-    /// Exit after this many messages
+    /// Exit after receiving this many messages
     #[arg(short = 'n', long, value_name = "NUMBER", value_parser = value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Answer queries with the output of this shell command. It gets the question on stdin, and the name of the asking node
-    /// as TIDINGS_NODE
+    /// Reply to each `tidings query` on the topic with the output of this shell command. The command receives
+    /// the query's payload on stdin, and the sender's node name in TIDINGS_NODE
     #[arg(long, value_name = "COMMAND")]
     answer: Option<String>,
     #[command(flatten)]
@@ -61,12 +61,12 @@ pub struct SubscribeArgs {
 /// The arguments of `tidings query`.
 #[derive(Debug, Args)]
 pub struct QueryArgs {
-    /// The topic
+    /// The topic name
     topic: String,
-    /// The question; `-` reads it from stdin
+    /// The payload to send with the query. Use `-` to read the payload from stdin
     #[arg(allow_negative_numbers = true, default_value = "")]
     message: String,
-    /// How long to wait for answers
+    /// How long to wait for the subscribers' replies
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_wait_duration)]
     wait: Duration,
     #[command(flatten)]
@@ -88,7 +88,7 @@ fn format_topics_table(topics: &[TopicBody]) -> String {
     let columns = [
         Column::LeftAligned("TOPIC"),
         Column::LeftAligned("LAST MESSAGE"),
-        Column::RightAligned("KEPT"),
+        Column::RightAligned("STORED"),
         Column::LeftAligned("PUBLISHED BY"),
     ];
     let to_row = |TopicBody { topic, publishers }: &TopicBody| {
@@ -129,7 +129,7 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
         let read_error = |error| {
             CliError::new(
                 ExitKind::Failed,
-                format!("stdin can't be read: {error}"),
+                format!("cannot read stdin: {error}"),
                 "give the message as an argument",
             )
         };
@@ -149,7 +149,7 @@ fn publish_message(
 ) -> Result<(), CliError> {
     let body = client.post_bytes(&topic_url_path(topic), message)?;
     output::print_object(client_args.output_args.output, &body, |receipt: PublishReceiptBody| {
-        Ok(format!("published on {}", escape_for_terminal(&receipt.topic)))
+        Ok(format!("published to topic {}", escape_for_terminal(&receipt.topic)))
     })
 }
 
@@ -197,9 +197,14 @@ fn answer_query_with_command(
     command: &str,
 ) -> Result<(), CliError> {
     let DeliveryBody::Query { topic, node, query: query_id, value, .. } = delivery else { return Ok(()) };
-    let command_error =
-        |message: String| CliError::new(ExitKind::Failed, message, "try the command of --answer by itself");
-    let run_error = |error: io::Error| command_error(format!("{command:?} can't be run: {error}"));
+    let command_error = |message: String| {
+        CliError::new(
+            ExitKind::Failed,
+            message,
+            "run the --answer command in a shell to find out why it fails",
+        )
+    };
+    let run_error = |error: io::Error| command_error(format!("cannot run {command:?}: {error}"));
     let mut child = Command::new("sh")
         .args(["-c", command])
         .env("TIDINGS_TOPIC", topic)
@@ -217,7 +222,7 @@ fn answer_query_with_command(
     drop(stdin_writer.join());
     if !child_output.status.success() {
         return Err(command_error(format!(
-            "{command:?} ended with {}, so {node} gets no answer",
+            "{command:?} failed ({}), so no reply was sent to {node}",
             child_output.status
         )));
     }
@@ -240,15 +245,19 @@ pub fn run_query(args: QueryArgs) -> Result<(), CliError> {
 fn format_answers_table(result: &QueryResultBody) -> String {
     let to_row = |answer: &QueryAnswerBody| vec![answer.node.clone(), format_value_preview(&answer.value)];
     let table = output::format_table(
-        &[Column::LeftAligned("NODE"), Column::LeftAligned("ANSWER")],
+        &[Column::LeftAligned("NODE"), Column::LeftAligned("REPLY")],
         result.answers.iter().map(to_row),
     );
-    let mut lines = vec![table, format_count(result.answers.len(), "answer")];
-    let missing = result.missing.iter().map(|(node, count)| format!("{count} at {node}"));
+    let reply_count = match result.answers.len() {
+        1 => "1 reply".to_owned(),
+        count => format!("{count} replies"),
+    };
+    let mut lines = vec![table, reply_count];
+    let missing = result.missing.iter().map(|(node, count)| format!("{count} on {node}"));
     for (label, nodes) in [
-        ("subscribers that did not answer", missing.collect::<Vec<_>>()),
-        ("live nodes that did not answer", result.silent.clone()),
-        ("live nodes of a release without queries", result.older.clone()),
+        ("subscribers that did not reply", missing.collect::<Vec<_>>()),
+        ("live nodes that did not reply", result.silent.clone()),
+        ("live nodes whose Tidings release does not support queries", result.older.clone()),
     ] {
         if !nodes.is_empty() {
             lines.push(format!("{label}: {}", nodes.join(", ")));
@@ -273,17 +282,17 @@ fn format_delivery(delivery: &DeliveryBody) -> String {
             format!("{at}  {}  {}", escape_for_terminal(node), format_value(value))
         }
         DeliveryBody::Query { node, value, .. } => {
-            format!("({} asks: {})", escape_for_terminal(node), format_value(value))
+            format!("(query from {}: {})", escape_for_terminal(node), format_value(value))
         }
         DeliveryBody::Gap { node, missed: Some(missed), .. } => {
             format!(
-                "({} of {} missed)",
+                "(missed {} from {})",
                 format_count(usize::try_from(*missed).unwrap_or(usize::MAX), "message"),
                 escape_for_terminal(node)
             )
         }
         DeliveryBody::Gap { node, missed: None, .. } => {
-            format!("(messages of {} may be missing)", escape_for_terminal(node))
+            format!("(some messages from {} may have been missed)", escape_for_terminal(node))
         }
     }
 }

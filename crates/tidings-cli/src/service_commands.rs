@@ -3,11 +3,13 @@
 //! `service` manages the instances of the agent's own node. The other three commands look up instances and
 //! nodes across the cluster. The agent answers them from its local copy of the cluster state.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::thread::sleep;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use tidings::services::{BalancingStrategy, Label};
 use tidings_api::error::{CliError, ExitKind};
@@ -23,74 +25,82 @@ use crate::client::{AgentClient, ClientArgs, percent_encode};
 use crate::drain_command::{self, DrainArgs};
 use crate::key_and_status_commands::{REQUEST_TIMEOUT, new_client};
 use crate::output::{self, Column, OutputFormat};
+use crate::service_health::{health_label, reason_suffix};
 use crate::watch_command;
 
 /// The subcommands of `tidings service`, which manage the service instances of the agent's node.
 #[derive(Debug, Subcommand)]
 pub enum ServiceCommand {
-    /// List the instances of services, on all nodes: the same as `tidings services`
+    /// List the service instances on all nodes (the same as `tidings services`)
     List(ServicesArgs),
-    /// Register an instance, or replace the one with the same ID
+    /// Register a service instance on this node, replacing any instance with the same ID
     Register(RegisterArgs),
-    /// Send a heartbeat for instances with the check ttl:…
+    /// Send a heartbeat for instances that have a TTL health check, to keep them passing
     Renew {
         #[command(flatten)]
         selector: InstanceSelector,
     },
-    /// Deregister all instances of a service at the agent's node, or the one with --id
+    /// Deregister a service's instances on this node, or only the instance given by --id
     Deregister {
         #[command(flatten)]
         selector: InstanceSelector,
     },
-    /// Take instances out of service, and wait until all nodes know it: before you stop or restart them
+    /// Take a service's instances on this node out of service before you stop them, and wait until all live
+    /// nodes confirm
     Drain(DrainArgs),
-    /// Begin or end maintenance: instances in maintenance are not live
+    /// Turn maintenance on or off for a service's instances on this node. No traffic is routed to an instance
+    /// in maintenance
     Maintenance {
         #[command(flatten)]
         selector: InstanceSelector,
-        /// on: out of service; off: back in service
+        /// `on` takes the instances out of service, and `off` puts them back
         state: MaintenanceMode,
     },
-    /// Report the load of an instance: `tidings pick` prefers less busy ones
+    /// Report how busy an instance is, so that `tidings pick` can prefer less busy instances
     Load {
         #[command(flatten)]
         selector: InstanceSelector,
-        /// How many requests it is handling
+        /// The number of requests that the instance is currently handling
         requests: u32,
     },
 }
 
 #[derive(Debug, Args)]
 pub struct RegisterArgs {
-    /// The service: 1 to 63 of a-z, 0-9 and -
+    /// The service name: 1 to 63 lower-case letters, digits and hyphens
     #[arg(value_parser = parse_service_label)]
     name: String,
-    /// The address of the instance, as 10.0.0.7:8080, or :8080 for the address of the node
+    /// The address at which clients reach the instance, for example 10.0.0.7:8080. Give only the port (:8080)
+    /// to use this node's IP address
     #[arg(long, value_name = "[HOST]:PORT")]
     address: String,
-    /// An ID that is unique on this node; by default the port
+    /// An ID that distinguishes this instance from the service's other instances on this node. Defaults to
+    /// the port number
     #[arg(long, value_parser = parse_service_label)]
     id: Option<String>,
-    /// A tag. May be given several times
+    /// A tag that lookups can filter by, for example version=2. Can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     tag: Vec<String>,
-    /// Its share of the load, in proportion to the weights of the others: 1 to 65535
+    /// The instance's weight in load balancing, from 1 (the default) to 65535. An instance with weight 2 gets
+    /// twice the traffic of an instance with weight 1
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     weight: Option<u16>,
-    /// Its failure domain; by default the zone of the node
+    /// The zone that the instance runs in, for example eu-1a. Defaults to this node's zone
     #[arg(long)]
     zone: Option<String>,
-    /// The health check: http://:PORT/PATH, tcp://:PORT, or ttl:15s for heartbeats by `renew`. Only the agent's
-    /// configuration file can have a command, as check = "cmd:COMMAND"
+    /// The health check: http://:PORT/PATH, tcp://:PORT, or a TTL such as ttl:15s, which `tidings service
+    /// renew` keeps passing. A check that runs a command (check = "cmd:COMMAND") can be set only in the
+    /// agent's configuration file
     #[arg(long)]
     check: Option<String>,
-    /// The time between two checks; 5s by default
+    /// The interval between health checks. Defaults to 5s
     #[arg(long, value_name = "DURATION", requires = "check")]
     every: Option<String>,
-    /// The time limit of a check; by default 2s, or --every if that is shorter
+    /// The timeout of each health check. Defaults to 2s, or to the --every interval if that is shorter
     #[arg(long, value_name = "DURATION", requires = "check")]
     timeout: Option<String>,
-    /// Deregister the instance after it has failed for this long, as 10m; never by default
+    /// Deregister the instance once its health check has been failing for this long, for example 10m. By
+    /// default, a failing instance stays registered
     #[arg(long, value_name = "DURATION", requires = "check")]
     remove_after: Option<String>,
     #[command(flatten)]
@@ -101,10 +111,10 @@ pub struct RegisterArgs {
 /// given ID.
 #[derive(Debug, Args)]
 pub struct InstanceSelector {
-    /// The service
+    /// The service name
     #[arg(value_parser = parse_service_label)]
     pub(crate) name: String,
-    /// Only the instance with this ID
+    /// Act only on the instance with this ID, instead of all the service's instances on this node
     #[arg(long, value_parser = parse_service_label)]
     id: Option<String>,
     #[command(flatten)]
@@ -113,27 +123,28 @@ pub struct InstanceSelector {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum MaintenanceMode {
-    /// Out of service
+    /// Take the instances out of service
     On,
-    /// In service
+    /// Put the instances back in service
     Off,
 }
 
 #[derive(Debug, Args)]
 pub struct ServicesArgs {
-    /// Only this service
+    /// List only the instances of this service
     #[arg(value_parser = parse_service_label)]
     name: Option<String>,
-    /// Only instances that can serve now: passing, on a live node. If there are none, those whose nodes do not answer
+    /// List only live instances, which are passing and on a live node. If a service has no live instance,
+    /// list its instances that were passing when their node was last heard from
     #[arg(long)]
     live: bool,
-    /// Only instances with this tag. May be given several times
+    /// List only instances with this tag, for example version=2. Can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     tag: Vec<String>,
-    /// Also ask the nodes of the instances for their last checks
-    #[arg(long, requires = "name", conflicts_with = "watch")]
+    /// Also show the result and output of each instance's last health check, fetched from the instance's node
+    #[arg(long, conflicts_with = "watch")]
     checks: bool,
-    /// Print the list again whenever it changes, until interrupted
+    /// Keep running, and print the list again whenever it changes
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
@@ -156,7 +167,7 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
             for_each_local_instance(selector, |client, path, format| {
                 let body = client.delete(path, None)?;
                 output::print_object(format, &body, |instance: InstanceName| {
-                    Ok(format!("deregistered {instance}"))
+                    Ok(format!("deregistered {}", describe_instance_name(&instance)))
                 })
             })
         }
@@ -172,12 +183,12 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
             let (client, ids) = select_local_instances(selector)?;
             let [id] = ids.as_slice() else {
                 let message = format!(
-                    "{} has {} here: {}",
+                    "service {} has {} on this node, with the IDs {}",
                     selector.name,
                     format_count(ids.len(), "instance"),
                     ids.join(", ")
                 );
-                return Err(CliError::new(ExitKind::Usage, message, "say which one with --id"));
+                return Err(CliError::new(ExitKind::Usage, message, "select one instance with --id"));
             };
             let body = client.put(
                 &format!("{}/load", instance_url_path(&selector.name, id)),
@@ -185,7 +196,11 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
                 None,
             )?;
             output::print_object(selector.client_args.output_args.output, &body, |instance: InstanceName| {
-                Ok(format!("{instance} handles {}", format_count(*requests as usize, "request")))
+                Ok(format!(
+                    "reported the load of {}: {}",
+                    describe_instance_name(&instance),
+                    format_count(*requests as usize, "request")
+                ))
             })
         }
     }
@@ -194,6 +209,7 @@ pub fn run_service(command: &ServiceCommand) -> Result<(), CliError> {
 fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     let port = parse_required_port(&args.address)
         .map_err(|error| CliError::new(ExitKind::Usage, error.message, error.suggested_fix))?;
+    validate_tags(&args.tag)?;
     let id = args.id.clone().unwrap_or_else(|| port.to_string());
     let mut body = Map::new();
     let mut insert_field = |name: &str, value: Value| body.insert(name.to_owned(), value);
@@ -263,14 +279,17 @@ fn not_registered_locally_error(name: &str, client: &AgentClient) -> Result<CliE
         return Ok(CliError::new(
             ExitKind::Failed,
             describe_empty_lookup(name, client)?,
-            "see what there is with `tidings services`",
+            "list the registered services with `tidings services`",
         ));
     }
-    let message = format!("{name} is not registered at this agent's node");
+    let message = format!("service {name} is not registered on this node");
     Ok(CliError::new(
         ExitKind::Failed,
         message,
-        format!("run this command on the machine of {}", format_truncated_list(&nodes, 3)),
+        format!(
+            "run this command on a node where the service is registered: {}",
+            format_truncated_list(&nodes, 3)
+        ),
     ))
 }
 
@@ -278,24 +297,70 @@ pub(crate) fn instance_url_path(name: &str, id: &str) -> String {
     format!("/v1/services/{}/{}", percent_encode(name), percent_encode(id))
 }
 
+/// Rejects a `--tag` without `=`, such as Consul's plain tags. An empty tag, which an unset shell variable
+/// produces, is left to the agent.
+///
+/// This is not a clap value parser, because an invalid tag exits with 1 like other values that the agent
+/// refuses.
+fn validate_tags(tags: &[String]) -> Result<(), CliError> {
+    let Some(tag) = tags.iter().find(|tag| !tag.trim().is_empty() && !tag.contains('=')) else {
+        return Ok(());
+    };
+    Err(CliError::new(
+        ExitKind::Failed,
+        format!("invalid tag {tag:?}: a tag needs both a key and a value"),
+        "use --tag KEY=VALUE, for example --tag role=primary",
+    ))
+}
+
 /// Formats the query parameters that filter instances by `tags`, each with a leading `&`.
-fn tag_query_params(tags: &[String]) -> String {
-    tags.iter().map(|tag| format!("&tag={}", percent_encode(tag))).collect()
+fn tag_query_params(tags: &[String]) -> Result<String, CliError> {
+    validate_tags(tags)?;
+    Ok(tags.iter().map(|tag| format!("&tag={}", percent_encode(tag))).collect())
+}
+
+/// Fetches the instances that match `query` together with their last health check results, as a JSON array.
+///
+/// The agent returns check results for one service at a time. Without a `name`, this function therefore sends
+/// one request per service and concatenates the responses.
+fn fetch_instances_with_checks(
+    client: &AgentClient,
+    name: Option<&str>,
+    query: &str,
+) -> Result<String, CliError> {
+    let fetch_service =
+        |name: &str| client.get(&format!("/v1/services/{}?{query}&checks=true", percent_encode(name)));
+    if let Some(name) = name {
+        return Ok(fetch_service(name)?);
+    }
+    let instances: Vec<InstanceBody> =
+        output::parse_response(&client.get(&format!("/v1/services?{query}"))?)?;
+    let names: BTreeSet<_> = instances.iter().map(|instance| instance.service.as_str()).collect();
+    let mut entries = Vec::new();
+    for name in names {
+        entries.extend(output::parse_response::<Vec<Box<RawValue>>>(&fetch_service(name)?)?);
+    }
+    Ok(serde_json::to_string(&entries).expect("the entries are already JSON"))
 }
 
 /// Runs `tidings services`, which lists instances. With `--watch`, it prints the list again after each
 /// change.
 pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
     let name = args.name.as_deref().map_or_else(String::new, |name| format!("/{}", percent_encode(name)));
-    let path = format!("/v1/services{name}?live={}{}", args.live, tag_query_params(&args.tag));
+    let query = format!("live={}{}", args.live, tag_query_params(&args.tag)?);
+    let path = format!("/v1/services{name}?{query}");
     let format = args.client_args.output_args.output;
     let client = new_client(&args.client_args)?;
     if !args.watch {
-        let path = if args.checks { format!("{path}&checks=true") } else { path };
-        return output::print_list(format, &client.get(&path)?, |instances: Vec<InstanceWithHealthCheck>| {
+        let body = if args.checks {
+            fetch_instances_with_checks(&client, args.name.as_deref(), &query)?
+        } else {
+            client.get(&path)?
+        };
+        return output::print_list(format, &body, |instances: Vec<InstanceWithHealthCheck>| {
             match &args.name {
                 Some(name) if instances.is_empty() => describe_empty_lookup(name, &client),
-                _ => Ok(format_instance_table(&instances)),
+                _ => Ok(format_instance_table(&instances, format == OutputFormat::Wide)),
             }
         });
     }
@@ -321,7 +386,10 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
         if format.is_human_readable() {
             let instances: Vec<InstanceWithHealthCheck> = output::parse_response(&body)?;
             let separator = if etag.is_some() { "\n" } else { "" };
-            output::print_line(&format!("{separator}{}", format_instance_table(&instances)))?;
+            output::print_line(&format!(
+                "{separator}{}",
+                format_instance_table(&instances, format == OutputFormat::Wide)
+            ))?;
         } else {
             output::print_line(&body)?;
         }
@@ -334,11 +402,13 @@ pub fn run_services(args: &ServicesArgs) -> Result<(), CliError> {
 fn describe_empty_lookup(name: &str, client: &AgentClient) -> Result<String, CliError> {
     let instances: Vec<InstanceBody> = output::parse_response(&client.get("/v1/services")?)?;
     if instances.iter().any(|instance| instance.service == name) {
-        return Ok(format!("no instance of {name} fits: `tidings services {name}` lists all"));
+        return Ok(format!(
+            "no instance of {name} matches the filters: run `tidings services {name}` to list all its instances"
+        ));
     }
     Ok(match closest_match(name, instances.iter().map(|instance| instance.service.as_str())) {
-        Some(suggestion) => format!("no service {name} is registered: did you mean {suggestion}?"),
-        None => format!("no service {name} is registered"),
+        Some(suggestion) => format!("no service named {name} is registered: did you mean {suggestion}?"),
+        None => format!("no service named {name} is registered"),
     })
 }
 
@@ -355,7 +425,7 @@ pub fn run_pick(
     let path = format!(
         "/v1/services/{}/pick?by={strategy}{}{zone}",
         percent_encode(service),
-        tag_query_params(tags)
+        tag_query_params(tags)?
     );
     let body = new_client(client_args)?.get(&path)?;
     output::print_object(client_args.output_args.output, &body, |instance: InstanceBody| {
@@ -366,7 +436,7 @@ pub fn run_pick(
             // The warning is best effort, because stderr may be closed.
             let _ = writeln!(
                 io::stderr(),
-                "warning: no instance of {service} is live, and {id} of {node} may not answer: {}",
+                "warning: {service} has no live instance, so instance {id} on {node} was picked although it may be down: {}",
                 escape_for_terminal(reason)
             );
         }
@@ -403,25 +473,31 @@ fn format_instance_address(instance: &InstanceBody) -> String {
     std::net::SocketAddr::new(instance.address, instance.port).to_string()
 }
 
+fn describe_instance_name(InstanceName { service, id, node }: &InstanceName) -> String {
+    format!("{service} (ID {id}) on {node}")
+}
+
 fn describe_instance(instance: &InstanceBody) -> String {
-    let InstanceBody { service, id, node, health, check, every, error, checked, .. } = instance;
-    let error = error.as_ref().map_or_else(String::new, |error| format!(": {}", escape_for_terminal(error)));
-    let interval_text =
-        every.as_ref().map_or_else(String::new, |interval_text| format!(" every {interval_text}"));
+    let InstanceBody { service, id, node, health, check, every, error, checked, reason, .. } = instance;
+    let error = reason_suffix(error.as_deref());
+    let subject = format!("{service} (ID {id}) on {node} at {}", format_instance_address(instance));
     let health_check_text = match check {
-        Some(check) => format!("its check is {}{interval_text}", escape_for_terminal(check)),
-        None if *checked == Some(true) => "its checks came by Consul's API".to_owned(),
+        Some(check) => {
+            let interval = every.as_ref().map_or_else(String::new, |interval| format!(" every {interval}"));
+            format!("health check: {}{interval}", escape_for_terminal(check))
+        }
+        None if *checked == Some(true) => {
+            "its health checks were registered through the Consul API".to_owned()
+        }
         // Point this out, because without a check a broken instance stays in service.
         None if health == "passing" => {
-            "it has no check, so it counts as passing until you add one with --check".to_owned()
+            return format!(
+                "{subject} has no health check, so it receives traffic even if it is down; add a check with --check"
+            );
         }
-        None => "it has no check".to_owned(),
+        None => "it has no health check".to_owned(),
     };
-    format!(
-        "{service} {id} of {node} at {} is {}{error}; {health_check_text}",
-        format_instance_address(instance),
-        escape_for_terminal(health)
-    )
+    format!("{subject} is {}{error}; {health_check_text}", health_label(health, *checked, reason.as_deref()))
 }
 
 /// Validates a command-line argument that is a service name or an instance ID.
@@ -429,18 +505,25 @@ pub fn parse_service_label(text: &str) -> Result<String, String> {
     Label::new(text).map(|label| label.to_string()).map_err(|error| error.to_string())
 }
 
-fn format_instance_table(instances: &[InstanceWithHealthCheck]) -> String {
+/// The line that explains the word "doubtful" when the instance table contains it.
+const DOUBTFUL_LEGEND: &str =
+    "doubtful: the instance was passing at the last report, but its current health cannot be confirmed\n";
+
+/// Formats the instance table and a summary line. A `wide` table adds each instance's zone and weight.
+fn format_instance_table(instances: &[InstanceWithHealthCheck], wide: bool) -> String {
     let mut columns =
         ["SERVICE", "ID", "NODE", "ADDRESS", "HEALTH", "LIVE", "TAGS"].map(Column::LeftAligned).to_vec();
+    if wide {
+        columns.extend([Column::LeftAligned("ZONE"), Column::RightAligned("WEIGHT")]);
+    }
     let has_checks = instances.iter().any(|entry| entry.check.is_some());
     if has_checks {
         columns.push(Column::LeftAligned("LAST CHECK"));
     }
     let to_row = |InstanceWithHealthCheck { instance, check }: &InstanceWithHealthCheck| {
         let tags: Vec<_> = instance.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let InstanceBody { service, id, node, health, live, doubtful, reason, .. } = instance;
-        let reason_suffix =
-            reason.as_ref().map_or_else(String::new, |reason| format!(": {}", escape_for_terminal(reason)));
+        let InstanceBody { service, id, node, health, checked, live, doubtful, reason, .. } = instance;
+        let reason_suffix = reason_suffix(reason.as_deref());
         let liveness_text = match (live, doubtful) {
             (true, _) => "yes".to_owned(),
             (false, true) => format!("doubtful{reason_suffix}"),
@@ -448,14 +531,22 @@ fn format_instance_table(instances: &[InstanceWithHealthCheck]) -> String {
         };
         let tags = if tags.is_empty() { "-".to_owned() } else { escape_for_terminal(&tags.join(",")) };
         let mut row = vec![service.clone(), id.clone(), node.clone(), format_instance_address(instance)];
-        row.extend([escape_for_terminal(health), liveness_text, tags]);
+        row.extend([health_label(health, *checked, reason.as_deref()), liveness_text, tags]);
+        if wide {
+            let zone = escape_for_terminal(instance.zone.as_deref().unwrap_or("-"));
+            row.extend([zone, instance.weight.to_string()]);
+        }
         row.extend(check.as_ref().map(format_last_health_check));
         row
     };
     let live_count = instances.iter().filter(|entry| entry.instance.live).count();
     let table = output::format_table(&columns, instances.iter().map(to_row));
     let check_outputs: String = instances.iter().filter_map(format_health_check_output).collect();
-    format!("{table}\n{check_outputs}{}, {live_count} live", format_count(instances.len(), "instance"))
+    let legend = if instances.iter().any(|entry| entry.instance.doubtful) { DOUBTFUL_LEGEND } else { "" };
+    format!(
+        "{table}\n{legend}{check_outputs}{}, {live_count} live",
+        format_count(instances.len(), "instance")
+    )
 }
 
 /// Summarises the result of an instance's last health check for a table cell.
@@ -465,19 +556,20 @@ fn format_last_health_check(check: &HealthCheckResultBody) -> String {
         .as_deref()
         .and_then(elapsed_since)
         .map_or_else(String::new, |elapsed| format!(" {} ago", format_duration(elapsed)));
-    let duration_suffix = check.took_ms.map_or_else(String::new, |took_ms| format!(", in {took_ms} ms"));
+    let duration_suffix = check.took_ms.map_or_else(String::new, |took_ms| format!(", took {took_ms} ms"));
     match (check.state.as_str(), check.passed) {
-        ("answered", _) if check.at.is_none() => "not yet".to_owned(),
+        ("answered", _) if check.at.is_none() => "not run yet".to_owned(),
         ("answered", Some(true)) => format!("passed{age_suffix}{duration_suffix}"),
         ("answered", Some(false)) => {
             let failures = check.failures.unwrap_or(1);
-            let in_a_row = if failures > 1 { format!(", {failures} in a row") } else { String::new() };
+            let in_a_row =
+                if failures > 1 { format!(", {failures} failures in a row") } else { String::new() };
             format!("failed{age_suffix}{duration_suffix}{in_a_row}")
         }
         ("answered", None) => format!("no result{age_suffix}"),
         ("none", _) => "no check".to_owned(),
-        ("silent", _) => "its node did not answer".to_owned(),
-        ("older", _) => "its node can't say".to_owned(),
+        ("silent", _) => "unknown: the node did not reply".to_owned(),
+        ("older", _) => "unknown: the node's Tidings release is too old".to_owned(),
         (other, _) => escape_for_terminal(other),
     }
 }
@@ -490,6 +582,9 @@ fn format_health_check_output(
     let check = check.as_ref()?;
     let output = check.output.as_deref()?;
     let lines: String = output.lines().map(|line| format!("  {}\n", escape_for_terminal(line))).collect();
-    let definition = escape_for_terminal(check.what.as_deref().unwrap_or("its check"));
-    Some(format!("\n{definition} of {} {} on {}:\n{lines}\n", instance.service, instance.id, instance.node))
+    let definition = escape_for_terminal(check.what.as_deref().unwrap_or("the health check"));
+    Some(format!(
+        "\noutput of {definition} for {} (ID {}) on {}:\n{lines}\n",
+        instance.service, instance.id, instance.node
+    ))
 }

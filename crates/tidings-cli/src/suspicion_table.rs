@@ -10,6 +10,9 @@ use tidings_api::text_format::escape_for_terminal;
 
 use crate::output::{self, Column};
 
+/// The line below the table that explains its last two columns.
+pub(crate) const LEGEND: &str = "PHI is the failure detector's suspicion level; a node that exceeds THRESHOLD can be declared unreachable";
+
 /// Formats a table of the nodes that have a phi of at least 1 or a failed probe. With `include_healthy`, the
 /// table lists all nodes that the failure detector monitors. Returns `None` if there are no rows.
 pub(crate) fn format_suspicion_table(nodes: &[NodeStateBody], include_healthy: bool) -> Option<String> {

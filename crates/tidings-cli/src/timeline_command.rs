@@ -2,10 +2,11 @@
 //!
 //! `tidings why` uses the same descriptions for the history of a single node.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::Args;
-use tidings_api::error::CliError;
+use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
 use tidings_api::timeline::{EvidenceBody, TimelineBody, TimelineChangeBody};
 use tidings_api::timestamps::elapsed_since;
@@ -13,18 +14,29 @@ use tidings_api::timestamps::elapsed_since;
 use crate::client::{ClientArgs, percent_encode};
 use crate::key_and_status_commands::new_client;
 use crate::output::{self, Column};
+use crate::service_health::{health_label, reason_suffix};
 
 #[derive(Debug, Args)]
 pub struct TimelineArgs {
-    /// How far to look back: 24h at most
+    /// How far back to look, for example 10m (at most 24h)
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
     since: Duration,
     #[command(flatten)]
     client_args: ClientArgs,
 }
 
+/// The values of `--since` that the agent accepts.
+const SINCE_RANGE: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(24 * 3_600);
+
 /// Runs `tidings timeline`.
 pub fn run(args: &TimelineArgs) -> Result<(), CliError> {
+    if !SINCE_RANGE.contains(&args.since) {
+        return Err(CliError::new(
+            ExitKind::Failed,
+            "--since is out of range: the agent keeps its timeline for 24 hours",
+            "use a duration from 1ms to 24h, for example --since 10m",
+        ));
+    }
     let since = humantime::format_duration(args.since).to_string();
     let body =
         new_client(&args.client_args)?.get(&format!("/v1/timeline?since={}", percent_encode(&since)))?;
@@ -34,7 +46,7 @@ pub fn run(args: &TimelineArgs) -> Result<(), CliError> {
 }
 
 fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
-    let columns = ["AT", "NODE", "INSTANCE", "CHANGE"].map(Column::LeftAligned);
+    let columns = ["TIME", "NODE", "INSTANCE", "CHANGE"].map(Column::LeftAligned);
     let rows = timeline.changes.iter().map(|change| {
         let instance =
             change.service.iter().chain(&change.id).map(|name| escape_for_terminal(name)).collect::<Vec<_>>();
@@ -52,12 +64,12 @@ fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
     let omitted_suffix = if timeline.omitted == 0 {
         String::new()
     } else {
-        format!(", and {} more that are no longer kept", timeline.omitted)
+        format!(" ({} more no longer stored)", timeline.omitted)
     };
     let change_count = format_count(timeline.changes.len(), "change");
     lines.push(format!(
-        "{change_count}{omitted_suffix}; {} in the last {}",
-        format_count(writes, "write"),
+        "{change_count}{omitted_suffix} and {} in the last {}",
+        format_count(writes, "key write"),
         format_duration(covered_duration)
     ));
     lines.join("\n")
@@ -69,15 +81,8 @@ fn describe_change(change: &TimelineChangeBody) -> String {
     if let Some(state) = state {
         return describe_node_change(node, state, was.as_deref(), evidence, false);
     }
-    let description = match health.as_deref() {
-        Some("passing") if *checked == Some(false) => "passing, without a check".to_owned(),
-        Some("maintenance") => "in maintenance".to_owned(),
-        health => escape_for_terminal(health.unwrap_or("-")),
-    };
-    match reason {
-        Some(reason) => format!("{description}: {}", escape_for_terminal(reason)),
-        None => description,
-    }
+    let label = health_label(health.as_deref().unwrap_or("-"), *checked, reason.as_deref());
+    format!("{label}{}", reason_suffix(reason.as_deref()))
 }
 
 /// Describes the change of `node` from `previous_state` to `state`, with the failure detector's reasons for
@@ -90,9 +95,8 @@ pub(crate) fn describe_node_change(
     verbose: bool,
 ) -> String {
     let description = match (state, previous_state) {
-        ("departed", _) => "left".to_owned(),
         ("live", Some("suspected")) => "live, no longer suspected".to_owned(),
-        ("live", Some("unreachable" | "departed")) => "returned".to_owned(),
+        ("live", Some("unreachable" | "departed")) => "live again".to_owned(),
         _ => escape_for_terminal(state),
     };
     let evidence = evidence.describe(node, verbose);
@@ -141,14 +145,14 @@ mod tests {
             counts: CountSeriesBody { every_ms: 10_000, values: vec![bucket] },
         };
         expect![[r#"
-            AT                        NODE   INSTANCE  CHANGE
+            TIME                      NODE   INSTANCE  CHANGE
             2020-01-01T00:00:01.000Z  api-3  -         joined
             2020-01-01T00:00:02.000Z  api-3  -         unreachable
-            2020-01-01T00:00:03.000Z  api-3  -         returned
-            2020-01-01T00:00:04.000Z  api-3  pay 80    passing, without a check
-            2020-01-01T00:00:05.000Z  api-3  pay 80    failing: it takes no connection
-            2020-01-01T00:00:06.000Z  api-3  -         left
-            6 changes, and 3 more that are no longer kept; 7 writes in the last 1h"#]]
+            2020-01-01T00:00:03.000Z  api-3  -         live again
+            2020-01-01T00:00:04.000Z  api-3  pay 80    no check
+            2020-01-01T00:00:05.000Z  api-3  pay 80    failing: the health check cannot connect
+            2020-01-01T00:00:06.000Z  api-3  -         departed
+            6 changes (3 more no longer stored) and 7 key writes in the last 1h"#]]
         .assert_eq(&format_timeline_table(&timeline, Duration::from_secs(3_600)));
     }
 }

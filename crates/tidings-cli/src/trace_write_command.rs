@@ -19,12 +19,13 @@ use crate::output::{self, Column};
 /// The arguments of `tidings trace`.
 #[derive(Debug, Args)]
 pub struct TraceArgs {
-    /// The key; it is written at the agent's node
+    /// The key to write on this node
     key: String,
-    /// The value; `-` reads bytes from stdin. Without it, the key keeps its value, or gets the present time
+    /// The value to write, or `-` to read it from stdin. If omitted, an existing key is rewritten with its
+    /// current value, and a new key is set to the current time
     #[arg(allow_negative_numbers = true)]
     value: Option<String>,
-    /// How long to wait for the answers of the nodes
+    /// How long to wait for the nodes to report that they received the write
     #[arg(long, value_parser = parse_wait_duration, default_value = "5s")]
     wait: Duration,
     #[command(flatten)]
@@ -55,8 +56,8 @@ pub fn run(args: TraceArgs) -> Result<(), CliError> {
 fn format_trace_table(trace: &TraceBody) -> String {
     let columns = [
         Column::LeftAligned("NODE"),
-        Column::RightAligned("AFTER"),
-        Column::LeftAligned("BY"),
+        Column::RightAligned("DELAY"),
+        Column::LeftAligned("VIA"),
         Column::RightAligned("COPIES"),
     ];
     let reporting_nodes: Vec<_> = trace.nodes.iter().filter(|node| node.state == "answered").collect();
@@ -74,7 +75,7 @@ fn format_trace_table(trace: &TraceBody) -> String {
         } else {
             format!("{} ±{} ms", format_millis(after_ms), format_millis(error_ms))
         };
-        let arrival_path = node.by.as_deref().map(escape_for_terminal).unwrap_or_default();
+        let arrival_path = node.by.as_deref().map(describe_arrival_path).unwrap_or_default();
         vec![
             escape_for_terminal(&node.name),
             delay,
@@ -85,9 +86,14 @@ fn format_trace_table(trace: &TraceBody) -> String {
     let mut lines =
         vec![output::format_table(&columns, reporting_nodes.iter().skip(omitted_rows).map(to_row))];
     if omitted_rows > 0 {
-        lines.push(format!("and {} before them; -o json has all", format_count(omitted_rows, "node")));
+        lines.push(format!(
+            "not shown: {} that received the write earlier; use -o json to list all nodes",
+            format_count(omitted_rows, "node")
+        ));
     }
-    for (state, label) in [("silent", "did not answer"), ("older", "have a release that can't be asked")] {
+    for (state, label) in
+        [("silent", "did not reply"), ("older", "cannot be queried (Tidings release too old)")]
+    {
         let nodes =
             trace.nodes.iter().filter(|node| node.state == state).map(|node| escape_for_terminal(&node.name));
         let nodes: Vec<_> = nodes.collect();
@@ -97,14 +103,14 @@ fn format_trace_table(trace: &TraceBody) -> String {
     }
     let half_node_count = trace.nodes.len().div_ceil(2);
     for (label, node_count) in [
-        (format!("half of {} nodes", trace.nodes.len()), half_node_count),
-        ("all".to_owned(), trace.nodes.len()),
+        (format!("half of the {} nodes", trace.nodes.len()), half_node_count),
+        ("all nodes".to_owned(), trace.nodes.len()),
     ] {
         let measured_ms = reporting_nodes.get(node_count.wrapping_sub(1)).and_then(|node| node.after_ms);
         let expected = trace.expected.iter().find(|estimate| estimate.nodes >= node_count);
         if let (Some(measured_ms), Some(ExpectedSpreadBody { after_ms, .. })) = (measured_ms, expected) {
             lines.push(format!(
-                "{label} had it after {} ms; theory expects about {}",
+                "{label} had the write after {} ms; the gossip model predicts about {} ms",
                 format_millis(measured_ms),
                 format_millis(*after_ms)
             ));
@@ -112,18 +118,33 @@ fn format_trace_table(trace: &TraceBody) -> String {
     }
     let other_node_count = reporting_nodes.len().saturating_sub(1);
     lines.push(match trace.nodes.len() - 1 {
-        0 => format!("{} is alone: no other node has it", escape_for_terminal(&trace.owner)),
+        0 => format!(
+            "{} is the only live node, so the write was not sent anywhere",
+            escape_for_terminal(&trace.owner)
+        ),
         _ => {
             let copies =
                 if trace.copies == 1 { "1 copy".to_owned() } else { format!("{} copies", trace.copies) };
             format!(
-                "{} received {copies}, {} bytes in all",
+                "{} received {copies} of the write, {} bytes in total",
                 format_count(other_node_count, "other node"),
                 trace.bytes
             )
         }
     });
     lines.join("\n")
+}
+
+/// Describes how a write reached a node, given the API's label for the path.
+fn describe_arrival_path(label: &str) -> String {
+    let descriptions = [
+        (ArrivalPath::Own, "local write"),
+        (ArrivalPath::Rumor, "rumour"),
+        (ArrivalPath::Round, "periodic gossip"),
+        (ArrivalPath::Stream, "TCP stream"),
+    ];
+    let known = descriptions.into_iter().find(|(path, _)| delivery_path_label(*path) == label);
+    escape_for_terminal(known.map_or(label, |(_, description)| description))
 }
 
 /// Formats milliseconds with one decimal place below 10, and with none otherwise.

@@ -21,25 +21,28 @@ use crate::output;
 #[command(group = clap::ArgGroup::new("condition").required(true).multiple(true)
           .args(["members", "at_least", "converged", "ready", "services", "keys"]))]
 pub struct WaitArgs {
-    /// Exactly this many nodes are live, including the agent's own
+    /// Wait until exactly this many nodes are live, including this node
     #[arg(long, value_name = "NUMBER")]
     pub(crate) members: Option<usize>,
-    /// At least this many nodes are live
+    /// Wait until at least this many nodes are live, including this node
     #[arg(long, value_name = "NUMBER")]
     pub(crate) at_least: Option<usize>,
-    /// The last exchanges of the agent's node found no missing updates
+    /// Wait until this node is up to date, meaning that its latest gossip exchanges found no missing updates
     #[arg(long)]
     pub(crate) converged: bool,
-    /// The agent's node has joined its cluster, as /readyz reports
+    /// Wait until this node has joined its cluster and is ready to serve lookups, as reported by /readyz
     #[arg(long)]
     pub(crate) ready: bool,
-    /// The service has at least one live instance, or this many. May be given several times
+    /// Wait until the service has a live instance, or at least NUMBER live instances, for example web=3. Can
+    /// be repeated
     #[arg(long = "service", id = "services", value_name = "NAME[=NUMBER]")]
     pub(crate) services: Vec<ServiceCondition>,
-    /// The key exists, or has this value; write = in a key as \=. May be given several times
+    /// Wait until the node OWNER has written KEY, optionally with the given VALUE, for example
+    /// api-1/color=green. If the key itself contains =, escape it as \=. Can be repeated
     #[arg(long = "key", id = "keys", value_name = "OWNER/KEY[=VALUE]")]
     pub(crate) keys: Vec<KeyCondition>,
-    /// How long to wait. The agent has at least a second for each answer
+    /// How long to wait before giving up with exit code 4. Even with a shorter timeout, the agent gets one
+    /// second to respond
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -84,8 +87,9 @@ impl FromStr for ServiceCondition {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, count_text) = text.split_once('=').unwrap_or((text, "1"));
-        let min_count =
-            count_text.parse().map_err(|_| format!("{count_text:?} is not a number of instances"))?;
+        let min_count = count_text
+            .parse()
+            .map_err(|_| format!("expected a number of instances after =, but found {count_text:?}"))?;
         Ok(Self { name: name.to_owned(), min_instances: min_count })
     }
 }
@@ -94,7 +98,7 @@ impl FromStr for KeyCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let syntax_error = || "not of the form OWNER/KEY or OWNER/KEY=VALUE".to_owned();
+        let syntax_error = || "expected OWNER/KEY or OWNER/KEY=VALUE, where OWNER is a node name".to_owned();
         let (owner, rest) = text.split_once('/').ok_or_else(syntax_error)?;
         // The value starts after the first `=` that is not escaped with a backslash.
         let separator =
@@ -266,7 +270,7 @@ fn evaluate_key_condition(
 fn describe_unmet_conditions(conditions: &[ConditionResult]) -> String {
     let unmet = conditions.iter().filter(|condition| !condition.holds);
     unmet
-        .map(|condition| format!("{} (asked: {})", condition.found, condition.asked))
+        .map(|condition| format!("{} (expected: {})", condition.found, condition.asked))
         .collect::<Vec<_>>()
         .join(" · ")
 }
@@ -286,7 +290,7 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
     let mut unmet = conditions.iter().filter(|condition| !condition.holds);
     let lacks_service =
         !args.services.is_empty() && unmet.any(|condition| condition.asked.contains(" live instance"));
-    let service_hint = if lacks_service { "see why with `tidings services`, " } else { "" };
+    let service_hint = if lacks_service { "check the instances with `tidings services`, " } else { "" };
     Err(CliError::new(
         ExitKind::TimedOut,
         format!(
@@ -295,7 +299,7 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
             describe_unmet_conditions(conditions)
         ),
         format!(
-            "{service_hint}see the cause with `tidings status --api {}`, or allow more with --timeout",
+            "{service_hint}look for problems with `tidings status --api {}`, or increase --timeout",
             args.client_args.endpoint()
         ),
     ))

@@ -163,12 +163,12 @@ fn format_event(event: &EventBody) -> String {
     ];
     parts.extend(event.key.as_deref().map(escape_for_terminal));
     parts.extend(event.value.as_ref().map(format_value_preview));
-    parts.extend(event.changed.filter(|changed| !changed).map(|_| "(as before)".to_owned()));
+    parts.extend(event.changed.filter(|changed| !changed).map(|_| "(value unchanged)".to_owned()));
     parts.extend(event.phi.map(|phi| format!("phi {phi:.1}")));
     parts.extend(event.cause.as_deref().map(escape_for_terminal));
     parts.extend(event.address.map(|address| address.to_string()));
     parts.extend(event.end.as_deref().map(escape_for_terminal));
-    parts.extend(event.missed.map(|missed| format!("{missed} missed")));
+    parts.extend(event.missed.map(|missed| format!("missed events: {missed}")));
     parts.join("  ")
 }
 

@@ -41,7 +41,7 @@ pub fn run_why(node: &str, client_args: &ClientArgs) -> Result<(), CliError> {
         let mut lines: Vec<_> = changes.iter().map(format_change).collect();
         if lines.is_empty() {
             lines.push(format!(
-                "this agent knows of no change of {} in the last day",
+                "this agent has recorded no state changes for {} in the last 24 hours",
                 escape_for_terminal(&node)
             ));
         }
@@ -126,7 +126,7 @@ fn describe_current_state(node: &str, views: &ClusterViewsBody, members: &[Membe
     }));
     let is_silent = views.nodes.iter().any(|view| view.name == node && view.state == "silent");
     if is_silent && member.state == MemberStateBody::Live && !member.is_suspected() {
-        parts.push("but it did not answer just now".to_owned());
+        parts.push("but the node did not reply to a query just now".to_owned());
     }
     (!parts.is_empty()).then(|| format!("{:<24}  {}", "now", parts.join("; ")))
 }
@@ -182,12 +182,12 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
     };
     let Some(view) = views.nodes.iter().find(|view| view.name == node) else {
         let fix = match closest_match(requested_name, node_names()) {
-            Some(suggestion) => format!("did you mean {suggestion}? `tidings members` lists all"),
-            None => "see which there are with `tidings members`".to_owned(),
+            Some(suggestion) => format!("did you mean {suggestion}? `tidings members` lists all nodes"),
+            None => "list the nodes with `tidings members`".to_owned(),
         };
         return Err(CliError::new(
             ExitKind::Failed,
-            format!("no live node {requested_name:?} is known"),
+            format!("there is no live node named {requested_name:?}"),
             fix,
         ));
     };
@@ -214,7 +214,7 @@ fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[Me
         let behind = view
             .behind
             .get(*name)
-            .map_or_else(|| "all".to_owned(), |version_count| format!("{version_count} missing"));
+            .map_or_else(|| "up to date".to_owned(), |version_count| format!("{version_count} missing"));
         vec![escape_for_terminal(name), state.to_owned(), behind]
     };
     format!(
@@ -265,29 +265,39 @@ fn format_view_comparison(views: &ClusterViewsBody, members: &[MemberBody]) -> S
     let agreed_not_live = reported_views.first().into_iter().flat_map(|first_view| &first_view.not_live);
     let agreed_not_live: Vec<_> = agreed_not_live
         .filter(|(subject, _)| !disputed_nodes.contains(subject))
-        .map(|(subject, state)| format!("{} is {}", escape_for_terminal(subject), state.as_str()))
+        .map(|(subject, state)| format!("{} {}", escape_for_terminal(subject), describe_state(*state)))
         .collect();
     let caveats = list_view_comparison_caveats(views, members);
     let node_count = format_count(reported_views.len(), "node");
     let agreed_not_live = format_truncated_list(&agreed_not_live, MAX_LISTED_NODES);
     lines.push(match (disputed_nodes.is_empty(), agreed_not_live.is_empty()) {
         (true, true) if reported_views.len() == 1 => {
-            format!("only {} answered", escape_for_terminal(&reported_views[0].name))
+            format!("only {} replied", escape_for_terminal(&reported_views[0].name))
         }
         (true, false) if reported_views.len() == 1 => {
-            format!("only {} answered: {agreed_not_live}", escape_for_terminal(&reported_views[0].name))
+            format!("only {} replied: {agreed_not_live}", escape_for_terminal(&reported_views[0].name))
         }
         (true, true) if caveats.is_empty() => {
-            format!("{node_count} agree: all are live, and no updates are missing")
+            format!("{node_count} agree: all nodes are live, and no updates are missing")
         }
-        (true, true) => format!("the {node_count} that answered agree on who is live, and have all updates"),
+        (true, true) => {
+            format!("the {node_count} that replied agree on which nodes are live, and are missing no updates")
+        }
         (true, false) if caveats.is_empty() => format!("{node_count} agree: {agreed_not_live}"),
-        (true, false) => format!("the {node_count} that answered agree: {agreed_not_live}"),
-        (false, true) => format!("{node_count} answered"),
-        (false, false) => format!("{node_count} answered, and agree only on this: {agreed_not_live}"),
+        (true, false) => format!("the {node_count} that replied agree: {agreed_not_live}"),
+        (false, true) => format!("{node_count} replied; the table shows where they disagree"),
+        (false, false) => format!(
+            "{node_count} replied; the table shows where they disagree, but all agree that {agreed_not_live}"
+        ),
     });
     lines.extend(caveats);
     lines.join("\n")
+}
+
+/// Returns the predicate that says that a node is in `state`, for example "is unreachable".
+fn describe_state(state: MemberStateBody) -> String {
+    let verb = if state == MemberStateBody::Departed { "has" } else { "is" };
+    format!("{verb} {}", state.as_str())
 }
 
 /// Lists the caveats that `tidings views` prints below its comparison: the nodes that did not report how they
@@ -305,7 +315,7 @@ fn list_view_comparison_caveats(views: &ClusterViewsBody, members: &[MemberBody]
     let nodes_by_caveat = [
         (describe_missing_view("silent").to_owned(), names_in_state("silent")),
         (describe_missing_view("older").to_owned(), names_in_state("older")),
-        (format!("not asked, because unreachable from {requester}"), unreachable.collect()),
+        (format!("not queried, because unreachable from {requester}"), unreachable.collect()),
         (format!("suspected by {requester}"), suspected.collect()),
     ];
     let nodes_by_caveat = nodes_by_caveat.iter().filter(|(_, names)| !names.is_empty());
@@ -324,7 +334,7 @@ const VIEW_STATE_ANSWERED: &str = "answered";
 /// Explains why a node did not report how it sees the cluster. `state` is `silent` (no reply) or `older`
 /// (unsupported by the node's release).
 fn describe_missing_view(state: &str) -> &'static str {
-    if state == "silent" { "did not answer" } else { "can't be asked, since its release is too old" }
+    if state == "silent" { "did not reply" } else { "cannot be queried (Tidings release too old)" }
 }
 
 #[cfg(test)]
@@ -384,7 +394,7 @@ mod tests {
         assert_eq!(describe_d(&cluster_views, "live", false), "suspected, last contact 8 s ago");
         assert_eq!(
             describe_d(&cluster_views, "live", true),
-            "live according to a, b, c; but it did not answer just now"
+            "live according to a, b, c; but the node did not reply to a query just now"
         );
         cluster_views.nodes[2] = reported_cluster_view("c", &[("d", MemberStateBody::Unreachable)], &[]);
         assert_eq!(
@@ -407,8 +417,8 @@ mod tests {
         ]);
         let members = member_list_with_node_d("live", false);
         expect![[r#"
-            the 2 nodes that answered agree on who is live, and have all updates
-            did not answer: d
+            the 2 nodes that replied agree on which nodes are live, and are missing no updates
+            did not reply: d
             suspected by a: d"#]]
         .assert_eq(&format_view_comparison(&cluster_views, &members));
         assert!(
@@ -428,14 +438,14 @@ mod tests {
             ["a", "b"].map(|name| reported_cluster_view(name, &far_side, &[])).to_vec(),
         );
         expect![[r#"
-            the 2 nodes that answered agree: c is unreachable, d is unreachable
-            not asked, because unreachable from a: c, d"#]]
+            the 2 nodes that replied agree: c is unreachable, d is unreachable
+            not queried, because unreachable from a: c, d"#]]
         .assert_eq(&format_view_comparison(&cluster_views, &[]));
         cluster_views.nodes[1] = view_of_unresponsive_node("b");
         expect![[r#"
-            only a answered: c is unreachable, d is unreachable
-            did not answer: b
-            not asked, because unreachable from a: c, d"#]]
+            only a replied: c is unreachable, d is unreachable
+            did not reply: b
+            not queried, because unreachable from a: c, d"#]]
         .assert_eq(&format_view_comparison(&cluster_views, &[]));
     }
 
@@ -446,13 +456,13 @@ mod tests {
                 names.iter().map(|name| reported_cluster_view(name, &[], &[])).collect(),
             )
         };
-        expect!["3 nodes agree: all are live, and no updates are missing"]
+        expect!["3 nodes agree: all nodes are live, and no updates are missing"]
             .assert_eq(&format_view_comparison(&converged_views(&["a", "b", "c"]), &[]));
         let departed = [("d", MemberStateBody::Departed)];
         let cluster_views = views_collected_by_node_a(
             ["a", "b"].map(|name| reported_cluster_view(name, &departed, &[])).to_vec(),
         );
-        expect!["2 nodes agree: d is departed"].assert_eq(&format_view_comparison(&cluster_views, &[]));
+        expect!["2 nodes agree: d has departed"].assert_eq(&format_view_comparison(&cluster_views, &[]));
     }
 
     #[test]
@@ -471,24 +481,20 @@ mod tests {
             d        -                -
             c        -                a (3)
             a, b     e (unreachable)  -
-            4 nodes answered, and agree only on this: f is departed
-            did not answer: g
-            not asked, because unreachable from a: e"#]]
+            4 nodes replied; the table shows where they disagree, but all agree that f has departed
+            did not reply: g
+            not queried, because unreachable from a: e"#]]
         .assert_eq(&format_view_comparison(&cluster_views, &[]));
         expect![[r#"
             NODE  STATE     UPDATES
             a     live      3 missing
-            b     live      all
-            d     live      all
-            e     live      all
-            f     departed  all
-            g     live      all
+            b     live      up to date
+            d     live      up to date
+            e     live      up to date
+            f     departed  up to date
+            g     live      up to date
             as seen by c"#]]
         .assert_eq(&format_node_view(&cluster_views.nodes[2], &cluster_views, &[]));
-        expect!["g did not answer"].assert_eq(&format_node_view(
-            &cluster_views.nodes[4],
-            &cluster_views,
-            &[],
-        ));
+        expect!["g did not reply"].assert_eq(&format_node_view(&cluster_views.nodes[4], &cluster_views, &[]));
     }
 }

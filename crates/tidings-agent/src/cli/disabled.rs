@@ -20,13 +20,13 @@ impl DisabledCommand {
     pub(crate) fn missing_feature_error(&self, feature: &str, component: &str) -> CliError {
         let Self::Any(words) = self;
         let message = format!(
-            "there is no `tidings {feature} {}`: this program was built without {component}",
+            "`tidings {feature} {}` is not available: this binary was built without {component}",
             words.join(" ")
         );
         CliError::new(
             ExitKind::Usage,
             message,
-            format!("build it with the feature `{feature}`, which is on by default"),
+            format!("rebuild tidings with the Cargo feature `{feature}`, which is enabled by default"),
         )
     }
 }

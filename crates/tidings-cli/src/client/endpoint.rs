@@ -45,9 +45,9 @@ impl ApiEndpoint {
     /// If this endpoint has the default gossip port, returns the same host with the default API port.
     /// Otherwise returns `None`.
     pub(super) fn swap_gossip_port_for_api_port(&self) -> Option<Self> {
-        let Self::Tcp { authority, .. } = self else { return None };
+        let Self::Tcp { scheme, authority } = self else { return None };
         let host = authority.as_str().strip_suffix(&format!(":{DEFAULT_GOSSIP_PORT}"))?;
-        format!("{host}:{DEFAULT_API_PORT}").parse().ok()
+        Some(Self::Tcp { scheme: *scheme, authority: format!("{host}:{DEFAULT_API_PORT}").parse().ok()? })
     }
 
     /// Returns whether the host is a name that needs a DNS lookup, rather than an IP address.
@@ -63,13 +63,18 @@ impl ApiEndpoint {
 
     /// Returns whether requests to this endpoint travel to another machine unencrypted.
     pub(super) fn is_remote_plaintext(&self) -> bool {
+        self.is_remote() && !self.is_https()
+    }
+
+    /// Returns whether the host is anything other than a loopback address or `localhost`.
+    pub(super) fn is_remote(&self) -> bool {
         let Self::Tcp { authority, .. } = self else { return false };
         let host = authority.host();
         let unbracketed_host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         // An agent may listen on 0.0.0.0, and connecting to that address reaches this machine.
         let is_local_ip = |ip: IpAddr| is_loopback(ip) || ip.is_unspecified();
         let is_local = unbracketed_host.parse().map_or(host.eq_ignore_ascii_case("localhost"), is_local_ip);
-        !is_local && !self.is_https()
+        !is_local
     }
 }
 
@@ -87,7 +92,7 @@ impl FromStr for ApiEndpoint {
         if let Some(path) = parse_unix_socket_url(text) {
             return path
                 .map(Self::UnixSocket)
-                .ok_or_else(|| "unix: needs the path of a socket after it".to_owned());
+                .ok_or_else(|| "the socket path is missing: use unix:PATH".to_owned());
         }
         let scheme = match text.split_once("://") {
             Some((HTTP, _)) => Some(HTTP),
@@ -109,7 +114,7 @@ impl FromStr for ApiEndpoint {
             Some(authority) if matches!(uri.path(), "" | "/") && uri.query().is_none() => {
                 Ok(Self::Tcp { scheme, authority: authority.clone() })
             }
-            _ => Err("an agent has no path: end the URL after the port".to_owned()),
+            _ => Err("the URL must not have a path or a query: end it after the port".to_owned()),
         }
     }
 }
@@ -129,7 +134,7 @@ fn with_default_port(text: &str) -> Option<String> {
     is_hostname.then(|| format!("{text}:{DEFAULT_API_PORT}"))
 }
 
-const INVALID_ENDPOINT_MESSAGE: &str = "neither HOST:PORT, nor an http:// or https:// URL, nor unix:PATH";
+const INVALID_ENDPOINT_MESSAGE: &str = "expected HOST, HOST:PORT, an http:// or https:// URL, or unix:PATH";
 
 impl fmt::Display for ApiEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -176,7 +181,7 @@ mod tests {
         );
         assert_eq!(
             parse_and_format("http://a:1/v1").unwrap_err(),
-            "an agent has no path: end the URL after the port"
+            "the URL must not have a path or a query: end it after the port"
         );
         for text in ["", ",", "8435", "a b", "a:b", "http://", "http:// :1", "unix:"] {
             assert!(parse_and_format(text).is_err(), "{text:?}");

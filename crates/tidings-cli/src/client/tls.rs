@@ -18,7 +18,7 @@ pub(super) fn build_tls_config(ca_file: Option<&Path>) -> Result<TlsConfig, CliE
     let find_system_bundle =
         || certificates::SYSTEM_CA_BUNDLE_PATHS.iter().map(Path::new).find(|file| file.exists());
     let file = ca_file.or_else(find_system_bundle).ok_or_else(|| {
-        let message = "this system has no trusted certificate authorities for https://";
+        let message = "cannot verify the agent's certificate: no CA certificates were found on this system";
         CliError::new(ExitKind::Failed, message, SPECIFY_CA_HINT)
     })?;
     let roots = certificates::read_certificates(file)?;
@@ -29,7 +29,8 @@ pub(super) fn build_tls_config(ca_file: Option<&Path>) -> Result<TlsConfig, CliE
         .build())
 }
 
-const SPECIFY_CA_HINT: &str = "name the certificate of the agent's authority by --api-ca or TIDINGS_API_CA";
+const SPECIFY_CA_HINT: &str =
+    "pass the certificate of the CA that signed the agent's certificate with --api-ca or TIDINGS_API_CA";
 
 /// Returns a message and a suggested fix for a TLS failure with `endpoint`, or `None` if `error` is not a TLS
 /// error.
@@ -46,8 +47,8 @@ pub(super) fn describe_tls_error(endpoint: &ApiEndpoint, error: &ureq::Error) ->
             let fix = "use http://, or start the agent with --api-cert and --api-key";
             return Some((format!("{endpoint} does not serve HTTPS"), fix.to_owned()));
         }
-        let fix = "look at the agent's log, and at the network between it and this machine";
-        return Some((format!("the HTTPS connection with {endpoint} failed: {error}"), fix.to_owned()));
+        let fix = "check the agent's log, and the network between this machine and the agent";
+        return Some((format!("the HTTPS connection to {endpoint} failed: {error}"), fix.to_owned()));
     };
     let (message, fix) = describe_certificate_error(certificate_error);
     Some((format!("the certificate of {endpoint} {message}"), fix.to_owned()))
@@ -59,28 +60,29 @@ fn describe_certificate_error(certificate_error: &CertificateError) -> (String, 
         NotValidYetContext, UnknownIssuer,
     };
     let format_time = |time| humantime::format_rfc3339_seconds(certificates::to_system_time(time));
-    let renew_fix = "renew the file that the agent's api_cert names, and send the agent SIGHUP";
-    let clock_fix = "set the clock of this machine, or make a new certificate";
-    let name_fix = "ask by a name of the certificate, or make one that has this name as well";
+    let renew_fix =
+        "renew the certificate in the agent's --api-cert file, and send SIGHUP to the agent to load it";
+    let clock_fix = "check this machine's clock, or issue a new certificate";
+    let name_fix = "use a host name from the certificate in --api, or issue a certificate that also covers this host name";
     if let ExpiredContext { not_after, .. } = certificate_error {
-        (format!("has expired at {}", format_time(*not_after)), renew_fix)
+        (format!("expired at {}", format_time(*not_after)), renew_fix)
     } else if *certificate_error == Expired {
         ("has expired".to_owned(), renew_fix)
     } else if let NotValidYetContext { not_before, .. } = certificate_error {
-        (format!("is valid from {} on", format_time(*not_before)), clock_fix)
+        (format!("is not valid until {}", format_time(*not_before)), clock_fix)
     } else if *certificate_error == NotValidYet {
         ("is not valid yet".to_owned(), clock_fix)
     } else if let NotValidForNameContext { expected, presented } = certificate_error {
-        let names = if presented.is_empty() { "no name".to_owned() } else { presented.join(", ") };
-        (format!("is not for {}, but for {names}", expected.to_str()), name_fix)
+        let names = if presented.is_empty() { "no host name".to_owned() } else { presented.join(", ") };
+        (format!("is not valid for {}: it covers {names}", expected.to_str()), name_fix)
     } else if *certificate_error == NotValidForName {
-        ("is for another name".to_owned(), name_fix)
+        ("is not valid for this host name".to_owned(), name_fix)
     } else if [UnknownIssuer, BadSignature].contains(certificate_error) {
-        ("is from an authority that is not trusted here".to_owned(), SPECIFY_CA_HINT)
+        ("is signed by a certificate authority that this command does not trust".to_owned(), SPECIFY_CA_HINT)
     } else if format!("{certificate_error:?}").contains("CaUsedAsEndEntity") {
-        let fix = "make one that is only for the agent: openssl req -x509 with -addext basicConstraints=critical,CA:FALSE";
-        ("is that of an authority, which a server may not use".to_owned(), fix)
+        let fix = "issue a server certificate for the agent, for example with openssl req -x509 -addext basicConstraints=critical,CA:FALSE";
+        ("is a CA certificate, which cannot be used as a server certificate".to_owned(), fix)
     } else {
-        (format!("can't be trusted: {certificate_error}"), "make another one")
+        (format!("is invalid: {certificate_error}"), "issue a new certificate for the agent")
     }
 }

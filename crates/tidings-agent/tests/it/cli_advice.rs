@@ -1,0 +1,107 @@
+//! Tests that the command line reports health accurately, and that its advice fits the mistake.
+
+use crate::harness::{Agent, reserve_address, run_tidings};
+
+/// Returns the words of the first line of `output` whose first word is `first_word`.
+#[track_caller]
+fn words_of_line<'a>(output: &'a str, first_word: &str) -> Vec<&'a str> {
+    let mut lines = output.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    lines.find(|words| words.first() == Some(&first_word)).unwrap_or_else(|| panic!("no {first_word} in {output}"))
+}
+
+#[test]
+fn status_reports_degraded_services_without_failing_the_check() {
+    let agent = Agent::start("api-1", &[]);
+    assert!(agent.run_cli_ok(&["status"]).contains("\nservices    none registered in the cluster\n"));
+    agent.run_cli_ok(&["service", "register", "pay", "--address", ":80"]);
+    agent.run_cli_ok(&["service", "maintenance", "pay", "on"]);
+    let status = agent.run_cli_ok(&["status", "--check"]);
+    assert!(status.starts_with("this node is healthy\n"), "{status}");
+    assert!(status.contains("1 degraded: pay (0 of 1 instance live)"), "{status}");
+}
+
+#[test]
+fn status_says_that_service_health_is_unknown_before_joining() {
+    let agent = Agent::start("api-1", &["--seed", &reserve_address().to_string()]);
+    let status = agent.run_cli_ok(&["status"]);
+    assert!(status.contains("\nservices    health unknown: "), "{status}");
+}
+
+#[test]
+fn verbose_status_recognises_the_own_address_as_a_seed() {
+    let address = reserve_address().to_string();
+    let agent = Agent::start("api-1", &["--listen", &address, "--seed", &address]);
+    let status = agent.run_cli_ok(&["status", "--verbose"]);
+    assert!(status.contains(&format!("{address}: this node's own address")), "{status}");
+}
+
+#[test]
+fn wide_state_does_not_call_a_healthy_node_suspected() {
+    let first = Agent::start("api-1", &[]);
+    let _second = Agent::start_with_seed("api-2", &first, &[]);
+    first.wait_for_live_members(2);
+    let table = first.run_cli_ok(&["state", "api-2", "-o", "wide"]);
+    assert_eq!(words_of_line(&table, "NODE").join(" "), "NODE LAST CONTACT FAILED PROBES PHI THRESHOLD");
+}
+
+#[test]
+fn connecting_to_the_gossip_port_suggests_the_api_port() {
+    let agent = Agent::start("api-1", &[]);
+    run_tidings(&["members", "--api", &agent.gossip_address.to_string()]).assert_failed(3, "not its gossip port");
+}
+
+#[test]
+fn invalid_flag_values_get_advice_about_flags() {
+    let agent = Agent::start("api-1", &[]);
+    for command in [&["services", "pay"][..], &["pick", "pay"], &["service", "register", "pay", "--address", ":80"]] {
+        agent.run_cli(&[command, &["--tag", "primary"]].concat()).assert_failed(1, "fix: use --tag KEY=VALUE");
+    }
+    agent.run_cli(&["timeline", "--since", "25h"]).assert_failed(1, "for example --since 10m");
+}
+
+#[test]
+fn services_table_shows_missing_checks_zones_and_weights() {
+    let agent = Agent::start("api-1", &[]);
+    agent.run_cli_ok(&["service", "register", "web", "--address", ":80", "--zone", "eu-1", "--weight", "7"]);
+    let table = agent.run_cli_ok(&["services"]);
+    assert_eq!(words_of_line(&table, "web")[4..], ["no", "check", "yes", "-"]);
+    let wide_table = agent.run_cli_ok(&["services", "-o", "wide"]);
+    assert!(words_of_line(&wide_table, "SERVICE").ends_with(&["ZONE", "WEIGHT"]), "{wide_table}");
+    assert!(words_of_line(&wide_table, "web").ends_with(&["eu-1", "7"]), "{wide_table}");
+}
+
+#[test]
+fn checks_flag_covers_all_services_if_no_name_is_given() {
+    let agent = Agent::start("api-1", &[]);
+    agent.run_cli_ok(&["service", "register", "db", "--address", ":81", "--check", "ttl:1h"]);
+    agent.run_cli_ok(&["service", "register", "web", "--address", ":80", "--tag", "version=2"]);
+    let instances = agent.run_cli_json(&["services", "--checks"]);
+    assert_eq!(instances[0]["check"]["state"], "answered", "{instances}");
+    assert_eq!(instances[1]["check"]["state"], "none", "{instances}");
+    let table = agent.run_cli_ok(&["services", "--checks", "--tag", "version=2"]);
+    assert!(table.contains("LAST CHECK") && table.ends_with("1 instance, 1 live\n"), "{table}");
+}
+
+#[test]
+fn commands_of_consul_point_to_their_equivalents() {
+    for (command, expected_fix) in [
+        (&["version"][..], "`tidings --version`"),
+        (&["join", "10.0.0.7"], "--seed 10.0.0.7"),
+        (&["kv", "get", "color"], "`tidings get`"),
+        (&["info"], "`tidings status --verbose`"),
+        (&["reload"], "SIGHUP"),
+    ] {
+        run_tidings(command).assert_failed(2, expected_fix);
+    }
+}
+
+#[test]
+fn man_pages_refer_to_related_commands() {
+    let see_also = |command: &[&str]| {
+        let page = run_tidings(&[&["man"], command].concat()).stdout;
+        page.split_once("\n.SH \"SEE ALSO\"\n").expect("the page has the section").1.replace('\\', "")
+    };
+    assert!(see_also(&[]).starts_with(".BR tidings-agent (1),\n"));
+    assert!(see_also(&["get"]).starts_with(".BR tidings (1),\n.BR tidings-set (1),\n"));
+    assert_eq!(see_also(&["config", "show"]), ".BR tidings (1),\n.BR tidings-config (1)\n");
+}

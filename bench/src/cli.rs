@@ -4,41 +4,42 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-/// Tidings beside its peers: the same work in the same run.
+/// Compares Tidings with other libraries, such as chitchat and foca, by running the same workloads on each.
 #[derive(Debug, Parser)]
 #[command(name = "tidings-bench", max_term_width = 100)]
 pub(crate) struct Cli {
-    /// Do only the works whose name contains one of these
+    /// Run only the workloads whose name contains one of these strings, such as `idle` or `crash`
+    #[arg(value_name = "WORKLOAD")]
     pub(crate) works: Vec<String>,
-    /// How to print what was measured
+    /// Output format of the results
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: OutputFormat,
-    /// Write the table to a page of the documentation as well
-    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true, default_missing_value = DEFAULT_DOCS_PAGE)]
+    /// Also write a Markdown report to FILE, or to bench/target/report.md if FILE is omitted
+    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true, default_missing_value = DEFAULT_REPORT_PATH)]
     pub(crate) docs: Option<PathBuf>,
-    /// Do everything as small and as seldom as can be: to see that it works, not to learn anything
+    /// Use the smallest sizes and fewest repetitions, only to check that the workloads run
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Do what takes many minutes as well: a thousand nodes of chitchat
+    /// Also run the cases with 1,000 chitchat nodes, which take many minutes
     #[arg(long, conflicts_with = "quick")]
     pub(crate) slow: bool,
-    /// List the works
+    /// List the names of the workloads and exit
     #[arg(long)]
     pub(crate) list: bool,
-    /// Do so many exchanges and nothing else: for whoever counts instructions
-    #[arg(long, hide = true, num_args = 3, value_names = ["WHO", "NODES", "EXCHANGES"])]
+    /// Run only this number of idle exchanges, so that valgrind can count their instructions
+    #[arg(long, hide = true, num_args = 3, value_names = ["LIBRARY", "NODES", "EXCHANGES"])]
     pub(crate) exchanges: Option<Vec<String>>,
 }
 
-/// How to print what was measured.
+/// The output format of the results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// A table for people
+    /// A human-readable table
     #[default]
     Table,
-    /// An array of objects
+    /// A JSON array with one object per measurement
     Json,
 }
 
-/// The path of the manual's benchmark page, which `--docs` writes by default.
-const DEFAULT_DOCS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/bench.md");
+/// The path of the report that `--docs` writes by default.
+const DEFAULT_REPORT_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/report.md");

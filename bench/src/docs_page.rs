@@ -1,6 +1,6 @@
-//! Generates the manual's benchmark page, `docs/bench.md`.
+//! Generates the Markdown report that `--docs` writes.
 //!
-//! The page starts with every measurement in which a peer library is better, and then has one table for each
+//! The report starts with every measurement in which a peer library is better, and then has one table for each
 //! entry of `SECTIONS`.
 
 use std::fmt::Write;
@@ -97,7 +97,7 @@ fn render_section(section: &Section, rows: &[&Row]) -> String {
             peers.push(peer_label(row));
         }
     }
-    let mut headings = vec!["".to_owned(), "Tidings".to_owned()];
+    let mut headings = vec!["Measurement".to_owned(), "Tidings".to_owned()];
     headings.extend(peers.iter().cloned());
     let mut page = format!("\n## {}\n\n{}\n\n", section.title, section.description);
     let _ = writeln!(page, "| {} |\n|---|{}", headings.join(" | "), "--:|".repeat(headings.len() - 1));
@@ -134,118 +134,136 @@ fn format_measurement(measurement: Option<f64>, row: &Row) -> String {
     }
 }
 
-const PAGE_INTRO: &str = "# Beside chitchat and foca
+const PAGE_INTRO: &str = "# Tidings compared with chitchat and foca
 
-What Tidings, [chitchat](https://crates.io/crates/chitchat) and [foca](https://crates.io/crates/foca) cost at the same work, in \
-the same run. `cargo run --release --manifest-path bench/Cargo.toml -- --docs` measures all of it and generates this page. Without \
-`--docs` it prints more: every figure, with versions, repetitions and goals. [bench/README.md](../bench/README.md) says how each \
-system is run.
+This report compares Tidings with [chitchat](https://crates.io/crates/chitchat) and [foca](https://crates.io/crates/foca) by running \
+the same workloads on each library. To regenerate it, run `cargo run --release --manifest-path bench/Cargo.toml -- --docs`. That \
+command also prints a fuller table with library versions, repetitions and goals. The file `bench/README.md` in the repository \
+explains how each library is configured.
 
-Seconds and bytes come from clusters in virtual time, and are the same on every machine. Processor time is that of one machine with \
-two cores: trust the ratios.
+Latencies and byte counts come from clusters that are simulated in virtual time, so they do not depend on the machine. CPU times do \
+depend on the machine, so compare the ratios between libraries rather than the absolute values.
 
-**foca does less than the others**: it says which nodes are live, and keeps no state. chitchat has two formats, V0 and V1, and V1 \
-compresses. A dash means that a system cannot do the work, or that it takes minutes (`--slow`).
+**foca does less work than the other two libraries**: it tracks which nodes are live, but stores no shared state. chitchat has two \
+wire formats, V0 and V1, of which V1 compresses its digests. A dash in a table means that the library cannot run the workload, or \
+that the case was skipped because it takes minutes. Pass `--slow` to include the skipped cases.
 ";
 
 const PEER_WINS_HEADER: &str = "
-## Where a peer is better
+## Where another library is better
 
-All figures at which Tidings loses. The sections below say why.
+This table lists every measurement in which another library beats Tidings. The sections below explain the reasons.
 
-| figure | with | peer | theirs | ours | ratio |
+| Measurement | Parameters | Library | Its result | Tidings | Ratio |
 |---|---|---|--:|--:|--:|
 ";
 
 const SECTIONS: &[Section] = &[
     Section {
-        title: "Exchange",
-        description: "Two nodes know the same 1,000 nodes with ten keys each, and compare their states. Or one key of 100 nodes has changed \
-                at one of the two. All bytes both ways, and the processor time of both nodes:",
+        title: "Cost of one gossip exchange",
+        description: "Two nodes that each know 1,000 nodes, with ten keys per node, compare their state. In the first case, \
+                they already agree. In the second case, 100 keys on 100 different nodes have changed, and only one of the \
+                two nodes has the updates. The table shows the bytes sent in both directions, and the CPU time of both \
+                nodes together.",
         table_rows: &[
             table_row("nothing changed, bytes", "idle-exchange/bytes", &[("nodes", "1000")]),
-            table_row("nothing changed, processor time", "idle-exchange/cpu", &[("nodes", "1000")]),
+            table_row("nothing changed, CPU time", "idle-exchange/cpu", &[("nodes", "1000")]),
             table_row("100 keys changed, bytes", "changed-exchange/bytes", &[("owners", "100")]),
-            table_row("100 keys changed, processor time", "changed-exchange/cpu", &[("owners", "100")]),
+            table_row("100 keys changed, CPU time", "changed-exchange/cpu", &[("owners", "100")]),
         ],
     },
     Section {
-        title: "Largest",
-        description: "The largest cluster: how many nodes two nodes can know and still exchange. 50,000 were tried. The digest of chitchat has to fit a datagram.",
-        table_rows: &[table_row("nodes", "largest", &[])],
+        title: "Largest cluster",
+        description: "This is the largest cluster in which two nodes can still complete a gossip exchange. The search stops at \
+                50,000 nodes. chitchat is limited because its digest, which has an entry for every node, must fit in one \
+                datagram.",
+        table_rows: &[table_row("maximum number of nodes", "largest", &[])],
     },
     Section {
         title: "Idle cluster",
-        description: "What a node sends and computes in a second while nothing happens. Tidings compares states with one node in each second, \
-                chitchat with three. foca only probes one node, and so takes less.",
+        description: "The table shows the bytes and CPU time that each node uses per second when there are no writes or \
+                failures. Every second, a Tidings node compares its state with one peer, and a chitchat node with three \
+                peers. foca is cheaper because it only probes one peer.",
         table_rows: &[
             table_row("128 nodes, bytes", "idle-cluster/bytes", &[("nodes", "128")]),
-            table_row("128 nodes, processor time", "idle-cluster/cpu", &[("nodes", "128")]),
+            table_row("128 nodes, CPU time", "idle-cluster/cpu", &[("nodes", "128")]),
             table_row("1,000 nodes, bytes", "idle-cluster/bytes", &[("nodes", "1000")]),
-            table_row("1,000 nodes, processor time", "idle-cluster/cpu", &[("nodes", "1000")]),
+            table_row("1,000 nodes, CPU time", "idle-cluster/cpu", &[("nodes", "1000")]),
         ],
     },
     Section {
-        title: "Update",
-        description: "A node writes 64 bytes. Time until all other nodes have the write, and what that takes for each node. foca broadcasts, \
-                and repeats nothing that was lost. It sends fewer bytes, since Tidings also compares states.",
+        title: "Spreading one write",
+        description: "One node writes a 64-byte value. The table shows the time until all other nodes have received the value, \
+                and the traffic per node. foca sends fewer bytes because it only broadcasts the value, whereas Tidings \
+                also compares state with its peers to repair lost messages.",
         table_rows: &[
-            table_row("128 nodes, median", "update/all", &[("nodes", "128"), ("loss", "0.0")]),
-            table_row("99th percentile", "update/all-p99", &[("nodes", "128"), ("loss", "0.0")]),
-            table_row("copies per node", "update/copies", &[("nodes", "128"), ("loss", "0.0")]),
-            table_row("bytes in 3 s", "update/bytes", &[("nodes", "128"), ("loss", "0.0")]),
-            table_row("25 % of messages lost, median", "update/all", &[("nodes", "128"), ("loss", "0.25")]),
+            table_row("128 nodes, median time", "update/all", &[("nodes", "128"), ("loss", "0.0")]),
+            table_row("128 nodes, 99th percentile", "update/all-p99", &[("nodes", "128"), ("loss", "0.0")]),
+            table_row("128 nodes, copies per node", "update/copies", &[("nodes", "128"), ("loss", "0.0")]),
             table_row(
-                "of 100 such writes, not everywhere after 30 s",
+                "128 nodes, bytes per node in the first 3 s",
+                "update/bytes",
+                &[("nodes", "128"), ("loss", "0.0")],
+            ),
+            table_row(
+                "128 nodes, 25 % packet loss, median time",
+                "update/all",
+                &[("nodes", "128"), ("loss", "0.25")],
+            ),
+            table_row(
+                "128 nodes, 25 % packet loss, percentage of writes that some node lacks after 30 s",
                 "update/missed",
                 &[("nodes", "128"), ("loss", "0.25")],
             ),
-            table_row("1,000 nodes, median", "update/all", &[("nodes", "1000"), ("loss", "0.0")]),
+            table_row("1,000 nodes, median time", "update/all", &[("nodes", "1000"), ("loss", "0.0")]),
         ],
     },
     Section {
-        title: "Load",
-        description: "Each of 128 nodes writes 64 bytes every ten seconds. Time until a node has a write, and what a node sends and computes in \
-                a second. foca takes less processor time, since it passes each update on and forgets it. Tidings keeps and compares it, \
-                and offers it before it sends it, so that each node gets one copy and not eight.",
+        title: "Continuous writes",
+        description: "Each of 128 nodes writes a 64-byte value every ten seconds. The table shows how long a write takes to \
+                reach a node, and the bytes and CPU time that each node uses per second. foca uses less CPU time because \
+                it forwards each update and then forgets it. Tidings stores and compares every update. It also asks \
+                whether a peer needs an update before sending it, so each node receives one copy instead of eight.",
         table_rows: &[
-            table_row("median", "load/delay", &[]),
-            table_row("99th percentile", "load/delay-p99", &[]),
+            table_row("median delay", "load/delay", &[]),
+            table_row("99th percentile of the delay", "load/delay-p99", &[]),
             table_row("bytes", "load/bytes", &[]),
-            table_row("processor time", "load/cpu", &[]),
+            table_row("CPU time", "load/cpu", &[]),
         ],
     },
     Section {
-        title: "Crash",
-        description: "One of 128 nodes crashes. Time until all others have marked it as unreachable: the median of the crashes that all \
-                detected. Each system has its default patience, or two seconds. chitchat has no such setting: there, its `phi_threshold` is 2. \
-                Half of its nodes then see a crash sooner. But it marks running nodes so often (below) that the first node (`crash/first`) \
-                is there by chance. The figures for Tidings come from 15 crashes, so they differ from those of \
-                [the lab's larger sample](lab.md#how-soon-is-a-crash-detected).",
+        title: "Crash detection",
+        description: "One of 128 nodes crashes. The table shows the time until all other nodes have marked it as unreachable, \
+                as the median over the crashes that every node detected. Each library runs with its default failure \
+                detection timeout, and with a timeout of two seconds. The results for Tidings come from only 15 crashes, \
+                so they can differ from those of the larger sample in `tidings sim lab`.\n\nchitchat has no timeout \
+                setting, so the two-second cases set its `phi_threshold` to 2. With that threshold, half of the chitchat \
+                nodes detect a crash sooner than Tidings nodes do. However, chitchat then marks running nodes as failed \
+                so often (see the next section) that its earliest detection (`crash/first`) is a matter of chance.",
         table_rows: &[
             table_row(
-                "default patience",
+                "default timeout",
                 "crash/last",
                 &[("nodes", "128"), ("loss", "0.0"), ("patience", "default")],
             ),
             table_row(
-                "default patience, 25 % of messages lost",
+                "default timeout, 25 % packet loss",
                 "crash/last",
                 &[("nodes", "128"), ("loss", "0.25"), ("patience", "default")],
             ),
-            table_row("2 s", "crash/last", &[("nodes", "128"), ("loss", "0.0"), ("patience", "2 s")]),
+            table_row("2 s timeout", "crash/last", &[("nodes", "128"), ("loss", "0.0"), ("patience", "2 s")]),
             table_row(
-                "2 s, median node",
+                "2 s timeout, until half of the nodes detect the crash",
                 "crash/median",
                 &[("nodes", "128"), ("loss", "0.0"), ("patience", "2 s")],
             ),
             table_row(
-                "2 s, 25 % of messages lost",
+                "2 s timeout, 25 % packet loss",
                 "crash/last",
                 &[("nodes", "128"), ("loss", "0.25"), ("patience", "2 s")],
             ),
             table_row(
-                "of 100 such crashes, not seen by all after 60 s",
+                "2 s timeout, 25 % packet loss, percentage of crashes that some node has not detected after 60 s",
                 "crash/unseen",
                 &[("nodes", "128"), ("loss", "0.25"), ("patience", "2 s")],
             ),
@@ -253,38 +271,42 @@ const SECTIONS: &[Section] = &[
     },
     Section {
         title: "False positives",
-        description: "<a id=\"false-convictions\"></a>How often a running node is marked as unreachable, per node and hour, among 64 nodes. Stalls: in each second, one node \
-                stands still for 1.5 s. A single event is 0.0156 for Tidings, 0.09 for foca and 0.6 for chitchat, which was simulated for \
-                the shortest time.",
+        description: "The table shows how often a running node is wrongly marked as unreachable, per node and hour, in a \
+                cluster of 64 nodes. In the cases with pauses, one node per second stops for 1.5 s. The timeout is the \
+                failure detection timeout. The libraries are simulated for different lengths of time, so a single false \
+                positive adds 0.0156 to the rate for Tidings, 0.09 for foca and 0.6 for chitchat.",
         table_rows: &[
             table_row(
-                "default patience, 25 % of messages lost",
+                "default timeout, 25 % packet loss",
                 "false-convictions",
                 &[("loss", "0.25"), ("patience", "default")],
             ),
             table_row(
-                "default patience, stalls",
+                "default timeout, pauses",
                 "false-convictions",
                 &[("stalls", "true"), ("patience", "default")],
             ),
             table_row(
-                "2 s, no faults",
+                "2 s timeout, no faults",
                 "false-convictions",
                 &[("loss", "0.0"), ("stalls", "false"), ("patience", "2 s")],
             ),
             table_row(
-                "2 s, 25 % of messages lost",
+                "2 s timeout, 25 % packet loss",
                 "false-convictions",
                 &[("loss", "0.25"), ("patience", "2 s")],
             ),
-            table_row("2 s, stalls", "false-convictions", &[("stalls", "true"), ("patience", "2 s")]),
+            table_row("2 s timeout, pauses", "false-convictions", &[("stalls", "true"), ("patience", "2 s")]),
         ],
     },
     Section {
-        title: "Join",
-        description: "All nodes start at once and know only the first one. Seconds until each knows all others, and what it sent until then. \
-                Of each node, Tidings sends more than foca: name, incarnation, heartbeats and a proof of the address. If more than \
-                16 nodes join in an interval, rounds spread them and not rumors. That takes longer, and fewer bytes.",
+        title: "Forming a cluster",
+        description: "All nodes start at once, with the first node as their only seed. The table shows the seconds until every \
+                node knows all other nodes, and the bytes that each node has sent by then. Tidings sends more than foca, \
+                because it also exchanges each node's name, restart generation and heartbeats, and validates each \
+                address. If more than 16 nodes join within one gossip interval, Tidings announces them through its \
+                periodic exchanges instead of pushing each announcement immediately, which is slower but takes fewer \
+                bytes.",
         table_rows: &[
             table_row("128 nodes, seconds", "join/rounds", &[("nodes", "128")]),
             table_row("128 nodes, bytes", "join/bytes", &[("nodes", "128")]),
@@ -293,37 +315,48 @@ const SECTIONS: &[Section] = &[
         ],
     },
     Section {
-        title: "Cold join",
-        description: "A new node gets the state of 1,000 nodes with ten keys of 32 bytes each. Bytes are a multiple of that state. chitchat V1 \
-                sends less, since it compresses. Tidings leaves that to the writer, who then does it once and not at each hop.",
+        title: "Joining a large cluster",
+        description: "A new node fetches the state of 1,000 nodes, each of which has ten keys of 32 bytes. Traffic is shown as \
+                a multiple of the size of that state. chitchat V1 sends less than Tidings because it compresses its \
+                messages. Tidings leaves compression to the application, which can compress a value once instead of at \
+                every hop.",
         table_rows: &[
-            table_row("bytes / state", "cold-join/bytes", &[]),
-            table_row("processor time of both nodes", "cold-join/cpu", &[]),
+            table_row("traffic as a multiple of the state size", "cold-join/bytes", &[]),
+            table_row("CPU time of both nodes", "cold-join/cpu", &[]),
         ],
     },
     Section {
         title: "Memory",
-        description: "Memory for each known node, among 500. Tidings has run for half an hour. foca keeps an address of 8 bytes and a number: no name, no state.",
+        description: "The table shows the memory that a node needs for each member of a 500-node cluster. Tidings is measured \
+                after half an hour of running. foca needs much less because it stores only an 8-byte address and a number \
+                for each member, without a name or any keys.",
         table_rows: &[
             table_row("with ten keys of 32 bytes", "memory", &[("keys", "10")]),
             table_row("without keys", "memory", &[("keys", "0")]),
         ],
     },
     Section {
-        title: "Owner of a key",
-        description: "1,000 nodes, and 1,000 keys for each, beside the crates hrw-hash and hashring. How many keys the fullest node has, as a multiple of the mean, and the time to find \
-                the owner of a key. hashring searches a sorted list of virtual nodes: that is faster, and spreads keys less evenly.",
+        title: "Consistent hashing",
+        description: "This workload assigns keys to 1,000 nodes, with an average of 1,000 keys per node, and compares Tidings \
+                with the crates hrw-hash and hashring. The table shows how evenly the keys are spread, and the time to \
+                find the node for one key. hashring searches a sorted list of virtual nodes, which is faster but spreads \
+                the keys less evenly.",
         table_rows: &[
-            table_row("fullest node / mean", "ring/fullest", &[("nodes", "1000")]),
-            table_row("processor time", "ring/cpu", &[("nodes", "1000")]),
+            table_row(
+                "keys on the fullest node, as a multiple of the mean",
+                "ring/fullest",
+                &[("nodes", "1000")],
+            ),
+            table_row("CPU time per lookup", "ring/cpu", &[("nodes", "1000")]),
         ],
     },
     Section {
         title: "Encryption",
-        description: "Processor time of an idle agent in a second, system calls included: real agents on loopback, eight in a cluster.",
+        description: "The table shows the CPU time per second of an idle agent, including system calls. It is measured with \
+                real agents on loopback, in clusters of eight.",
         table_rows: &[
-            table_row("without keys", "encryption/cpu", &[("keys", "false")]),
-            table_row("with keys", "encryption/cpu", &[("keys", "true")]),
+            table_row("without encryption", "encryption/cpu", &[("keys", "false")]),
+            table_row("with encryption", "encryption/cpu", &[("keys", "true")]),
         ],
     },
 ];
@@ -350,14 +383,14 @@ mod tests {
         ];
         let page = render_page(&[(workload::ALL_WORKLOADS[0], rows)], None);
         for expected in [
-            "|  | Tidings | chitchat V0 | chitchat V1 |\n|---|--:|--:|--:|\n| processor time of both nodes | 5.00 ms | 45.0 ms | 4.00 ms |\n",
+            "| Measurement | Tidings | chitchat V0 | chitchat V1 |\n|---|--:|--:|--:|\n| CPU time of both nodes | 5.00 ms | 45.0 ms | 4.00 ms |\n",
             "| with ten keys of 32 bytes | 549 B | 12.0 B |\n",
             "| cold-join/cpu | keys 10 | chitchat V1 | 4.00 ms | 5.00 ms | 1.25 |\n",
             "| of no section | keys 10 | foca | 3.00 B | 9.00 B | 3.00 |\n",
         ] {
             assert!(page.contains(expected), "{expected}{page}");
         }
-        assert!(!page.contains("## Crash"), "{page}");
+        assert!(!page.contains("## Crash detection"), "{page}");
     }
 
     #[test]

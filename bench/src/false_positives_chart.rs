@@ -1,4 +1,4 @@
-//! Draws the chart for the manual's benchmark page: the time to detect a crash against the rate of false
+//! Draws the chart for the Markdown report: the time to detect a crash against the rate of false
 //! positives.
 
 use std::collections::BTreeMap;
@@ -9,12 +9,14 @@ use tidings_sim::lab::{Axis, Figure, Series, SeriesStyle};
 use crate::result_row::Row;
 use crate::workload::Workload;
 
-/// The file name of the chart, which is written to a folder next to the manual's benchmark page.
+/// The file name of the chart, which is written to a folder next to the report.
 pub(crate) const FILE_NAME: &str = "false-positives.svg";
 
-/// The caption that the page shows below the chart.
-pub(crate) const CAPTION: &str = "False positives, beside the time in which half of the nodes see a crash: without losses and with 25 %, \
-     with the default patience and with 2 s. Where none was seen, the point is at one in the hours that were simulated.";
+/// The caption that the report shows below the chart.
+pub(crate) const CAPTION: &str = "The chart plots how often running nodes are wrongly marked as unreachable against the time until half of \
+     the nodes detect a real crash. Each library is measured with no packet loss and with 25 % loss, using both its default \
+     failure detection timeout (\"patience\") and a timeout of 2 s. A logarithmic axis cannot show zero, so a run without \
+     false positives is drawn as if it had one.";
 
 /// Builds the chart. Returns `None` unless both the `crash` and the `false-convictions` workloads ran at full
 /// size.
@@ -63,7 +65,7 @@ pub(crate) fn false_positives_chart(results: &[(Workload, Vec<Row>)]) -> Option<
     }
     let figure = Figure {
         title: "False positives and the time to detect a crash".to_owned(),
-        x: Axis::linear("seconds until half of the nodes see a crash"),
+        x: Axis::linear("seconds until half of the nodes detect a crash"),
         y: Axis::log("false positives per node-hour"),
         series,
     };
@@ -90,7 +92,7 @@ mod tests {
             false_positive_row.with_param("our node-hours", 50.0).with_param("their node-hours", 10.0);
         let workload = workload::ALL_WORKLOADS[0];
         let figure = false_positives_chart(&[(workload, vec![crash_row.clone(), false_positive_row])])
-            .expect("something to draw");
+            .expect("the chart has points");
         let drawn: Vec<_> =
             figure.series.iter().map(|series| (series.name.as_str(), &series.points[..])).collect();
         let peer = ("peer 1, patience 2 s", &[(4.0, 7.0)][..]);

@@ -1,8 +1,7 @@
 //! Benchmarks Tidings against its peer libraries, chitchat and foca, with the same workloads in the same run.
 //!
 //! Each workload returns rows that put a peer's measurement next to that of Tidings. The program prints them
-//! as a table or as JSON, and can generate the manual's benchmark page. `README.md` explains how to read the
-//! results.
+//! as a table or as JSON, and can write a Markdown report. `README.md` explains how to read the results.
 
 mod cli;
 mod cpu_time;
@@ -48,13 +47,13 @@ fn main() -> anyhow::Result<()> {
     }
     if let Some([implementation, nodes, exchanges]) = cli.exchanges.as_deref() {
         if !workload::instructions::run_idle_exchanges(implementation, nodes.parse()?, exchanges.parse()?) {
-            bail!("{implementation:?} is neither ours nor chitchat");
+            bail!("unknown library {implementation:?}: expected `ours` or `chitchat`");
         }
         return Ok(());
     }
     let workloads = select_workloads(&cli.works);
     if cli.docs.is_some() && (cli.quick || !cli.works.is_empty()) {
-        let message = "the page of the documentation has all works at their full size";
+        let message = "--docs cannot be combined with --quick or workload names, because the report needs all workloads at full size";
         Cli::command().error(ErrorKind::ArgumentConflict, message).exit();
     }
     let results = run_workloads(&workloads, &cli);
@@ -64,14 +63,18 @@ fn main() -> anyhow::Result<()> {
         OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&rows().collect::<Vec<_>>())?),
     }
     if let Some(page_path) = cli.docs {
-        write_docs_page(&page_path, &results).with_context(|| format!("writing {}", page_path.display()))?;
+        write_docs_page(&page_path, &results)
+            .with_context(|| format!("cannot write the report {}", page_path.display()))?;
     }
     Ok(())
 }
 
-/// Writes the manual's benchmark page to `page_path`, and its chart to a sibling folder with the same name as
-/// the page.
+/// Writes the Markdown report to `page_path`, and its chart to a sibling folder with the same name as the
+/// report. Creates any missing directories.
 fn write_docs_page(page_path: &Path, results: &[(Workload, Vec<Row>)]) -> std::io::Result<()> {
+    if let Some(parent) = page_path.parent() {
+        std::fs::create_dir_all(parent)?;
+    }
     let folder = page_path.with_extension("");
     let mut image_markdown = None;
     if let Some(figure) = false_positives_chart::false_positives_chart(results) {
@@ -90,7 +93,7 @@ fn select_workloads(filters: &[String]) -> Vec<Workload> {
     for filter in filters {
         if !workload::ALL_WORKLOADS.iter().any(|workload| workload.name.contains(filter.as_str())) {
             let names = workload::ALL_WORKLOADS.map(|workload| workload.name).join(", ");
-            let message = format!("no work has {filter:?} in its name; there are {names}");
+            let message = format!("no workload name contains {filter:?}; the workloads are {names}");
             Cli::command().error(ErrorKind::InvalidValue, message).exit();
         }
     }
@@ -127,4 +130,19 @@ fn run_workloads(workloads: &[Workload], cli: &Cli) -> Vec<(Workload, Vec<Row>)>
     }
     bar.finish_and_clear();
     results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_is_written_into_a_missing_directory() {
+        let directory = std::env::temp_dir().join(format!("tidings-bench-report-{}", std::process::id()));
+        let path = directory.join("target/report.md");
+        write_docs_page(&path, &[]).expect("the report is written");
+        let report = std::fs::read_to_string(&path).expect("the report exists");
+        std::fs::remove_dir_all(&directory).expect("the directory is removed");
+        assert!(report.starts_with("# Tidings compared with chitchat and foca"), "{report}");
+    }
 }

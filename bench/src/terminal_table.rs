@@ -5,7 +5,8 @@ use comfy_table::{CellAlignment, Table, presets};
 use crate::result_row::Row;
 use crate::workload::Workload;
 
-const HEADINGS: [&str; 9] = ["work", "with", "peer", "theirs", "ours", "unit", "ratio", "goal", "reached"];
+const HEADINGS: [&str; 9] =
+    ["workload", "parameters", "library", "its result", "Tidings", "unit", "ratio", "goal", "goal met"];
 
 /// Renders the rows of all workloads as one table, followed by the legend and the footnotes.
 pub(crate) fn render_table(results: &[(Workload, Vec<Row>)]) -> String {
@@ -25,8 +26,8 @@ pub(crate) fn render_table(results: &[(Workload, Vec<Row>)]) -> String {
     format!("{}\n\n{LEGEND}\n{}", table.trim_fmt(), footnotes.render())
 }
 
-const LEGEND: &str =
-    "A ratio above 1 says that we lose, whichever way is better. (..) the peer does less: see docs/bench.md.";
+const LEGEND: &str = "A ratio above 1 means that the other library is better than Tidings. A ratio in parentheses means that the\n\
+    other library does less work in that workload, so the results are not directly comparable. See bench/README.md.";
 
 fn row_cells(row: &Row, footnotes: &mut Footnotes) -> Vec<String> {
     let ratio = row.ratio.map_or_else(|| "-".to_owned(), format_number);

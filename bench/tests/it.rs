@@ -22,16 +22,16 @@ fn find_row_problem(row: &Value) -> Option<&'static str> {
     let expected_keys =
         ["better", "comparable", "goal", "ours", "params", "peer", "ratio", "theirs", "unit", "work"];
     if !row.as_object().is_some_and(|object| object.keys().map(String::as_str).eq(expected_keys)) {
-        return Some("other keys");
+        return Some("unexpected set of fields");
     }
     if !row["work"].is_string() || !row["unit"].is_string() || !row["params"].is_object() {
-        return Some("work, unit or params");
+        return Some("invalid work, unit or params");
     }
     if !["goal", "ours", "ratio", "theirs"].into_iter().all(is_number_or_null) {
-        return Some("a figure");
+        return Some("a measurement is not a number");
     }
     if !row["comparable"].is_boolean() {
-        return Some("comparable");
+        return Some("invalid comparable");
     }
     let is_valid_peer = |peer: &str| {
         let (name, version) = peer.split_once(' ').unwrap_or_default();
@@ -39,21 +39,21 @@ fn find_row_problem(row: &Value) -> Option<&'static str> {
             && version.split('.').all(|part| part.parse::<u32>().is_ok())
     };
     if !(row["peer"].is_null() || row["peer"].as_str().is_some_and(is_valid_peer)) {
-        return Some("peer");
+        return Some("invalid peer");
     }
     let lower_is_better = match row["better"].as_str() {
         Some("less") => true,
         Some("more") => false,
-        _ => return Some("better"),
+        _ => return Some("invalid better"),
     };
     let ours = number("ours");
     let theirs = number("theirs");
     match (number("ratio"), ours, theirs) {
-        (None, Some(_), Some(_)) => Some("no ratio of two figures"),
-        (Some(_), None, _) | (Some(_), _, None) => Some("a ratio of one figure"),
+        (None, Some(_), Some(_)) => Some("the ratio is missing"),
+        (Some(_), None, _) | (Some(_), _, None) => Some("a ratio without both measurements"),
         (Some(ratio), Some(ours), Some(theirs)) if ours != theirs && ratio != 1.0 => {
             let is_peer_better = if lower_is_better { ours > theirs } else { ours < theirs };
-            (is_peer_better != (ratio > 1.0)).then_some("a ratio the wrong way round")
+            (is_peer_better != (ratio > 1.0)).then_some("the ratio is inverted")
         }
         _ => None,
     }
@@ -77,7 +77,7 @@ fn every_workload_produces_well_formed_json_rows() {
         assert!(
             ["instructions", "encryption"].contains(&workload)
                 || workload_rows.iter().any(|row| has_both_measurements(&row)),
-            "{workload} has no figures"
+            "{workload} has no measurements"
         );
     }
 }
@@ -94,10 +94,10 @@ fn row_checker_detects_malformed_rows() {
         row[name] = value;
         find_row_problem(&row)
     };
-    assert_eq!(problem_with("better", "more".into()), Some("a ratio the wrong way round"));
-    assert_eq!(problem_with("theirs", Value::Null), Some("a ratio of one figure"));
-    assert_eq!(problem_with("peer", "foca".into()), Some("peer"));
-    assert_eq!(problem_with("note", "more".into()), Some("other keys"));
+    assert_eq!(problem_with("better", "more".into()), Some("the ratio is inverted"));
+    assert_eq!(problem_with("theirs", Value::Null), Some("a ratio without both measurements"));
+    assert_eq!(problem_with("peer", "foca".into()), Some("invalid peer"));
+    assert_eq!(problem_with("note", "more".into()), Some("unexpected set of fields"));
 }
 
 #[test]
@@ -123,6 +123,10 @@ fn prints_a_table_on_stdout_and_progress_on_stderr() {
     let output = run_bench(&["largest", "--quick"]);
     let table = String::from_utf8_lossy(&output.stdout);
     let progress = String::from_utf8_lossy(&output.stderr);
-    assert!(table.starts_with("work") && table.contains("ratio above 1 says that we lose"), "{table}");
+    assert!(
+        table.starts_with("workload")
+            && table.contains("ratio above 1 means that the other library is better"),
+        "{table}"
+    );
     assert!(progress.contains("largest, up to"), "{progress}");
 }

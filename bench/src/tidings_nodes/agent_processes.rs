@@ -96,7 +96,7 @@ fn wait_until_ready(agent: &mut Child, key: &str) -> io::Result<Value> {
 fn thread_cpu_nanos(thread_dir: &Path) -> io::Result<u64> {
     let schedstat = fs::read_to_string(thread_dir.join("schedstat"))?;
     let cpu_nanos = schedstat.split_whitespace().next().and_then(|nanos| nanos.parse().ok());
-    cpu_nanos.ok_or_else(|| io::Error::other(format!("no time in {schedstat:?}")))
+    cpu_nanos.ok_or_else(|| io::Error::other(format!("cannot find the CPU time in {schedstat:?}")))
 }
 
 /// Returns a command that runs the `tidings` binary without any inherited `TIDINGS_` variables.

@@ -27,7 +27,9 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
     let cluster_count = bench.full_or_quick(5, 1);
     let duration = Duration::from_secs(bench.full_or_quick(60, 1));
     let agent_count = cluster_count * AGENTS_PER_CLUSTER;
-    bench.report_progress(&format!("encryption, {agent_count} agents with keys and {agent_count} without"));
+    bench.report_progress(&format!(
+        "encryption, {agent_count} agents with encryption and {agent_count} without"
+    ));
     let cpu_micros = measure_idle_cpu(
         cluster_count,
         duration,
@@ -38,7 +40,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
         let row = row.with_param("seconds", duration.as_secs());
         match &cpu_micros {
             Ok(_) => row,
-            Err(error) => row.with_note(format!("no agents could be measured: {error}")),
+            Err(error) => row.with_note(format!("cannot measure the agents: {error}")),
         }
     };
     let [plain, encrypted] = [0, 1].map(|index| cpu_micros.as_ref().ok().map(|cpu_micros| cpu_micros[index]));

@@ -54,7 +54,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
             let loss_percent = setup.loss_per_mille / 10;
             let patience = format_failure_timeout(setup.failure_timeout);
             bench.report_progress(&format!(
-                "false convictions, loss {loss_percent} %, stalls {has_stalls}, patience {patience}"
+                "false positives, loss {loss_percent} %, stalls {has_stalls}, patience {patience}"
             ));
             count_false_positives::<ChitchatCluster>(setup, *has_stalls, bench.full_or_quick(90, 10))
         }));

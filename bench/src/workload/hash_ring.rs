@@ -38,7 +38,7 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
 }
 
 fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
-    bench.report_progress(&format!("ring of {node_count}"));
+    bench.report_progress(&format!("hash ring, {node_count} nodes"));
     let names: Vec<String> = (0..node_count).map(synthetic_data::node_name).collect();
     let tidings_ring =
         Ring::new(names.iter().enumerate().map(|(number, name)| (number, RingMemberSpec::from_name(name))));

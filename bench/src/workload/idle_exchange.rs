@@ -99,7 +99,8 @@ fn run_case(bench: &BenchContext<'_>, node_count: usize) -> Vec<Row> {
 }
 
 /// The footnote that explains a missing measurement of chitchat.
-const DIGEST_TOO_LARGE_NOTE: &str = "its digest does not fit a datagram: nothing is sent";
+const DIGEST_TOO_LARGE_NOTE: &str =
+    "chitchat sends nothing at this cluster size, because its digest does not fit in a datagram";
 
 /// Returns two Tidings nodes that know all of `cluster`, and have run enough exchanges to agree.
 fn idle_pair(cluster: &PrebuiltCluster) -> DirectNodeGroup {

@@ -60,12 +60,13 @@ fn count_instructions(implementation: &str, node_count: usize, exchanges: u32) -
     let output = valgrind
         .args(["--exchanges", implementation, &node_count.to_string(), &exchanges.to_string()])
         .output();
-    let output = output.map_err(|_| "there is no valgrind here to count instructions".to_owned())?;
+    let output =
+        output.map_err(|_| "cannot count instructions, because valgrind could not be started".to_owned())?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     let summary_line =
         stderr.lines().find_map(|line| line.split_once("I refs:").or_else(|| line.split_once("I   refs:")));
     let digits: String = summary_line.map_or_else(String::new, |(_, number)| number.replace(',', ""));
-    digits.trim().parse().map_err(|_| "valgrind does not say how many instructions there were".to_owned())
+    digits.trim().parse().map_err(|_| "the output of valgrind contains no instruction count".to_owned())
 }
 
 /// Runs `exchanges` idle exchanges, as the process that valgrind measures. Returns `false` if

@@ -45,7 +45,11 @@ fn run(bench: &BenchContext<'_>) -> Vec<Row> {
                 let row = Row::new(measure, unit, BetterDirection::Less, ours.as_ref().map(metric))
                     .with_param("nodes", node_count);
                 let row = row.with_peer(peer.clone(), theirs.as_ref().map(metric), 0.0).with_goal(goal);
-                if theirs.is_some() { row } else { row.with_note("not complete after 600 rounds") }
+                if theirs.is_some() {
+                    row
+                } else {
+                    row.with_note("the cluster had not formed after 600 simulated seconds")
+                }
             };
             let goal = (node_count == 1_000).then_some(15.0);
             rows.push(row("join/rounds", "rounds", |cost| cost.rounds, goal));

@@ -30,7 +30,8 @@ use crate::workload::{BenchContext, Job, Workload, run_in_parallel};
 pub(crate) const WORKLOAD: Workload = Workload { name: "update", run };
 
 /// The footnote that explains a missing measurement of chitchat.
-const NEEDS_SLOW_FLAG_NOTE: &str = "a thousand whole nodes take minutes: only with --slow";
+const NEEDS_SLOW_FLAG_NOTE: &str =
+    "skipped, because 1,000 chitchat nodes take minutes to simulate; pass --slow to include them";
 /// How long a run waits for the write to reach the last node.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after a write during which bytes are counted.

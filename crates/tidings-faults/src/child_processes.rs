@@ -119,7 +119,7 @@ fn monitor_agent(run: &TestRun, node: Node, pid: u32) {
     if Path::new(&format!("/proc/{pid}")).exists()
         && run.recorder.lock_history().was_true_throughout(Running(node), lifetime)
     {
-        run.recorder.record_process_failure(node, "exited by itself");
+        run.recorder.record_process_failure(node, "exited unexpectedly");
     }
 }
 

@@ -221,12 +221,14 @@ impl fmt::Display for Fault {
                 let load_suffix = if *under_load { " under load" } else { "" };
                 write!(
                     f,
-                    "{host} is killed{load_suffix}, and {kills_during_startup} more times while it starts"
+                    "{host} is killed{load_suffix}, and then killed {kills_during_startup} more times during startup"
                 )
             }
             Self::StopAgentGracefully { host } => write!(f, "{host} is stopped with SIGTERM"),
             Self::PauseAgent { host } => write!(f, "{host} is paused"),
-            Self::CorruptDataFile { host } => write!(f, "{host} is killed, and one of its files is damaged"),
+            Self::CorruptDataFile { host } => {
+                write!(f, "{host} is killed, and a file in its data directory is damaged")
+            }
             Self::KillService { host, service } => write!(f, "{} on {host} is killed", service.name()),
             Self::PauseService { host, service } => write!(f, "{} on {host} is paused", service.name()),
             Self::DrainService { host, crashes_first: false } => {
@@ -237,7 +239,7 @@ impl fmt::Display for Fault {
             }
             Self::ServiceMaintenance { host } => write!(f, "web on {host} is in maintenance"),
             Self::PodChurn { waves, pods_per_wave } => {
-                write!(f, "{waves} waves of {pods_per_wave} pods come and go")
+                write!(f, "{waves} waves of {pods_per_wave} short-lived agents start and stop")
             }
             Self::Partition { hosts, blocks_outgoing, blocks_incoming } => {
                 let host_names: Vec<_> = hosts.iter().map(Node::to_string).collect();
@@ -255,8 +257,10 @@ impl fmt::Display for Fault {
             Self::LowBandwidth { host, kbit_per_sec } => {
                 write!(f, "{host}'s link carries {kbit_per_sec} kbit/s")
             }
-            Self::OversizedState { host } => write!(f, "{host} owns megabytes of extra keys"),
-            Self::StalledReaders { host, count } => write!(f, "{count} clients of {host} never read"),
+            Self::OversizedState { host } => write!(f, "{host} writes megabytes of extra keys"),
+            Self::StalledReaders { host, count } => {
+                write!(f, "{count} clients of {host} never read their responses")
+            }
         }
     }
 }

@@ -37,30 +37,33 @@ mod workload;
 /// exits with 1.
 const EXIT_INCONCLUSIVE: u8 = 2;
 
-/// Runs real agents under random faults, and checks their answers against the manual's guarantees.
+/// Runs real agents under random faults, and checks their responses against the guarantees in the manual.
 ///
-/// Needs Linux, root, iproute2 and nftables. Exits with 0 if the run is clean, 1 after a violation, and 2 without a verdict.
+/// Requires Linux, root, iproute2 and nftables. Exits with 0 if all guarantees held, 1 if a guarantee was violated, and 2
+/// if the test could not run or was inconclusive.
 #[derive(Parser)]
 struct Args {
     /// The `tidings` executable to test
     #[arg(required_unless_present = "serve")]
     binary: Option<PathBuf>,
-    /// Selects the configuration and the faults
+    /// Random seed that determines the cluster's configuration and the schedule of faults
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How long to inject faults. Starting the cluster and letting it recover take about 40 seconds more
+    /// How long to inject faults, such as `90s` or `1h`. Cluster startup and recovery add about 40 seconds
     #[arg(long, default_value = "3m", value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// An executable of the previous release, which one host starts with in half of the seeds
+    /// A `tidings` executable of the previous release, for testing upgrades. For half of the random seeds, one host starts
+    /// with this executable
     #[arg(long, value_name = "BINARY")]
     previous: Option<PathBuf>,
-    /// Use every kind of fault but keep two agents running, to check that their resources level off. Needs 30 minutes or more
+    /// Check for resource leaks: inject every kind of fault, but never restart two of the agents, and check that their
+    /// memory, file descriptors and disk use stop growing. Needs a --duration of at least 30 minutes
     #[arg(long)]
     soak: bool,
-    /// Where to put the agents' logs and the history, in a folder named after the seed
+    /// Output directory. The agents' logs and the recorded responses go into its subdirectory `seed-N`
     #[arg(long, value_name = "DIR", default_value = "target/faults")]
     out: PathBuf,
-    /// Act as a service on this port
+    /// Run a dummy HTTP service on this port
     #[arg(long, hide = true)]
     serve: Option<u16>,
     /// Run the test in this process, which already has its own namespaces
@@ -85,7 +88,10 @@ fn main() -> ExitCode {
 ///
 /// The test's traffic then cannot leave the machine, and the kernel removes every process and link when the test ends.
 fn reexec_in_namespaces(args: &Args) -> Result<ExitCode> {
-    ensure!(rustix::process::geteuid().is_root(), "network namespaces need root; run this command with sudo");
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "creating network namespaces requires root; run this command with sudo"
+    );
     for binary in args.binary.iter().chain(&args.previous) {
         let is_runnable =
             Command::new(binary).arg("--version").output().is_ok_and(|output| output.status.success());
@@ -120,7 +126,7 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     let has_mixed_releases = plan.has_mixed_releases && args.previous.is_some();
     let fault_count = plan.planned_faults.len();
     println!(
-        "seed {seed}: {fault_count} faults, ageing: {has_short_retention}, unequal limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}"
+        "seed {seed}: {fault_count} faults, short retention: {has_short_retention}, unequal size limits: {has_unequal_limits}, mixed releases: {has_mixed_releases}"
     );
     let started_at = SystemTime::now();
     let run = TestRun::new(args.binary.clone().expect("it is required"), output_dir.clone(), plan);
@@ -134,7 +140,7 @@ fn run_test(args: &Args) -> Result<ExitCode> {
     let (outcome, exit_code) = if !results.has_no_violations() {
         ("FAILED", ExitCode::FAILURE)
     } else if guarantee_checker::is_inconclusive(&history) {
-        ("inconclusive, because the machine kept stalling", EXIT_INCONCLUSIVE.into())
+        ("inconclusive, because the test machine kept stalling", EXIT_INCONCLUSIVE.into())
     } else {
         ("clean", ExitCode::SUCCESS)
     };

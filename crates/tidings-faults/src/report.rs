@@ -39,7 +39,7 @@ impl TestRunReport<'_> {
         for trend in guarantee_checker::resource_trends(self.history) {
             let _ = writeln!(
                 summary,
-                "{}'s {} by quarter: {:?}",
+                "{}'s {} in each quarter of the run: {:?}",
                 trend.node, trend.resource, trend.usage_by_quarter
             );
         }

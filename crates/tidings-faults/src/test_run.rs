@@ -182,12 +182,12 @@ impl TestRun {
             if now - last_wakeup_at > STALL_THRESHOLD_SECS {
                 self.recorder.lock_history().add_span(Stall, last_wakeup_at, now);
                 self.recorder
-                    .log_event(None, format!("the machine stalled for {:.1} s", now - last_wakeup_at));
+                    .log_event(None, format!("the test machine stalled for {:.1} s", now - last_wakeup_at));
             } else if now.floor() > last_wakeup_at.floor()
                 && cpu_pressure().is_some_and(|percent| percent > MAX_CPU_PRESSURE_PERCENT)
             {
                 self.recorder.lock_history().add_span(Stall, last_wakeup_at, now);
-                self.recorder.log_event(None, "the machine is overloaded");
+                self.recorder.log_event(None, "the test machine is overloaded");
             }
             last_wakeup_at = now;
         }

@@ -314,7 +314,10 @@ pub(crate) fn send_until_acknowledged(
     let deadline = run.recorder.now() + if has_failed { 1.0 } else { 200.0 };
     while client.send_request(method, server_address, path, body) != RequestOutcome::Acknowledged {
         if run.recorder.now() > deadline {
-            run.recorder.record_process_failure(host, &format!("kept refusing {method} {path}"));
+            run.recorder.record_process_failure(
+                host,
+                &format!("did not accept the request {method} {path} despite repeated attempts"),
+            );
             return;
         }
         sleep_secs(0.05);

@@ -59,7 +59,7 @@ fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSe
         if !is_explained {
             let expected = match last_required_index {
                 Some(index) => format!(
-                    "{} was acknowledged at {:.1} s",
+                    "the write of {} was acknowledged at {:.1} s",
                     describe_value(writes[index].value),
                     writes[index].time.end
                 ),
@@ -67,7 +67,7 @@ fn find_stale_key(history: &History, read: &Read, owner: Node, cutoff: ElapsedSe
             };
             let actual = describe_value(value);
             return Some(format!(
-                "{} returns {actual} for data/{} of {owner}, although {expected}",
+                "{} returns {actual} for {owner}'s key data/{}, although {expected}",
                 read.observer, key.index
             ));
         }

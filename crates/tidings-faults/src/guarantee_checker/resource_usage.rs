@@ -86,7 +86,9 @@ pub(super) fn check_resources(history: &History, results: &mut GuaranteeCheckRes
             make_violation(
                 node,
                 history.ended_at,
-                format!("{node}'s {resource} keeps growing: {usage_by_quarter:?}"),
+                format!(
+                    "{node}'s {resource} kept growing over the four quarters of the run: {usage_by_quarter:?}"
+                ),
             )
         });
     }

@@ -66,7 +66,7 @@ fn check_agent_answers_lookups(history: &History, lookup: &Lookup, results: &mut
             observer,
             subject: observer,
             description: format!(
-                "{observer} fails a lookup over {:?}: {:?}",
+                "a lookup on {observer} over {:?} failed: {:?}",
                 lookup.interface, lookup.answer
             ),
         });
@@ -85,7 +85,8 @@ fn check_dead_not_reported_live(
 ) {
     let observer = lookup.observer;
     let Some(instance) = history.instances.get(&port) else {
-        let description = format!("{observer} lists port {port}, which was never registered");
+        let description =
+            format!("{observer} returns an instance on port {port}, which was never registered");
         results.record_check(DeadNotReportedLive, false, || Violation {
             time: lookup.time.end,
             observer,
@@ -121,9 +122,9 @@ fn check_dead_not_reported_live(
     if history.was_true_throughout(Replaced(owner), window)
         && !history.was_true_during(Isolated(observer), window)
     {
-        check_listing(listing == ListedHealth::NotLive, "another node has taken its address");
+        check_listing(listing == ListedHealth::NotLive, "another node now uses the instance's address");
     } else if !history.was_true_during(Running(owner), window) {
-        check_listing(listing != ListedHealth::Live, "its node is dead");
+        check_listing(listing != ListedHealth::Live, "the instance's node is not running");
     } else if update_delivery_window(history, observer, owner, lookup.time)
         .is_some_and(|window| !history.was_true_during(MaybeHealthy(port), window))
     {

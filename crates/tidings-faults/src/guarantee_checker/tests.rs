@@ -328,7 +328,7 @@ fn an_unexpected_agent_exit_is_a_violation() {
     history.process_failures.push(TimelineEvent {
         time: QUERY_TIME,
         node: Some(OWNER_NODE),
-        text: "exited by itself".to_owned(),
+        text: "exited unexpectedly".to_owned(),
     });
     assert_eq!(violated_guarantees(&history), [AgentKeepsRunning]);
 }

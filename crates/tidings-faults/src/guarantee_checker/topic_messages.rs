@@ -58,8 +58,9 @@ impl SubscriptionChecker<'_> {
                 .iter()
                 .filter(|publication| is_overdue(publication))
                 .count();
-            let error = (overdue_count > 0 && gaps.is_empty())
-                .then(|| format!("never got {overdue_count} messages from number {next_expected} on"));
+            let error = (overdue_count > 0 && gaps.is_empty()).then(|| {
+                format!("never received {overdue_count} messages, starting with message {next_expected}")
+            });
             self.record_check(run_end.end, error, results);
         }
     }
@@ -81,10 +82,10 @@ impl SubscriptionChecker<'_> {
             .get(message_number)
             .is_none_or(|publication| publication.outcome == RequestOutcome::Refused)
         {
-            return Some(format!("got message {message_number}, which was never published"));
+            return Some(format!("received message {message_number}, which was never published"));
         }
         if message_number < next_expected {
-            return Some(format!("got message {message_number} after message {}", next_expected - 1));
+            return Some(format!("received message {message_number} after message {}", next_expected - 1));
         }
         let skipped = &self.publications[next_expected..message_number];
         let min_missed =
@@ -109,7 +110,7 @@ impl SubscriptionChecker<'_> {
             return None;
         }
         Some(format!(
-            "missed {min_missed} acknowledged messages before number {message_number}, and got the gaps {gaps:?}"
+            "missed {min_missed} acknowledged messages before message {message_number}, and received the gap notices {gaps:?}"
         ))
     }
 
@@ -121,7 +122,7 @@ impl SubscriptionChecker<'_> {
                 observer: subscriber,
                 subject: publisher,
                 description: format!(
-                    "the subscriber to {publisher} on {subscriber} {}",
+                    "{subscriber}, which subscribes to {publisher}'s messages, {}",
                     error.unwrap_or_default()
                 ),
             });

@@ -1,4 +1,4 @@
-//! Measures the example programs for the table in docs/comparison.md. It runs five nodes of each program,
+//! Measures the example programs for the table in docs/performance.md. It runs five nodes of each program,
 //! kills one, and prints the program's lines of code and how long the other nodes took to notice. A run takes
 //! about four minutes.
 //!

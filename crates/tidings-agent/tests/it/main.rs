@@ -6,6 +6,7 @@
 mod access_control;
 mod change_requests;
 mod change_timeline;
+mod cli_advice;
 mod cli_errors;
 mod client_commands;
 mod cluster_lifecycle;

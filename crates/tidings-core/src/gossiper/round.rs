@@ -365,7 +365,7 @@ impl Gossiper {
 }
 
 /// While many owners are changing, only one in this many SYNs carries a deep digest (a sketch, or a window of
-/// the full digest). The other SYNs carry only fingerprints (short hashes) of the recent changes.
+/// the full digest). The other SYNs describe only the recent changes.
 const SYNS_PER_DEEP_DIGEST_WHEN_BUSY: u8 = 4;
 /// The number of cells in the small sketch (an invertible Bloom lookup table), which usually suffices for ten
 /// differing owners. Each such owner contributes two digest entries, one from each node.

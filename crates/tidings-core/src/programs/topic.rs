@@ -243,8 +243,7 @@ impl PublicationEntry {
 }
 
 /// The consecutive sequence numbers that a publisher has used on a topic, from `first` to `last` inclusive.
-/// After a crash the publisher starts a new range above all earlier ones. PROTOCOL.md calls such a range a
-/// "row".
+/// After a crash the publisher starts a new range above all earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SequenceRange {
     pub first: u64,

@@ -92,7 +92,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("demo", ["tidings demo", "tidings demo --nodes 50 --loss 25%"]),
     ("sim run", ["tidings sim run scenario.toml", "tidings sim run scenario.toml --seed 7"]),
     ("sim replay", ["tidings sim replay 4711", "tidings sim replay scenario.toml --from 2s --node 3"]),
-    ("sim fuzz", ["tidings sim fuzz --seeds 0..1000", "tidings sim fuzz --seeds 0..1000 --shard 1/4"]),
+    ("sim fuzz", ["tidings sim fuzz --seeds 0..1000", "tidings sim fuzz --seeds 0..1000 --threads 4"]),
     ("sim compare", ["tidings sim compare", "tidings sim compare scenarios --tolerance 10"]),
     ("sim lab", ["tidings sim lab spread --nodes 100,1000", "tidings sim lab all --no-report"]),
     ("completions", ["source <(tidings completions bash)", "tidings completions fish | source"]),

@@ -1,4 +1,5 @@
-//! The JSON bodies that report the most recent health check of a service instance.
+//! The JSON bodies that report the most recent health check of a service instance, and the wording of its
+//! messages.
 //!
 //! Check results are not gossiped, so the agent fetches them from the instance's node on request.
 
@@ -73,4 +74,46 @@ impl HealthCheckResultBody {
     pub fn with_state(state: &str) -> Self {
         Self { state: state.to_owned(), ..Self::default() }
     }
+}
+
+/// The beginnings of health check messages, each with the wording that users see. The originals are gossiped,
+/// saved and compared, so they must not change.
+const CHECK_MESSAGE_WORDINGS: &[(&str, &str)] = &[
+    ("it takes no connection", "the health check cannot connect"),
+    ("it was not checked yet", "the health check has not run yet"),
+    ("it answers with status", "the health check returned status"),
+    ("its check was lost in a restart", "the health check was lost when the agent restarted"),
+    ("no result within", "the check timed out after"),
+    ("it was not registered again within", "no heartbeat arrived within the TTL of"),
+    ("reported as failing", "the last heartbeat reported a failure"),
+    ("the host of its check is not found", "cannot resolve the check's host name"),
+    ("its check is not a valid HTTP request", "the check is not a valid HTTP request"),
+    ("it redirects to", "the request was redirected to"),
+    ("it redirects more than", "the request was redirected more than"),
+    ("its TLS handshake fails", "the TLS handshake failed"),
+    ("its answer is not HTTP", "the response is not valid HTTP"),
+    ("its certificate can't be verified", "cannot verify the TLS certificate"),
+    ("its command can't be run", "cannot run the check command"),
+    ("its command ended with exit status:", "the check command exited with status"),
+    ("its command ended with", "the check command ended with"),
+    ("its command was lost", "cannot get the check command's exit status"),
+    ("the agent stood still during the check", "the agent was paused during the check"),
+    ("the machine has lost the address of its node", "this machine no longer has the node's IP address"),
+    ("the agent was restarted without Consul's API", "the agent was restarted with its Consul API disabled"),
+];
+
+/// Rewords the message of a failed health check for display. Other text is returned unchanged.
+pub fn reword_check_message(message: &str) -> String {
+    let http_failure = message
+        .strip_prefix("it answers with status ")
+        .and_then(|rest| rest.strip_suffix(')')?.split_once(" ("));
+    if let Some((status, url)) = http_failure {
+        return format!("GET {url} returned {status}");
+    }
+    for (original, wording) in CHECK_MESSAGE_WORDINGS {
+        if let Some(rest) = message.strip_prefix(*original) {
+            return format!("{wording}{rest}");
+        }
+    }
+    message.to_owned()
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_api::health_check::reword_check_message;
 use tidings_api::json_bodies::InstanceBody;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_truncated_list};
 
@@ -12,20 +13,6 @@ use crate::client::{AgentClient, RequestError};
 /// The reason that a drained instance carries. Nodes gossip and compare this text, so it is reworded only for
 /// display.
 const DRAINED_REASON: &str = "it was drained";
-
-/// The beginnings of other gossiped reasons, each paired with its wording for display.
-const REASON_REWORDINGS: [(&str, &str); 10] = [
-    ("it takes no connection", "the health check cannot connect"),
-    ("it was not checked yet", "the health check has not run yet"),
-    ("it answers with status", "the health check returned status"),
-    ("its answer is not HTTP", "the response to the health check is not HTTP"),
-    ("its TLS handshake fails", "the health check's TLS handshake failed"),
-    ("its command can't be run", "the health check command cannot be run"),
-    ("its command ended with", "the health check command failed with"),
-    ("its command was lost", "the result of the health check command was lost"),
-    ("its check was lost in a restart", "the health check was lost when the agent restarted"),
-    ("the host of its check is not found", "the health check's host name cannot be resolved"),
-];
 
 /// How long `tidings status` waits for the list of instances. The timeout is short, so that a slow service
 /// lookup does not hold up the rest of the status.
@@ -49,10 +36,7 @@ pub(crate) fn health_label(health: &str, checked: Option<bool>, reason: Option<&
 /// [`health_label`].
 pub(crate) fn reason_suffix(reason: Option<&str>) -> String {
     let Some(reason) = reason.filter(|reason| *reason != DRAINED_REASON) else { return String::new() };
-    let reworded = REASON_REWORDINGS
-        .iter()
-        .find_map(|(gossiped, displayed)| Some(format!("{displayed}{}", reason.strip_prefix(gossiped)?)));
-    format!(": {}", escape_for_terminal(reworded.as_deref().unwrap_or(reason)))
+    format!(": {}", escape_for_terminal(&reword_check_message(reason)))
 }
 
 /// Summarises the health of all services in the cluster. If the agent cannot list the instances, for example

@@ -139,7 +139,7 @@ fn format_trace_table(trace: &TraceBody) -> String {
 fn describe_arrival_path(label: &str) -> String {
     let descriptions = [
         (ArrivalPath::Own, "local write"),
-        (ArrivalPath::Rumor, "rumour"),
+        (ArrivalPath::Rumor, "rumor"),
         (ArrivalPath::Round, "periodic gossip"),
         (ArrivalPath::Stream, "TCP stream"),
     ];

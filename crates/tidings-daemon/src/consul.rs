@@ -60,13 +60,13 @@ impl ConsulListener {
         let bind_result =
             Listeners::bind(&ApiAddress { tcp_address: Some(address), unix_socket: None }).await;
         let (listeners, api_address) = bind_result.map_err(|BindError { address, error }| {
-            let fix = match error.kind() {
-                std::io::ErrorKind::AddrInUse => {
-                    "stop the process that uses this port (perhaps a Consul agent), or choose another \
+            let fix = if error.kind() == std::io::ErrorKind::AddrInUse {
+                "stop the process that uses this port (perhaps a Consul agent), or choose another \
                      port with --consul"
-                }
-                std::io::ErrorKind::PermissionDenied => "choose a port of 1024 or above with --consul",
-                _ => "set --consul to a free port on one of this machine's IP addresses",
+            } else if error.kind() == std::io::ErrorKind::PermissionDenied {
+                "choose a port of 1024 or above with --consul"
+            } else {
+                "set --consul to a free port on one of this machine's IP addresses"
             };
             let message = format!("cannot bind {address} for the Consul API: {error}");
             CliError::new(ExitKind::Failed, message, fix)

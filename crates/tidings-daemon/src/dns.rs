@@ -54,14 +54,12 @@ impl DnsSockets {
     /// Opens a UDP and a TCP socket at `address`. Port 0 stands for any port that is free for both.
     pub fn bind(address: SocketAddr) -> Result<Self, CliError> {
         let bind_error = |error: io::Error| {
-            let fix = match error.kind() {
-                io::ErrorKind::AddrInUse => {
-                    "stop the process that uses this port, or choose another with --dns"
-                }
-                io::ErrorKind::PermissionDenied => {
-                    "choose a port of 1024 or above with --dns, or give the agent CAP_NET_BIND_SERVICE"
-                }
-                _ => "set --dns to a free port on one of this machine's IP addresses",
+            let fix = if error.kind() == io::ErrorKind::AddrInUse {
+                "stop the process that uses this port, or choose another with --dns"
+            } else if error.kind() == io::ErrorKind::PermissionDenied {
+                "choose a port of 1024 or above with --dns, or give the agent CAP_NET_BIND_SERVICE"
+            } else {
+                "set --dns to a free port on one of this machine's IP addresses"
             };
             CliError::new(ExitKind::Failed, format!("cannot bind {address} for DNS: {error}"), fix)
         };

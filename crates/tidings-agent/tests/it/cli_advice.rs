@@ -6,7 +6,9 @@ use crate::harness::{Agent, reserve_address, run_tidings};
 #[track_caller]
 fn words_of_line<'a>(output: &'a str, first_word: &str) -> Vec<&'a str> {
     let mut lines = output.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    lines.find(|words| words.first() == Some(&first_word)).unwrap_or_else(|| panic!("no {first_word} in {output}"))
+    lines
+        .find(|words| words.first() == Some(&first_word))
+        .unwrap_or_else(|| panic!("no {first_word} in {output}"))
 }
 
 #[test]
@@ -47,14 +49,19 @@ fn wide_state_does_not_call_a_healthy_node_suspected() {
 #[test]
 fn connecting_to_the_gossip_port_suggests_the_api_port() {
     let agent = Agent::start("api-1", &[]);
-    run_tidings(&["members", "--api", &agent.gossip_address.to_string()]).assert_failed(3, "not its gossip port");
+    run_tidings(&["members", "--api", &agent.gossip_address.to_string()])
+        .assert_failed(3, "not its gossip port");
 }
 
 #[test]
 fn invalid_flag_values_get_advice_about_flags() {
     let agent = Agent::start("api-1", &[]);
-    for command in [&["services", "pay"][..], &["pick", "pay"], &["service", "register", "pay", "--address", ":80"]] {
-        agent.run_cli(&[command, &["--tag", "primary"]].concat()).assert_failed(1, "fix: use --tag KEY=VALUE");
+    for command in
+        [&["services", "pay"][..], &["pick", "pay"], &["service", "register", "pay", "--address", ":80"]]
+    {
+        agent
+            .run_cli(&[command, &["--tag", "primary"]].concat())
+            .assert_failed(1, "fix: use --tag KEY=VALUE");
     }
     agent.run_cli(&["timeline", "--since", "25h"]).assert_failed(1, "for example --since 10m");
 }

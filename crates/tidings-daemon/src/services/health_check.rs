@@ -18,6 +18,7 @@ use std::{fmt, io};
 
 use axum::http::{HeaderValue, Uri, header};
 use rustix::io::Errno;
+use tidings_api::health_check::reword_check_message;
 use tidings_api::instance_address::{InstanceDefinitionError, parse_port};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -315,45 +316,6 @@ impl fmt::Display for CheckError {
 
 impl std::error::Error for CheckError {}
 
-/// The beginnings of health check messages, each with the wording that users see. The originals are gossiped,
-/// saved and compared, so they must not change.
-const CHECK_MESSAGE_WORDINGS: &[(&str, &str)] = &[
-    ("it takes no connection", "cannot connect"),
-    ("no result within", "the check timed out after"),
-    ("it was not registered again within", "no heartbeat arrived within the TTL of"),
-    ("reported as failing", "the last heartbeat reported a failure"),
-    ("the host of its check is not found", "cannot resolve the check's host name"),
-    ("its check is not a valid HTTP request", "the check is not a valid HTTP request"),
-    ("it redirects to", "the request was redirected to"),
-    ("it redirects more than", "the request was redirected more than"),
-    ("its TLS handshake fails", "the TLS handshake failed"),
-    ("its answer is not HTTP", "the response is not valid HTTP"),
-    ("its certificate can't be verified", "cannot verify the TLS certificate"),
-    ("its command can't be run", "cannot run the check command"),
-    ("its command ended with exit status:", "the check command exited with status"),
-    ("its command ended with", "the check command ended with"),
-    ("its command was lost", "cannot get the check command's exit status"),
-    ("the agent stood still during the check", "the agent was paused during the check"),
-    ("the machine has lost the address of its node", "this machine no longer has the node's IP address"),
-    ("the agent was restarted without Consul's API", "the agent was restarted with its Consul API disabled"),
-];
-
-/// Rewords the message of a failed health check for display. Other text is returned unchanged.
-pub(super) fn reword_check_message(message: &str) -> String {
-    let http_failure = message
-        .strip_prefix("it answers with status ")
-        .and_then(|rest| rest.strip_suffix(')')?.split_once(" ("));
-    if let Some((status, url)) = http_failure {
-        return format!("GET {url} returned {status}");
-    }
-    for (original, wording) in CHECK_MESSAGE_WORDINGS {
-        if let Some(rest) = message.strip_prefix(*original) {
-            return format!("{wording}{rest}");
-        }
-    }
-    message.to_owned()
-}
-
 /// Sleeps until the agent has run for `duration` without interruption. This is used to wait for TTL
 /// heartbeats.
 ///
@@ -536,7 +498,7 @@ mod tests {
         let http_error = CheckError::new("it answers with status 503 Service Unavailable", "http://a:1/(b)");
         assert_eq!(http_error.describe(), "GET http://a:1/(b) returned 503 Service Unavailable");
         let tcp_error = CheckError::new("it takes no connection", "a:1: refused");
-        assert_eq!(tcp_error.describe(), "cannot connect (a:1: refused)");
+        assert_eq!(tcp_error.describe(), "the health check cannot connect (a:1: refused)");
         assert_eq!(tcp_error.to_string(), "it takes no connection (a:1: refused)");
         assert_eq!(reword_check_message("TTL expired"), "TTL expired");
     }

@@ -6,11 +6,12 @@
 use tidings::services::Registration;
 use tidings::topics::WallClock;
 use tidings_api::health_check::HealthCheckResultBody;
+use tidings_api::health_check::reword_check_message;
 use tidings_api::timestamps::{format_timestamp, saturating_millis, unix_time_ms};
 use tidings_consul::{Instance, Status};
 
 use crate::services::definition::LocalInstance;
-use crate::services::health_check::{reword_check_message, truncate_to_bytes};
+use crate::services::health_check::truncate_to_bytes;
 use crate::services::registry::MAX_FAILURE_REASON_LEN;
 use crate::services::remote_check_results::{STATE_ANSWERED, STATE_NO_CHECK};
 

@@ -231,110 +231,99 @@ impl Error {
     /// Returns one sentence on how to fix the error, or `None` if the error message already says that.
     #[must_use]
     pub fn suggested_fix(&self) -> Option<String> {
-        match self {
+        let fix = match self {
             Self::Name(_)
             | Self::Config(_)
             | Self::Write(WriteError::Key(_))
             | Self::Topic(_)
             | Self::Service(_)
             | Self::Registration(_)
-            | Self::Limit(_) => None,
-            Self::Seed { .. } => {
-                Some("write each seed as HOST:PORT, for example 10.0.0.7:8434 or [::1]:8434".into())
-            }
-            Self::SeedsAndNeighbours => Some(
+            | Self::Limit(_) => return None,
+            Self::Seed { .. } => "write each seed as HOST:PORT, for example 10.0.0.7:8434 or [::1]:8434",
+            Self::SeedsAndNeighbours => {
                 "configure only seeds if this node may gossip with any node, or only neighbours to restrict \
                  gossip to those addresses"
-                    .into(),
-            ),
+            }
             Self::NameTaken { there, .. } => {
-                Some(format!("choose a different name for this node, or stop the process at {there}"))
+                return Some(format!("choose a different name for this node, or stop the process at {there}"));
             }
             Self::Advertise { .. } => {
-                Some("advertise an IP address of this machine that the other nodes can reach".into())
+                "advertise an IP address of this machine that the other nodes can reach"
             }
-            Self::OtherFamily { .. } => Some(
+            Self::OtherFamily { .. } => {
                 "listen on [::] to accept both IP versions, or advertise an address of the same IP version \
                  as the listen address"
-                    .into(),
-            ),
-            Self::LinkLocal { .. } => {
-                Some("advertise a routable address, such as 10.0.0.7 or [fd00::7]:8434".into())
             }
-            Self::Bind { address, source } => Some(suggest_fix_for_bind_error(*address, source)),
-            Self::DataDir { source, .. } if is_storage_full(source) => Some(
-                "free some space on the disk that holds the data directory, then start the node again".into(),
-            ),
-            Self::DataDir { .. } => {
-                Some("choose a data directory that this process is allowed to read and write".into())
+            Self::LinkLocal { .. } => "advertise a routable address, such as 10.0.0.7 or [fd00::7]:8434",
+            Self::Bind { address, source } => return Some(suggest_fix_for_bind_error(*address, source)),
+            Self::DataDir { source, .. } if is_storage_full(source) => {
+                "free some space on the disk that holds the data directory, then start the node again"
             }
-            Self::DataDirInUse { .. } => Some(
+            Self::DataDir { .. } => "choose a data directory that this process is allowed to read and write",
+            Self::DataDirInUse { .. } => {
                 "give each node its own data directory; when you restart a node, wait for the old process \
                  to exit first"
-                    .into(),
-            ),
-            Self::DataDirOfAnother { .. } => Some("give each node its own data directory".into()),
-            Self::Keys { .. } => Some(
+            }
+            Self::DataDirOfAnother { .. } => "give each node its own data directory",
+            Self::Keys { .. } => {
                 "check that this process can read the key file, and that each line holds one \
-                      encryption key (32 random bytes in base64)"
-                    .into(),
-            ),
-            Self::NoKeys => Some("restart the node with a key file".into()),
+                 encryption key (32 random bytes in base64)"
+            }
+            Self::NoKeys => "restart the node with a key file",
             Self::UnknownKey { .. } => {
-                Some("list the node's encryption keys, and use one of the fingerprints shown".into())
+                "list the node's encryption keys, and use one of the fingerprints shown"
             }
-            Self::LockedOut { .. } => Some(
+            Self::LockedOut { .. } => {
                 "install the encryption key on these nodes first (start any that are stopped), or \
-                      remove them from the cluster"
-                    .into(),
-            ),
-            Self::KeysLate { .. } => Some(
-                "wait a little longer; if the error persists, check that these nodes can write to \
-                      their key files"
-                    .into(),
-            ),
-            Self::Write(write_error) => suggest_fix_for_write_error(write_error),
-            Self::Publish(PublishError::TooLong { .. }) => {
-                Some("store large content elsewhere, and publish a reference to it, such as a URL".into())
+                 remove them from the cluster"
             }
-            Self::Publish(_) => Some(
+            Self::KeysLate { .. } => {
+                "wait a little longer; if the error persists, check that these nodes can write to \
+                 their key files"
+            }
+            Self::Write(write_error) => return suggest_fix_for_write_error(write_error),
+            Self::Publish(PublishError::TooLong { .. }) => {
+                "store large content elsewhere, and publish a reference to it, such as a URL"
+            }
+            Self::Publish(_) => {
                 "retry later or publish less often; to make more space, raise the limits on retained \
-                      topic messages or shorten their retention"
-                    .into(),
-            ),
-            Self::Position => Some("subscribe again without a position".into()),
+                 topic messages or shorten their retention"
+            }
+            Self::Position => "subscribe again without a position",
             Self::Request(RequestError::UnknownOwner { .. }) | Self::Remove(RemoveError::Unknown { .. }) => {
-                Some("list the cluster's members, and check the node name".into())
+                "list the cluster's members, and check the node name"
             }
             Self::Request(RequestError::TooMany) => {
-                Some("wait for pending change requests to finish before you send more".into())
+                "wait for pending change requests to finish before you send more"
             }
-            Self::Request(RequestError::Write(write_error)) => suggest_fix_for_write_error(write_error),
-            Self::Remove(RemoveError::Myself { .. }) => Some(
+            Self::Request(RequestError::Write(write_error)) => {
+                return suggest_fix_for_write_error(write_error);
+            }
+            Self::Remove(RemoveError::Myself { .. }) => {
                 "make the node leave the cluster instead, or stop it and then remove it through \
-                      another node"
-                    .into(),
-            ),
+                 another node"
+            }
             Self::Remove(RemoveError::Live { node }) => {
-                Some(format!("make {node} leave the cluster, or stop it before you remove it"))
+                return Some(format!("make {node} leave the cluster, or stop it before you remove it"));
             }
-            Self::NoAnswer { owner, .. } => Some(format!(
-                "check that {owner} is live, and read the key to see whether it changed before you retry"
-            )),
+            Self::NoAnswer { owner, .. } => {
+                return Some(format!(
+                    "check that {owner} is live, and read the key to see whether it changed before you retry"
+                ));
+            }
             Self::NoInstance(LookupError::Unknown) => {
-                Some("retry once the node's status shows that it has joined the cluster".into())
+                "retry once the node's status shows that it has joined the cluster"
             }
-            Self::NoInstance(_) => Some(
+            Self::NoInstance(_) => {
                 "list all service instances to check the service name and to see why instances are not live"
-                    .into(),
-            ),
-            Self::Disk(_) => Some(
+            }
+            Self::Disk(_) => {
                 "check the health and free space of the disk that holds the data directory, then retry the \
                  write"
-                    .into(),
-            ),
-            Self::Stopped => Some("start the node again".into()),
-        }
+            }
+            Self::Stopped => "start the node again",
+        };
+        Some(fix.to_owned())
     }
 
     /// Returns whether the error is that the port or the data directory is already in use.

@@ -155,10 +155,8 @@ impl ConfigReloader<'_> {
             needs_restart.push("neighbour");
         }
         if !needs_restart.is_empty() {
-            tracing::warn!(
-                "some changed settings take effect only when you restart the agent: {}",
-                needs_restart.join(", ")
-            );
+            let settings = needs_restart.join(", ");
+            tracing::warn!("some changed settings take effect only when you restart the agent: {settings}");
         }
         // Settings that need a restart keep their old values, so that the next reload warns about them again.
         let (seeds, neighbours) = if switches_topology {

@@ -36,20 +36,22 @@ mod web_server;
 /// The arguments of `tidings demo`.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// How many nodes to run
+    /// Number of nodes to run, from 2 to 1000
     #[arg(long, value_name = "NUMBER", default_value_t = 5,
           value_parser = clap::value_parser!(u16).range(2..=1_000))]
     pub(crate) nodes: u16,
-    /// How many seconds the explanation may take; 30 at most
+    /// Time limit for the guided walkthrough, in seconds. Values above 30 are treated as 30
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) seconds: u16,
-    /// Lose this share of all datagrams at random: 0.25 or 25%, and 0.9 at most
+    /// Simulate packet loss by dropping this fraction of datagrams, for example 0.25 or 25% (at most 0.9)
     #[arg(long, value_name = "SHARE", default_value_t = 0.0, value_parser = parse_loss_rate, allow_negative_numbers = true)]
     pub(crate) loss: f64,
-    /// The random seed: repeats the choices of an earlier run, but not the timing of the network
+    /// Seed for the random number generator. Reusing a seed repeats the nodes' random choices, but network
+    /// timing still varies between runs
     #[arg(long, value_name = "NUMBER")]
     pub(crate) seed_number: Option<u64>,
-    /// Keep the cluster running afterwards, until Ctrl-C. This is the default on a terminal
+    /// Keep the cluster running after the walkthrough, until you press Ctrl-C. This is the default on a
+    /// terminal
     #[arg(long)]
     pub(crate) stay: bool,
     #[command(flatten)]
@@ -69,7 +71,7 @@ pub(crate) fn run(args: &DemoArgs) -> Result<(), CliError> {
             if let Err(CliError::Message { message, .. }) = &result
                 && args.output_args.output.is_human_readable()
             {
-                output::print_line(&format!("\nThe explanation ends here: {message}."))?;
+                output::print_line(&format!("\nThe walkthrough stopped early: {message}."))?;
             }
             let url = web_server.url.clone();
             run_interactive(
@@ -105,9 +107,7 @@ async fn run_interactive(
     page_state.enable_actions();
     let print_message =
         |message: &str| if format.is_human_readable() { output::print_line(message) } else { Ok(()) };
-    print_message(&format!(
-        "\n{INTERACTIVE_MODE_MESSAGE}\nOpen {url} for that. The cluster runs on until Ctrl-C."
-    ))?;
+    print_message(&format!("\n{INTERACTIVE_MODE_MESSAGE}\nOpen {url} to try it. Press Ctrl-C to stop."))?;
     let ctrl_c = tokio::signal::ctrl_c();
     tokio::pin!(ctrl_c);
     let mut write_timer = interval(BACKGROUND_WRITE_INTERVAL);
@@ -130,7 +130,7 @@ async fn run_interactive(
                 if cluster.started_node_count() < cluster.node_count() {
                     let _ = cluster.start_next_batch().await;
                     page_state.update_from_cluster(&cluster);
-                    page_state.begin_phase(&format!("{} of {} have started.", cluster.started_node_count(), format_count(cluster.node_count(), "node")));
+                    page_state.begin_phase(&format!("Started {} of {}.", cluster.started_node_count(), format_count(cluster.node_count(), "node")));
                     write_timer.reset_immediately();
                 }
                 write_count += 1;
@@ -179,15 +179,15 @@ impl Walkthrough {
     async fn run_all_phases(&mut self) -> Result<(), CliError> {
         let started_at = Instant::now();
         self.printer.print_text(&format!(
-            "{} in this process gossip over UDP on 127.0.0.1.\n\
-             A round is {} ms. The random seed is {}.",
+            "This demo runs {} in one process, gossiping over UDP on 127.0.0.1.\n\
+             Each node starts a gossip round every {} ms. The random seed is {}.",
             format_count(self.cluster.node_count(), "real node"),
             self.cluster.gossip_interval().as_millis(),
             self.cluster.rng_seed(),
         ))?;
         if self.cluster.loss_rate() > 0.0 {
             self.printer.print_text(&format!(
-                "{}% of all datagrams are lost at random. The theory assumes no loss.",
+                "{}% of datagrams are dropped at random. The predictions assume no loss.",
                 (self.cluster.loss_rate() * 1000.0).round() / 10.0
             ))?;
         }
@@ -198,8 +198,8 @@ impl Walkthrough {
         self.run_idle_phase().await?;
         let traffic = self.cluster.total_traffic().await;
         self.printer.print_conclusion(&format!(
-            "All of it took {:.1} s, {} datagrams{} and {} bytes.\n\
-             To start a node of your own: `tidings agent --name api-1`.",
+            "The demo took {:.1} s and sent {} datagrams{} and {} bytes.\n\
+             To start your own node, run `tidings agent --name api-1`.",
             started_at.elapsed().as_secs_f64(),
             traffic.sent_datagrams,
             if traffic.lost_datagrams == 0 {
@@ -216,20 +216,21 @@ impl Walkthrough {
         let seed_name = self.cluster.node_names()[0].clone();
         self.begin_phase(
             "start",
-            &format!("The nodes start. All they know is the address of {seed_name}, the seed."),
+            &format!("The nodes start, knowing only the address of the seed node, {seed_name}."),
         )
         .await?;
         while self.cluster.start_next_batch().await.map_err(|error| node_error_to_cli_error(&error))? {
             if let (None, Some(node)) = (&self.web_server, self.cluster.node(&seed_name)) {
                 let web_server =
                     web_server::serve(node, &self.page_state, self.cluster.gossip_interval()).await?;
-                self.printer.print_text(&format!("   See it in a browser: {}", web_server.url))?;
+                web_server.register_instance(&self.cluster.instance_registration(&seed_name)).await?;
+                self.printer.print_text(&format!("   Watch in a browser: {}", web_server.url))?;
                 self.web_server = Some(web_server);
             }
             self.page_state.update_from_cluster(&self.cluster);
             if Instant::now() > self.deadline {
                 let progress = format!(
-                    "only {} of {} had started",
+                    "only {} of {} nodes started",
                     self.cluster.started_node_count(),
                     self.cluster.node_count()
                 );
@@ -238,15 +239,15 @@ impl Walkthrough {
         }
         self.page_state.update_from_cluster(&self.cluster);
         let node_count = self.cluster.node_count();
-        self.wait_until("not every node knew all the others", DemoCluster::is_fully_joined).await?;
+        self.wait_until("the nodes did not all discover each other", DemoCluster::is_fully_joined).await?;
         self.report_step(
             "known",
-            format!("every node knows {}, and a key of each", format_all_or_both(node_count)),
+            format!("{} nodes have discovered each other", format_all_or_both(node_count)),
         )
         .await?;
         self.wait_until(NOT_CONVERGED_MESSAGE, DemoCluster::is_converged).await?;
         self.cluster.subscribe_to_events();
-        self.report_step("converged", "converged: exchanges find nothing more to send".to_owned()).await
+        self.report_step("converged", "converged: all nodes have the same data".to_owned()).await
     }
 
     /// Writes a key on one node, and waits until all other nodes have received it.
@@ -254,8 +255,9 @@ impl Walkthrough {
         let writer = self.cluster.node_names()[self.cluster.node_count() / 2].clone();
         self.begin_phase("write", &format!("{writer} sets {GREETING_KEY} = hello.")).await?;
         self.printer.print_text(
-            "   A node pushes an update to others at once. That takes less than a round.\n   \
-             Rounds bring it to nodes that missed it. The theory counts rounds alone.",
+            "   Nodes push a new write to their peers immediately, without waiting for the\n   \
+             next gossip round. The rounds deliver it to any node that missed the push.\n   \
+             The prediction below is for gossip rounds alone, without the push.",
         )?;
         self.cluster
             .set_key(&writer, GREETING_KEY, "hello")
@@ -266,7 +268,7 @@ impl Walkthrough {
             let EventKind::Set { key, value, .. } = &observed.event.kind else { return None };
             let is_greeting = observed.event.node.as_str() == writer && key.as_str() == GREETING_KEY;
             if is_greeting && value.as_str() == Some("hello") {
-                Some(format!("{} has it", observed.emitting_node))
+                Some(format!("{} received the write", observed.emitting_node))
             } else {
                 None
             }
@@ -274,7 +276,8 @@ impl Walkthrough {
         .await?;
         let node_count = self.cluster.node_count();
         let expected_rounds = expected_rounds::expected_spread_rounds(node_count);
-        let step = DemoStep::new("spread", format!("{} have it", format_all_or_both(node_count)));
+        let step =
+            DemoStep::new("spread", format!("{} nodes have the write", format_all_or_both(node_count)));
         let theory_note = "log3 n + log2 ln n (Karp et al., 2000)";
         self.report_measured_step(step.with_expected_rounds(expected_rounds, theory_note)).await
     }
@@ -286,16 +289,18 @@ impl Walkthrough {
         self.begin_phase("kill", &web_actions::kill_announcement(&victim)).await?;
         self.cluster.kill(&victim).await;
         self.page_state.update_from_cluster(&self.cluster);
-        self.printer
-            .print_text("   Each node estimates how likely it is that another one has crashed. From a\n   phi of 8 on, it marks that node as unreachable.")?;
+        self.printer.print_text(
+            "   Each node keeps a suspicion score, called phi, for every peer. When a peer's\n   \
+                 phi reaches 8, the node marks that peer as unreachable.",
+        )?;
         let other_nodes = self.node_names_except(&victim);
         let other_count = other_nodes.len();
-        self.wait_for_each_node(other_nodes, "convicted", "did not find it unreachable", |observed| {
+        self.wait_for_each_node(other_nodes, "convicted", "did not detect the crash", |observed| {
             match &observed.event {
                 Event { node, kind: EventKind::Unreachable { phi, cause }, .. }
                     if node.as_str() == victim =>
                 {
-                    Some(format!("{} marks it as unreachable: phi {phi:.1}", observed.emitting_node))
+                    Some(format!("{} marks {victim} unreachable: phi {phi:.1}", observed.emitting_node))
                 }
                 _ => None,
             }
@@ -303,9 +308,9 @@ impl Walkthrough {
         .await?;
         let step = DemoStep::new(
             "unreachable",
-            format!("{} it unreachable", format_other_nodes_phrase(other_count, "finds", "find")),
+            format!("{} detected the crash", format_other_nodes_phrase(other_count, "has", "have")),
         );
-        let theory_note = "the first after 1 round and a patience of 2";
+        let theory_note = "1 round to probe, 2 to wait for a reply";
         self.report_measured_step(
             step.with_expected_rounds(expected_rounds::EXPECTED_DETECTION_ROUNDS, theory_note),
         )
@@ -315,14 +320,11 @@ impl Walkthrough {
         let has_service_address =
             |node: &NodeState| has_key_with_value(node, cluster::SERVICE_ADDRESS_KEY, &address);
         if !self.cluster.all_replicas_satisfy(&victim, has_service_address).await {
-            let failure = format!("{} of {victim} is not readable everywhere", cluster::SERVICE_ADDRESS_KEY);
+            let failure = format!("{victim}'s key {} did not reach every node", cluster::SERVICE_ADDRESS_KEY);
             return Err(self.timeout_error(&failure));
         }
-        self.report_step(
-            "readable",
-            format!("still read there: {} = {address}", cluster::SERVICE_ADDRESS_KEY),
-        )
-        .await?;
+        self.report_step("readable", format!("still readable: {} = {address}", cluster::SERVICE_ADDRESS_KEY))
+            .await?;
         if self.printer.has_live_table() {
             // Pause, so that the user has time to see the unreachable node in the table.
             self.redraw_table_until(Instant::now() + PAUSE_AFTER_CRASH).await?;
@@ -344,17 +346,17 @@ impl Walkthrough {
         self.wait_for_each_node(
             self.node_names_except(&name),
             "restarted",
-            "did not see it restart",
+            "did not detect the restart",
             |observed| {
                 let is_new_incarnation =
                     observed.event.node.as_str() == name && observed.event.generation == new_generation;
                 (is_new_incarnation && observed.event.kind == EventKind::Restarted)
-                    .then(|| format!("{} sees it restart", observed.emitting_node))
+                    .then(|| format!("{} sees that {name} restarted", observed.emitting_node))
             },
         )
         .await?;
         let other_count = self.cluster.node_count() - 1;
-        self.wait_until("not every node found it live again, with its new write", async |cluster| {
+        self.wait_until("the restarted node's new write did not reach every node", async |cluster| {
             let is_back = |node: &NodeState| {
                 let is_live =
                     node.member.standing == MemberState::Live && node.member.generation == new_generation;
@@ -363,12 +365,12 @@ impl Walkthrough {
             cluster.all_replicas_satisfy(&name, is_back).await
         })
         .await?;
-        let others_find = format_other_nodes_phrase(other_count, "finds", "find");
-        self.report_step("live", format!("{others_find} it live, and {GREETING_KEY} = back")).await?;
+        let others_see = format_other_nodes_phrase(other_count, "sees", "see");
+        self.report_step("live", format!("{others_see} {name} as live again")).await?;
         self.report_step(
             "generation",
             format!(
-                "its generation is {new_generation}, {} higher",
+                "{name}'s generation (start time) rose by {} ms",
                 new_generation.0.saturating_sub(old_generation.0)
             ),
         )
@@ -377,7 +379,7 @@ impl Walkthrough {
         let digest = self.cluster.digest_if_all_agree(|_| true).await.unwrap_or_default();
         self.report_step(
             "converged",
-            format!("converged: {} digests are {digest}", format_all_or_both(other_count + 1)),
+            format!("converged: {} checksums are {digest}", format_all_or_both(other_count + 1)),
         )
         .await
     }
@@ -392,7 +394,8 @@ impl Walkthrough {
             return Ok(());
         }
         let seconds = ends_at.saturating_duration_since(Instant::now()).as_secs_f64();
-        let description = format!("Nothing changes for {seconds:.0} s. This is what an idle cluster costs.");
+        let description =
+            format!("The cluster idles for {seconds:.0} s, to measure the traffic and CPU time of gossip.");
         self.begin_phase("rest", &description).await?;
         self.redraw_table_until(settled_at).await?;
         self.cluster.start_phase_measurement().await;
@@ -409,9 +412,9 @@ impl Walkthrough {
         let measurement = self.cluster.measure_phase(Instant::now(), Duration::ZERO).await;
         let per_node_and_round = |total: f64| total / measurement.rounds / self.cluster.node_count() as f64;
         // A plain `cargo run` produces a debug build, which uses more CPU time, so the output says so.
-        let build_note = if cfg!(debug_assertions) { " (debug build)" } else { "" };
+        let build_note = if cfg!(debug_assertions) { " (debug)" } else { "" };
         let description = format!(
-            "a node and round: {:.0} bytes, {:.0} µs{build_note}",
+            "per node per round: {:.0} bytes, {:.0} µs CPU{build_note}",
             per_node_and_round(measurement.sent_traffic.sent_bytes as f64),
             per_node_and_round(cpu_time.as_secs_f64() * 1e6)
         );
@@ -515,11 +518,11 @@ impl Walkthrough {
     }
 
     fn timeout_error(&self, failure: &str) -> CliError {
-        let message = format!("{failure}, within {} s", self.time_limit.as_secs());
+        let message = format!("{failure} within {} s", self.time_limit.as_secs());
         CliError::new(
             ExitKind::Failed,
             message,
-            "run it again with fewer --nodes or more --seconds, or on a less busy host",
+            "run the demo again with fewer --nodes, more --seconds or less --loss, or on a less busy machine",
         )
     }
 }
@@ -534,13 +537,13 @@ fn format_all_or_both(count: usize) -> String {
     if count == 2 { "both".to_owned() } else { format!("all {count}") }
 }
 
-/// Returns a subject and verb that agree with `count`, for example "all 4 others find" or "the other one
-/// finds".
+/// Returns a subject and verb that agree with `count`, for example "all 4 other nodes see" or "the other
+/// node sees".
 fn format_other_nodes_phrase(count: usize, singular_verb: &str, plural_verb: &str) -> String {
     if count == 1 {
-        format!("the other one {singular_verb}")
+        format!("the other node {singular_verb}")
     } else {
-        format!("all {count} others {plural_verb}")
+        format!("{} other nodes {plural_verb}", format_all_or_both(count))
     }
 }
 
@@ -571,7 +574,7 @@ const BACKGROUND_WRITE_KEY: &str = "visits";
 
 /// The message shown on the web page and in the terminal when interactive mode begins.
 const INTERACTIVE_MODE_MESSAGE: &str =
-    "Now the cluster is yours: kill nodes, cut the network, lose datagrams.";
+    "You can now inject faults: kill nodes, split the network or drop datagrams.";
 
 const GREETING_KEY: &str = "greeting";
 
@@ -599,6 +602,6 @@ mod tests {
             panic!("the walkthrough should have timed out")
         };
         assert_eq!(exit_kind, ExitKind::Failed);
-        assert!(message.ends_with(", within 0 s"), "{message}");
+        assert!(message.ends_with(" within 0 s"), "{message}");
     }
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::{join_all, try_join_all};
+use serde_json::json;
 use tidings::diagnostics::{Counters, Status};
 use tidings::{Error, Event, Generation, Member, Node, NodeState, Notice};
 use tokio::sync::mpsc;
@@ -93,6 +94,16 @@ const STATUS_QUERY_BATCH_SIZE: usize = 16;
 
 /// The key that every node sets when it starts, with a made-up service address as its value.
 pub(super) const SERVICE_ADDRESS_KEY: &str = "web/address";
+
+/// The name of the demo's made-up service. Nothing listens at the addresses of its instances.
+pub(super) const SERVICE_NAME: &str = "web";
+
+/// The port of each instance of the demo's service, which is also the instance's ID.
+pub(super) const SERVICE_PORT: u16 = 8080;
+
+/// The number of nodes that have an instance of the demo's service. The limit keeps a large demo cheap to
+/// start, and its service easy to read.
+const MAX_SERVICE_INSTANCES: usize = 5;
 
 /// Derives a random seed from the system clock, for runs without `--seed-number`.
 pub(super) fn rng_seed_from_clock() -> u64 {
@@ -358,12 +369,37 @@ impl DemoCluster {
 
     /// Returns the made-up address that the node `name` stores under [`SERVICE_ADDRESS_KEY`].
     pub(super) fn fake_service_address(&self, name: &str) -> String {
-        let number = self.node_names.iter().position(|other| other == name).map_or(0, |index| index + 1);
-        format!("10.0.0.{number}:8080")
+        format!("{}:{SERVICE_PORT}", self.fake_host(name))
     }
 
-    /// Starts a node and sets its [`SERVICE_ADDRESS_KEY`]. The node's random seed is derived from `rng_seed`
-    /// and `node_index`.
+    fn fake_host(&self, name: &str) -> String {
+        let number = self.node_names.iter().position(|other| other == name).map_or(0, |index| index + 1);
+        format!("10.0.0.{number}")
+    }
+
+    /// Returns whether the node `name` has an instance of the demo's service.
+    pub(super) fn has_instance(&self, name: &str) -> bool {
+        self.node_names.iter().take(MAX_SERVICE_INSTANCES).any(|other| other == name)
+    }
+
+    /// Returns the registration of the instance on the node `name`, as JSON.
+    pub(super) fn instance_registration(&self, name: &str) -> String {
+        let mut registration =
+            json!({ "address": self.fake_host(name), "port": SERVICE_PORT, "checked": false });
+        if self.injected_faults.nodes_with_failing_instance.contains(name) {
+            registration["health"] = json!("failing");
+            registration["reason"] = json!("the demo injected a failure");
+        }
+        registration.to_string()
+    }
+
+    /// Publishes the current health of the instance on the node `name`.
+    pub(super) async fn publish_instance(&self, name: &str) -> Result<(), Error> {
+        self.set_key(name, &instance_key(), &self.instance_registration(name)).await
+    }
+
+    /// Starts a node, sets its [`SERVICE_ADDRESS_KEY`], and registers its instance if it has one. The node's
+    /// random seed is derived from `rng_seed` and `node_index`.
     async fn start_node(&self, name: &str, node_index: u64, rng_seed: u64) -> Result<Node, Error> {
         let node = Node::builder(name)
             .cluster("demo")
@@ -375,8 +411,17 @@ impl DemoCluster {
             .start()
             .await?;
         node.set(SERVICE_ADDRESS_KEY, self.fake_service_address(name)).await?;
+        // The seed, which starts before there is a seed address, registers its instance through its API.
+        if self.seed_address.is_some() && self.has_instance(name) {
+            node.set(instance_key().as_str(), self.instance_registration(name)).await?;
+        }
         Ok(node)
     }
+}
+
+/// Returns the key under which a node registers its instance of the demo's service.
+fn instance_key() -> String {
+    format!("service/{SERVICE_NAME}/{SERVICE_PORT}")
 }
 
 impl std::ops::Add for TrafficTotals {

@@ -58,6 +58,8 @@ pub(super) struct InjectedFaultsBody {
     pub(super) killed: Vec<String>,
     pub(super) paused: Vec<String>,
     pub(super) slow: Vec<String>,
+    /// The nodes whose instance of the demo's service is failing.
+    pub(super) failing: Vec<String>,
     /// The nodes that a partition separates from the node that serves the page.
     pub(super) cut: Vec<String>,
     /// The fraction of datagrams that are dropped.
@@ -135,14 +137,14 @@ impl DemoPageState {
     /// the new snapshot. Fails while the walkthrough is still running.
     async fn handle_action_request(&self, body: &[u8]) -> Result<Json<DemoSnapshot>, Problem> {
         let action = serde_json::from_slice(body).map_err(|error| {
-            let hint = r#"send {"act": "kill"}, or start, pause, resume, slow, cut, lose, write or heal; all but the last ones take a "node""#;
-            Problem::new(ProblemKind::BadRequest, format!("this is nothing that can be done: {error}"), hint)
+            let hint = r#"send JSON such as {"act": "kill", "node": "node-2"}; the actions are kill, start, pause, resume, slow, fail and write (with an optional "node"), lose (with a "share"), cut and heal"#;
+            Problem::new(ProblemKind::BadRequest, format!("invalid demo action: {error}"), hint)
         })?;
         if !lock(&self.snapshot).over {
-            let hint = "wait until it is over; `tidings demo --stay` lets the cluster run on after it";
+            let hint = "wait for the walkthrough to end; start the demo with `tidings demo --stay` to keep the cluster running afterwards";
             return Err(Problem::new(
                 ProblemKind::InvalidState,
-                "the demo has not finished its explanation",
+                "the demo does not accept actions during its walkthrough",
                 hint,
             ));
         }

@@ -152,7 +152,7 @@ impl DemoPrinter {
     pub(super) fn print_step(&mut self, step: DemoStep) -> Result<(), CliError> {
         let mut line = format_timed_step(&step);
         if let (Some(rounds), Some(theory)) = (step.expected_rounds, step.theory) {
-            let _ = write!(line, "\n   {:<50} {:>16.1} rounds", format!("theory: {theory}"), rounds);
+            let _ = write!(line, "\n   {:<50} {:>16.1} rounds", format!("predicted: {theory}"), rounds);
         }
         self.phase_traffic = Some((step.datagrams, step.bytes, step.lost));
         self.page_state.push_step(&step);
@@ -247,7 +247,7 @@ impl DemoPrinter {
     fn take_phase_traffic_line(&mut self) -> String {
         let Some((datagrams, bytes, lost)) = self.phase_traffic.take() else { return String::new() };
         let lost_suffix = if lost == 0 { String::new() } else { format!(", {lost} lost") };
-        format!("   in all {datagrams} datagrams, {bytes} bytes{lost_suffix}\n")
+        format!("   total: {datagrams} datagrams, {bytes} bytes{lost_suffix}\n")
     }
 
     /// Prints a line above the live table.
@@ -320,7 +320,7 @@ fn round_to_tenths(number: f64) -> f64 {
 }
 
 /// The start of the countdown line that is shown below the live table during a measurement.
-const COUNTDOWN_PREFIX: &str = "measured for another";
+const COUNTDOWN_PREFIX: &str = "measuring for another";
 
 /// The largest number of nodes for which a progress line is printed for every node.
 const MAX_NODES_LISTED_INDIVIDUALLY: usize = 16;

@@ -1,8 +1,8 @@
 //! The actions that the demo's web page can perform on the cluster after the walkthrough.
 //!
-//! The user can kill, restart, pause or slow down nodes, partition the network, drop datagrams, write a key,
-//! and undo all faults. Network faults are injected with `Node::inject_faults`, so the host's network is not
-//! touched.
+//! The user can kill, restart, pause or slow down nodes, partition the network, drop datagrams, make a service
+//! instance fail, write a key, and undo all faults. Network faults are injected with `Node::inject_faults`,
+//! so the host's network is not touched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use tidings::testing::{NetworkFaults, PauseGuard};
 use tidings_api::text_format::format_count;
 use tidings_daemon::http::problem_details::{Problem, ProblemKind};
 
-use crate::demo::cluster::DemoCluster;
+use crate::demo::cluster::{DemoCluster, SERVICE_NAME};
 use crate::demo::page_state::InjectedFaultsBody;
 
 /// An action requested by the web page. If `node` is `None`, the action applies to the last eligible node.
@@ -38,6 +38,10 @@ pub(super) enum DemoAction {
     Slow {
         node: Option<String>,
     },
+    /// Marks a node's instance of the demo's service as failing.
+    Fail {
+        node: Option<String>,
+    },
     Write {
         node: Option<String>,
     },
@@ -56,6 +60,8 @@ pub(super) enum DemoAction {
 pub(super) struct InjectedFaults {
     paused_nodes: BTreeMap<String, PauseGuard>,
     slow_nodes: BTreeSet<String>,
+    /// The nodes whose instance of the demo's service is failing.
+    pub(super) nodes_with_failing_instance: BTreeSet<String>,
     /// The nodes that a partition separates from the seed. Empty if there is no partition.
     partitioned_nodes: BTreeSet<String>,
 }
@@ -63,17 +69,20 @@ pub(super) struct InjectedFaults {
 /// The extra delay of a slow node's outgoing datagrams, in gossip rounds.
 const SLOW_NODE_DELAY_ROUNDS: u32 = 3;
 
+/// The fix for an action that cannot be applied to any node.
+const NO_CANDIDATE_HINT: &str = "choose another action, or undo all faults first";
+
 /// The key that [`DemoAction::Write`] sets.
 const COLOUR_KEY: &str = "color";
 const COLOUR_VALUES: [&str; 5] = ["green", "blue", "yellow", "red", "white"];
 
 /// Returns the message that announces that the node `name` is killed.
 pub(super) fn kill_announcement(name: &str) -> String {
-    format!("{name} is killed without notice, as by SIGKILL.")
+    format!("{name} is killed without warning, as if by SIGKILL.")
 }
 /// Returns the message that announces that the node `name` restarts.
 pub(super) fn restart_announcement(name: &str) -> String {
-    format!("{name} restarts: with the same name, on another port.")
+    format!("{name} restarts with the same name, on a different port.")
 }
 
 impl DemoCluster {
@@ -85,6 +94,7 @@ impl DemoCluster {
             DemoAction::Pause { node } => self.pause_node(node).await?,
             DemoAction::Resume { node } => self.resume_node(node)?,
             DemoAction::Slow { node } => self.slow_down_node(node)?,
+            DemoAction::Fail { node } => self.fail_instance(node).await?,
             DemoAction::Write { node } => self.write_colour_key(node).await?,
             DemoAction::Cut {} => self.partition_network(),
             DemoAction::Lose { share } => self.set_loss_rate(share)?,
@@ -96,7 +106,8 @@ impl DemoCluster {
 
     async fn kill_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let candidates = self.responsive_non_seed_names().collect();
-        let name = self.choose_target_node(requested, candidates, "runs beside the one of this page")?;
+        let name =
+            self.choose_target_node(requested, candidates, "is running and does not serve this page")?;
         self.clear_node_faults(&name);
         self.kill(&name).await;
         Ok(kill_announcement(&name))
@@ -110,11 +121,12 @@ impl DemoCluster {
 
     async fn pause_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
         let candidates = self.responsive_non_seed_names().collect();
-        let name = self.choose_target_node(requested, candidates, "runs beside the one of this page")?;
+        let name =
+            self.choose_target_node(requested, candidates, "is running and does not serve this page")?;
         let Some(node) = self.node(&name) else { return Err(tidings::Error::Stopped.into()) };
         let pause_guard = node.pause().await?;
         self.injected_faults.paused_nodes.insert(name.clone(), pause_guard);
-        Ok(format!("{name} is paused. To the others, that looks like a crash."))
+        Ok(format!("{name} is paused. To the other nodes, a pause looks like a crash."))
     }
 
     fn resume_node(&mut self, requested: Option<String>) -> Result<String, Problem> {
@@ -133,14 +145,33 @@ impl DemoCluster {
         let name = self.choose_target_node(
             requested,
             candidates,
-            "is as quick as usual, beside the one of this page",
+            "is running at normal speed and does not serve this page",
         )?;
         self.injected_faults.slow_nodes.insert(name.clone());
-        Ok(format!("All that {name} sends arrives {} ms later.", self.slow_node_delay().as_millis()))
+        Ok(format!(
+            "Everything that {name} sends is now delayed by {} ms.",
+            self.slow_node_delay().as_millis()
+        ))
+    }
+
+    async fn fail_instance(&mut self, requested: Option<String>) -> Result<String, Problem> {
+        let failing_nodes = &self.injected_faults.nodes_with_failing_instance;
+        let candidates = self
+            .responsive_non_seed_names()
+            .filter(|name| self.has_instance(name) && !failing_nodes.contains(name))
+            .collect();
+        let name = self.choose_target_node(
+            requested,
+            candidates,
+            "has a healthy service instance and does not serve this page",
+        )?;
+        self.injected_faults.nodes_with_failing_instance.insert(name.clone());
+        self.publish_instance(&name).await?;
+        Ok(format!("Service {SERVICE_NAME:?} on {name} is now failing, so lookups skip that instance."))
     }
 
     async fn write_colour_key(&mut self, requested: Option<String>) -> Result<String, Problem> {
-        let name = self.choose_target_node(requested, self.responsive_node_names(), "runs")?;
+        let name = self.choose_target_node(requested, self.responsive_node_names(), "is running")?;
         self.web_page_write_count += 1;
         let colour = COLOUR_VALUES[self.web_page_write_count % COLOUR_VALUES.len()];
         self.set_key(&name, COLOUR_KEY, colour).await?;
@@ -154,27 +185,34 @@ impl DemoCluster {
         let far_side_count = names.len().div_ceil(2);
         self.injected_faults.partitioned_nodes = names.iter().rev().take(far_side_count).cloned().collect();
         let seed_side = format_count(names.len() - far_side_count, "node");
-        format!(
-            "The network is cut: {seed_side} here, and {far_side_count} there. Neither side reaches the other."
-        )
+        format!("The network is split, with {seed_side} on this side and {far_side_count} on the other.")
     }
 
     fn set_loss_rate(&mut self, share: f64) -> Result<String, Problem> {
         if !(0.0..=0.9).contains(&share) {
-            let message = format!("a share of {share} can't be lost");
-            return Err(Problem::new(ProblemKind::BadRequest, message, "give a share from 0 to 0.9"));
+            let message = format!("the packet loss rate {share} is out of range");
+            return Err(Problem::new(
+                ProblemKind::BadRequest,
+                message,
+                "set \"share\" to a fraction from 0 to 0.9",
+            ));
         }
         self.loss_rate = share;
-        Ok(format!("Of all datagrams, {:.0} % are lost.", share * 100.0))
+        Ok(format!("The network now drops {:.0}% of all datagrams.", share * 100.0))
     }
 
     async fn heal_all_faults(&mut self) -> Result<String, Problem> {
+        let failing_nodes = std::mem::take(&mut self.injected_faults.nodes_with_failing_instance);
+        // This resumes the paused nodes, which could not publish their instances otherwise.
         self.injected_faults = InjectedFaults::default();
         self.loss_rate = 0.0;
+        for name in failing_nodes {
+            self.publish_instance(&name).await?;
+        }
         for name in self.killed_node_names() {
             self.restart(&name).await?;
         }
-        Ok("The network is whole again, and all nodes run.".to_owned())
+        Ok("All faults are undone, and all nodes are running.".to_owned())
     }
 
     /// Returns the nodes that are running and not paused, with their names.
@@ -184,13 +222,15 @@ impl DemoCluster {
 
     /// Returns the currently injected faults in the form that the web page displays.
     pub(super) fn injected_faults_body(&self) -> InjectedFaultsBody {
-        let InjectedFaults { paused_nodes, slow_nodes, partitioned_nodes } = &self.injected_faults;
+        let InjectedFaults { paused_nodes, slow_nodes, nodes_with_failing_instance, partitioned_nodes } =
+            &self.injected_faults;
         let to_list = |names: &BTreeSet<String>| names.iter().cloned().collect();
         let paused = paused_nodes.keys().cloned().collect();
         InjectedFaultsBody {
             killed: self.killed_node_names(),
             paused,
             slow: to_list(slow_nodes),
+            failing: to_list(nodes_with_failing_instance),
             cut: to_list(partitioned_nodes),
             loss: self.loss_rate,
         }
@@ -233,30 +273,41 @@ impl DemoCluster {
         requirement: &str,
     ) -> Result<String, Problem> {
         let Some(name) = requested else {
-            let hint = "do something else, or heal all";
+            let hint = NO_CANDIDATE_HINT;
             return candidates.pop().ok_or_else(|| {
-                Problem::new(ProblemKind::InvalidState, format!("no node {requirement}"), hint)
+                Problem::new(
+                    ProblemKind::InvalidState,
+                    format!(
+                        "cannot apply this action: it needs a node that {requirement}, and there is none"
+                    ),
+                    hint,
+                )
             });
         };
         if candidates.contains(&name) {
             return Ok(name);
         }
-        let hint = format!(
-            "name one that {requirement}: {}",
-            if candidates.is_empty() { "there is none now".to_owned() } else { candidates.join(", ") }
-        );
+        let hint = if candidates.is_empty() {
+            NO_CANDIDATE_HINT.to_owned()
+        } else {
+            format!("choose one of these nodes: {}", candidates.join(", "))
+        };
         let kind = if self.node_names().contains(&name) {
             ProblemKind::InvalidState
         } else {
             ProblemKind::NoSuchNode
         };
-        Err(Problem::new(kind, format!("that can't be done to {name:?}"), hint))
+        Err(Problem::new(
+            kind,
+            format!("cannot apply this action to {name:?}: the action needs a node that {requirement}"),
+            hint,
+        ))
     }
 
-    /// Removes a node from the slow and partitioned sets, so that it restarts without faults after being
-    /// killed.
+    /// Forgets a node's faults, so that it restarts without them after being killed.
     fn clear_node_faults(&mut self, name: &str) {
         self.injected_faults.slow_nodes.remove(name);
+        self.injected_faults.nodes_with_failing_instance.remove(name);
         self.injected_faults.partitioned_nodes.remove(name);
     }
 

@@ -3,7 +3,8 @@
 //! The server is the agent's own HTTP server, with the `/v1/demo` routes added. It listens on a free loopback
 //! port.
 
-use std::net::Ipv4Addr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,14 +20,54 @@ use tidings_daemon::http::propagation_settings::GossipTiming;
 use tidings_daemon::http::{self, BindError, ConnectionTracker, Listeners};
 use tidings_daemon::limits;
 use tidings_daemon::services::{ServiceCatalog, ServiceRegistry, StartupInstances};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
+use crate::demo::cluster::{SERVICE_NAME, SERVICE_PORT};
 use crate::demo::page_state::DemoPageState;
 
 /// A handle to the demo's HTTP server. Dropping the handle stops the server.
 pub(super) struct DemoWebServer {
     pub(super) url: String,
+    address: SocketAddr,
     _shutdown_on_drop: oneshot::Sender<()>,
+}
+
+impl DemoWebServer {
+    /// Registers this node's instance of the demo's service.
+    ///
+    /// The registration goes through the HTTP API, because the page's maintenance button works only for
+    /// instances that the API manages, and not for those that are written as keys.
+    pub(super) async fn register_instance(&self, registration: &str) -> Result<(), CliError> {
+        self.put(&format!("/v1/services/{SERVICE_NAME}/{SERVICE_PORT}"), registration).await.map_err(
+            |error| {
+                CliError::new(
+                    ExitKind::Failed,
+                    format!("cannot register the demo's service at {}: {error}", self.address),
+                    "check that no firewall blocks TCP connections on the loopback interface",
+                )
+            },
+        )
+    }
+
+    async fn put(&self, path: &str, body: &str) -> io::Result<()> {
+        let request = format!(
+            "PUT {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+            self.address,
+            body.len()
+        );
+        let mut stream = TcpStream::connect(self.address).await?;
+        stream.write_all(request.as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        let status_line = response.lines().next().unwrap_or_default();
+        if status_line.starts_with("HTTP/1.1 2") {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("the API returned {status_line:?}")))
+        }
+    }
 }
 
 /// Starts serving the web page and HTTP API of `node` on a free loopback port.
@@ -41,14 +82,15 @@ pub(super) async fn serve(
         Listeners::bind(&config.api_address).await.map_err(|BindError { address, error }| {
             CliError::new(
                 ExitKind::Failed,
-                format!("the page can't be served on {address}: {error}"),
-                "free a port",
+                format!("cannot serve the demo's web page on {address}: {error}"),
+                "check that the loopback interface is up and has a free TCP port",
             )
         })?;
     let registry = ServiceRegistry::start(node.clone(), StartupInstances::new(&[], None)).await;
     let event_log = EventLog::spawn(node, None).await.map_err(|error| node_error_to_cli_error(&error))?;
     event_log.mark_joined();
     let url = format!("http://{api_address}/#/nodes");
+    let address = api_address.tcp_address.expect("the API was bound to a TCP address");
     let app_config = AppConfig {
         api_address,
         access_control: AccessControl::load(&config)?,
@@ -71,5 +113,5 @@ pub(super) async fn serve(
         // Nothing is ever sent on this channel: dropping the sender is the shutdown signal.
         let _ = shutdown_receiver.await;
     }));
-    Ok(DemoWebServer { url, _shutdown_on_drop: shutdown_sender })
+    Ok(DemoWebServer { url, address, _shutdown_on_drop: shutdown_sender })
 }

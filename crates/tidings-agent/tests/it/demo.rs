@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{Agent, CommandOutput, HttpResponse, http_request, run_tidings, tidings_command};
+use crate::harness::{
+    Agent, CommandOutput, HttpResponse, http_request, run_tidings, sleep_between_polls, tidings_command,
+};
 
 fn parse_steps(output: &CommandOutput) -> Vec<Value> {
     output.stdout.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
@@ -18,9 +20,15 @@ fn parse_steps(output: &CommandOutput) -> Vec<Value> {
 fn demo_ends_with_a_converged_cluster() {
     let output = run_tidings(&["demo", "--nodes", "3"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
-    for expected_text in
-        ["\n1. ", "\n4. ", "\n5. ", "converged: all 3 digests are ", "theory: ", "unreachable", " bytes, "]
-    {
+    for expected_text in [
+        "\n1. ",
+        "\n4. ",
+        "\n5. ",
+        "converged: all 3 checksums are ",
+        "predicted: ",
+        "unreachable",
+        " bytes, ",
+    ] {
         assert!(output.stdout.contains(expected_text), "{expected_text:?} in {}", output.stdout);
     }
     assert!(!output.stdout.contains('\u{1b}'), "no live table in a pipe");
@@ -85,7 +93,7 @@ fn demo_completes_with_25_percent_packet_loss() {
 fn demo_output_with_packet_loss_fits_80_columns() {
     let output = run_tidings(&["demo", "--nodes", "2", "--loss", "0.1", "--seconds", "20"]);
     assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
-    assert!(output.stdout.contains("\n10% of all datagrams are lost at random."), "{}", output.stdout);
+    assert!(output.stdout.contains("\n10% of datagrams are dropped at random."), "{}", output.stdout);
     assert!(output.stdout.contains(" lost) and "), "{}", output.stdout);
     let long_lines: Vec<_> = output.stdout.lines().filter(|line| line.chars().count() > 80).collect();
     assert!(long_lines.is_empty(), "a terminal has 80 columns: {long_lines:?}");
@@ -94,8 +102,8 @@ fn demo_output_with_packet_loss_fits_80_columns() {
 #[test]
 fn demo_exits_with_1_on_timeout() {
     let output = run_tidings(&["demo", "--loss", "0.9", "--seconds", "1", "-o", "json"]);
-    output.assert_failed(1, ", within 1 s");
-    output.assert_failed(1, "\nfix: run it again with fewer --nodes or more --seconds");
+    output.assert_failed(1, " within 1 s");
+    output.assert_failed(1, "\nfix: run the demo again with fewer --nodes, more --seconds");
     let steps: Value = serde_json::from_str(&output.stdout).expect("what was told so far is JSON");
     assert_eq!(steps[0]["step"], "start");
 }
@@ -106,10 +114,10 @@ fn demo_exits_with_2_for_out_of_range_flags() {
         (["--nodes", "1"], "2..=1000"),
         (["--nodes", "0"], "2..=1000"),
         (["--seconds", "0"], "--seconds"),
-        (["--loss", "2"], "give a share from 0 to 0.9"),
-        (["--loss", "-0.1"], "give a share from 0 to 0.9"),
-        (["--loss", "NaN"], "give a share from 0 to 0.9"),
-        (["--loss", "much"], "give a share from 0 to 0.9"),
+        (["--loss", "2"], "--loss"),
+        (["--loss", "-0.1"], "--loss"),
+        (["--loss", "NaN"], "--loss"),
+        (["--loss", "much"], "--loss"),
     ] {
         let output = run_tidings(&[&["demo"][..], &args].concat());
         output.assert_failed(2, expected_message);
@@ -151,7 +159,7 @@ fn demo_api_accepts_actions_only_after_the_scripted_steps() {
     };
     let kill_action = r#"{"act": "kill"}"#;
     post_action(kill_action, "").assert_problem_json(409, "not-now");
-    wait_for_line("Now the cluster is yours");
+    wait_for_line("You can now inject faults");
 
     post_action(kill_action, "Origin: http://elsewhere.example").assert_problem_json(403, "foreign-site");
     for (body, status, problem_type) in [
@@ -170,6 +178,53 @@ fn demo_api_accepts_actions_only_after_the_scripted_steps() {
     wait_for_line("node-3 is killed");
     let state_after_heal = post_action(r#"{"act": "heal"}"#, "").json();
     assert_eq!(state_after_heal["killed"], serde_json::json!([]));
+}
+
+#[test]
+fn demo_has_a_service_whose_instances_can_fail_and_go_into_maintenance() {
+    let child = tidings_command()
+        .args(["demo", "--nodes", "3", "--seconds", "10", "--stay"])
+        .stdout(Stdio::piped())
+        .spawn();
+    let mut demo = RunningDemo(child.expect("the binary runs"));
+    let mut lines = BufReader::new(demo.0.stdout.take().expect("it is piped")).lines();
+    // The line that ends the walkthrough repeats the URL.
+    let url_line = lines
+        .by_ref()
+        .map(|line| line.expect("text"))
+        .find(|line| line.starts_with("Open http://"))
+        .expect("the walkthrough ends");
+    let api: SocketAddr =
+        url_line.split('/').nth(2).and_then(|host| host.parse().ok()).expect("an address in the line");
+    let host = format!("Host: {api}");
+    let request = |method_and_path: &str, body: &str| {
+        let response = http_request(api, &format!("{method_and_path} HTTP/1.1"), &[&host], body.as_bytes());
+        assert_eq!(response.status, 200, "{method_and_path}: {}", response.body);
+        response.json()
+    };
+    let wait_for_health = |expected: [&str; 3]| {
+        let deadline = Instant::now() + Duration::from_secs(20);
+        loop {
+            let instances = request("GET /v1/services", "");
+            let health_on = |node: &str| {
+                let instance = instances.as_array()?.iter().find(|instance| instance["node"] == node)?;
+                instance["health"].as_str()
+            };
+            if ["node-1", "node-2", "node-3"].map(health_on) == expected.map(Some) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "expected {expected:?}: {instances}");
+            sleep_between_polls();
+        }
+    };
+    wait_for_health(["passing", "passing", "passing"]);
+
+    assert_eq!(request("POST /v1/demo", r#"{"act": "fail"}"#)["failing"], serde_json::json!(["node-3"]));
+    request("PUT /v1/services/web/8080/maintenance", "on");
+    wait_for_health(["maintenance", "passing", "failing"]);
+
+    assert_eq!(request("POST /v1/demo", r#"{"act": "heal"}"#)["failing"], serde_json::json!([]));
+    wait_for_health(["maintenance", "passing", "passing"]);
 }
 
 #[test]

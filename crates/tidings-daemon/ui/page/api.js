@@ -7,7 +7,7 @@ export class ApiError extends Error {
    * @param {{type?: string, detail?: string, fix?: string}} body
    */
   constructor(status, body) {
-    super(body.detail ?? `The agent answered with ${status}`);
+    super(body.detail ?? `The agent returned HTTP status ${status}`);
     this.status = status;
     this.kind = (body.type ?? "").replace("urn:tidings:problem:", "");
     this.fix = body.fix ?? "";

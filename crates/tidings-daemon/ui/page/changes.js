@@ -1,6 +1,6 @@
 /** Describes state changes of nodes and instances in words. */
 
-import { shortName } from "./format.js";
+import { formatInstance, shortName } from "./format.js";
 
 /** @import { TimelineChange } from "./endpoints.js" */
 
@@ -13,28 +13,28 @@ const NODE_STATE_PHRASES = {
   live: "is live again",
   suspected: "is suspected",
   unreachable: "is unreachable",
-  departed: "left",
+  departed: "departed",
   restarted: "restarted",
-  forgotten: "was removed",
+  forgotten: "was forgotten",
 };
 
 /**
  * Maps an instance's previous health to the phrase that says that its health check now passes.
  * @type {Record<string, string>}
  */
-const PASSING_PHRASES = { failing: "passes again", maintenance: "is out of maintenance" };
+const PASSING_PHRASES = { failing: "is passing again", maintenance: "is out of maintenance" };
 
 /**
- * Returns a phrase such as "api-1 restarted" or "pay on api-6 passes again".
+ * Returns a phrase such as "api-1 restarted" or "“pay” on api-6 is passing again".
  * @param {TimelineChange} change
  */
 function describeChange({ node, state = "", service, health = "", was = "", reason }) {
   if (service === undefined)
-    return `${shortName(node)} ${state === "live" && was === "suspected" ? "answers again" : (NODE_STATE_PHRASES[state] ?? state)}`;
-  const subject = `${service} on ${shortName(node)}`;
+    return `${shortName(node)} ${state === "live" && was === "suspected" ? "is no longer suspected" : (NODE_STATE_PHRASES[state] ?? state)}`;
+  const subject = formatInstance(service, node);
   if (health === "passing") return `${subject} ${PASSING_PHRASES[was] ?? "was registered"}`;
   if (health === "maintenance") return `${subject} is in maintenance`;
-  return health === "failing" ? `${subject} fails${reason ? `: ${reason}` : ""}` : `${subject} was ${health}`;
+  return health === "failing" ? `${subject} is failing${reason ? `: ${reason}` : ""}` : `${subject} was ${health}`;
 }
 
 /**

@@ -56,12 +56,12 @@ export function ringHoverHandlers(app) {
 function describeNodesWithWrite(app, liveNodes, write, allNodesText) {
   const lackingNodes = liveNodes.filter((node) => !nodeHasWrite(app, write, node.name));
   const pronoun = write.writeCount > 1 ? "them" : "it";
-  if (!lackingNodes.length) return `${allNodesText} have ${pronoun}`;
-  if (write.writtenAt !== null && app.now - write.writtenAt < PROPAGATION_GRACE_MS) return "on the way";
+  if (!lackingNodes.length) return `${allNodesText} received ${pronoun}`;
+  if (write.writtenAt !== null && app.now - write.writtenAt < PROPAGATION_GRACE_MS) return "still spreading";
   // A node that has not answered may or may not have the write.
   const haveAllAnswered = lackingNodes.every((node) => app.views?.nodes.get(node.name)?.state === "answered");
   if (!haveAllAnswered)
-    return `known of ${formatNumber(liveNodes.length - lackingNodes.length)} of ${formatNumber(liveNodes.length)}`;
+    return `${formatNumber(liveNodes.length - lackingNodes.length)} of ${formatNumber(liveNodes.length)} confirmed`;
   return lackingNodes.length === 1
     ? `${shortName(lackingNodes[0].name, 14)} lacks ${pronoun}`
     : `${formatNumber(lackingNodes.length)} of ${formatNumber(liveNodes.length)} lack ${pronoun}`;
@@ -90,13 +90,13 @@ export function captionLines(app, orderedNodes) {
     return [
       pluralise(recentWriteCount, "write"),
       "in the last second",
-      !views ? null : laggingCount ? `${laggingCount} of ${liveCountText} behind` : `${allNodesText} keep up`,
+      !views ? null : laggingCount ? `${laggingCount} of ${liveCountText} behind` : `${allNodesText} in sync`,
     ];
   }
   const hasSeveralOwners = write.writeCount > 1 && write.versionByOwner.size > 1;
   let ownerText = `${shortName(write.owner, 12)} ${write.isRemoval ? "deleted" : "wrote"} it`;
-  if (hasSeveralOwners) ownerText = `of ${pluralise(write.versionByOwner.size, "node")}`;
-  else if (write.writtenAt === null) ownerText = `of ${shortName(write.owner, 16)}`;
+  if (hasSeveralOwners) ownerText = `by ${pluralise(write.versionByOwner.size, "node")}`;
+  else if (write.writtenAt === null) ownerText = `by ${shortName(write.owner, 16)}`;
   return [
     write.writeCount > 1 ? pluralise(write.writeCount, "write") : truncate(write.key, 18),
     ownerText,

@@ -316,7 +316,7 @@ export function renderNodeAndSeed({ self, status }, { radius, label: ariaLabel }
           renderEndpoint(isSeedSilent ? "alarm" : "live", radius),
           renderText(seed.address, radius - 78, "first"),
           renderText(
-            isSeedSilent ? (seed.answered_at ? "no longer answers" : "never answered") : "no answer yet",
+            isSeedSilent ? (seed.answered_at ? "stopped replying" : "never replied") : "no reply yet",
             radius - 58,
             null,
           ),

@@ -15,7 +15,7 @@ import { routeUrl } from "./routes.js";
 const STATES_BY_SHAPE = {
   alarm: ["alarm", "unreachable", "lost"],
   warn: ["warn", "suspected", "behind", "failing"],
-  dot: ["departed", "left", "maintenance"],
+  dot: ["departed", "maintenance"],
   dotted: ["unchecked", "older", "unknown", "silent"],
 };
 
@@ -162,7 +162,10 @@ export function definitionList(rows) {
  */
 export function renderError(error) {
   if (!error) return null;
-  const [message, fix] = error instanceof ApiError ? [error.message, error.fix] : ["The agent did not answer", ""];
+  const [message, fix] =
+    error instanceof ApiError
+      ? [error.message, error.fix]
+      : ["The agent did not respond", "Check that the agent is running, and try again"];
   return h(
     "p",
     { class: "error-message", role: "alert" },

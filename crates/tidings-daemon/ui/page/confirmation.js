@@ -33,9 +33,9 @@ export function describeOwnedData({ keys, services }) {
 }
 
 /**
- * Renders the button, or its confirmation in the same place. "Keep it" appears where the button was and takes the focus, so
+ * Renders the button, or its confirmation in the same place. "Cancel" appears where the button was and takes the focus, so
  * neither a double click nor a held Enter key destroys anything. Only one confirmation is open at a time.
- * Renders the button, or its confirmation in the same place. "Keep it" appears where the button was and takes the focus, so
+ * Renders the button, or its confirmation in the same place. "Cancel" appears where the button was and takes the focus, so
  * neither a double click nor a held Enter key destroys anything. Only one confirmation is open at a time.
  * @param {App} app
  * @param {string} id
@@ -90,9 +90,9 @@ function renderOpenPrompt(app, id, confirmation) {
   const keepButton = h(
     "button",
     { key: "keep", type: "button", class: "main", focus: true, style: { "min-width": `${width}px` }, onclick: onKeepClick },
-    "Keep it",
+    "Cancel",
   );
-  const confirmButton = button(isConfirmDelayed ? `${confirmLabel}, in 1 s` : confirmLabel, () => closeAndRun(app, id, run), {
+  const confirmButton = button(isConfirmDelayed ? `${confirmLabel} (wait 1 s)` : confirmLabel, () => closeAndRun(app, id, run), {
     disabled: areButtonsDisabled(app) || isConfirmDelayed,
   });
   return h(

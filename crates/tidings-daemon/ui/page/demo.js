@@ -22,6 +22,7 @@ import { formatList, pluralise } from "./format.js";
  * @property {string[]} paused
  * @property {string[]} slow
  * @property {string[]} cut the nodes on the other side of the partition
+ * @property {string[]} [failing] the nodes whose instance of the demo's service is failing
  * @property {number} loss the fraction of datagrams that is dropped
  */
 
@@ -71,22 +72,23 @@ export function renderNarration({ said: narration, steps }) {
  * @param {DemoStep} step
  */
 function formatRounds({ rounds, expected_rounds: expectedRounds }) {
-  return `after ${rounds.toFixed(1)}\u00a0rounds${expectedRounds === undefined ? "" : `, where theory says ${expectedRounds.toFixed(1)}`}`;
+  return `after ${rounds.toFixed(1)}\u00a0gossip rounds${expectedRounds === undefined ? "" : ` (theory predicts ${expectedRounds.toFixed(1)})`}`;
 }
 
 /**
  * Returns one sentence for each kind of fault that is currently injected.
  * @param {DemoState} demo
  */
-function describeInjectedFaults({ killed, paused, slow, cut, loss }) {
+function describeInjectedFaults({ killed, paused, slow, cut, loss, failing = [] }) {
   const describeNodes = (/** @type {string[]} */ names, /** @type {string} */ condition) =>
     names.length ? `${formatList(names)} ${names.length === 1 ? "is" : "are"} ${condition}.` : "";
   return [
-    describeNodes(killed, "killed"),
+    describeNodes(killed, "stopped"),
     describeNodes(paused, "paused"),
-    describeNodes(slow, "slow"),
-    cut.length ? `${pluralise(cut.length, "node is", "nodes are")} cut off.` : "",
-    loss ? `${Math.round(loss * 100)} % of datagrams are lost.` : "",
+    describeNodes(slow, "slowed down"),
+    failing.length ? `The demo's service is failing on ${formatList(failing)}.` : "",
+    cut.length ? `${pluralise(cut.length, "node is", "nodes are")} cut off by a network partition.` : "",
+    loss ? `${Math.round(loss * 100)}% of datagrams are being dropped.` : "",
   ].filter(Boolean);
 }
 
@@ -98,9 +100,9 @@ function describeInjectedFaults({ killed, paused, slow, cut, loss }) {
 export function renderDemoControls(app, demo) {
   if (!demo.over) {
     const hint = demo.stays
-      ? "After it, you can kill nodes, cut the network and more, here."
-      : "Run tidings demo --stay to kill nodes and cut the network here after it.";
-    return h("p", { key: "controls", class: "muted" }, `This is a demo, and tells its story. ${hint}`);
+      ? "When it ends, buttons for injecting faults will appear here."
+      : "To inject faults from this page afterwards, run tidings demo --stay.";
+    return h("p", { key: "controls", class: "muted" }, `The demo's walkthrough is running. ${hint}`);
   }
   const uiState = (app.uiState.demo ??= {});
   const buttonOptions = { disabled: !app.connection.isOpen || Boolean(uiState.isBusy) };
@@ -109,23 +111,24 @@ export function renderDemoControls(app, demo) {
     button(text, actionHandler(app, action), { ...buttonOptions, isSmall: true });
   return h(
     "section",
-    { key: "controls", "aria-label": "Controls of the demo" },
-    h("h2", null, "A demo: try it out"),
+    { key: "controls", "aria-label": "Demo controls" },
+    h("h2", null, "Inject a fault"),
     faults.length ? h("p", { class: "muted" }, faults.join(" ")) : null,
     h(
       "p",
       { class: "actions" },
       actionButton("Kill a node", { act: "kill" }),
       demo.killed.length
-        ? actionButton(`Start ${demo.killed.length === 1 ? demo.killed[0] : "one again"}`, { act: "start" })
+        ? actionButton(`Restart ${demo.killed.length === 1 ? demo.killed[0] : "a node"}`, { act: "start" })
         : null,
-      demo.paused.length ? actionButton("Resume", { act: "resume" }) : actionButton("Pause", { act: "pause" }),
-      demo.cut.length ? null : actionButton("Cut in two", { act: "cut" }),
-      actionButton("Slow", { act: "slow" }),
-      demo.loss ? null : actionButton("Lose a quarter", { act: "lose", share: 0.25 }),
+      demo.paused.length ? actionButton("Resume a node", { act: "resume" }) : actionButton("Pause a node", { act: "pause" }),
+      demo.cut.length ? null : actionButton("Split the network", { act: "cut" }),
+      actionButton("Slow down a node", { act: "slow" }),
+      actionButton("Fail an instance", { act: "fail" }),
+      demo.loss ? null : actionButton("Drop 25% of datagrams", { act: "lose", share: 0.25 }),
       actionButton("Write a key", { act: "write" }),
       faults.length
-        ? button("Heal all", actionHandler(app, { act: "heal" }), { isPrimary: true, isSmall: true, ...buttonOptions })
+        ? button("Undo all faults", actionHandler(app, { act: "heal" }), { isPrimary: true, isSmall: true, ...buttonOptions })
         : null,
     ),
     renderError(uiState.error),
@@ -145,22 +148,22 @@ export function renderNodeDemoControls(app, demo, name) {
   const actionButton = (/** @type {string} */ text, /** @type {string} */ action) =>
     button(text, actionHandler(app, { act: action, node: name }), buttonOptions);
   const buttons = demo.killed.includes(name)
-    ? actionButton("Start it again", "start")
+    ? actionButton("Restart this node", "start")
     : demo.paused.includes(name)
-      ? actionButton("Resume", "resume")
+      ? actionButton("Resume this node", "resume")
       : [
           name === app.self
             ? null
             : [
-                actionButton("Kill it", "kill"),
-                actionButton("Pause", "pause"),
-                demo.slow.includes(name) ? null : actionButton("Slow", "slow"),
+                actionButton("Kill this node", "kill"),
+                actionButton("Pause this node", "pause"),
+                demo.slow.includes(name) ? null : actionButton("Slow down this node", "slow"),
               ],
           actionButton("Write a key", "write"),
         ];
   return h(
     "section",
-    { key: "controls", "aria-label": "Controls of the demo" },
+    { key: "controls", "aria-label": "Demo controls" },
     h("p", { class: "actions" }, buttons),
     renderError(uiState.error),
   );

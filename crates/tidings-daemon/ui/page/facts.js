@@ -55,15 +55,15 @@ export function collectFacts(knowledge) {
 }
 
 /**
- * Returns the verb phrase for a headline such as "All 7 nodes agree". It is "agree" if every live node has reported that it is up
+ * Returns the verb phrase for a headline such as "All 7 nodes are in sync". It is "are in sync" if every live node has reported that it is up
  * to date, and "are live" otherwise.
  * @param {ClusterFacts} facts
- * @returns {"agree" | "are live"}
+ * @returns {"are in sync" | "are live"}
  */
-export function agreeOrLivePhrase({ knowledge, liveNodes }) {
+export function inSyncOrLivePhrase({ knowledge, liveNodes }) {
   const hasAnswered = (/** @type {string} */ name) =>
     name === knowledge.self || knowledge.views?.nodes.get(name)?.state === "answered";
-  return liveNodes.every((node) => !node.severity && !node.isCatchingUp && hasAnswered(node.name)) ? "agree" : "are live";
+  return liveNodes.every((node) => !node.severity && !node.isCatchingUp && hasAnswered(node.name)) ? "are in sync" : "are live";
 }
 
 /**
@@ -80,6 +80,6 @@ export function describeContactAndFailedProbes({ evidence, members, now }, name)
   const failedProberNames = (nodeEvidence?.accusers ?? []).map((accuser) => shortName(accuser.name));
   return [
     msSinceLastContact === undefined ? "" : `Last contact ${formatAgo(msSinceLastContact)}.`,
-    failedProbes ? `Since then, ${pluralise(failedProbes, "probe")} by ${formatList(failedProberNames)} failed.` : "",
+    failedProbes ? `Since then, ${pluralise(failedProbes, "probe")} from ${formatList(failedProberNames)} got no reply.` : "",
   ].filter(Boolean);
 }

@@ -1,8 +1,19 @@
 /** Produces the Overview's warnings and alarms about services whose instances are failing or not live. */
 
 import { h } from "./dom.js";
-import { agreeOrLivePhrase } from "./facts.js";
-import { formatAgo, formatDuration, formatList, formatNumber, formatTime, pluralise, shortName, toSentence } from "./format.js";
+import { inSyncOrLivePhrase } from "./facts.js";
+import {
+  formatAgo,
+  formatDuration,
+  formatInstance,
+  formatList,
+  formatNumber,
+  formatTime,
+  pluralise,
+  quoteName,
+  shortName,
+  toSentence,
+} from "./format.js";
 
 /** @import { Content } from "./dom.js" */
 /** @import { Instance } from "./endpoints.js" */
@@ -16,7 +27,10 @@ const MAX_LISTED_INSTANCES = 4;
  * Returns the definition of a button that opens a service's screen.
  * @param {string} name
  */
-const openServiceAction = (name) => ({ label: `Open ${name}`, href: `#/services/${encodeURIComponent(name)}` });
+const openServiceAction = (name) => ({
+  label: `Open service ${quoteName(name)}`,
+  href: `#/services/${encodeURIComponent(name)}`,
+});
 
 /**
  * Returns the failing instances on live nodes, for services that still have a live instance.
@@ -38,19 +52,19 @@ export function findServicesDown(facts) {
   const downServices = facts.services.filter((service) => service.severity === "alarm");
   if (!downServices.length) return null;
   const [firstService] = downServices;
-  const downNames = downServices.map((service) => service.name);
+  const downNames = downServices.map((service) => quoteName(service.name));
   const text =
     downServices.length === 1
-      ? `${firstService.name} has no live instance.`
+      ? `Service ${quoteName(firstService.name)} has no live instance.`
       : `${formatNumber(downServices.length)} services have no live instance.`;
   return {
     text,
-    tabTitle: `${formatNumber(downServices.length)} without instance`,
+    tabTitle: `${pluralise(downServices.length, "service")} down`,
     severity: "alarm",
     details:
       downServices.length === 1
         ? [describeLocation(facts, firstService)]
-        : [`They are ${formatList(downNames, MAX_LISTED_INSTANCES)}.`],
+        : [`The affected services are ${formatList(downNames, MAX_LISTED_INSTANCES)}.`],
     adviceRows: downServices.length === 1 ? notLiveReasonRows(firstService.instances) : [],
     actions: [
       downServices.length === 1 ? openServiceAction(firstService.name) : { label: "Show the services", href: "#/services" },
@@ -68,11 +82,11 @@ function describeLocation({ unreachableNodes }, { name, instances }) {
   const [zone] = zones;
   const subject =
     instances.length === 1
-      ? `The only instance of ${name} is`
-      : `${instances.length === 2 ? "Both" : `All ${formatNumber(instances.length)}`} instances of ${name} are`;
+      ? `The only instance of ${quoteName(name)} is`
+      : `${instances.length === 2 ? "Both" : `All ${formatNumber(instances.length)}`} instances of ${quoteName(name)} are`;
   if (instances.length > 1 && zones.size === 1 && zone) return `${subject} in ${zone}.`;
   const areAllUnreachable = instances.every((instance) => unreachableNodes.some((node) => node.name === instance.node));
-  return `${subject} on ${formatList([...new Set(instances.map((instance) => shortName(instance.node)))], MAX_LISTED_INSTANCES)}${areAllUnreachable ? ", unreachable" : ""}.`;
+  return `${subject} on ${formatList([...new Set(instances.map((instance) => shortName(instance.node)))], MAX_LISTED_INSTANCES)}${areAllUnreachable ? ", which this agent cannot reach" : ""}.`;
 }
 
 /**
@@ -101,22 +115,25 @@ export function findFailingInstances(facts) {
     const instanceCount = facts.services.find((service) => service.name === firstInstance.service)?.instances.length ?? 0;
     const text =
       serviceNames.length === 1
-        ? `${formatNumber(failingInstances.length)} of ${formatNumber(instanceCount)} instances of ${firstInstance.service} are failing.`
+        ? `${formatNumber(failingInstances.length)} of ${formatNumber(instanceCount)} instances of ${quoteName(firstInstance.service)} are failing.`
         : `${formatNumber(failingInstances.length)} instances are failing.`;
     const rows = failingInstances
       .slice(0, MAX_LISTED_INSTANCES)
       .map(
         (instance) =>
           /** @type {[string, Content]} */ ([
-            `${instance.service} on ${shortName(instance.node)}`,
-            toSentence(instance.reason ?? "its check fails"),
+            formatInstance(instance.service, instance.node),
+            toSentence(instance.reason ?? "its health check is failing"),
           ]),
       );
     return {
       text,
       tabTitle: `${formatNumber(failingInstances.length)} failing`,
       severity: "warn",
-      details: failingInstances.length > MAX_LISTED_INSTANCES ? [`These are ${MAX_LISTED_INSTANCES} of them.`] : [],
+      details:
+        failingInstances.length > MAX_LISTED_INSTANCES
+          ? [`The first ${MAX_LISTED_INSTANCES} failing instances are listed below.`]
+          : [],
       adviceRows: rows,
       actions: [
         serviceNames.length === 1 ? openServiceAction(serviceNames[0]) : { label: "Show the services", href: "#/services" },
@@ -126,13 +143,14 @@ export function findFailingInstances(facts) {
   const liveCount = facts.services.find((service) => service.name === firstInstance.service)?.liveCount ?? 0;
   const failingSince = Date.parse(firstInstance.since ?? "") || null;
   return {
-    text: `${firstInstance.service} on ${shortName(firstInstance.node)} is failing.`,
+    text: `Service ${formatInstance(firstInstance.service, firstInstance.node)} is failing.`,
     tabTitle: "1 failing",
     severity: "warn",
-    secondHeadline: liveCount === 1 ? "The other one serves." : `The other ${formatNumber(liveCount)} serve.`,
-    details: [failingSince ? `Since ${formatTime(failingSince, facts.knowledge.now)}.` : "", describeRestOfCluster(facts)].filter(
-      Boolean,
-    ),
+    secondHeadline: `${pluralise(liveCount, "instance is", "instances are")} still live.`,
+    details: [
+      failingSince ? `The instance has been failing since ${formatTime(failingSince, facts.knowledge.now)}.` : "",
+      describeRestOfCluster(facts),
+    ].filter(Boolean),
     adviceRows: healthCheckAdviceRows(facts, firstInstance),
     actions: [openServiceAction(firstInstance.service)],
     problemSince: failingSince,
@@ -149,7 +167,7 @@ function describeRestOfCluster(facts) {
   const isAnySuspected = liveNodes.some((node) => node.state === "suspected");
   return unreachableNodes.length || isAnySuspected || liveNodes.length < 2
     ? ""
-    : `All ${formatNumber(liveNodes.length)} nodes ${agreeOrLivePhrase(facts)}, and ${pluralise(liveInstanceCount, "other instance is", "other instances are")} live.`;
+    : `All ${formatNumber(liveNodes.length)} nodes ${inSyncOrLivePhrase(facts)}, and ${pluralise(liveInstanceCount, "other instance is", "other instances are")} live.`;
 }
 
 /**
@@ -165,15 +183,15 @@ function healthCheckAdviceRows({ knowledge }, instance) {
   )?.check;
   const advice = /** @type {[string, Content]} */ ([
     "What to do",
-    `Callers that ask Tidings avoid it already. See the log of ${service} on ${shortName(node)}.`,
+    `Check the log of ${formatInstance(service, node)}. Lookups of live instances already skip the failing instance.`,
   ]);
   if (check?.state !== "answered" || check.output === undefined)
-    return [["Its check says", toSentence(instance.reason ?? "it fails")], advice];
+    return [["Reason", toSentence(instance.reason ?? "its health check is failing")], advice];
   const [firstLine, ...moreLines] = check.output.split("\n").filter((line) => line.trim());
   const intervalText = check.every_ms ? ` every ${formatDuration(check.every_ms)}` : "";
   const ageText = check.at ? `, ${formatAgo(knowledge.now - Date.parse(check.at))}` : "";
   return [
-    ...(check.what ? [/** @type {[string, Content]} */ (["Its check", `${check.what}${intervalText}`])] : []),
+    ...(check.what ? [/** @type {[string, Content]} */ (["Health check", `${check.what}${intervalText}`])] : []),
     [
       `Last result${ageText}`,
       [firstLine, moreLines.length ? [h("br", null), h("code", null, moreLines.slice(0, 3).join("\n"))] : null],

@@ -149,3 +149,22 @@ export function toSentence(text) {
   const capitalised = /^[a-z]+$/.test(firstWord) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
   return /[.!?]$/.test(capitalised) ? capitalised : `${capitalised}.`;
 }
+
+/**
+ * Puts quotation marks around a name, so that a service called "search" does not read as a word of the sentence.
+ * @param {string} name
+ */
+export const quoteName = (name) => `“${name}”`;
+
+/**
+ * Names an instance in a sentence, such as "“pay” on api-6".
+ * @param {string} service
+ * @param {string} node
+ */
+export const formatInstance = (service, node) => `${quoteName(service)} on ${shortName(node)}`;
+
+/**
+ * Quotes `text` as one word for a POSIX shell, unless it contains only characters that need no quoting.
+ * @param {string} text
+ */
+export const quoteForShell = (text) => (/^[\w.:/-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);

@@ -141,6 +141,16 @@ export const writtenAt = (entry, metadata) => entry.writtenAt ?? metadata?.writt
  * @param {number} now
  */
 export function formatTimeLeft(metadata, now) {
-  if (metadata?.expiresAt) return `${formatRoughDuration(metadata.expiresAt - now)} left`;
-  return metadata?.isEphemeral ? "until restart" : "";
+  if (metadata?.expiresAt) return `in ${formatRoughDuration(metadata.expiresAt - now)}`;
+  return metadata?.isEphemeral ? "on restart" : "";
+}
+
+/**
+ * Describes when a key expires, such as "expires in 5 min", or returns an empty string if the key never expires.
+ * @param {KeyMetadata | null} metadata
+ * @param {number} now
+ */
+export function formatExpiry(metadata, now) {
+  const timeLeft = formatTimeLeft(metadata, now);
+  return timeLeft && `expires ${timeLeft}`;
 }

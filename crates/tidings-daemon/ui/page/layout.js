@@ -111,7 +111,7 @@ export function renderHeader(app) {
       h(
         "p",
         { class: "seen-by" },
-        connection.isOpen ? "seen by" : "no answer from",
+        connection.isOpen ? "seen by" : "no response from",
         h(
           "button",
           { type: "button", class: "plain", popovertarget: "agents" },
@@ -156,7 +156,7 @@ function renderAgentLinks({ members, self, route }) {
   if (!otherAgents.length) return null;
   const currentRoute = routeUrl(PARENT_SCREENS[route.screen] ?? route.screen, route.name, route.params);
   return [
-    h("h2", null, "See it by another agent"),
+    h("h2", null, "View from another agent"),
     h(
       "ul",
       null,
@@ -167,7 +167,11 @@ function renderAgentLinks({ members, self, route }) {
         ),
     ),
     otherAgents.length > MAX_AGENT_LINKS
-      ? h("p", { class: "muted" }, `and ${formatNumber(otherAgents.length - MAX_AGENT_LINKS)} more: each node's page has a link`)
+      ? h(
+          "p",
+          { class: "muted" },
+          `and ${formatNumber(otherAgents.length - MAX_AGENT_LINKS)} more. To open another agent's page, select its node under Nodes.`,
+        )
       : null,
   ];
 }
@@ -204,12 +208,12 @@ export function renderLoading(app) {
   if (tokenPrompt) return [renderHeadline([tokenPromptText(tokenPrompt)]), renderTokenForm(app)];
   if (connection.failedAttempts)
     return [
-      renderHeadline([{ text: "No answer from the agent.", severity: "alarm" }], "large"),
-      h("p", null, "This page can't reach its agent, and tries again. If the agent was stopped, start it again."),
-      h("p", { class: "actions" }, button("Try now", app.reconnect, { isPrimary: true })),
+      renderHeadline([{ text: "No response from the agent.", severity: "alarm" }], "large"),
+      h("p", null, "This page cannot reach the agent and will keep retrying. If the agent has stopped, start it again."),
+      h("p", { class: "actions" }, button("Retry now", app.reconnect, { isPrimary: true })),
     ];
   if (now - openedAt < LOADING_DELAY_MS) app.redrawAfter(LOADING_DELAY_MS);
-  return renderHeadline([now - openedAt < LOADING_DELAY_MS ? "" : `Asking ${shortName(self) || "the agent"}.`]);
+  return renderHeadline([now - openedAt < LOADING_DELAY_MS ? "" : `Connecting to ${shortName(self) || "the agent"}…`]);
 }
 
 /**
@@ -217,7 +221,7 @@ export function renderLoading(app) {
  * @param {{wasRejected: boolean}} tokenPrompt
  */
 const tokenPromptText = ({ wasRejected }) =>
-  wasRejected ? "That is none of the agent's tokens." : "This agent asks for its token.";
+  wasRejected ? "The agent rejected this API token." : "This agent requires an API token.";
 
 /**
  * Renders the token prompt as a dialog that leaves the rest of the page usable.
@@ -227,7 +231,7 @@ export function renderTokenDialog(app) {
   if (!app.tokenPrompt) return null;
   return h(
     "aside",
-    { key: "token", class: "token", role: "dialog", "aria-label": "A token is needed" },
+    { key: "token", class: "token", role: "dialog", "aria-label": "API token required" },
     h("p", null, tokenPromptText(app.tokenPrompt)),
     renderTokenForm(app),
   );
@@ -267,10 +271,10 @@ function renderTokenForm(app) {
     h(
       "p",
       { class: "actions" },
-      h("button", { class: "main" }, "Go on"),
+      h("button", { class: "main" }, "Continue"),
       app.state.isSynced ? button("Cancel", () => tokenPrompt.submit(null)) : null,
     ),
-    h("p", { class: "muted" }, "It is kept for this tab alone."),
+    h("p", { class: "muted" }, "The browser stores the token only for this tab, until you close the tab."),
   );
 }
 

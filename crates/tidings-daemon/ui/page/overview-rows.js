@@ -191,13 +191,13 @@ function seedSections({ status }, timeWindow) {
   const rows = seeds.slice(0, MAX_ROWS_PER_SECTION).map(({ address: name, attempts, answered_at: answeredAt }) => {
     const isAnswering = answeredAt !== undefined && attempts < SILENT_SEED_ATTEMPTS;
     const severity = /** @type {import("./cluster.js").Severity} */ (isAnswering ? "" : "alarm");
-    const labels = [`${pluralise(attempts, "attempt")}, no answer`, "no answer"];
+    const labels = [`${pluralise(attempts, "attempt")}, no reply`, "no reply"];
     const blocks = isAnswering ? [] : [{ from: timeWindow.knownSince, to: timeWindow.to, severity, labels }];
     return {
       name,
       severity,
       state: severity || "live",
-      statusText: isAnswering ? "answered" : "no answer",
+      statusText: isAnswering ? "replied" : "no reply",
       track: { from: timeWindow.knownSince, blocks, marks: [] },
     };
   });

@@ -1,6 +1,6 @@
 /** Describes the most recent outage of a cluster that is healthy now: when it ended, what failed, and for how long. */
 
-import { formatAgo, formatDuration, formatRoughDuration, pluralise, shortName } from "./format.js";
+import { formatAgo, formatDuration, formatInstance, formatRoughDuration, pluralise, shortName } from "./format.js";
 import { SAME_EVENT_WINDOW_MS } from "./timeline.js";
 
 /** @import { Timeline, TimelineChange } from "./endpoints.js" */
@@ -24,8 +24,8 @@ const FAULT_STATES = ["unreachable", "suspected", "failing"];
  * @type {Record<string, string>}
  */
 const REMOVAL_PHRASES = {
-  departed: "left",
-  forgotten: "was removed",
+  departed: "departed",
+  forgotten: "was forgotten",
   deregistered: "was deregistered",
   maintenance: "went into maintenance",
 };
@@ -159,7 +159,7 @@ function describeFaults(faults) {
   const isNode = change.service === undefined;
   if (subjectCount > 1)
     return `${pluralise(subjectCount, isNode ? "node" : "instance")} were ${state}${describeDuration(faults)}.`;
-  const name = isNode ? shortName(change.node) : `${change.service} on ${shortName(change.node)}`;
+  const name = isNode ? shortName(change.node) : `Service ${formatInstance(change.service ?? "", change.node)}`;
   const repeatText = faults.length > 1 ? ` ${faults.length} times` : "";
   const removalPhrase = REMOVAL_PHRASES[outcome ?? ""];
   return `${name} was ${state}${repeatText}${describeDuration(faults)}${removalPhrase ? `, and then ${removalPhrase}` : ""}.`;

@@ -3,7 +3,7 @@
  */
 
 import { h } from "./dom.js";
-import { formatDuration, formatList, formatTime, shortName, toSentence } from "./format.js";
+import { formatDuration, formatList, formatTime, quoteForShell, shortName, toSentence } from "./format.js";
 
 /** @import { Content } from "./dom.js" */
 /** @import { ClusterFacts } from "./facts.js" */
@@ -22,19 +22,19 @@ export function findSilentSeeds({ knowledge, presentNodes }) {
   if (presentNodes.length > 1 || !seeds.length || seeds.some((seed) => seed.attempts < SILENT_SEED_ATTEMPTS)) return null;
   const [{ address, source }] = seeds;
   const startedAt = Date.parse(knowledge.timeline?.began ?? knowledge.members.get(knowledge.self)?.since ?? "") || null;
-  const sinceStartText = startedAt === null ? "" : ` since it started, ${formatDuration(knowledge.now - startedAt)} ago`;
+  const sinceStartText = startedAt === null ? "" : ` since it started ${formatDuration(knowledge.now - startedAt)} ago`;
   const command = `tidings doctor --seed ${quoteForShell(address)}`;
   const selfName = shortName(knowledge.self);
   const answeredSeed = seeds.find((seed) => seed.answered_at);
   return {
-    text: "No seed answers.",
+    text: "No seed is replying.",
     severity: "alarm",
-    secondHeadline: `${selfName} is alone.`,
+    secondHeadline: `${selfName} has no peers.`,
     details: [
       answeredSeed
-        ? `${answeredSeed.address} last answered at ${formatTime(Date.parse(answeredSeed.answered_at ?? ""), knowledge.now)}. ${selfName} goes on trying.`
+        ? `${answeredSeed.address} last replied at ${formatTime(Date.parse(answeredSeed.answered_at ?? ""), knowledge.now)}. ${selfName} keeps retrying.`
         : [
-            "It has tried ",
+            `${selfName} has been trying to reach `,
             h(
               "strong",
               null,
@@ -43,32 +43,32 @@ export function findSilentSeeds({ knowledge, presentNodes }) {
                 4,
               ),
             ),
-            `${sinceStartText}, and goes on trying.`,
+            `${sinceStartText}.`,
           ],
     ],
     adviceRows: [
       [
-        seeds.length === 1 ? "Is the address right?" : "Are they right?",
+        seeds.length === 1 ? "Is the address correct?" : "Are the addresses correct?",
         source
-          ? ["It comes from ", renderInlineCode(source), "."]
-          : ["This says where it comes from: ", h("code", null, "tidings config show")],
+          ? ["The seed setting comes from ", renderInlineCode(source), "."]
+          : ["To see where the seeds are configured, run ", h("code", null, "tidings config show")],
       ],
       [
-        "Does an agent run there?",
-        ["This looks at its port, cluster and encryption key:", h("br", null), h("code", null, command)],
+        "Is the seed running?",
+        ["This command tests the seed's gossip port, cluster name and encryption key:", h("br", null), h("code", null, command)],
       ],
       ...loopbackAdvice(seeds),
       [
         `Is ${selfName} the first node?`,
         [
-          "Then restart it with its own address as the seed:",
+          "If so, restart this agent with its own address as the seed:",
           h("br", null),
           h("code", null, `--seed ${quoteForShell(knowledge.status?.gossip ?? "ADDRESS")}`),
         ],
       ],
     ],
     actions: [{ label: "Copy the doctor command", copyText: command }],
-    tabTitle: "alone",
+    tabTitle: "no peers",
   };
 }
 
@@ -79,12 +79,6 @@ export function findSilentSeeds({ knowledge, presentNodes }) {
 const isLoopback = (address) => /^(127\.|\[::1\]|localhost:)/.test(address);
 
 /**
- * Quotes an IPv6 address, because a shell would treat its brackets as a glob.
- * @param {string} address
- */
-const quoteForShell = (address) => (address.startsWith("[") ? `'${address}'` : address);
-
-/**
  * Returns advice that a seed on another machine may be listening on loopback only, which is the most common reason why a running
  * seed does not answer. The result is empty if all seeds are on this machine.
  * @param {(import("./endpoints.js").Seed & {found?: string[]})[]} seeds
@@ -93,12 +87,12 @@ const quoteForShell = (address) => (address.startsWith("[") ? `'${address}'` : a
 function loopbackAdvice(seeds) {
   const remoteAddresses = seeds.flatMap((seed) => seed.found ?? [seed.address]).filter((address) => !isLoopback(address));
   if (!remoteAddresses.length) return [];
-  const address = remoteAddresses.length === 1 ? quoteForShell(remoteAddresses[0].replace(/:8434$/, "")) : "ITS_ADDRESS";
+  const address = remoteAddresses.length === 1 ? quoteForShell(remoteAddresses[0].replace(/:8434$/, "")) : "SEED_ADDRESS";
   return [
     [
-      "Can other machines join it?",
+      "Does the seed listen on the network?",
       [
-        "An agent started without a seed listens on loopback only. Restart it on its machine with:",
+        "An agent started without a seed listens on loopback only. If the seed's agent was started that way, restart it with:",
         h("br", null),
         h("code", null, `--listen ${address}`),
       ],
@@ -133,7 +127,7 @@ export function loopbackNotice(loopback, isAlone) {
  * Renders `text` with the parts between backticks, such as the names of settings, formatted as code.
  * @param {string} text
  */
-const renderInlineCode = (text) => text.split("`").map((part, i) => (i % 2 ? h("code", null, part) : part));
+export const renderInlineCode = (text) => text.split("`").map((part, i) => (i % 2 ? h("code", null, part) : part));
 
 /**
  * Describes a healthy single-node cluster, or returns `null` if there are more nodes.
@@ -143,11 +137,11 @@ const renderInlineCode = (text) => text.split("`").map((part, i) => (i % 2 ? h("
 export function describeSingleNode({ knowledge, presentNodes }) {
   if (presentNodes.length > 1) return null;
   const command = secondNodeCommand(knowledge);
-  const locationHint = isLoopback(knowledge.status?.gossip ?? "") ? "on this machine" : "that knows this one";
+  const locationHint = isLoopback(knowledge.status?.gossip ?? "") ? "on this machine" : "on another machine";
   return {
-    text: "One node, and no other yet.",
+    text: "This cluster has only one node.",
     severity: "",
-    details: [`Start a second one ${locationHint}:`, ...(knowledge.status?.notes ?? []).map(toSentence)],
+    details: [`To add a second node, run this command ${locationHint}:`, ...(knowledge.status?.notes ?? []).map(toSentence)],
     note: h("pre", { tabindex: 0 }, command),
     actions: [{ label: "Copy the command", copyText: command }],
   };
@@ -164,7 +158,7 @@ function secondNodeCommand({ self, status }) {
   const name = numberedName ? `${numberedName[1]}${Number(numberedName[2]) + 1}` : `${self}-2`;
   const command = [`tidings agent --name ${name}`, `--seed ${quoteForShell(seed)}`];
   if (isSeedLocal) command.push("--listen 127.0.0.1:0", "--api 127.0.0.1:0");
-  if (status?.cluster && status.cluster !== "tidings") command.push(`--cluster '${status.cluster.replaceAll("'", "'\\''")}'`);
+  if (status?.cluster && status.cluster !== "tidings") command.push(`--cluster ${quoteForShell(status.cluster)}`);
   if (status?.encrypted) command.push("--key-file FILE");
   return command.join(" \\\n  ");
 }

@@ -7,7 +7,7 @@ import { severityBadge, statusIcon } from "./components.js";
 import { h } from "./dom.js";
 import { formatNumber, formatTime } from "./format.js";
 import { chooseTicks } from "./ticks.js";
-import { SAME_EVENT_WINDOW_MS } from "./timeline.js";
+import { SAME_EVENT_WINDOW_MS, describeTimeWindow } from "./timeline.js";
 
 /** @import { App } from "./main.js" */
 /** @import { TimeWindow, Track } from "./timeline.js" */
@@ -30,7 +30,6 @@ const LABEL_COLUMN_PX = 352;
 const CHAR_WIDTH_PX = 7;
 /** The bars in the chart of writes per second are at least this far apart. */
 const MIN_BAR_SPACING_PX = 5.5;
-const MINUTE = 60_000;
 /** A chart with more rows than this uses a smaller row height. */
 const DENSE_ROW_THRESHOLD = 6;
 
@@ -184,7 +183,7 @@ function renderWriteRate({ timeline, uiState }, timeWindow, width) {
       "div",
       { class: "row" },
       h("span", null),
-      h("span", { class: "row-name" }, "a second"),
+      h("span", { class: "row-name" }, "per second"),
       h(
         "span",
         { class: "count" },
@@ -259,7 +258,6 @@ export function renderTimelineChart(app, timeWindow, sections, { problemSince = 
       fraction < 0 || event.pointerType !== "mouse" ? null : Math.round(at / SAME_EVENT_WINDOW_MS) * SAME_EVENT_WINDOW_MS,
     );
   };
-  const windowNames = { [MINUTE]: "minute", [10 * MINUTE]: "10 minutes", [60 * MINUTE]: "hour", [1440 * MINUTE]: "day" };
   return h(
     "section",
     {
@@ -269,11 +267,7 @@ export function renderTimelineChart(app, timeWindow, sections, { problemSince = 
       onpointermove: onPointerMove,
       onpointerleave: () => setHoveredTime(null),
     },
-    h(
-      "h2",
-      { id: "hour" },
-      app.timeline === null ? "Since the page was opened" : `The last ${windowNames[timeWindow.to - timeWindow.from]}`,
-    ),
+    h("h2", { id: "hour" }, app.timeline === null ? "Since the page was opened" : `The last ${describeTimeWindow(timeWindow)}`),
     renderTimeAxis(
       timeWindow,
       width,

@@ -1,6 +1,6 @@
 /**
  * Turns the state changes from `/v1/timeline` into tracks, the rows that `timeline-chart.js` draws. A track shows when a node,
- * zone or service had a problem, and when something joined, left or restarted.
+ * zone or service had a problem, and when something joined, departed or restarted.
  */
 
 import { recentChanges } from "./changes.js";
@@ -141,7 +141,7 @@ export function nodeHistory({ changes, knownSince, startedNode }, node) {
   // The event stream reports a change before the polled timeline does.
   if (steps[steps.length - 1].condition !== currentCondition)
     steps.push({ at: Math.max(node.since ?? knownSince, steps[steps.length - 1].at), condition: currentCondition });
-  const markVerbs = { joined: "joined", restarted: "restarted", departed: "left" };
+  const markVerbs = { joined: "joined", restarted: "restarted", departed: "departed" };
   const marks = nodeChanges.flatMap(({ at, state }) => {
     const verb = markVerbs[/** @type {keyof typeof markVerbs} */ (state)];
     return verb && at > knownSince ? [{ at, isRemoval: state === "departed", name: shortName(node.name), verb }] : [];
@@ -338,6 +338,13 @@ export function summariseInstances({ counts, presentCount, subjectsIn }) {
   const labels = [`${formatNumber(liveCount)} of ${formatNumber(presentCount)} live`];
   const [sideLabel] = labels;
   const [firstFailing] = subjectsIn("failing");
-  if (faultyCount === 1 && firstFailing?.reason) labels.unshift(`${firstFailing.name} fails: ${firstFailing.reason}`);
+  if (faultyCount === 1 && firstFailing?.reason) labels.unshift(`${firstFailing.name} is failing: ${firstFailing.reason}`);
   return { severity: liveCount ? "warn" : "alarm", sideLabel, labels: liveCount ? labels : ["no live instance", "none live"] };
 }
+
+/**
+ * Names the period that a chart shows, such as "10 minutes" or "hour".
+ * @param {Pick<TimeWindow, "from" | "to">} timeWindow
+ */
+export const describeTimeWindow = ({ from, to }) =>
+  ({ [MINUTE]: "minute", [10 * MINUTE]: "10 minutes", [HOUR]: "hour", [DAY]: "day" })[to - from];

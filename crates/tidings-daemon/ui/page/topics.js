@@ -90,6 +90,7 @@ function subscribe(app, subscription) {
  * @returns {TopicMessage}
  */
 function toTopicMessage(id, { node, seq, at, value, missed }) {
-  const text = missed === undefined ? (value ?? "bytes") : `${missed === null ? "Some" : pluralise(missed, "message")} missed`;
+  const text =
+    missed === undefined ? (value ?? "(binary)") : `${missed === null ? "Some messages" : pluralise(missed, "message")} missed`;
   return { id: `${node} ${seq ?? id}`, node, at, value: text };
 }

@@ -192,7 +192,7 @@ export function renderRadialPlot(app, trace, frame) {
     frame,
     width / 2,
     height / 2,
-    `When each of ${formatNumber(orderedNodes.length)} nodes had it, at its place on the ring`,
+    `The time that the write took to reach each of ${formatNumber(orderedNodes.length)} nodes`,
     scaleTicks(maxMs).map((ms) => h("circle", { key: `mark ${ms}`, class: "scale", r: radiusAt(ms) })),
     h("path", { key: "shape", class: "shape", d: `M${points.map(({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L")}Z` }),
     orderedNodes.length > MAX_MARKED_NODES
@@ -217,7 +217,7 @@ export function renderRadialPlot(app, trace, frame) {
         ),
     missingPoints.map(({ node, turns }) =>
       renderNodeLabel(node.name, turns, radius, {
-        note: node.after_ms === undefined ? "no answer" : formatLatency(node.after_ms),
+        note: node.after_ms === undefined ? "no reply" : formatLatency(node.after_ms),
         hasLeaderLine: true,
         maxChars,
       }),
@@ -303,8 +303,8 @@ export function renderCoverageCurve(trace, frame) {
     frame,
     0,
     0,
-    `${pluralise(nodesWithWrite.length, "node")} of ${formatNumber(nodeCount)} had it after ${formatLatency(nodesWithWrite[nodesWithWrite.length - 1]?.afterMs ?? 0)}`,
-    h("text", { class: "strong", x: left, y: 14 }, "Nodes that have it"),
+    `${formatNumber(nodesWithWrite.length)} of ${pluralise(nodeCount, "node")} received the write within ${formatLatency(nodesWithWrite[nodesWithWrite.length - 1]?.afterMs ?? 0)}`,
+    h("text", { class: "strong", x: left, y: 14 }, "Nodes that have received the write"),
     gridCounts.map((count) => [
       h("path", { key: `level ${count}`, class: "scale", d: `M${left} ${yAt(count)}H${right}` }),
       h("text", { key: `nodes ${count}`, x: left - 10, y: yAt(count) + 5, "text-anchor": "end" }, formatNumber(count)),

@@ -5,7 +5,7 @@
 
 import { compareByName, groupByZone } from "./cluster.js";
 import { h } from "./dom.js";
-import { agreeOrLivePhrase, describeContactAndFailedProbes } from "./facts.js";
+import { inSyncOrLivePhrase, describeContactAndFailedProbes } from "./facts.js";
 import { formatList, formatNumber, formatTime, pluralise, shortName } from "./format.js";
 import { memberPageUrl } from "./routes.js";
 import { SAME_EVENT_WINDOW_MS } from "./timeline.js";
@@ -42,7 +42,7 @@ export function findUnreachableNodes(facts) {
   let text = `${formatNumber(unreachableNodes.length)} of ${formatNumber(presentNodes.length)} nodes are unreachable.`;
   if (isZoneOutage) {
     const zoneNames = formatList(unreachableZones.map((zone) => zone.name));
-    text = `All of ${zoneNames} ${unreachableZones.length === 1 ? "is" : "are"} unreachable.`;
+    text = unreachableZones.length === 1 ? `All nodes in ${zoneNames} are unreachable.` : `Zones ${zoneNames} are unreachable.`;
   } else if (unreachableNodes.length === 1) {
     text = `${shortName(firstNode.name)} is unreachable.`;
   }
@@ -50,11 +50,11 @@ export function findUnreachableNodes(facts) {
   const stillLiveSentence = `${formatNumber(answeringCount)} of ${pluralise(presentNodes.length, "node")} ${answeringCount === 1 ? "is" : "are"} still live.`;
   let othersText = "";
   if (answeringCount < liveNodes.length) othersText = stillLiveSentence;
-  else if (liveNodes.length > 1) othersText = `The other ${formatNumber(liveNodes.length)} ${agreeOrLivePhrase(facts)}.`;
+  else if (liveNodes.length > 1) othersText = `The other ${formatNumber(liveNodes.length)} ${inSyncOrLivePhrase(facts)}.`;
   const secondHeadline =
     areHalfOrMoreUnreachable && presentNodes.length > 2 ? stillLiveSentence : unreachableNodes.length === 1 && othersText;
   const minorityHint = areHalfOrMoreUnreachable
-    ? `That is ${unreachableNodes.length > liveNodes.length ? "more than half" : "half of the nodes"}: perhaps it is this side that is cut off.`
+    ? `Because ${unreachableNodes.length > liveNodes.length ? "most" : "half"} of the nodes are unreachable, this agent may be on the isolated side of a network partition.`
     : "";
   const zoneName = isZoneOutage && unreachableZones.length === 1 ? unreachableZones[0].name : "";
   return {
@@ -82,13 +82,16 @@ export function findUnreachableNodes(facts) {
       ...stillSeenLiveAdviceRows(facts),
       ...(areHalfOrMoreUnreachable ? partitionAdviceRows(facts, zoneName) : failureCauseAdviceRows(facts, zoneName)),
     ],
-    note: areHalfOrMoreUnreachable || zoneName ? null : "From here, these look the same.",
+    note:
+      areHalfOrMoreUnreachable || zoneName
+        ? null
+        : "This agent cannot tell these causes apart, because in each case the replies just stop.",
     actions: [
       unreachableNodes.length === 1
         ? { label: `Open ${shortName(firstNode.name, 16)}`, href: `#/nodes/${encodeURIComponent(firstNode.name)}` }
         : { label: `Show the ${formatNumber(unreachableNodes.length)} nodes`, href: "#/nodes?state=unreachable" },
       {
-        label: unreachableNodes.length === 1 ? "Copy its address" : "Copy addresses",
+        label: unreachableNodes.length === 1 ? "Copy address" : "Copy addresses",
         copyText: unreachableNodes.map((node) => knowledge.members.get(node.name)?.address ?? node.name).join("\n"),
       },
     ],
@@ -127,21 +130,21 @@ function groupByFailureTime(unreachableNodes) {
  */
 function describeFailureTimes({ knowledge, presentNodes, unreachableNodes }, groups, isZoneOutage) {
   return groups.slice(0, 2).map(({ nodes, from, to }, i) => {
-    const time = from === null ? "before this page was opened" : formatTime(from, knowledge.now);
-    if (unreachableNodes.length === 1) return `Since ${time}.`;
+    const time = from === null ? "before this page was opened" : `at ${formatTime(from, knowledge.now)}`;
+    if (unreachableNodes.length === 1) return `${shortName(nodes[0].name)} became unreachable ${time}.`;
     const spreadText =
       nodes.length > 1 && from !== null && to !== null
         ? `, within ${Math.max(1, Math.ceil((to - from) / 1000))} s of each other`
         : "";
     const names = nodes.sort(compareByName).map((node) => shortName(node.name));
     if (!isZoneOutage && names.length === unreachableNodes.length && names.length > MAX_LISTED_NODES)
-      return `Since ${time}${spreadText}.`;
+      return `These nodes became unreachable ${time}${spreadText}.`;
     const subject =
       isZoneOutage || names.length > MAX_LISTED_NODES
         ? `${formatNumber(names.length)} of ${pluralise(presentNodes.length, "node")}`
         : h("strong", null, formatList(names, MAX_LISTED_NODES));
-    const olderFailuresText = i === 1 && groups.length > 2 ? " Others are unreachable for longer." : "";
-    return [subject, ` since ${time}${spreadText}.${olderFailuresText}`];
+    const olderFailuresText = i === 1 && groups.length > 2 ? " Other nodes have been unreachable for longer." : "";
+    return [subject, ` became unreachable ${time}${spreadText}.${olderFailuresText}`];
   });
 }
 
@@ -155,7 +158,7 @@ function describeFailuresInOtherZones(unreachableNodes, nodesInUnreachableZones)
     .filter((node) => !nodesInUnreachableZones.includes(node))
     .map((node) => shortName(node.name));
   return otherNames.length
-    ? `${formatList(otherNames, MAX_LISTED_NODES)} ${otherNames.length === 1 ? "is" : "are"} unreachable, too.`
+    ? `${formatList(otherNames, MAX_LISTED_NODES)} ${otherNames.length === 1 ? "is" : "are"} also unreachable.`
     : "";
 }
 
@@ -166,7 +169,7 @@ function describeFailuresInOtherZones(unreachableNodes, nodesInUnreachableZones)
 function describeWorstZone(unreachableNodes) {
   const [worstZone] = groupByZone(unreachableNodes).sort((a, b) => b.nodes.length - a.nodes.length);
   return worstZone.name && unreachableNodes.length > MAX_LISTED_NODES && worstZone.nodes.length * 2 > unreachableNodes.length
-    ? `${formatNumber(worstZone.nodes.length)} of them are in ${worstZone.name}.`
+    ? `${formatNumber(worstZone.nodes.length)} of the unreachable nodes are in ${worstZone.name}.`
     : "";
 }
 
@@ -199,19 +202,19 @@ function stillSeenLiveAdviceRows({ knowledge, unreachableNodes }) {
   const names = viewsSeeingNodeLive.map((view) => shortName(view.name));
   return [
     [
-      `Live for ${formatList(names, 2)}`,
-      `If that lasts, ${shortName(name)} runs, and UDP between it and ${shortName(knowledge.self)} does not get through.`,
+      `Seen as live by ${formatList(names, 2)}`,
+      `If this continues, ${shortName(name)} is running, but UDP traffic between ${shortName(name)} and ${shortName(knowledge.self)} is blocked.`,
     ],
   ];
 }
 
 /**
- * Returns "UDP" followed by the gossip port, if all unreachable nodes use the same port.
+ * Returns "UDP port" followed by the gossip port, if all unreachable nodes use the same port.
  * @param {ClusterFacts} facts
  */
 function gossipPortText({ knowledge, unreachableNodes }) {
   const ports = new Set(unreachableNodes.map((node) => knowledge.members.get(node.name)?.address?.split(":").pop()));
-  return ports.size === 1 && !ports.has(undefined) ? `UDP ${[...ports][0]}` : "UDP";
+  return ports.size === 1 && !ports.has(undefined) ? `UDP port ${[...ports][0]}` : "UDP traffic";
 }
 
 /**
@@ -222,22 +225,22 @@ function gossipPortText({ knowledge, unreachableNodes }) {
  */
 function failureCauseAdviceRows(facts, zoneName) {
   const portText = gossipPortText(facts);
-  const statusHint = [h("br", null), "There: ", h("code", null, STATUS_COMMAND)];
+  const statusHint = [h("br", null), "On the host, run ", h("code", null, STATUS_COMMAND)];
   if (zoneName) {
     return [
-      [`If hosts of ${zoneName} answer`, `their agents don't run, or ${portText} to the zone is blocked.`],
-      ["If none does", "the zone is down, or the network to it is: look at power and switches first."],
+      [`If hosts in ${zoneName} respond`, `their agents are not running, or ${portText} to the zone is blocked.`],
+      ["If no host responds", "the zone or its network link is down. Check the power and the switches first."],
     ];
   }
   if (facts.unreachableNodes.length === 1) {
     return [
-      ["If its host answers", [`the agent does not run, or ${portText} is blocked.`, statusHint]],
-      ["If it does not", "the host is down or paused, or the network to it is cut."],
+      ["If the host responds", [`the agent is not running, or ${portText} is blocked.`, statusHint]],
+      ["If it does not respond", "the host is down or paused, or its network link is broken."],
     ];
   }
   return [
-    ["If their hosts answer", [`the agents don't run, or ${portText} is blocked.`, statusHint]],
-    ["If they do not", "the hosts are down, or the network to them is. Look at power and at the switch first."],
+    ["If the hosts respond", [`the agents are not running, or ${portText} is blocked.`, statusHint]],
+    ["If they do not respond", "the hosts or their network links are down. Check the power and the switches first."],
   ];
 }
 
@@ -266,16 +269,16 @@ function partitionAdviceRows({ knowledge, presentNodes, unreachableNodes, liveNo
     [
       "To find out",
       links.length
-        ? ["open the page of a node over there: ", links]
-        : ["ask an agent over there: ", h("code", null, "tidings members")],
+        ? ["open the page of an unreachable node: ", links]
+        : ["log in to an unreachable node and run ", h("code", null, "tidings members")],
     ],
     [
-      `If it shows ${localSideName} as lost`,
-      "the network between the two sides is cut, or UDP is blocked. Both take writes, and merge later. Remove no node.",
+      `If that node sees ${localSideName} as unreachable`,
+      "the network is partitioned, or UDP is blocked. Do not remove any nodes: both sides keep accepting writes, and merge when the network recovers.",
     ],
     [
-      "If none answers",
-      `${zoneName || (unreachableNodes.length === 1 ? "the host" : "the hosts")} may be down, or cut off from you, too.`,
+      "If no node responds",
+      `${zoneName || (unreachableNodes.length === 1 ? "the host" : "the hosts")} may be down, or unreachable from your machine as well.`,
     ],
   ];
 }

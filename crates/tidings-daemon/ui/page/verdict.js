@@ -4,11 +4,20 @@
  */
 
 import { CATCH_UP_GRACE_MS } from "./cluster.js";
-import { agreeOrLivePhrase, collectFacts, describeContactAndFailedProbes } from "./facts.js";
+import { inSyncOrLivePhrase, collectFacts, describeContactAndFailedProbes } from "./facts.js";
 import { findFailingInstances, findServicesDown } from "./failing-services.js";
-import { formatDuration, formatList, formatNumber, formatTime, pluralise, shortName, toSentence } from "./format.js";
+import {
+  formatDuration,
+  formatInstance,
+  formatList,
+  formatNumber,
+  formatTime,
+  pluralise,
+  shortName,
+  toSentence,
+} from "./format.js";
 import { describeRecovery } from "./recovery.js";
-import { describeSingleNode, findSilentSeeds } from "./single-node.js";
+import { describeSingleNode, findSilentSeeds, renderInlineCode } from "./single-node.js";
 import { findUnreachableNodes } from "./unreachable.js";
 
 /** @import { Severity } from "./cluster.js" */
@@ -75,7 +84,7 @@ export function computeVerdict(knowledge) {
   else if (primary.secondHeadline) headline.push({ text: primary.secondHeadline, severity: "" });
   // While the page is disconnected, all other findings may be stale.
   const otherDetails =
-    primary.tabTitle === "no answer"
+    primary.tabTitle === "no response"
       ? []
       : otherFindings.flatMap((finding) => (finding === secondAlarm ? (finding.details ?? []) : [finding.text]));
   return {
@@ -100,18 +109,18 @@ function findLostConnection({ knowledge: { connection, self, now, clockOffset = 
   const retrySeconds = connection.retryAt === null ? 0 : Math.ceil((connection.retryAt + clockOffset - now) / 1000);
   const lastHeardAt = connection.lastHeardAt === null ? null : connection.lastHeardAt + clockOffset;
   return {
-    text: `No answer from ${shortName(self) || "the agent"}.`,
-    tabTitle: "no answer",
+    text: `No response from ${shortName(self) || "the agent"}.`,
+    tabTitle: "no response",
     severity: "alarm",
     keepsSecondHeadline: true,
     details: [
       lastHeardAt === null
-        ? "This page can't reach its agent."
-        : `What you see is from ${formatTime(lastHeardAt, now)}, ${formatDuration(now - lastHeardAt)} ago, and may have changed.`,
-      retrySeconds > 0 ? `Trying again in ${retrySeconds} s.` : "Trying again.",
-      "If the agent was stopped, start it again: the page goes on by itself.",
+        ? "This page cannot reach the agent."
+        : `This page was last updated at ${formatTime(lastHeardAt, now)}, ${formatDuration(now - lastHeardAt)} ago, and may be out of date.`,
+      retrySeconds > 0 ? `Retrying in ${retrySeconds} s.` : "Retrying.",
+      "If the agent has stopped, start it again. The page will reconnect automatically.",
     ],
-    actions: [{ label: "Try now", onClick: reconnect }],
+    actions: [{ label: "Retry now", onClick: reconnect }],
   };
 }
 
@@ -141,12 +150,14 @@ function findSuspectedNodes(facts) {
       suspectedNodes.length === 1
         ? describeContactAndFailedProbes(knowledge, firstNode.name)
         : [
-            `${formatList(names, 4)} did not answer.`,
-            areHalfOrMoreSuspected ? "That is half of the nodes or more: perhaps it is this machine or its network." : "",
+            `${formatList(names, 4)} stopped replying.`,
+            areHalfOrMoreSuspected
+              ? "Because at least half of the nodes are suspected, the fault may be in this agent's own machine or network."
+              : "",
           ],
     actions: [
       {
-        label: suspectedNodes.length === 1 ? `Open ${names[0]}` : "Show them",
+        label: suspectedNodes.length === 1 ? `Open ${names[0]}` : "Show suspected nodes",
         href: suspectedNodes.length === 1 ? `#/nodes/${encodeURIComponent(firstNode.name)}` : "#/nodes?state=suspected",
       },
     ],
@@ -169,18 +180,18 @@ function findUnansweredNodes(facts) {
   const unansweredNodes = /** @type {{name: string, answers: number, since: string}[]} */ (status?.unanswered ?? []).filter(
     (node) => isLive(node.name),
   );
-  if (!unansweredNodes.length || relevantWarnings(facts).some((text) => text.includes("not answer this node"))) return null;
+  if (!unansweredNodes.length || relevantWarnings(facts).some((text) => text.includes("not respond to this node"))) return null;
   const [firstNode] = unansweredNodes;
   const names = unansweredNodes.map((node) => shortName(node.name));
   return {
     text:
       unansweredNodes.length === 1
-        ? `${formatNumber(firstNode.answers)} answers in a row from ${names[0]} did not arrive.`
-        : `The last answers of ${formatNumber(unansweredNodes.length)} nodes did not arrive.`,
-    tabTitle: "answers missing",
+        ? `${formatNumber(firstNode.answers)} replies in a row from ${names[0]} did not arrive.`
+        : `Recent replies from ${formatNumber(unansweredNodes.length)} nodes did not arrive.`,
+    tabTitle: "replies missing",
     severity: "warn",
-    secondHeadline: `Others reach ${unansweredNodes.length === 1 ? "it" : "them"}.`,
-    adviceRows: [["If that lasts", `UDP between ${formatList(names)} and ${shortName(self)} does not get through.`]],
+    secondHeadline: `Other nodes can reach ${unansweredNodes.length === 1 ? names[0] : "them"}.`,
+    adviceRows: [["If this continues", `UDP traffic between ${formatList(names)} and ${shortName(self)} is blocked.`]],
     problemSince: Date.parse(firstNode.since) || null,
   };
 }
@@ -201,16 +212,16 @@ function findLaggingNodes(facts) {
       : `${formatNumber(laggingNodes.length)} nodes are behind.`;
   const [[worstOwner, worstCount] = ["", 0], ...otherOwners] = lagByOwner;
   const lagPhrases = [
-    `${pluralise(worstCount, "write")} of ${shortName(worstOwner)}`,
-    ...otherOwners.map(([owner, count]) => `${formatNumber(count)} of ${shortName(owner)}`),
+    `${pluralise(worstCount, "write")} from ${shortName(worstOwner)}`,
+    ...otherOwners.map(([owner, count]) => `${formatNumber(count)} from ${shortName(owner)}`),
   ];
-  const lagText = `${laggingNodes.length === 1 ? "It" : shortName(firstNode.name)} lacks ${formatList(lagPhrases)}.`;
+  const lagText = `${shortName(firstNode.name)} has not yet received ${formatList(lagPhrases)}.`;
   return {
     text,
     tabTitle: `${formatNumber(laggingNodes.length)} behind`,
     severity: "warn",
     details: lagByOwner.length ? [lagText] : [],
-    actions: [{ label: "Show who is behind", href: "#/lag" }],
+    actions: [{ label: "Show replication lag", href: "#/lag" }],
   };
 }
 
@@ -227,10 +238,11 @@ function relevantWarnings({ knowledge, presentNodes, liveNodes }) {
     liveNodes.some((node) => text.startsWith(`${node.name} `) && (node.since ?? 0) > recentReturnCutoff);
   const isAnyNodeDown = presentNodes.some((node) => ["suspected", "unreachable"].includes(node.state));
   const isCoveredElsewhere = (/** @type {string} */ text) =>
-    (isAnyNodeDown && / do(es)? not answer: check whether|^no other node answers/.test(text)) ||
+    (isAnyNodeDown && / (is|are) not responding: check that|^no other node is responding/.test(text)) ||
     (presentNodes.length === 1 && knowledge.status?.seeds && text.startsWith("no seed has answered")) ||
     (knowledge.services ?? []).some(
-      (instance) => instance.health === "failing" && text.startsWith(`${instance.service} ${instance.id} fails its check`),
+      (instance) =>
+        instance.health === "failing" && text.startsWith(`service ${instance.service} (ID ${instance.id}) is failing`),
     );
   return /** @type {string[]} */ (knowledge.status?.warnings ?? []).filter(
     (text) => !isOutdated(text) && !isCoveredElsewhere(text),
@@ -251,7 +263,7 @@ function findAgentWarnings(facts) {
     return {
       text: startsWithNodeName ? `${problem}.` : toSentence(problem),
       severity: "warn",
-      adviceRows: fix ? [["What to do", toSentence(fix)]] : [],
+      adviceRows: fix ? [["What to do", renderInlineCode(toSentence(fix))]] : [],
     };
   });
 }
@@ -267,7 +279,7 @@ function describeHealthyCluster(facts) {
   const inMaintenance = instances.filter((instance) => instance.health === "maintenance");
   const activeCount = instances.length - inMaintenance.length;
   const [singularVerb, pluralVerb] = instances.every((instance) => instance.checked)
-    ? ["passes", "pass"]
+    ? ["is passing", "are passing"]
     : ["is live", "are live"];
   const verb = activeCount === 1 ? singularVerb : pluralVerb;
   const formatAllOfCount = (/** @type {number} */ count, /** @type {string} */ noun) =>
@@ -276,17 +288,17 @@ function describeHealthyCluster(facts) {
   const catchingUpNames = liveNodes.filter((node) => node.isCatchingUp).map((node) => shortName(node.name));
   const olderReleaseCount = liveNodes.filter((node) => knowledge.views?.nodes.get(node.name)?.state === "older").length;
   return {
-    text: `${formatAllOfCount(liveNodes.length, "node")} ${liveNodes.length === 1 ? "is live" : agreeOrLivePhrase(facts)}.`,
+    text: `${formatAllOfCount(liveNodes.length, "node")} ${liveNodes.length === 1 ? "is live" : inSyncOrLivePhrase(facts)}.`,
     severity: "",
     secondHeadline: activeCount ? `${subject} ${verb}.` : undefined,
     details: [
       describeRecovery(knowledge),
       inMaintenance.length
-        ? `In maintenance: ${formatList(inMaintenance.map((instance) => `${instance.service} on ${shortName(instance.node)}`))}.`
+        ? `In maintenance: ${formatList(inMaintenance.map((instance) => formatInstance(instance.service, instance.node)))}.`
         : "",
-      catchingUpNames.length ? `Catching up: ${formatList(catchingUpNames)}.` : "",
+      catchingUpNames.length ? `Still catching up on missed writes: ${formatList(catchingUpNames)}.` : "",
       olderReleaseCount
-        ? `${pluralise(olderReleaseCount, "node runs", "nodes run")} a release that can't be asked what it has.`
+        ? `${pluralise(olderReleaseCount, "node runs", "nodes run")} an older release that cannot report replication lag.`
         : "",
     ].filter(Boolean),
   };

@@ -46,7 +46,7 @@ await captureScreenshot("phone.jpg", await mockPageUrl(SCENARIOS.crash), { viewp
 await captureScreenshot("trace.jpg", await mockPageUrl({ nodes: 100, unreachable: ["auth-5"] }, "trace"), {
   async prepare(page) {
     await page.getByRole("button", { name: "Write" }).click();
-    await page.getByRole("heading", { name: /had it/ }).waitFor();
+    await page.getByRole("heading", { name: /received the write/ }).waitFor();
     // The trace is replayed in slow motion.
     await page.waitForTimeout(5_000);
   },
@@ -54,7 +54,7 @@ await captureScreenshot("trace.jpg", await mockPageUrl({ nodes: 100, unreachable
 const { pageUrl: url } = await startDemo();
 await captureScreenshot("demo.jpg", url, {
   async prepare(page) {
-    await page.getByRole("button", { name: "Cut in two" }).click();
+    await page.getByRole("button", { name: "Split the network" }).click();
     await page.getByRole("heading", { name: "3 of 5 nodes are unreachable." }).waitFor();
     await page.waitForTimeout(2_000);
   },

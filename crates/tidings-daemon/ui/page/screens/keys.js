@@ -4,8 +4,8 @@ import { keyPath } from "../api.js";
 import { button, labelledInput, nodeUrl, renderError, renderHeadline, runRequest } from "../components.js";
 import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
-import { formatBytes, formatNumber, pluralise, shortName, truncate } from "../format.js";
-import { entryId, metadataLookup, refreshMetadata } from "../key-metadata.js";
+import { formatBytes, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
+import { entryId, formatExpiry, metadataLookup, refreshMetadata } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
 import { allEntries } from "../store.js";
 import { columnWidths, compareNaturally, searchRows } from "../tables/columns.js";
@@ -74,12 +74,12 @@ export function render(app) {
     renderHeadline([
       query
         ? `${formatNumber(rows.length)} of ${pluralise(entries.length, "key")}`
-        : `${pluralise(entries.length, "key")}${ownerCount ? ` of ${pluralise(ownerCount, "node")}` : ""}`,
+        : `${pluralise(entries.length, "key")}${ownerCount ? ` on ${pluralise(ownerCount, "node")}` : ""}`,
     ]),
     h(
       "div",
       { class: "toolbar" },
-      searchField(app, "Key, owner, value"),
+      searchField(app, "Key, node, value"),
       sortAgainButton(app, "keys", movedCount),
       isNarrowScreen(app) ? null : h("p", { class: "grouping" }, writeButton),
     ),
@@ -87,9 +87,13 @@ export function render(app) {
     uiState.form.statusMessage ? h("p", { role: "status" }, uiState.form.statusMessage) : null,
     shownRows.length
       ? renderKeyTable(app, shownRows, columns, sort, uiState)
-      : h("p", { class: "muted" }, entries.length ? "No key has that." : "Nobody has written anything yet."),
+      : h("p", { class: "muted" }, entries.length ? "No keys match your search." : "No keys have been written yet."),
     rows.length > shownRows.length
-      ? h("p", { class: "muted" }, `and ${formatNumber(rows.length - shownRows.length)} more: search for them`)
+      ? h(
+          "p",
+          { class: "muted" },
+          `${pluralise(rows.length - shownRows.length, "more key is", "more keys are")} not shown. Use the search to narrow the list.`,
+        )
       : null,
     isNarrowScreen(app) ? h("p", { class: "actions" }, writeButton) : null,
   ];
@@ -136,7 +140,7 @@ function renderKeyTable(app, rows, columns, sort, uiState) {
         "td",
         null,
         `version ${textByColumn.version}`,
-        h("span", { class: "secondary-line" }, textByColumn.left || textByColumn.written || "\u00a0"),
+        h("span", { class: "secondary-line" }, formatExpiry(row.metadata, app.now) || textByColumn.written || "\u00a0"),
       ),
     ];
     const mainRow = {
@@ -195,15 +199,23 @@ function renderKeyDetails(app, form, { owner, key, text, isBinary, metadata, siz
       "div",
       { class: "details" },
       valueView,
-      h("p", null, "It can be changed at its own node, ", h("a", { href: nodeUrl(owner) }, shortName(owner)), "."),
+      h(
+        "p",
+        null,
+        "Only the node that wrote a key can change it. To change this key, run ",
+        h("code", null, "tidings set"),
+        " on ",
+        h("a", { href: nodeUrl(owner) }, shortName(owner)),
+        ".",
+      ),
     );
   const deleteButton = renderDestructiveButton(app, `delete ${owner} ${key}`, {
     openLabel: "Delete…",
-    title: `Delete ${truncate(key, 60)}?`,
+    title: `Delete ${quoteName(truncate(key, 60))}?`,
     consequences: [
-      `All nodes delete this key, and its value of ${formatBytes(sizeBytes - key.length)}.`,
-      "It does not come back.",
-      isBinary ? "" : "To change it, edit it.",
+      `The key and its value (${formatBytes(sizeBytes - key.length)}) will be deleted on all nodes.`,
+      "This cannot be undone.",
+      isBinary ? "" : "To change the value, use Edit.",
     ].filter(Boolean),
     confirmLabel: "Delete",
     run: () => app.mutate("DELETE", keyPath(owner, key)),
@@ -239,7 +251,7 @@ function renderKeyForm(app, form) {
         ttl: "",
         isEphemeral: false,
         isOpen: false,
-        statusMessage: `${key} is written, version ${version}.`,
+        statusMessage: `Wrote ${quoteName(key)} as version ${version}.`,
       });
     });
   };
@@ -248,7 +260,7 @@ function renderKeyForm(app, form) {
   };
   return h(
     "form",
-    { class: "fields", "aria-label": `Write a key of ${shortName(app.self)}`, onsubmit: onSubmit },
+    { class: "fields", "aria-label": `Write a key on ${shortName(app.self)}`, onsubmit: onSubmit },
     labelledInput("Key", { ...bindInput("key"), required: true, focus: true }),
     h(
       "label",
@@ -256,12 +268,12 @@ function renderKeyForm(app, form) {
       h("span", null, "Value"),
       h("textarea", { rows: 1, spellcheck: "false", ...bindInput("value") }),
     ),
-    labelledInput("Time to live, as 30s or 1h", { ...bindInput("ttl"), placeholder: "none" }),
+    labelledInput("Time to live, such as 30s or 1h", { ...bindInput("ttl"), placeholder: "none" }),
     h(
       "label",
       { class: "check" },
       h("input", { type: "checkbox", checked: form.isEphemeral, onchange: onEphemeralChange }),
-      `Delete it when ${shortName(app.self, 24)} stops`,
+      `Delete the key when ${shortName(app.self, 24)} stops`,
     ),
     h(
       "p",

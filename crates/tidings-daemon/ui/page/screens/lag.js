@@ -36,6 +36,12 @@ const ADVICE_DELAY_MS = 30_000;
 export const requiredFeeds = () => ["views"];
 
 /**
+ * Returns the label for a group of nodes that did not report their lag.
+ * @param {string} state
+ */
+const groupLabel = (state) => ({ silent: "no reply", older: "older release" })[state] ?? state;
+
+/**
  * Renders column headers that do not sort the table.
  * @param {string[]} titles
  */
@@ -54,8 +60,11 @@ const nodeLink = (name) => h("a", { class: "name", href: nodeUrl(name), title: n
 export function render(app) {
   const { views } = app;
   if (views === null)
-    return [renderHeadline(["This agent can't ask who is behind."]), h("p", null, "Agents of a later release can.")];
-  if (!views) return renderHeadline(["Asking all nodes."]);
+    return [
+      renderHeadline(["This agent cannot measure replication lag."]),
+      h("p", null, "Upgrade the agent to use this screen."),
+    ];
+  if (!views) return renderHeadline(["Querying all nodes…"]);
   const presentNodes = listNodes(app).filter((node) => node.state !== "departed");
   const lagging = laggingNodes(app);
   const unanswered = unansweredNodes(app, presentNodes);
@@ -68,7 +77,7 @@ export function render(app) {
     renderWorstLag(app, lagging),
     lagging.length || unanswered.length
       ? renderLagTable(app, lagging, unanswered, upToDateCount)
-      : h("p", null, "Each has all writes that are older than 2 s."),
+      : h("p", null, "Every node has received all writes that are more than 2 s old."),
     disputed.length
       ? renderLivenessDisagreements(app, disputed)
       : presentNodes.length > 1
@@ -76,11 +85,11 @@ export function render(app) {
         : null,
     lags.length && presentNodes.length >= MIN_MATRIX_NODES
       ? [
-          h("h2", null, "Who lacks writes of whom"),
+          h("h2", null, "Missing writes by node"),
           h(
             "p",
             { class: "muted" },
-            "A row is what one node has, and a column what one wrote. A square lacks writes, and a large one lacks many.",
+            "A square means that the node in that row has not yet received writes from the node in that column. The larger the square, the more writes are missing.",
           ),
           renderLagMatrix(
             app,
@@ -106,13 +115,15 @@ function renderWorstLag(app, lagging) {
   const [[owner, writeCount]] = worstNode.owners;
   const lagText =
     worstNode.owners.length > 1 || lagging.length > 1
-      ? `${shortName(worstNode.name)} is furthest behind on ${shortName(owner)}, by ${pluralise(writeCount, "write")}.`
-      : `All of them are of ${shortName(owner)}.`;
+      ? `${shortName(worstNode.name)} is furthest behind. Its largest gap is ${pluralise(writeCount, "write")} from ${shortName(owner)}.`
+      : `All the missing writes are from ${shortName(owner)}.`;
   return h(
     "p",
     null,
     lagText,
-    app.now - uiState.since > ADVICE_DELAY_MS ? " That lasts: look at its load, and at lost datagrams." : "",
+    app.now - uiState.since > ADVICE_DELAY_MS
+      ? ` The lag is not clearing, so check ${shortName(worstNode.name)} for high load and packet loss.`
+      : "",
   );
 }
 
@@ -134,10 +145,10 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
   /** @type {(state: string, nodes: {name: string}[]) => TableRow} */
   const unansweredGroupRow = (state, nodes) => {
     const names = nodes.map(({ name }) => shortName(name));
-    const description = `${state === "silent" ? "no answer" : state}: ${formatList(names, MAX_LISTED_NAMES)}`;
+    const description = `${groupLabel(state)}: ${formatList(names, MAX_LISTED_NAMES)}`;
     return tableRow(state, [
       [statusIcon(state), pluralise(nodes.length, "node")],
-      isPhone ? state : "not known",
+      isPhone ? groupLabel(state) : "unknown",
       description,
       "",
     ]);
@@ -154,7 +165,7 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
     ...(unansweredWithoutLag.length > MAX_UNANSWERED_ROWS
       ? groupBy(unansweredWithoutLag, (node) => node.state).map(([state, nodes]) => unansweredGroupRow(state, nodes))
       : unansweredWithoutLag.map(({ name, state, reason }) =>
-          tableRow(name, [[statusIcon(state), nodeLink(name)], isPhone ? reason : "not known", reason, ""]),
+          tableRow(name, [[statusIcon(state), nodeLink(name)], isPhone ? reason : "unknown", reason, ""]),
         )),
     ...(upToDateCount
       ? [
@@ -163,14 +174,14 @@ function renderLagTable(app, lagging, unanswered, upToDateCount) {
               statusIcon("live"),
               lagging.length || unansweredWithoutLag.length ? `${formatNumber(upToDateCount)} more` : formatNumber(upToDateCount),
             ],
-            "nothing",
+            "none",
             "",
             "",
           ]),
         ]
       : []),
   ];
-  const titles = ["Node", "Behind", "On the writes of", "Oldest missing write"];
+  const titles = ["Node", "Missing writes", "Written by", "Oldest missing write"];
   return h(
     "div",
     { class: "narrow" },
@@ -205,14 +216,16 @@ function renderLivenessDisagreements(app, disputed) {
   }));
   const [{ name, seenUnreachableBy }] = disputed;
   const observers =
-    seenUnreachableBy.length === 1 ? shortName(seenUnreachableBy[0]) : `the other ${formatNumber(seenUnreachableBy.length)}`;
+    seenUnreachableBy.length === 1
+      ? shortName(seenUnreachableBy[0])
+      : `the ${formatNumber(seenUnreachableBy.length)} nodes that see it as unreachable`;
   return h(
     "div",
     { class: "narrow" },
-    h("h2", null, "Nodes that others disagree about"),
+    h("h2", null, "Nodes whose state the cluster disagrees about"),
     renderTable(app, {
       id: "disputed",
-      label: "Nodes that others disagree about",
+      label: "Nodes whose state the cluster disagrees about",
       headers: unsortableHeaders("Node", "Seen as unreachable by", "Seen as live by"),
       widths: isNarrowScreen(app) ? undefined : [17, 50, 33],
       rows,
@@ -221,7 +234,7 @@ function renderLivenessDisagreements(app, disputed) {
       ? h(
           "p",
           { class: "muted" },
-          `If that lasts, ${shortName(name)} runs, and the network between it and ${observers} is at fault.`,
+          `If the disagreement continues, ${shortName(name)} is running, but the network between ${shortName(name)} and ${observers} is faulty.`,
         )
       : null,
   );

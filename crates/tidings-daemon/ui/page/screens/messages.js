@@ -2,7 +2,7 @@
 
 import { labelledInput, nodeUrl, renderError, renderHeadline, runRequest } from "../components.js";
 import { h } from "../dom.js";
-import { formatAgo, formatList, formatNumber, formatTime, pluralise, shortName } from "../format.js";
+import { formatAgo, formatList, formatNumber, formatTime, pluralise, quoteName, shortName } from "../format.js";
 import { routeUrl } from "../routes.js";
 import { compareNaturally } from "../tables/columns.js";
 import { isNarrowScreen, renderTable } from "../tables/table.js";
@@ -27,8 +27,8 @@ export function render(app) {
   if (uiState.routeTopic !== topic) Object.assign(uiState, { topic, routeTopic: topic });
   const { messages, error } = followTopic(app, topic);
   return [
-    renderHeadline([topic ? `Messages on ${topic}` : "Read a topic, or publish on it."]),
-    topic ? null : h("p", null, "A message goes to all who subscribe to its topic, at any node."),
+    renderHeadline([topic ? `Messages on ${quoteName(topic)}` : "Subscribe or publish to a topic."]),
+    topic ? null : h("p", null, "A message is delivered to every subscriber of its topic, on any node."),
     renderTopicForms(app, uiState),
     renderError(uiState.error ?? error),
     topic ? renderMessageTable(app, messages) : null,
@@ -53,7 +53,7 @@ function renderTopicTable(app, currentTopic) {
           : compareNaturally(a.topic, b.topic),
     );
   if (!topics.length)
-    return app.topics && !currentTopic ? h("p", { class: "muted" }, "Nobody has published anything yet.") : null;
+    return app.topics && !currentTopic ? h("p", { class: "muted" }, "No messages have been published yet.") : null;
   const topicLink = (/** @type {Topic} */ { topic }) => h("a", { class: "name", href: routeUrl("messages", topic) }, topic);
   const lastMessageAge = (/** @type {Topic} */ topic) =>
     lastPublishedAt(topic) ? formatAgo(app.now - Date.parse(lastPublishedAt(topic))) : "earlier";
@@ -77,12 +77,12 @@ function renderTopicTable(app, currentTopic) {
             h("td", null, publisherNames(topic)),
           ],
   }));
-  const headers = (isPhone ? ["Topic", "Last message"] : ["Topic", "Last message", "Kept", "Published by"]).map((text) =>
-    h("th", { key: text, scope: "col", class: text === "Kept" ? "number" : null }, text),
+  const headers = (isPhone ? ["Topic", "Last message"] : ["Topic", "Last message", "Retained", "Published by"]).map((text) =>
+    h("th", { key: text, scope: "col", class: text === "Retained" ? "number" : null }, text),
   );
   return [
     h("h2", null, currentTopic ? "Other topics" : "Topics in use"),
-    renderTable(app, { id: "topics", label: "Topics", headers, widths: isPhone ? [66, 34] : [34, 18, 8, 40], rows }),
+    renderTable(app, { id: "topics", label: "Topics", headers, widths: isPhone ? [66, 34] : [34, 18, 10, 38], rows }),
   ];
 }
 
@@ -136,7 +136,7 @@ function renderTopicForms(app, uiState) {
  * @param {TopicMessage[]} messages
  */
 function renderMessageTable(app, messages) {
-  if (!messages.length) return h("p", { class: "muted" }, "None in the last minute. New ones appear here.");
+  if (!messages.length) return h("p", { class: "muted" }, "No messages in the last minute. New messages will appear here.");
   const isPhone = isNarrowScreen(app);
   const messageTime = (/** @type {TopicMessage} */ { at }) => (at ? formatTime(Date.parse(at), app.now) : "");
   const senderLink = (/** @type {TopicMessage} */ { node }) => h("a", { href: nodeUrl(node), title: node }, shortName(node, 24));
@@ -155,7 +155,7 @@ function renderMessageTable(app, messages) {
   );
   const senderNames = formatList([...new Set(messages.map((message) => shortName(message.node)))]);
   return [
-    h("p", { class: "sr-only", role: "status" }, `${pluralise(messages.length, "message")} of ${senderNames}`),
+    h("p", { class: "sr-only", role: "status" }, `${pluralise(messages.length, "message")} from ${senderNames}`),
     renderTable(app, { id: "letters", label: "Messages", headers, widths: isPhone ? [74, 26] : [12, 18, 70], rows }),
   ];
 }

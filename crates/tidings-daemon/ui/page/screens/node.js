@@ -8,7 +8,7 @@ import { copyButton, definitionList, renderHeadline } from "../components.js";
 import { describeOwnedData, renderDestructiveButton } from "../confirmation.js";
 import { renderNodeDemoControls } from "../demo.js";
 import { h } from "../dom.js";
-import { formatDuration, formatTime, pluralise, shortName } from "../format.js";
+import { formatDuration, formatTime, pluralise, quoteName, shortName } from "../format.js";
 import { memberPageUrl, routeUrl } from "../routes.js";
 import { describeStateAgreement, livenessFactRows } from "../tables/evidence.js";
 import { STATE_LABELS } from "../tables/node-columns.js";
@@ -43,10 +43,12 @@ export function render(app) {
   const lastCrumb = node?.zone ? h("a", { href: routeUrl("nodes", "", { find: node.zone }) }, node.zone) : shortName(name);
   const breadcrumbs = h("p", { class: "breadcrumbs" }, h("a", { href: "#/nodes" }, "Nodes"), " / ", lastCrumb);
   if (!node) {
-    const explanation = app.history?.length ? "It was forgotten, or removed." : `${shortName(app.self)} has never met it.`;
+    const explanation = app.history?.length
+      ? "The cluster has forgotten this node, either automatically or because someone removed it."
+      : `${shortName(app.self)} has never seen a node with this name.`;
     return [
       breadcrumbs,
-      renderHeadline([`There is no node ${name}.`], "name"),
+      renderHeadline([`There is no node named ${quoteName(name)}.`], "name"),
       h("p", null, explanation),
       h("footer", { class: "foot" }, renderNodeHistory(app, name)),
     ];
@@ -82,7 +84,7 @@ export function render(app) {
  * @param {ClusterNode} node
  */
 function nodeHeadline({ name, state, missingWrites, severity }) {
-  if (state === "departed") return `${shortName(name)} left.`;
+  if (state === "departed") return `${shortName(name)} has departed.`;
   if (state === "live" && missingWrites)
     return { text: `${shortName(name)} is ${pluralise(missingWrites, "write")} behind.`, severity };
   return { text: `${shortName(name)} is ${STATE_LABELS[state]}.`, severity };
@@ -96,8 +98,14 @@ function nodeHeadline({ name, state, missingWrites, severity }) {
  */
 function describeState(app, node, nodes) {
   const sinceText =
-    node.since === null ? "" : `Since ${formatTime(node.since, app.now)}, for ${formatDuration(app.now - node.since)}.`;
-  return [sinceText, describeStateAgreement(app, node, nodes), node.name === app.self ? "This page is served by it." : ""]
+    node.since === null
+      ? ""
+      : `In this state since ${formatTime(node.since, app.now)} (${formatDuration(app.now - node.since)}).`;
+  return [
+    sinceText,
+    describeStateAgreement(app, node, nodes),
+    node.name === app.self ? "This node serves the page that you are viewing." : "",
+  ]
     .filter(Boolean)
     .join(" ");
 }
@@ -114,8 +122,8 @@ function renderNodeActions(app, { name, state }) {
   return h(
     "p",
     { class: "actions" },
-    copyButton(app, "Copy its address", member.address, true),
-    pageUrl ? h("a", { class: "button", href: `${pageUrl}${routeUrl("")}` }, "Open its page") : null,
+    copyButton(app, "Copy address", member.address, true),
+    pageUrl ? h("a", { class: "button", href: `${pageUrl}${routeUrl("")}` }, "Open this node's web page") : null,
   );
 }
 
@@ -168,12 +176,12 @@ function renderRemoveButton(app, { name }) {
   const forgottenInMs = app.members.get(name)?.forgotten_in_ms;
   return renderDestructiveButton(app, `remove ${name}`, {
     isLink: true,
-    openLabel: "Gone for good? Remove it…",
+    openLabel: "Remove this node…",
     title: `Remove ${shortName(name)}?`,
     consequences: [
-      ownedData ? `All nodes forget it, with its ${ownedData}.` : "All nodes forget it.",
-      "If it still runs, it joins again.",
-      forgottenInMs === undefined ? "" : `Without this, they forget it in ${formatDuration(forgottenInMs)}.`,
+      ownedData ? `The cluster will forget this node and its ${ownedData}.` : "The cluster will forget this node.",
+      "If the node is still running, it will rejoin.",
+      forgottenInMs === undefined ? "" : `If you do nothing, the node will be forgotten in ${formatDuration(forgottenInMs)}.`,
     ].filter(Boolean),
     confirmLabel: "Remove",
     run: () => app.mutate("DELETE", `v1/members/${encodeURIComponent(name)}`),

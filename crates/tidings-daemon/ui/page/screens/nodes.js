@@ -47,7 +47,9 @@ const shouldPollFailureEvidence = ({ members, self }) =>
  */
 export function render(app) {
   const allRows = nodeRows(app);
-  const { state = "", find: query = "", by: grouping = "zone", sort = "name" } = app.route.params;
+  const { state: stateParam = "", find: query = "", by: grouping = "zone", sort = "name" } = app.route.params;
+  // Older links call the departed state "left".
+  const state = stateParam === "left" ? "departed" : stateParam;
   const timeWindow = currentTimeWindow(app);
   const isLargeTable = groupingMode(allRows.length) !== "flat";
   const hasZones = allRows.some((row) => row.zone);
@@ -72,7 +74,7 @@ export function render(app) {
   );
   const isFiltered = Boolean(state || query);
   const failingNodeRows = allRows.filter((row) => row.state === "unreachable" || row.state === "suspected");
-  const stateCounts = ["unreachable", "suspected", "left"].map(
+  const stateCounts = ["unreachable", "suspected", "departed"].map(
     (label) => /** @type {const} */ ([label, allRows.filter((row) => STATE_LABELS[row.state] === label).length]),
   );
   const listing = { allRows, rows, columns, sort, isFiltered };
@@ -99,11 +101,15 @@ export function render(app) {
             isLargeTable && hasZones ? groupingToggle(app, "by", "zone", "name") : null,
           )
         : null,
-      !app.members.size ? null : rows.length ? renderListing() : h("p", { class: "muted" }, "No node has that."),
+      !app.members.size
+        ? null
+        : rows.length
+          ? renderListing()
+          : h("p", { class: "muted" }, "No nodes match your search or filter."),
     ),
     renderSidebar(
       app,
-      `${formatNumber(allRows.length)} nodes around a circle, with the last writes`,
+      `${formatNumber(allRows.length)} nodes on a circle, with the latest writes as rings`,
       app.demo ? renderDemoControls(app, app.demo) : null,
     ),
   );
@@ -185,7 +191,7 @@ function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
     ? [
         renderTable(app, {
           ...tableProps,
-          headers: [h("th", { scope: "col" }, "Zone"), h("th", { scope: "col" }, "a block is not live")],
+          headers: [h("th", { scope: "col" }, "Zone"), h("th", { scope: "col" }, "Nodes (block: has a problem)")],
           rows: zones.map(zoneRow),
         }),
         zones
@@ -193,7 +199,7 @@ function renderZoneTables(app, { allRows, rows, columns, sort, isFiltered }) {
           .map((zone) =>
             renderTable(app, {
               id: `zone ${zone.name}`,
-              label: `Nodes of ${zone.name}`,
+              label: `Nodes in ${zone.name}`,
               headers: sortableHeaders(app, withNameColumnTitle(visibleColumns, zone.name), sort, "name"),
               rows: memberRows(zone),
             }),

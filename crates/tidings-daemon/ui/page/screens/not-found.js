@@ -5,4 +5,4 @@ import { h } from "../dom.js";
 
 export const requiredFeeds = () => [];
 
-export const render = () => [renderHeadline(["There is no such page."]), h("p", null, h("a", { href: "#/" }, "Overview"))];
+export const render = () => [renderHeadline(["Page not found."]), h("p", null, h("a", { href: "#/" }, "Overview"))];

@@ -19,6 +19,7 @@ import { computeVerdict } from "../verdict.js";
 const MAX_RECENT_CHANGES = 4;
 /** The full list shows at most this many changes. */
 const MAX_LISTED_CHANGES = 200;
+const HOUR_MS = 3_600_000;
 
 /**
  * Returns the names of the API endpoints to poll for this screen. Failed probes and health check results are polled only while a
@@ -123,7 +124,7 @@ function renderRecentChanges(app) {
  */
 function footerText(app) {
   const { uiState, now, state } = app;
-  if (state.snapshot.nodes.size < 2) return "This page changes by itself once another node is there.";
+  if (state.snapshot.nodes.size < 2) return "This page updates automatically when another node joins.";
   const hoveredTime = uiState.timelineChart?.hoveredTime ?? null;
   const nearbyChanges =
     hoveredTime === null
@@ -131,19 +132,25 @@ function footerText(app) {
       : describeChanges(recentChanges(app)).filter((change) => Math.abs(change.at - hoveredTime) <= SAME_EVENT_WINDOW_MS);
   if (nearbyChanges.length)
     return nearbyChanges.slice(0, 4).map((change) => [h("strong", null, formatTime(change.at, now)), ` ${change.text}. `]);
-  return "One circle is one write, the newest outside and thick if it is large. It closes when every node has it. A line of the last hour is whole while all is well.";
+  return "Each ring is one write, and closes when every node has received that write. Newer writes are further out, and larger writes are thicker. In the timeline, coloured blocks mark problems.";
 }
 
 /**
  * Renders the links that switch the timeline between an hour and a day, and that toggle the list of changes.
  * @param {App} app
  */
-function renderTimelineOptions({ timeline, route: { params } }) {
+function renderTimelineOptions({ timeline, now, route: { params } }) {
+  // During the agent's first hour, the chart picks its own period, so the links would have no effect.
+  const canChoosePeriod = timeline && now - Date.parse(timeline.began) > HOUR_MS;
   const optionLink = (/** @type {string} */ text, /** @type {Record<string, string>} */ changedParams) =>
     h("a", { key: text, href: routeUrl("", "", { ...params, ...changedParams }) }, text);
   return h("p", { key: "choices", class: "timeline-options" }, [
-    timeline ? (params.span ? optionLink("The last hour", { span: "" }) : optionLink("The last day", { span: "day" })) : null,
-    params.past ? optionLink("Without the list", { past: "" }) : optionLink("As a list", { past: "list" }),
+    canChoosePeriod
+      ? params.span
+        ? optionLink("Show the last hour", { span: "" })
+        : optionLink("Show the last day", { span: "day" })
+      : null,
+    params.past ? optionLink("Hide the list", { past: "" }) : optionLink("List changes", { past: "list" }),
   ]);
 }
 

@@ -1,17 +1,18 @@
 /** Implements the screen of one service: its instances with their latest checks, and actions for the instances of this agent. */
 
 import { listNodes } from "../cluster.js";
-import { nodeUrl, renderHeadline, statusIcon } from "../components.js";
+import { copyButton, nodeUrl, renderHeadline, statusIcon } from "../components.js";
 import { renderDestructiveButton } from "../confirmation.js";
 import { h } from "../dom.js";
-import { formatNumber, formatTime, shortName } from "../format.js";
-import { routeUrl } from "../routes.js";
+import { formatNumber, formatTime, quoteName, shortName } from "../format.js";
+import { memberPageUrl, routeUrl } from "../routes.js";
 import { columnWidths, sortRows } from "../tables/columns.js";
 import {
   describeCheckSchedule,
   formatCheckOutput,
   instanceColumns,
   instanceRows,
+  maintenanceCommand,
   summariseHealthCheck,
 } from "../tables/instance-columns.js";
 import { serviceHeadline } from "../tables/service-columns.js";
@@ -28,8 +29,6 @@ import { buildTrack, currentTimeWindow, instanceHistory } from "../timeline.js";
 
 /** When the screen opens, at most this many failing instances have their details expanded. */
 const MAX_AUTO_EXPANDED_INSTANCES = 3;
-/** The footer links to the pages of at most this many other agents. */
-const MAX_PAGE_LINKS = 6;
 /** The timeline shows at most this many instances. */
 const MAX_TIMELINE_INSTANCES = 12;
 
@@ -44,7 +43,10 @@ export function render(app) {
   const instances = (app.services ?? []).filter((instance) => instance.service === name);
   const breadcrumbs = h("p", { class: "breadcrumbs" }, h("a", { href: "#/services" }, "Services"), ` / ${name}`);
   if (!instances.length)
-    return [breadcrumbs, renderHeadline([app.services ? `There is no service ${name}.` : "Asking for services."], "name")];
+    return [
+      breadcrumbs,
+      renderHeadline([app.services ? `There is no service named ${quoteName(name)}.` : "Loading services…"], "name"),
+    ];
   const checkByInstance = new Map(
     (app.checks ?? []).map((instance) => [`${instance.service} ${instance.node} ${instance.id}`, instance.check]),
   );
@@ -61,7 +63,8 @@ export function render(app) {
   const tableRows = sortRows(rows, columns, sort).flatMap((row) =>
     instanceTableRows(app, row, {
       columns: visibleColumns,
-      isAutoExpanded: autoExpandedRows.includes(row),
+      // This agent's own instances start expanded, so that their buttons are visible.
+      isAutoExpanded: row.isSelf || autoExpandedRows.includes(row),
       instanceCount: rows.length,
     }),
   );
@@ -70,13 +73,13 @@ export function render(app) {
     renderHeadline([serviceHeadline(name, checkedInstances, nodeStates)], "name"),
     renderTable(app, {
       id: "instances",
-      label: `Instances of ${name}`,
+      label: `Instances of ${quoteName(name)}`,
       headers: sortableHeaders(app, visibleColumns, sort, "health"),
       widths: isNarrowScreen(app) ? undefined : columnWidths(rows, columns),
       rows: tableRows,
     }),
     renderServiceTimeline(app, rows),
-    renderOtherAgentLinks(app, rows),
+    renderRemoteInstanceFooter(app, rows),
   ];
 }
 
@@ -137,8 +140,10 @@ function instanceTableRows(app, row, { columns, isAutoExpanded, instanceCount })
 function renderLastHealthCheck(row, now) {
   const { check } = row;
   if (check?.state !== "answered") {
-    if (check || row.checked === false) return h("p", null, `Its last check is not known: ${summariseHealthCheck(row, now)}.`);
-    return h("p", null, row.reason ? `Not live: ${row.reason}.` : "Nothing is known of its checks.");
+    const reasonText = row.reason ? `This instance is not live: ${row.reason}. ` : "";
+    if (row.checked === false || check?.state === "none") return h("p", null, `${reasonText}This instance has no health check.`);
+    const causeText = check ? `, because ${summariseHealthCheck(row, now)}` : "";
+    return h("p", null, `${reasonText}The result of the last health check is not available${causeText}.`);
   }
   return h(
     "div",
@@ -149,15 +154,14 @@ function renderLastHealthCheck(row, now) {
 }
 
 /**
- * Renders the maintenance and deregister buttons for a local instance, or a link to the node that owns a remote one.
+ * Renders the maintenance and deregister buttons for a local instance, or instructions for an instance on another node.
  * @param {App} app
  * @param {InstanceRow} row
  * @param {number} instanceCount
  */
 function renderInstanceActions(app, row, instanceCount) {
-  const { service, id, node, health } = row;
-  if (!row.isSelf)
-    return h("p", null, "It can be changed at its own node, ", h("a", { href: nodeUrl(node) }, shortName(node)), ".");
+  const { service, id, health } = row;
+  if (!row.isSelf) return renderRemoteInstanceHelp(app, row);
   const path = `v1/services/${encodeURIComponent(service)}/${encodeURIComponent(id)}`;
   const refreshAfter = (/** @type {Promise<unknown>} */ request) =>
     request.finally(() => {
@@ -168,23 +172,73 @@ function renderInstanceActions(app, row, instanceCount) {
   return renderDestructiveButton(app, `deregister ${path}`, {
     openLabel: "Deregister…",
     hint: isInMaintenance
-      ? "It is in maintenance: callers that ask Tidings avoid it."
-      : "In maintenance, callers that ask Tidings avoid it.",
-    title: `Deregister ${service} on ${row.name}?`,
+      ? "This instance is in maintenance, so lookups of live instances skip it."
+      : "Maintenance takes this instance out of service without deregistering it.",
+    title: `Deregister ${quoteName(service)} on ${row.name}?`,
     consequences: [
       instanceCount === 1
-        ? `All nodes forget the only instance of ${service} at once.`
-        : `All nodes forget 1 of ${formatNumber(instanceCount)} instances at once.`,
-      "It comes back if its program registers again.",
-      isInMaintenance ? "In maintenance, nobody is sent to it." : "To take it out for a while, use maintenance.",
+        ? "The service's only instance will be removed immediately."
+        : `1 of ${formatNumber(instanceCount)} instances will be removed immediately.`,
+      "Its program can register it again.",
+      isInMaintenance ? "Lookups already skip this instance." : "For a temporary break, use maintenance.",
     ],
     confirmLabel: "Deregister",
     run: () => refreshAfter(app.mutate("DELETE", path)),
     alternative: {
-      label: isInMaintenance ? "End maintenance" : "Use maintenance",
+      label: isInMaintenance ? "End maintenance" : "Start maintenance",
       run: () => refreshAfter(app.mutate("PUT", `${path}/maintenance`, isInMaintenance ? "off" : "on")),
     },
   });
+}
+
+/**
+ * Renders the ways to change an instance that is registered on another node: a command, and a link to that node's page if a
+ * browser can reach it.
+ * @param {App} app
+ * @param {InstanceRow} row
+ */
+function renderRemoteInstanceHelp(app, row) {
+  const nodeLink = h("a", { href: nodeUrl(row.node) }, shortName(row.node));
+  if (app.demo)
+    return h(
+      "p",
+      null,
+      "In the demo, ",
+      nodeLink,
+      ` has no API. Try maintenance on the instance on ${shortName(app.self)}, or make an instance fail under `,
+      h("a", { href: "#/nodes" }, "Nodes"),
+      ".",
+    );
+  const member = app.members.get(row.node);
+  const pageUrl = memberPageUrl(member);
+  const command = maintenanceCommand(row, member);
+  // Without `ssh` or `--api`, the command would reach whichever agent has the default API address.
+  const needsApiFlag = !command.startsWith("ssh ") && !member?.api;
+  return h(
+    "div",
+    null,
+    h(
+      "p",
+      null,
+      "Only the agent on ",
+      nodeLink,
+      ` can change this instance. To ${row.health === "maintenance" ? "end" : "start"} maintenance, run this command`,
+      needsApiFlag ? [", adding ", h("code", null, "--api"), " with that agent's API address:"] : ":",
+    ),
+    h("pre", { tabindex: 0, role: "group", "aria-label": "Maintenance command" }, command),
+    h(
+      "p",
+      { class: "actions" },
+      copyButton(app, "Copy the command", command),
+      pageUrl
+        ? h(
+            "a",
+            { class: "button", href: `${pageUrl}${routeUrl("services", row.service)}` },
+            `Open the page of ${shortName(row.node, 16)}`,
+          )
+        : null,
+    ),
+  );
 }
 
 /**
@@ -213,31 +267,15 @@ function renderServiceTimeline(app, rows) {
 }
 
 /**
- * Renders links to the pages of the other agents that run instances of the service, because an instance can be changed only on
- * its own agent.
+ * Renders a footer that explains how to change an instance on another node, if the service has such an instance.
  * @param {App} app
  * @param {InstanceRow[]} rows
  */
-function renderOtherAgentLinks(app, rows) {
-  const otherNodes = [
-    ...new Set(rows.filter((row) => !row.isSelf && row.iconState !== "unreachable").map((row) => row.node)),
-  ].sort();
-  if (!otherNodes.length) return null;
-  const agentLink = (/** @type {string} */ name) => {
-    const api = app.members.get(name)?.api;
-    return h(
-      "a",
-      { key: name, href: api ? `${location.protocol}//${api}/${routeUrl("services", app.route.name)}` : nodeUrl(name) },
-      shortName(name),
-    );
-  };
-  const links = otherNodes.slice(0, MAX_PAGE_LINKS).flatMap((name, i) => [i ? ", " : "", agentLink(name)]);
-  const omittedCount = otherNodes.length - MAX_PAGE_LINKS;
+function renderRemoteInstanceFooter(app, rows) {
+  if (app.demo || rows.every((row) => row.isSelf)) return null;
   return h(
     "footer",
     { class: "muted" },
-    "Each agent changes its own instances. For another one, open the page of its node: ",
-    links,
-    omittedCount > 0 ? ` and ${formatNumber(omittedCount)} more` : "",
+    "An agent can change only the instances on its own node. For an instance on another node, select its name in the table to see the command to run.",
   );
 }

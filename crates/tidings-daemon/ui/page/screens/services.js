@@ -30,7 +30,7 @@ export const requiredFeeds = () => [];
  * @param {App} app
  */
 export function render(app) {
-  if (!app.services) return renderHeadline(["Asking for services."]);
+  if (!app.services) return renderHeadline(["Loading services…"]);
   if (!app.services.length) return renderEmptyState();
   const { find: query = "", health = "", sort = "health" } = app.route.params;
   const nodeByName = new Map(listNodes(app).map((node) => [node.name, node]));
@@ -85,7 +85,7 @@ export function render(app) {
           widths: isNarrowScreen(app) ? undefined : columnWidths(allRows, columns),
           rows: tableRows,
         })
-      : h("p", { class: "muted" }, "No service has that."),
+      : h("p", { class: "muted" }, "No services match your search or filter."),
   ];
 }
 
@@ -110,8 +110,12 @@ const CELL_RENDERERS = {
 /** Renders an explanation of services for a cluster that has none yet. */
 function renderEmptyState() {
   return [
-    renderHeadline(["No service yet."]),
-    h("p", null, "A service is a program that others look for. Register one at its node, and all nodes know where it runs:"),
+    renderHeadline(["No services are registered."]),
+    h(
+      "p",
+      null,
+      "Register a service on the node where it runs, and clients can then look up its address on any node. For example:",
+    ),
     h("pre", { class: "command", tabindex: 0 }, "tidings service register web --address :8080"),
   ];
 }

@@ -56,9 +56,9 @@ export function render(app) {
   const { headline, paragraphs } = trace
     ? summariseTrace(trace)
     : {
-        headline: "Write a key, and see when each node has it.",
+        headline: "Write a key, and see when each node receives it.",
         paragraphs: [
-          "A node sends a write on at once, as a rumor. A node that no rumor reaches gets it in a round, when two nodes compare what they have.",
+          "Nodes push a new write to their peers immediately. A node that misses the push receives the write in a later gossip round, when it compares its state with a peer.",
         ],
       };
   return [
@@ -103,8 +103,8 @@ function summariseTrace(trace) {
   const writeSentence = [`${shortName(trace.owner)} wrote `, h("strong", null, truncate(trace.key, 60)), "."];
   if (trace.nodes.length < 2)
     return {
-      headline: "No other node is there.",
-      paragraphs: [writeSentence, "With a second node, you see when it has the write."],
+      headline: "There is no other node to trace the write to.",
+      paragraphs: [writeSentence, "Start a second node to see how long a write takes to reach it."],
     };
   let subject = onTimeNodes.length === 2 ? "Both nodes" : `All ${formatNumber(onTimeNodes.length)} nodes`;
   if (onTimeNodes.length < trace.nodes.length) subject = pluralise(onTimeNodes.length, "node");
@@ -112,20 +112,20 @@ function summariseTrace(trace) {
     ...lateNodes
       .map(
         (node) =>
-          `${shortName(node.name)} had it after ${formatLatency(node.afterMs)}${node.by === "round" ? ", in a round" : ""}.`,
+          `${shortName(node.name)} received the write after ${formatLatency(node.afterMs)}${node.by === "round" ? ", in a gossip round" : ""}.`,
       )
       .slice(0, 4),
-    silentNames.length ? `${formatList(silentNames)} did not answer.` : "",
+    silentNames.length ? `${formatList(silentNames)} did not reply.` : "",
     olderReleaseNames.length
-      ? `${pluralise(olderReleaseNames.length, "node runs", "nodes run")} a release that can't be asked.`
+      ? `${pluralise(olderReleaseNames.length, "node runs", "nodes run")} an older release that cannot report arrival times.`
       : "",
   ];
   return {
-    headline: `${subject} had it after ${formatLatency((onTimeNodes[onTimeNodes.length - 1] ?? lastNode).afterMs)}.`,
+    headline: `${subject} received the write within ${formatLatency((onTimeNodes[onTimeNodes.length - 1] ?? lastNode).afterMs)}.`,
     paragraphs: [
       [...writeSentence, ` ${[...exceptions, describeDeliveryMethods(nodesWithWrite, lateNodes)].filter(Boolean).join(" ")}`],
       expectedFullCoverage
-        ? `Expected are ${formatLatency(expectedFullCoverage.after_ms)} for all, and nearly always ${formatLatency(expectedFullCoverage.least_ms)} to ${formatLatency(expectedFullCoverage.most_ms)}.`
+        ? `A model predicts ${formatLatency(expectedFullCoverage.after_ms)} to reach all nodes, and nearly always ${formatLatency(expectedFullCoverage.least_ms)} to ${formatLatency(expectedFullCoverage.most_ms)}.`
         : null,
     ],
   };
@@ -138,17 +138,17 @@ function summariseTrace(trace) {
  */
 function describeDeliveryMethods(reached, lateNodes) {
   const phrases = /** @type {const} */ ([
-    ["round", "in a round"],
-    ["stream", "by stream"],
+    ["round", "in a gossip round"],
+    ["stream", "over a TCP stream"],
   ]).flatMap(([route, routeText]) => {
     const names = reached.filter((node) => node.by === route && !lateNodes.includes(node)).map((node) => shortName(node.name));
-    return names.length ? [`${formatList(names)} got it ${routeText}`] : [];
+    return names.length ? [`${formatList(names)} received it ${routeText}`] : [];
   });
   const rumorCount = reached.length - 1 - reached.filter((node) => node.by === "round" || node.by === "stream").length;
   if (!rumorCount) return phrases.length ? `${phrases.join(", ")}.` : "";
   return phrases.length
-    ? `${phrases.join(", ")}, the others as a rumor.`
-    : `${lateNodes.length ? "The others" : "All"} got it as a rumor.`;
+    ? `${phrases.join(", ")}, and the other nodes by immediate push.`
+    : `${lateNodes.length ? "The other nodes" : "All nodes"} received it by immediate push.`;
 }
 
 /**
@@ -174,15 +174,15 @@ function renderTraceForm(app, uiState) {
   return h(
     "form",
     { onsubmit: onSubmit },
-    labelledInput(`Key of ${shortName(app.self)}`, { ...bindInput("key"), placeholder: "trace" }),
-    labelledInput("Value", { ...bindInput("value"), placeholder: "unchanged; a new key has the time" }),
+    labelledInput(`Key to write on ${shortName(app.self)}`, { ...bindInput("key"), placeholder: "trace" }),
+    labelledInput("Value", { ...bindInput("value"), placeholder: "default: current value, else the time" }),
     h(
       "p",
       { class: "actions" },
       h(
         "button",
         { class: "main", disabled: !app.connection.isOpen || uiState.isBusy },
-        uiState.isBusy ? "Asking all nodes" : uiState.trace ? "Again" : "Write",
+        uiState.isBusy ? "Querying all nodes…" : uiState.trace ? "Write again" : "Write",
       ),
     ),
     renderError(uiState.error),
@@ -215,7 +215,7 @@ function renderPlots(app, uiState, trace) {
       h(
         "p",
         { class: "muted" },
-        "The further out, the later a node had it. A dot came as a rumor, a square in a round, a triangle by stream.",
+        "The further a node is from the centre, the later it received the write. A dot marks an immediate push, a square a periodic gossip round, and a triangle a TCP stream.",
       ),
     ),
     h(
@@ -225,7 +225,7 @@ function renderPlots(app, uiState, trace) {
       h(
         "p",
         { class: "muted" },
-        `${pluralise(trace.copies, "copy", "copies")} of ${formatBytes(trace.bytes)} in all. The band has 99 of 100 runs. Times are ${shortName(trace.owner)}'s own, ± ${formatLatency(maxErrorMs)}.`,
+        `Nodes received ${pluralise(trace.copies, "copy", "copies")} of the write, ${formatBytes(trace.bytes)} in total. The model expects 99 of 100 traces to fall in the shaded band. Times use ${shortName(trace.owner)}'s clock, ± ${formatLatency(maxErrorMs)}.`,
       ),
     ),
   );

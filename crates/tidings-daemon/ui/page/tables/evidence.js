@@ -35,18 +35,18 @@ export function describeStateAgreement({ views, self }, node, nodes) {
   if (answeredNodes.length < 2) return "";
   // A view does not say whom its sender suspects, so it can neither confirm a suspicion nor show that the node is live.
   if (!disagreeingNodes.length && node.state === "suspected")
-    return `None of the ${formatNumber(answeredNodes.length)} nodes that answered has marked it unreachable yet.`;
+    return `None of the ${formatNumber(answeredNodes.length)} nodes that replied has marked this node as unreachable yet.`;
   const observerKind = node.state === "live" ? "other" : "live";
   if (!disagreeingNodes.length)
     return answeredNodes.length === observers.length
-      ? `All ${formatNumber(answeredNodes.length)} ${observerKind} nodes see it so.`
-      : `All ${formatNumber(answeredNodes.length)} nodes that answered see it so.`;
+      ? `All ${formatNumber(answeredNodes.length)} ${observerKind} nodes see the same state.`
+      : `All ${formatNumber(answeredNodes.length)} nodes that replied see the same state.`;
   const [state] = new Set(disagreeingNodes.map((node) => stateSeenBy(node.name)));
   const label =
     state === "live" && node.state === "unreachable"
       ? "live or suspected"
       : (STATE_LABELS[/** @type {keyof typeof STATE_LABELS} */ (state)] ?? state);
-  return `${formatList(disagreeingNodes.map((node) => shortName(node.name)))} ${disagreeingNodes.length === 1 ? "sees" : "see"} it as ${label}.`;
+  return `${formatList(disagreeingNodes.map((node) => shortName(node.name)))} ${disagreeingNodes.length === 1 ? "sees" : "see"} this node as ${label}.`;
 }
 
 /**
@@ -77,30 +77,29 @@ export function livenessFactRows(app, node, nodes) {
   const isUnreachable = node.state === "unreachable";
   const contactText =
     contactAgeMs === null
-      ? "not known"
+      ? "unknown"
       : isUnreachable
         ? `${formatTime(app.now - contactAgeMs, app.now)}, ${formatDuration(contactAgeMs)} ago`
         : `${formatRoughDuration(contactAgeMs)} ago`;
   const lagByOwner = Object.entries(app.views?.nodes.get(node.name)?.behind ?? {}).sort((a, b) => b[1] - a[1]);
   /** @type {[string, Content][]} */
   const rows = [];
-  if (node.name !== app.self && node.state !== "departed")
-    rows.push(["Last contact", node.state === "live" ? `${contactText}. It answers.` : contactText]);
+  if (node.name !== app.self && node.state !== "departed") rows.push(["Last contact", contactText]);
   if (failedProbes) {
-    const failedProbesByReporter = accusers.map((accuser) => `${shortName(accuser.name)} ${accuser.failed}`);
+    const failedProbesByReporter = accusers.map((accuser) => `${accuser.failed} from ${shortName(accuser.name)}`);
     rows.push([
       "Failed probes",
-      `${formatNumber(failedProbes)} since then: ${formatList(failedProbesByReporter, MAX_LISTED_NODES)}`,
+      `${formatNumber(failedProbes)} since the last contact: ${formatList(failedProbesByReporter, MAX_LISTED_NODES)}`,
     ]);
   } else if (node.state === "live" && node.name !== app.self) {
     rows.push(["Failed probes", "none"]);
   }
   if (isUnreachable) rows.push(...failedTogetherRows(node, nodes));
   if (node.missingWrites) {
-    const writesByOwner = lagByOwner.map(([owner, versions]) => `${shortName(owner)} ${formatNumber(versions)}`);
-    rows.push(["Behind", `${pluralise(node.missingWrites, "write")}: ${formatList(writesByOwner, MAX_LISTED_NODES)}`]);
+    const writesByOwner = lagByOwner.map(([owner, versions]) => `${formatNumber(versions)} from ${shortName(owner)}`);
+    rows.push(["Not yet received", `${pluralise(node.missingWrites, "write")}: ${formatList(writesByOwner, MAX_LISTED_NODES)}`]);
   }
-  if (shortName(node.name) !== node.name) rows.push(["Whole name", node.name]);
+  if (shortName(node.name) !== node.name) rows.push(["Full name", node.name]);
   if (member)
     rows.push([
       "Address",
@@ -129,7 +128,7 @@ function failedTogetherRows(node, nodes) {
       otherNode.since !== null &&
       Math.abs(otherNode.since - since) <= FAILED_TOGETHER_WINDOW_MS,
   );
-  if (!failedTogether.length) return [["Failed with it", "no other node"]];
+  if (!failedTogether.length) return [["Failed at the same time", "no other node"]];
   const failureTimeSpreadMs = Math.max(1_000, ...failedTogether.map((node) => Math.abs((node.since ?? since) - since)));
   const links = failedTogether
     .slice(0, MAX_LISTED_NODES)
@@ -140,7 +139,7 @@ function failedTogetherRows(node, nodes) {
   const omittedCount = failedTogether.length - MAX_LISTED_NODES;
   return [
     [
-      "Failed with it",
+      "Failed at the same time",
       [
         links,
         omittedCount > 0 ? ` and ${formatNumber(omittedCount)} more` : "",

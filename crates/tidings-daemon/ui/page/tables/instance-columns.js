@@ -1,7 +1,7 @@
 /** Defines the rows and columns of the table of a service's instances, and formats the results of their latest health checks. */
 
 import { compareBySeverity } from "../cluster.js";
-import { formatDuration, formatRoughDuration, pluralise, shortName, truncate } from "../format.js";
+import { formatDuration, formatRoughDuration, pluralise, quoteForShell, shortName, truncate } from "../format.js";
 import { compareNaturally } from "./columns.js";
 import { displayHealth, formatTags } from "./service-columns.js";
 import { formatTimestamp } from "./timestamps.js";
@@ -47,12 +47,12 @@ const formatEndpoint = ({ address, port }) => `${address.includes(":") ? `[${add
  */
 export function summariseHealthCheck({ check, reason, checked, health }, now) {
   if (checked === false || check?.state === "none") return "no check";
-  if (check?.state === "silent") return "its node did not answer";
-  if (check?.state === "older") return "its release can't be asked";
+  if (check?.state === "silent") return "the node did not reply";
+  if (check?.state === "older") return "the node runs an older release";
   if (!check?.at) return health === "failing" ? (reason ?? "") : "";
   const firstLine = (check.output ?? "").split("\n", 1)[0];
   // A check that could not run has neither passed nor failed.
-  const notRunText = firstLine ? `could not be checked: ${firstLine}` : "could not be checked";
+  const notRunText = firstLine ? `the check could not run: ${firstLine}` : "the check could not run";
   const outcome =
     check.passed === undefined ? notRunText : check.passed ? firstLine || "passed" : (reason ?? (firstLine || "failed"));
   return `${formatRoughDuration(now - Date.parse(check.at))} ago: ${truncate(outcome, MAX_OUTPUT_CHARS)}`;
@@ -75,7 +75,10 @@ export function formatCheckOutput({ what: target = "", took_ms: tookMs, output =
  * @param {CheckResult} check
  */
 export function describeCheckSchedule({ every_ms: intervalMs, failures }) {
-  return [intervalMs ? `Every ${formatDuration(intervalMs)}.` : "", failures ? `${pluralise(failures, "failure")} in a row.` : ""]
+  return [
+    intervalMs ? `Checked every ${formatDuration(intervalMs)}.` : "",
+    failures ? `${pluralise(failures, "failure")} in a row.` : "",
+  ]
     .filter(Boolean)
     .join(" ");
 }
@@ -104,3 +107,19 @@ export const instanceColumns = (timeContext) => [
   { id: "zone", title: "Zone", text: (row) => row.zone ?? "" },
   { id: "tags", title: "Tags", text: (row) => formatTags(row).join(", ") },
 ];
+
+/**
+ * Returns the shell command that starts or ends maintenance for an instance on another node. The command uses `ssh` if that node
+ * is on another machine, because an agent's API listens on loopback by default.
+ * @param {Pick<Instance, "service" | "id" | "health">} instance
+ * @param {{address: string, api?: string} | undefined} member the instance's node
+ */
+export function maintenanceCommand({ service, id, health }, member) {
+  const apiArgs = member?.api ? ["--api", member.api] : [];
+  const args = [service, health === "maintenance" ? "off" : "on", "--id", id, ...apiArgs];
+  const command = `tidings service maintenance ${args.map(quoteForShell).join(" ")}`;
+  const host = member?.address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
+  if (!host || /^(127\.|::1$)/.test(host)) return command;
+  // The command is quoted a second time, because both the local and the remote shell parse it.
+  return `ssh ${quoteForShell(host)} ${quoteForShell(command)}`;
+}

@@ -33,11 +33,11 @@ function formatWriteTime(row, timeContext) {
  */
 export const keyColumns = (timeContext) => [
   { id: "key", title: "Key", text: (row) => row.key },
-  { id: "owner", title: "Owner", text: (row) => shortName(row.owner), searchText: (row) => row.owner },
+  { id: "owner", title: "Node", text: (row) => shortName(row.owner), searchText: (row) => row.owner },
   {
     id: "value",
     title: "Value",
-    text: (row) => (row.isBinary ? "bytes" : truncate(row.text, 80)),
+    text: (row) => (row.isBinary ? "(binary)" : truncate(row.text, 80)),
     searchText: (row) => row.text,
     widthChars: 44,
   },
@@ -60,7 +60,7 @@ export const keyColumns = (timeContext) => [
   },
   {
     id: "left",
-    title: "Time left",
+    title: "Expires",
     text: (row) => formatTimeLeft(row.metadata, timeContext.now),
     sortValue: (row) => row.metadata?.expiresAt,
     searchText: () => "",

@@ -82,10 +82,10 @@ export function unansweredNodes({ views, self, members, now }, nodes) {
         {
           name,
           state: "older",
-          reason: release ? `runs release ${release}, which can't be asked` : "runs a release that can't be asked",
+          reason: release ? `runs release ${release}, which cannot report its lag` : "runs a release that cannot report its lag",
         },
       ];
-    return [{ name, state: "silent", reason: "did not answer" }];
+    return [{ name, state: "silent", reason: "did not reply" }];
   });
 }
 
@@ -127,16 +127,16 @@ export function disputedNodes({ views, self }, nodes) {
  * @returns {(string | {text: string, severity: "warn"})[]}
  */
 export function lagHeadline(lagging, unanswered, upToDateCount) {
-  const unansweredSuffix = unanswered.length ? `, ${formatNumber(unanswered.length)} could not be asked.` : ".";
+  const unansweredSuffix = unanswered.length ? `, ${formatNumber(unanswered.length)} could not be queried.` : ".";
   if (!lagging.length && !unanswered.length)
     return [
       upToDateCount === 1
-        ? "One node, and no other yet."
+        ? "This cluster has only one node."
         : upToDateCount === 2
-          ? "Both nodes agree."
-          : `All ${formatNumber(upToDateCount)} nodes agree.`,
+          ? "Both nodes are in sync."
+          : `All ${formatNumber(upToDateCount)} nodes are in sync.`,
     ];
-  const agreementText = `${pluralise(upToDateCount, "node agrees", "nodes agree")}${unansweredSuffix}`;
+  const agreementText = `${pluralise(upToDateCount, "node is in sync", "nodes are in sync")}${unansweredSuffix}`;
   if (!lagging.length) return [agreementText];
   const [worstNode] = lagging;
   const text =
@@ -155,9 +155,9 @@ export function lagHeadline(lagging, unanswered, upToDateCount) {
  */
 export function describeLivenessAgreement(answeredCount, unansweredCount) {
   if (!unansweredCount)
-    return `${answeredCount === 2 ? "Both" : `All ${formatNumber(answeredCount)}`} nodes agree on who is live.`;
-  if (answeredCount < 2) return "No other node answered, so there is no view to compare with this agent's.";
-  return `The ${formatNumber(answeredCount)} nodes that answered agree on who is live.`;
+    return `${answeredCount === 2 ? "Both" : `All ${formatNumber(answeredCount)}`} nodes agree on which nodes are live.`;
+  if (answeredCount < 2) return "No other node replied, so this agent cannot compare its member list with theirs.";
+  return `The ${formatNumber(answeredCount)} nodes that replied agree on which nodes are live.`;
 }
 
 /**
@@ -165,7 +165,7 @@ export function describeLivenessAgreement(answeredCount, unansweredCount) {
  * @param {LaggingNode} node
  */
 export function formatOldestMissingWriteAge({ oldest }) {
-  if (oldest === null) return "not known";
+  if (oldest === null) return "unknown";
   return `${oldest.isLowerBound ? "more than " : ""}${formatRoughDuration(Math.max(oldest.ms, PROPAGATION_GRACE_MS))} ago`;
 }
 
@@ -176,6 +176,6 @@ export function formatOldestMissingWriteAge({ oldest }) {
  */
 export const formatLagByOwner = ({ owners }, maxNames = 4) =>
   formatList(
-    owners.map(([owner, writeCount]) => `${shortName(owner)} ${formatNumber(writeCount)}`),
+    owners.map(([owner, writeCount]) => `${shortName(owner)} (${formatNumber(writeCount)})`),
     maxNames,
   );

@@ -76,7 +76,7 @@ export function renderLagMatrix(app, nodeNames, lags) {
     return h(
       "rect",
       { key, x: x - size / 2, y: y - size / 2, width: size, height: size },
-      h("title", null, `${shortName(node)} lacks ${pluralise(versions, "write")} of ${shortName(owner)}`),
+      h("title", null, `${shortName(node)} has not yet received ${pluralise(versions, "write")} from ${shortName(owner)}`),
     );
   });
   const gridPattern = h(
@@ -93,7 +93,7 @@ export function renderLagMatrix(app, nodeNames, lags) {
       height: topMargin + matrixSize,
       viewBox: `${-leftMargin} ${-topMargin} ${leftMargin + matrixSize + (isPhone ? 0 : 60)} ${topMargin + matrixSize}`,
       role: "img",
-      "aria-label": `${pluralise(lags.length, "pair")} of ${formatNumber(nodeNames.length ** 2)} differ`,
+      "aria-label": `Writes are missing in ${formatNumber(lags.length)} of ${formatNumber(nodeNames.length ** 2)} pairs of nodes`,
     },
     h("defs", null, gridPattern),
     h("rect", { fill: "url(#dots)", width: matrixSize, height: matrixSize }),

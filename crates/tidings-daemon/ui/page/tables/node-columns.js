@@ -21,7 +21,7 @@ import { formatList, formatNumber, formatRoughDuration, formatTime, pluralise, s
  */
 
 /** Maps each node state to the word used for it on the page and in URLs. */
-export const STATE_LABELS = { live: "live", suspected: "suspected", unreachable: "unreachable", departed: "left" };
+export const STATE_LABELS = { live: "live", suspected: "suspected", unreachable: "unreachable", departed: "departed" };
 
 /**
  * Returns one row per node, sorted by name.
@@ -121,7 +121,7 @@ export function nodesHeadline(nodes) {
     ? [unreachableNodes, "unreachable", "alarm"]
     : [suspectedNodes, "suspected", "warn"];
   if (!affectedNodes.length) {
-    if (presentNodes.length === 1) return ["One node, and no other yet."];
+    if (presentNodes.length === 1) return ["This cluster has only one node."];
     return [presentNodes.length === 2 ? "Both nodes are live." : `All ${formatNumber(presentNodes.length)} nodes are live.`];
   }
   const text =
@@ -146,7 +146,7 @@ function describeFailureScope(presentNodes, affectedNodes, suspectedNodes) {
   const zoneSize = presentNodes.filter((node) => node.zone === zone).length;
   if (zone && affectedNodes.length > 1 && zoneSize < presentNodes.length) {
     if (affectedInZone.length === affectedNodes.length)
-      return [affectedInZone.length === zoneSize ? `They are all of ${zone}.` : `They are all in ${zone}.`];
+      return [affectedInZone.length === zoneSize ? `That is every node in ${zone}.` : `They are all in ${zone}.`];
     if (affectedInZone.length * 2 > affectedNodes.length)
       return [`${formatNumber(affectedInZone.length)} of them are in ${zone}.`];
   }
@@ -160,7 +160,7 @@ function describeFailureScope(presentNodes, affectedNodes, suspectedNodes) {
   return otherCount
     ? [
         otherCount === 1
-          ? "The other one is live."
+          ? "The other node is live."
           : `The other ${formatNumber(otherCount)} ${affectedNodes.length === 1 ? "nodes " : ""}are live.`,
       ]
     : [];
@@ -178,5 +178,5 @@ export function describeFailedProbes(contactAgeMs, evidence) {
   const failedProbes = accusers.reduce((sum, { failed }) => sum + failed, 0);
   const verb = accusers.length === 1 ? "has" : "have";
   const timesText = failedProbes === 1 ? "once" : `${formatNumber(failedProbes)} times`;
-  return `${contactText} Since then, ${formatList(accusers.map((accuser) => shortName(accuser.name)))} ${verb} tried it ${timesText} without an answer.`.trim();
+  return `${contactText} Since then, ${formatList(accusers.map((accuser) => shortName(accuser.name)))} ${verb} probed the node ${timesText} without a reply.`.trim();
 }

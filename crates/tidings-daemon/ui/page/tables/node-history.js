@@ -42,17 +42,21 @@ export function nodeTransitions({ history, state }, name) {
 }
 
 /**
- * Returns the reasons for a node's state change, such as failed probes, in the same words as the `tidings why` command.
+ * Returns the reasons for a node's state change, such as failed probes.
  * @param {string} name
  * @param {Pick<HistoryEntry, "cause" | "quiet_ms" | "accusers" | "heard_through">} change
  */
 export function transitionReasons(name, { cause, quiet_ms, accusers = [], heard_through: heardThrough }) {
   const reasons = [
     accusers.length
-      ? `failed probes: ${formatList(accusers.map((accuser) => `${accuser.failed} of ${shortName(accuser.name)}`))}`
+      ? `failed probes: ${formatList(accusers.map((accuser) => `${accuser.failed} from ${shortName(accuser.name)}`))}`
       : null,
-    quiet_ms === undefined ? null : `last contact ${formatDuration(quiet_ms)} before`,
-    heardThrough === undefined ? null : heardThrough === name ? "it answered" : `${shortName(heardThrough)} had contact with it`,
+    quiet_ms === undefined ? null : `last contact ${formatDuration(quiet_ms)} earlier`,
+    heardThrough === undefined
+      ? null
+      : heardThrough === name
+        ? "the node replied"
+        : `${shortName(heardThrough)} reported contact with the node`,
   ].filter((reason) => reason !== null);
   return reasons.length ? reasons : cause ? [cause === "unanswered attempts" ? "failed probes" : cause] : [];
 }
@@ -103,7 +107,7 @@ export function renderNodeHistory(app, name) {
   return h(
     "details",
     { class: "node-history" },
-    h("summary", null, h("strong", null, "Earlier"), "  ", summaryLine),
+    h("summary", null, h("strong", null, "History"), "  ", summaryLine),
     h("ul", null, transitions.map(renderItem)),
   );
 }

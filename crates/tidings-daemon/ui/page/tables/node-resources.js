@@ -7,7 +7,7 @@ import { groupByService } from "../cluster.js";
 import { serviceUrl, severityBadge, statusIcon } from "../components.js";
 import { h } from "../dom.js";
 import { formatDuration, formatNumber, pluralise, shortName, truncate } from "../format.js";
-import { formatTimeLeft, metadataLookup, refreshMetadata, writtenAt } from "../key-metadata.js";
+import { formatExpiry, metadataLookup, refreshMetadata, writtenAt } from "../key-metadata.js";
 import { routeUrl } from "../routes.js";
 import { compareNaturally } from "./columns.js";
 import { HEALTH_LABELS, displayHealth } from "./service-columns.js";
@@ -59,11 +59,11 @@ export function renderNodeServices(app, node) {
   const headers = [
     headerCell("Service"),
     headerCell("Health"),
-    ...(isNarrowScreen(app) ? [] : [headerCell(isNodeDown ? "Before it failed" : "Since")]),
+    ...(isNarrowScreen(app) ? [] : [headerCell(isNodeDown ? "Last known health" : "Since")]),
     headerCell("All instances"),
   ];
   return [
-    renderTable(app, { id: "own-services", label: `Services of ${node.name}`, headers, rows }),
+    renderTable(app, { id: "own-services", label: `Services on ${node.name}`, headers, rows }),
     instances.length > MAX_ROWS
       ? h(
           "p",
@@ -96,7 +96,7 @@ export function renderNodeKeys(app, node) {
         null,
         h("a", { class: "name", href: routeUrl("keys", "", { find: `${node.name} ${entry.key}` }) }, truncate(entry.key, 40)),
       ),
-      h("td", null, entry.isBinary ? "bytes" : truncate(entry.text, 40)),
+      h("td", null, entry.isBinary ? "(binary)" : truncate(entry.text, 40)),
       isNarrowScreen(app) ? null : h("td", { class: "number" }, formatNumber(entry.version)),
       h(
         "td",
@@ -105,7 +105,7 @@ export function renderNodeKeys(app, node) {
           lookUpMetadata(entry) || entry.writtenAt
             ? formatTimestamp(writtenAt(entry, lookUpMetadata(entry)), referenceTimes)
             : "",
-          formatTimeLeft(lookUpMetadata(entry), app.now),
+          formatExpiry(lookUpMetadata(entry), app.now),
         ]
           .filter(Boolean)
           .join(", "),
@@ -128,9 +128,13 @@ export function renderNodeKeys(app, node) {
         )
       : null,
     !entries.length
-      ? h("p", { class: "muted" }, `${shortName(node.name)} has written no key.`)
+      ? h("p", { class: "muted" }, `${shortName(node.name)} has no keys.`)
       : forgottenInMs === undefined
         ? null
-        : h("p", { class: "muted" }, `The others keep its keys for ${formatDuration(forgottenInMs)}, and then forget it.`),
+        : h(
+            "p",
+            { class: "muted" },
+            `In ${formatDuration(forgottenInMs)}, the cluster will forget ${shortName(node.name)} and delete its keys.`,
+          ),
   ];
 }

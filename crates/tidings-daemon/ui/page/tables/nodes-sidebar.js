@@ -71,8 +71,8 @@ export function renderSidebar(app, label, controls) {
     renderExchanges(app, orderedNodes, radius, uiStateFor(app).hoveredNode),
   ];
   const legend = app.demo
-    ? "Lines are the exchanges of the last rounds."
-    : `Lines are the exchanges of ${shortName(app.self)} in the last 30\u00a0s.`;
+    ? "Each line is a recent gossip exchange between two nodes."
+    : `Each line is a gossip exchange of ${shortName(app.self)} in the last 30\u00a0s.`;
   return h(
     "aside",
     { "aria-label": "Circle" },
@@ -86,7 +86,7 @@ export function renderSidebar(app, label, controls) {
       "p",
       { class: "muted" },
       isShowingExchanges
-        ? `${legend} A broken one got no answer.${app.state.snapshot.nodes.size > LARGE_CLUSTER_NODES ? " Thick ones lead to the nodes that it writes to first." : ""} `
+        ? `${legend} A dashed line is an exchange that got no reply.${app.state.snapshot.nodes.size > LARGE_CLUSTER_NODES ? " Thick lines lead to the peers to which this agent pushes new writes first." : ""} `
         : "",
       h("button", { type: "button", class: "plain", onclick: toggle }, isShowingExchanges ? "Show writes" : "Show exchanges"),
     ),

@@ -1,7 +1,7 @@
 /** Defines the rows, columns, filters and headlines of the service screens. */
 
 import { groupByService } from "../cluster.js";
-import { formatList, formatNumber, pluralise, shortName, truncate } from "../format.js";
+import { formatList, formatNumber, pluralise, quoteName, shortName, truncate } from "../format.js";
 import { compareNaturally } from "./columns.js";
 import { formatTimestamp } from "./timestamps.js";
 
@@ -28,8 +28,8 @@ export function displayHealth(instance, nodeStates) {
   const nodeState = nodeStates.get(instance.node) ?? "live";
   if (nodeState === "unreachable") return { state: "unreachable", label: "node unreachable", severity: "alarm" };
   if (nodeState === "suspected") return { state: "suspected", label: "node suspected", severity: "warn" };
-  if (nodeState === "departed") return { state: "departed", label: "node left", severity: "" };
-  if (instance.doubtful) return { state: "unknown", label: "doubtful", severity: "warn" };
+  if (nodeState === "departed") return { state: "departed", label: "node departed", severity: "" };
+  if (instance.doubtful) return { state: "unknown", label: "doubtful (health uncertain)", severity: "warn" };
   const state = instance.health === "passing" && instance.checked === false ? "unchecked" : instance.health;
   return { state, label: HEALTH_LABELS[state], severity: state === "failing" ? "warn" : "" };
 }
@@ -83,13 +83,13 @@ export function describeProblems(instances, nodeStates) {
   const reasons = distinctSorted(failingInstances.map((instance) => instance.reason ?? ""));
   const failingPhrases = failingInstances.length
     ? [
-        `${formatNumber(failingInstances.length)} ${failingInstances.length === 1 ? "fails" : "fail"}${reasons.length ? `: ${truncate(formatList(reasons, 2), MAX_REASON_CHARS)}` : ""}`,
+        `${formatNumber(failingInstances.length)} failing${reasons.length ? `: ${truncate(formatList(reasons, 2), MAX_REASON_CHARS)}` : ""}`,
       ]
     : [];
   const unknownHealthInstances = instancesInState("unknown");
   const unknownHealthPhrases = unknownHealthInstances.length
     ? [
-        `${formatNumber(unknownHealthInstances.length)} doubtful: ${truncate(unknownHealthInstances[0].reason ?? "", MAX_REASON_CHARS)}`,
+        `${formatNumber(unknownHealthInstances.length)} doubtful (health uncertain): ${truncate(unknownHealthInstances[0].reason ?? "", MAX_REASON_CHARS)}`,
       ]
     : [];
   const maintenancePhrases = inMaintenance.length ? [`${formatNumber(inMaintenance.length)} in maintenance`] : [];
@@ -101,7 +101,7 @@ export function describeProblems(instances, nodeStates) {
     ...nodePhrases("suspected", "suspected"),
     ...failingPhrases,
     ...unknownHealthPhrases,
-    ...nodePhrases("departed", "left"),
+    ...nodePhrases("departed", "departed"),
     ...maintenancePhrases,
     ...uncheckedPhrases,
   ].join(", ");
@@ -140,7 +140,7 @@ export function abbreviateCommonPrefix(names) {
 export const serviceColumns = (timeContext) => [
   { id: "service", title: "Service", text: (row) => `     ${row.name}`, sortValue: (row) => row.name },
   { id: "health", title: "Live", text: formatLiveCount, sortValue: (row) => ["alarm", "warn", ""].indexOf(row.severity) },
-  { id: "why", title: "Why", text: (row) => row.problems },
+  { id: "why", title: "Problems", text: (row) => row.problems },
   { id: "zones", title: "Zones", text: (row) => abbreviateCommonPrefix(row.zones), searchText: (row) => row.zones.join(" ") },
   {
     id: "tags",
@@ -164,7 +164,7 @@ export const SERVICE_FILTERS = [
   ["partly", "Not all live", (row) => row.liveCount < row.instances.length],
   ["failing", "Failing", (row) => row.instances.some((instance) => instance.health === "failing")],
   ["maintenance", "Maintenance", (row) => row.instances.some((instance) => instance.health === "maintenance")],
-  ["unchecked", "Unchecked", (row) => row.instances.some((instance) => instance.checked === false)],
+  ["unchecked", "No check", (row) => row.instances.some((instance) => instance.checked === false)],
 ];
 
 /**
@@ -185,20 +185,20 @@ export function servicesHeadline(rows) {
   if (downServices.length) {
     const text =
       downServices.length === 1
-        ? `${downServices[0].name} has no live instance.`
+        ? `Service ${quoteName(downServices[0].name)} has no live instance.`
         : `${formatNumber(downServices.length)} services have no live instance.`;
     const degradedText =
       degradedServices.length === 1
-        ? `${degradedServices[0].name} has lost some.`
-        : `${formatNumber(degradedServices.length)} other services have lost some.`;
+        ? `Service ${quoteName(degradedServices[0].name)} is only partly live.`
+        : `${formatNumber(degradedServices.length)} other services are only partly live.`;
     return [{ text, severity: "alarm" }, ...(degradedServices.length ? [degradedText] : [])];
   }
   if (degradedServices.length) {
     const [{ name, liveCount, instances: serviceInstances }] = degradedServices;
     const text =
       degradedServices.length === 1
-        ? `${formatNumber(liveCount)} of ${formatNumber(serviceInstances.length)} instances of ${name} ${liveCount === 1 ? "is" : "are"} live.`
-        : `${formatNumber(degradedServices.length)} of ${pluralise(rows.length, "service")} have lost instances.`;
+        ? `${formatNumber(liveCount)} of ${formatNumber(serviceInstances.length)} instances of ${quoteName(name)} ${liveCount === 1 ? "is" : "are"} live.`
+        : `${formatNumber(degradedServices.length)} of ${pluralise(rows.length, "service")} are only partly live.`;
     return [{ text, severity: "warn" }];
   }
   const liveCount = instances.filter((instance) => instance.live).length;
@@ -207,7 +207,11 @@ export function servicesHeadline(rows) {
       `${formatNumber(liveCount)} of ${pluralise(instances.length, "instance")} ${liveCount === 1 ? "is" : "are"} live.`,
       `${formatNumber(instances.length - liveCount)} ${instances.length - liveCount === 1 ? "is" : "are"} in maintenance.`,
     ];
-  return [instances.length === 1 ? `${rows[0].name} is live.` : `${formatBothOrAll(instances.length)} instances are live.`];
+  return [
+    instances.length === 1
+      ? `Service ${quoteName(rows[0].name)} is live.`
+      : `${formatBothOrAll(instances.length)} instances are live.`,
+  ];
 }
 
 /**
@@ -223,28 +227,28 @@ export function serviceHeadline(name, instances, nodeStates) {
   const liveCount = instances.filter((instance) => instance.live).length;
   const hasProblem = instances.some((instance) => !instance.live && instance.health !== "maintenance");
   const severity = !hasProblem ? "" : liveCount ? "warn" : "alarm";
-  if (severity === "alarm") return { text: `${name} has no live instance.`, severity };
+  if (severity === "alarm") return { text: `Service ${quoteName(name)} has no live instance.`, severity };
   const failingCount = countInState("failing");
   if (failingCount && failingCount === instances.length - liveCount)
     return {
-      text: `${formatNumber(failingCount)} of ${formatNumber(instances.length)} instances of ${name} ${failingCount === 1 ? "fails" : "fail"}.`,
+      text: `${formatNumber(failingCount)} of ${formatNumber(instances.length)} instances of ${quoteName(name)} ${failingCount === 1 ? "is" : "are"} failing.`,
       severity,
     };
   if (severity)
     return {
-      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${name} ${liveCount === 1 ? "is" : "are"} live.`,
+      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${quoteName(name)} ${liveCount === 1 ? "is" : "are"} live.`,
       severity,
     };
   if (countInState("unchecked") === instances.length)
-    return { text: `${name} has ${pluralise(instances.length, "instance")}, and no check.`, severity };
+    return { text: `Service ${quoteName(name)} has ${pluralise(instances.length, "instance")} and no health check.`, severity };
   if (liveCount < instances.length)
     return {
-      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${name} ${liveCount === 1 ? "is" : "are"} live, the rest in maintenance.`,
+      text: `${formatNumber(liveCount)} of ${formatNumber(instances.length)} instances of ${quoteName(name)} ${liveCount === 1 ? "is" : "are"} live. The rest are in maintenance.`,
       severity,
     };
-  if (instances.length === 1) return { text: `${name} is live at ${shortName(instances[0].node)}.`, severity };
+  if (instances.length === 1) return { text: `Service ${quoteName(name)} is live on ${shortName(instances[0].node)}.`, severity };
   return {
-    text: `${formatBothOrAll(instances.length)} instances of ${name} ${countInState("unchecked") ? "are live" : "pass"}.`,
+    text: `${formatBothOrAll(instances.length)} instances of ${quoteName(name)} ${countInState("unchecked") ? "are live" : "are passing"}.`,
     severity,
   };
 }

@@ -99,7 +99,7 @@ export function sortAgainButton(app, tableId, movedCount) {
         app.redraw();
       },
     },
-    `${movedCount} changed`,
+    `Sort again (${movedCount} moved)`,
   );
 }
 

@@ -1,7 +1,7 @@
-/** Defines the "Last hour" table column, which shows a miniature timeline of each row's problems. */
+/** Defines the table column that shows a miniature timeline of each row's problems. */
 
 import { renderTrack } from "../timeline-chart.js";
-import { summariseInstances } from "../timeline.js";
+import { describeTimeWindow, summariseInstances } from "../timeline.js";
 
 /** @import { TimeWindow, Track } from "../timeline.js" */
 
@@ -9,7 +9,8 @@ const WIDTH_CHARS = 13;
 const WIDTH_PX = 112;
 
 /**
- * Returns the "Last hour" table column. Sorting by this column orders the rows by the total duration of their problems.
+ * Returns the timeline column, titled with the period that it shows. Sorting by this column orders
+ * the rows by the total duration of their problems.
  * @template T
  * @param {TimeWindow} timeWindow
  * @param {(row: T) => Track} getTrack
@@ -20,7 +21,7 @@ export function timelineColumn(timeWindow, getTrack) {
     getTrack(row).blocks.reduce((sum, { from, to, severity }) => sum + (severity === "maintenance" ? 0 : to - from), 0);
   return {
     id: "hour",
-    title: "Last hour",
+    title: `Last ${describeTimeWindow(timeWindow).replace("minutes", "min")}`,
     text: () => "",
     sortValue: (row) => -problemDuration(row),
     render: (row) => renderTrack(timeWindow, getTrack(row), WIDTH_PX),

@@ -69,7 +69,7 @@ export function groupingToggle(app, param, defaultValue, alternative) {
       {
         type: "button",
         class: "plain",
-        title: `Show them by ${nextValue}`,
+        title: `Arrange the rows by ${nextValue}`,
         onclick: () => app.setRouteParams({ [param]: nextValue === defaultValue ? "" : nextValue }),
       },
       current,

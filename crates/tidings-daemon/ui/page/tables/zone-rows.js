@@ -27,7 +27,7 @@ const NODE_DRAWING_COLUMN_SPAN = 6;
 export const collapsedHeaders = [
   ["Zone", 1],
   ["State", 1],
-  ["Nodes, by name: a line is live, a block is not", NODE_DRAWING_COLUMN_SPAN],
+  ["Nodes in name order (line: healthy, block: has a problem)", NODE_DRAWING_COLUMN_SPAN],
 ].map(([title, colspan]) => h("th", { scope: "col", colspan }, title));
 
 /**

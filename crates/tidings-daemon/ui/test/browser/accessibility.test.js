@@ -47,34 +47,34 @@ const SCREEN_CASES = [
   ["nodes in zones", "nodes", SCENARIOS.zone, /^20 of 60 nodes/],
   ["a thousand nodes", "nodes", SCENARIOS.thousand, /^25 of 999 nodes/],
   ["a live node", "nodes/api-2", SCENARIOS.well, "api-2 is live."],
-  ["a lost node, with the question", "nodes/api-6", SCENARIOS.crash, "api-6 is unreachable.", clickButton(/^Gone for good/)],
-  ["no such node", "nodes/none", SCENARIOS.well, "There is no node none."],
+  ["a lost node, with the question", "nodes/api-6", SCENARIOS.crash, "api-6 is unreachable.", clickButton(/^Remove this node/)],
+  ["no such node", "nodes/none", SCENARIOS.well, "There is no node named “none”."],
   [
     "services",
     "services",
     { ...SCENARIOS.zone, unchecked: ["vault"], maintenance: ["auth api-1"] },
-    /^search has no live instance/,
+    /^Service “search” has no live instance/,
   ],
   [
     "a service, with the question",
     "services/pay",
     withLocalNode(SCENARIOS.service, "api-6"),
-    /^1 of 3 instances of pay fails/,
+    /^1 of 3 instances of “pay” is failing/,
     clickButton("Deregister…"),
   ],
   [
     "keys, with the form",
     "keys",
     SCENARIOS.well,
-    /keys of \d+ nodes$/,
+    /keys on \d+ nodes$/,
     async (page) => {
       await clickButton("Write a key")(page);
       await page.locator("table .expand-toggle").first().click();
     },
   ],
   ["lag", "lag", { nodes: 60, behind: { "api-2": { "web-1": 300 } } }, /^api-2 is 300 writes behind/],
-  ["a trace", "trace", { nodes: 100, unreachable: ["auth-5"] }, /^98 nodes had it/],
-  ["messages", "messages/releases", SCENARIOS.well, "Messages on releases"],
+  ["a trace", "trace", { nodes: 100, unreachable: ["auth-5"] }, /^98 nodes received the write/],
+  ["messages", "messages/releases", SCENARIOS.well, "Messages on “releases”"],
 ];
 
 for (const [name, screen, scenario, headline, interact] of SCREEN_CASES) {

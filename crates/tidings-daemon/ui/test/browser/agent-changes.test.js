@@ -44,7 +44,7 @@ test("a node is shown as unreachable after a crash and live after a restart, and
   await Promise.all([waitForHeadline(page, /^All 4 nodes/), waitForHeadline(nodePage, /^api-4 is live/)]);
   await fourthAgent.kill();
   await Promise.all([
-    waitForHeadline(page, "api-4 is unreachable. The other 3 agree."),
+    waitForHeadline(page, "api-4 is unreachable. The other 3 are in sync."),
     waitForHeadline(nodePage, /^api-4 is unreachable/),
   ]);
   await page
@@ -57,8 +57,8 @@ test("a node is shown as unreachable after a crash and live after a restart, and
   await restarted.kill();
   await waitForHeadline(page, /api-4 is unreachable/);
   await page.getByRole("link", { name: "Open api-4" }).click();
-  await page.getByRole("button", { name: /^Gone for good/ }).click();
-  await waitForText(page, /^All nodes forget it\./);
+  await page.getByRole("button", { name: /^Remove this node/ }).click();
+  await waitForText(page, /^The cluster will forget this node\./);
   await page.getByRole("button", { name: "Remove", exact: true }).click();
   await page.getByRole("link", { name: "Overview" }).click();
   await waitForHeadline(page, /^All 3 nodes/);
@@ -75,7 +75,7 @@ test("a double click on the remove button only opens the confirmation", async ()
   await fourthAgent.kill();
   for (const page of pages) {
     await waitForHeadline(page, /^api-4 is unreachable/);
-    const button = page.getByRole("button", { name: /^Gone for good/ });
+    const button = page.getByRole("button", { name: /^Remove this node/ });
     const box = (await button.boundingBox()) ?? assert.fail();
     for (const [x, y] of [
       [3, box.height / 2],
@@ -83,9 +83,9 @@ test("a double click on the remove button only opens the confirmation", async ()
       [box.width / 2, box.height - 7],
     ]) {
       await button.dblclick({ position: { x, y } });
-      await waitForText(page, /^All nodes forget it, with its 1 key and 1 service\./);
-      await page.getByRole("button", { name: "Keep it" }).click();
-      await page.getByText("All nodes forget").waitFor({ state: "detached" });
+      await waitForText(page, /^The cluster will forget this node and its 1 key and 1 service\./);
+      await page.getByRole("button", { name: "Cancel" }).click();
+      await page.getByText("The cluster will forget this node").waitFor({ state: "detached" });
     }
   }
   const members = /** @type {any[]} */ (await (await fetch(`http://${agents[0].api}/v1/members`)).json());
@@ -99,11 +99,11 @@ test("the headline reports a silent seed, and a service without a live instance"
   await once(silentSocket, "listening");
   const seed = `127.0.0.1:${silentSocket.address().port}`;
   const page = await openAgentScreen(await startAgent("lost", { args: ["--seed", seed] }));
-  await waitForHeadline(page, /^No seed (answers|has answered)/);
+  await waitForHeadline(page, /^No seed /);
   await waitForText(page, new RegExp(seed));
   const soloAgent = await startAgent("lone");
   await soloAgent.request("PUT", "/v1/services/pay/1", JSON.stringify({ port: 9, check: "ttl:100ms" }));
-  await waitForHeadline(await openAgentScreen(soloAgent), "pay has no live instance.");
+  await waitForHeadline(await openAgentScreen(soloAgent), "Service “pay” has no live instance.");
 });
 
 test("the page reconnects after its agent restarts, and drops keys that no longer exist", async () => {
@@ -111,16 +111,16 @@ test("the page reconnects after its agent restarts, and drops keys that no longe
   await soloAgent.request("PUT", "/v1/kv/@self/old", "1");
   await soloAgent.request("PUT", "/v1/kv/@self/kept", "1");
   const [page, keysPage] = await Promise.all([openAgentScreen(soloAgent), openAgentScreen(soloAgent, "keys")]);
-  await waitForHeadline(page, /^One node, and no other yet/);
+  await waitForHeadline(page, /^This cluster has only one node/);
   await keysPage.getByRole("button", { name: "old" }).waitFor();
   await soloAgent.kill();
-  await waitForHeadline(page, "No answer from lone.");
-  await waitForText(page, /^What you see is from/);
-  await waitForText(keysPage, /^no answer from/);
+  await waitForHeadline(page, "No response from lone.");
+  await waitForText(page, /^This page was last updated at/);
+  await waitForText(keysPage, /^no response from/);
   const restarted = await startAgent("lone", { api: soloAgent.api });
   await restarted.request("PUT", "/v1/kv/@self/kept", "2");
-  await waitForHeadline(page, /^One node, and no other yet/);
-  await waitForHeadline(keysPage, /^1 key of/);
+  await waitForHeadline(page, /^This cluster has only one node/);
+  await waitForHeadline(keysPage, /^1 key on/);
   assert.equal(await keysPage.getByRole("button", { name: "old" }).count(), 0);
 });
 
@@ -128,15 +128,15 @@ test("the page prompts for the token and remembers it across a reload", async ()
   const token = "0123456789abcdef0123456789abcdef";
   const args = ["--api-token-file", await createTokenFile(token), "--api-token-for", "all"];
   const page = await openAgentScreen(await startAgent("guarded", { args }));
-  await waitForText(page, "This agent asks for its token.");
+  await waitForText(page, "This agent requires an API token.");
   await page.getByLabel("Token", { exact: true }).fill("not this one, surely");
-  await page.getByRole("button", { name: "Go on" }).click();
-  await waitForText(page, "That is none of the agent's tokens.");
+  await page.getByRole("button", { name: "Continue" }).click();
+  await waitForText(page, "The agent rejected this API token.");
   await page.getByLabel("Token", { exact: true }).fill(token);
   await page.keyboard.press("Enter");
-  await waitForHeadline(page, /^One node, and no other yet/);
+  await waitForHeadline(page, /^This cluster has only one node/);
   await page.reload();
-  await waitForHeadline(page, /^One node, and no other yet/);
+  await waitForHeadline(page, /^This cluster has only one node/);
   assert.equal(await page.getByLabel("Token", { exact: true }).count(), 0);
 });
 
@@ -151,8 +151,8 @@ test("a token that protects only writes is requested at the first write", async 
   await page.getByLabel("Key", { exact: true }).fill("k");
   await page.getByRole("button", { name: "Write", exact: true }).click();
   await page.getByLabel("Token", { exact: true }).fill(token);
-  await page.getByRole("button", { name: "Go on" }).click();
-  await waitForHeadline(page, /^1 key of/);
+  await page.getByRole("button", { name: "Continue" }).click();
+  await waitForHeadline(page, /^1 key on/);
 });
 
 test("the Lag screen lists a node whose liveness two other agents disagree about", async () => {

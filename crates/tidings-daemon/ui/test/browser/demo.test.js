@@ -43,7 +43,7 @@ test("the page shows the same narration as the terminal", async () => {
   await page.goto(demo.pageUrl);
   await waitForText(narration.said);
   for (const { said: stepText } of narration.steps.slice(-1)) await waitForText(stepText);
-  await waitForText("This is a demo, and tells its story.");
+  await waitForText("The demo's walkthrough is running.");
   assert.equal(await page.getByRole("button", { name: "Kill a node" }).count(), 0);
   assert.ok(demo.output().includes(narration.said), narration.said);
   await page.unroute("**/v1/demo");
@@ -53,36 +53,36 @@ test("the page shows the same narration as the terminal", async () => {
 test("a killed node becomes unreachable and can be started again", async () => {
   await clickButton("Kill a node");
   await waitForHeadline(/^node-5 is unreachable/);
-  await clickButton("Start node-5");
+  await clickButton("Restart node-5");
   await waitForHeadline("All 5 nodes are live.");
   assert.match(demo.output(), /node-5 is killed/);
 });
 
 test("a partition shows up as unreachable nodes and can be healed", async () => {
-  await clickButton("Cut in two");
+  await clickButton("Split the network");
   await waitForHeadline("3 of 5 nodes are unreachable.");
   await page.locator(".exchanges .unanswered").first().waitFor({ state: "attached" });
   await page.getByRole("navigation").getByRole("link", { name: "Overview" }).click();
   await waitForHeadline("3 of 5 nodes are unreachable. 2 of 5 nodes are still live.");
   await waitForText(/^node-3, node-4 and node-5/);
-  await waitForText(/perhaps it is this side that is cut off/);
+  await waitForText(/this agent may be on the isolated side of a network partition/);
   assert.deepEqual(await page.locator(".circle text.problem").allTextContents(), ["node-3", "node-4", "node-5"]);
   await page.getByRole("navigation").getByRole("link", { name: "Lag" }).click();
-  await waitForText("The 2 nodes that answered agree on who is live.");
+  await waitForText("The 2 nodes that replied agree on which nodes are live.");
   await page.getByRole("navigation").getByRole("link", { name: "Nodes" }).click();
-  await clickButton("Heal all");
+  await clickButton("Undo all faults");
   await waitForHeadline("All 5 nodes are live.");
   await page.getByRole("navigation").getByRole("link", { name: "Overview" }).click();
-  await waitForHeadline("All 5 nodes agree.");
+  await waitForHeadline("All 5 nodes are in sync.");
   await waitForText(/^Recovered (just now|\d+ s ago)\. \d nodes were unreachable for /);
 });
 
 test("a node can be paused and resumed from its own screen", async () => {
   // The other nodes were unreachable earlier, and recently recovered nodes get more time before they are convicted.
   await page.goto(`${demo.pageUrl.split("#")[0]}#/nodes/node-2`);
-  await clickButton("Pause");
+  await clickButton("Pause this node");
   await waitForHeadline(/^node-2 is unreachable/);
-  await clickButton("Resume");
+  await clickButton("Resume this node");
   await waitForHeadline(/^node-2 is live/);
 });
 
@@ -90,10 +90,21 @@ test("the demo buttons write a key, slow a node down and drop datagrams", async 
   await page.goto(demo.pageUrl);
   await clickButton("Write a key");
   await waitForText(/^node-5 sets color = /);
-  await clickButton("Slow");
-  await waitForText("node-5 is slow.");
-  await clickButton("Lose a quarter");
-  await waitForText(/25 % of datagrams are lost/);
-  await clickButton("Heal all");
-  await page.getByRole("button", { name: "Heal all" }).waitFor({ state: "detached" });
+  await clickButton("Slow down a node");
+  await waitForText("node-5 is slowed down.");
+  await clickButton("Drop 25% of datagrams");
+  await waitForText(/25% of datagrams are being dropped/);
+  await clickButton("Undo all faults");
+  await page.getByRole("button", { name: "Undo all faults" }).waitFor({ state: "detached" });
+});
+
+test("the button that fails an instance sends its action, and the page lists the fault", async () => {
+  const demoState = await (await fetch(new URL("/v1/demo", demo.pageUrl))).json();
+  await page.route("**/v1/demo", (route) => {
+    if (route.request().postDataJSON()?.act === "fail") demoState.failing = ["node-5"];
+    return route.fulfill({ json: demoState });
+  });
+  await clickButton("Fail an instance");
+  await waitForText("The demo's service is failing on node-5.");
+  await page.unroute("**/v1/demo");
 });

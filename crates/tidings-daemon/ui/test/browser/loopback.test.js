@@ -18,9 +18,9 @@ after(cleanUpAll);
 test("an agent started on loopback says that other machines cannot join, until it has a local cluster", async () => {
   const [chromium, firstAgent] = await Promise.all([launchBrowser(), startAgent("api-1")]);
   const page = await openScreen(chromium, firstAgent.pageUrl);
-  const notice = /^Listening on loopback only .*other machines cannot join\. .*--listen /;
+  const notice = /loopback.*--listen /;
   await waitForText(page, notice);
-  await waitForText(page, "Start a second one on this machine:");
+  await waitForText(page, "To add a second node, run this command on this machine:");
   assert.deepEqual(await accessibilityViolations(page), []);
   await startAgent("api-2", { seed: firstAgent });
   await waitForHeadline(page, /^Both nodes/);

@@ -42,7 +42,10 @@ const urlFragment = (page) => new URL(page.url()).hash;
 test("a small cluster is shown as one table that can be sorted by its columns", async () => {
   const page = await openScenario(SCENARIOS.suspected);
   await waitForHeadline(page, "api-3 is suspected. The other 2 nodes are live.");
-  await waitForText(page, /^Last contact \d+ s ago\. Since then, api-1 and api-2 have tried it \d+ times without an answer\.$/);
+  await waitForText(
+    page,
+    /^Last contact \d+ s ago\. Since then, api-1 and api-2 have probed the node \d+ times without a reply\.$/,
+  );
   assert.deepEqual(await rowNames(page), ["api-1", "api-2", "api-3"]);
   assert.equal(await page.getByRole("searchbox").count(), 0);
   await page.getByRole("button", { name: "State" }).click();
@@ -73,7 +76,7 @@ test("long names and zones do not make the cells of a small table overlap", asyn
 
 test("zones with problems start expanded, and filters are stored in the URL", async () => {
   const page = await openScenario(SCENARIOS.zone);
-  await waitForHeadline(page, "20 of 60 nodes are unreachable. They are all of eu-1c.");
+  await waitForHeadline(page, "20 of 60 nodes are unreachable. That is every node in eu-1c.");
   assert.equal((await rowNames(page)).length, 21);
   await page.getByRole("button", { name: "eu-1c", exact: true }).click();
   await page.getByRole("link", { name: "cache-9" }).waitFor({ state: "detached" });
@@ -94,7 +97,7 @@ test("zones with problems start expanded, and filters are stored in the URL", as
   await page.getByRole("link", { name: "web-12" }).waitFor();
   assert.equal((await rowNames(page)).length, 20);
   await page.getByRole("searchbox").fill("no such thing");
-  await waitForText(page, "No node has that.");
+  await waitForText(page, "No nodes match your search or filter.");
 });
 
 test("a thousand nodes are summarised by zone, and nodes that failed together share a row", async () => {
@@ -129,9 +132,9 @@ test("rows are not re-sorted while the mouse is over the table", async () => {
   await page.getByRole("link", { name: "api-5", exact: true }).hover();
   const namesBefore = await rowNames(page);
   // The mock returns different last contact times in every response.
-  await page.getByRole("button", { name: /^\d+ changed$/ }).waitFor();
+  await page.getByRole("button", { name: /^Sort again/ }).waitFor();
   assert.deepEqual(await rowNames(page), namesBefore);
-  await page.getByRole("button", { name: /^\d+ changed$/ }).click();
+  await page.getByRole("button", { name: /^Sort again/ }).click();
   await page.waitForFunction(
     (namesBefore) => [...document.querySelectorAll("#nodes .name")].map((element) => element.textContent).join() !== namesBefore,
     namesBefore.join(),
@@ -151,30 +154,35 @@ test("the circle shows the exchanges of the agent", async () => {
 test("the screen of an unreachable node shows who agrees, what failed with it, and what removing it deletes", async () => {
   const page = await openScenario(SCENARIOS.crash, "nodes/api-6");
   await waitForHeadline(page, "api-6 is unreachable.");
-  await waitForText(page, /^Since \S+, for 11 min.*\. All 4 live nodes see it so\.$/);
-  await waitForText(page, /since then: api-1 7, api-2 6/);
+  await waitForText(page, /^In this state since \S+ \(11 min.*\. All 4 live nodes see the same state\.$/);
+  await waitForText(page, /since the last contact: 7 from api-1, 6 from api-2/);
   await page.getByRole("definition").getByRole("link", { name: "api-5" }).waitFor();
   await page.getByRole("row", { name: /^pay .*node unreachable passing 1 of 3 live/ }).waitFor();
-  await page.getByRole("button", { name: "Gone for good? Remove it…" }).click();
-  await waitForText(page, /^All nodes forget it, with its .*2 services\. If it still runs, it joins again\./);
+  await page.getByRole("button", { name: "Remove this node…" }).click();
+  await waitForText(
+    page,
+    /^The cluster will forget this node and its .*2 services\. If the node is still running, it will rejoin\./,
+  );
   await page.goto(`${page.url().split("#")[0]}#/nodes/api-1`);
   await waitForHeadline(page, "api-1 is live.");
-  assert.equal(await page.getByText("Gone for good?").count(), 0);
+  assert.equal(await page.getByText("Remove this node…").count(), 0);
 });
 
 test("the Lag screen lists nodes that are behind, and does not count silent nodes as agreeing", async () => {
   const page = await openScenario({ ...SCENARIOS.behind, unreachable: ["api-6"] }, "lag");
-  await waitForHeadline(page, "api-4 is 214 writes behind. 5 nodes agree, 1 could not be asked.");
-  await page.getByRole("row", { name: /api-4 214 writes api-2 198, api-1 12 and api-7 4/ }).waitFor();
-  await page.getByRole("row", { name: /api-6 not known unreachable since/ }).waitFor();
+  await waitForHeadline(page, "api-4 is 214 writes behind. 5 nodes are in sync, 1 could not be queried.");
+  await page.getByRole("row", { name: /api-4 214 writes api-2 \(198\), api-1 \(12\) and api-7 \(4\)/ }).waitFor();
+  await page.getByRole("row", { name: /api-6 unknown unreachable since/ }).waitFor();
   const largePage = await openScenario({ nodes: 100, behind: { "cache-4": { "web-2": 3 } } }, "lag");
-  await waitForHeadline(largePage, "cache-4 is 3 writes behind. 99 nodes agree.");
-  await largePage.locator("title", { hasText: "cache-4 lacks 3 writes of web-2" }).waitFor({ state: "attached" });
+  await waitForHeadline(largePage, "cache-4 is 3 writes behind. 99 nodes are in sync.");
+  await largePage
+    .locator("title", { hasText: "cache-4 has not yet received 3 writes from web-2" })
+    .waitFor({ state: "attached" });
 });
 
 test("an agent that cannot query other nodes says so, and still lists the nodes", async () => {
   const page = await openScenario({ nodes: 5, isFirstRelease: true }, "lag");
-  await waitForHeadline(page, "This agent can't ask who is behind.");
+  await waitForHeadline(page, "This agent cannot measure replication lag.");
   await page.getByRole("link", { name: "Nodes" }).click();
   await waitForHeadline(page, "All 5 nodes are live.");
   await page

@@ -47,10 +47,10 @@ test("the Lag screen reports agreement only among nodes that answered, and the O
     openScreen(chromium, firstAgent.pageUrl),
     openScreen(chromium, firstAgent.pageUrl, "lag"),
   ]);
-  await waitForText(lagPage, "All 4 nodes agree on who is live.");
+  await waitForText(lagPage, "All 4 nodes agree on which nodes are live.");
   await Promise.all(remoteAgents.map((agent) => agent.kill()));
-  await waitForHeadline(overviewPage, /^All of eu-1b is unreachable\./);
-  await waitForText(lagPage, "The 2 nodes that answered agree on who is live.");
+  await waitForHeadline(overviewPage, /^All nodes in eu-1b are unreachable\./);
+  await waitForText(lagPage, "The 2 nodes that replied agree on which nodes are live.");
   remoteAgents = await startRemoteZone();
   await waitForText(overviewPage, /^Recovered (just now|\d+ s ago)\. \d nodes were unreachable for (up to )?[\d.]+ s\./);
 });

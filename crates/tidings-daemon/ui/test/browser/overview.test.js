@@ -38,24 +38,32 @@ const openScenario = async (scenario, screen, options) =>
 /** @type {Record<string, ExpectedOverview>} */
 const EXPECTED_OVERVIEWS = {
   well: [
-    "All 7 nodes agree. All 18 instances pass.",
+    "All 7 nodes are in sync. All 18 instances are passing.",
     "api-1, tidings",
-    /^Recovered 4\d min ago\. web on api-7 was failing for 42 s\./,
+    /^Recovered 4\d min ago\. Service “web” on api-7 was failing for 42 s\./,
   ],
   crash: ["3 of 7 nodes are unreachable.", "3 unreachable, tidings", /Each service still has a live instance\./],
-  one: ["api-6 is unreachable. The other 6 agree.", "1 unreachable, tidings", /^Since \S+ Last contact/],
-  service: ["pay on api-6 is failing. The other 2 serve.", "1 failing, tidings", /^http:\S+ every 5 s$/],
-  seed: ["No seed answers. api-4 is alone.", "alone, tidings", /^It comes from/],
-  alone: ["One node, and no other yet.", "api-1, tidings", /^Start a second one/],
-  split: [
-    "All of rack 2 is unreachable. 5 of 12 nodes are still live.",
-    "7 unreachable, tidings",
-    /perhaps it is this side that is cut off/,
+  one: [
+    "api-6 is unreachable. The other 6 are in sync.",
+    "1 unreachable, tidings",
+    /^api-6 became unreachable at \S+ Last contact/,
   ],
-  zone: ["All of eu-1c is unreachable. search has no live instance.", "20 unreachable, tidings", /^20 of 60 nodes since/],
+  service: ["Service “pay” on api-6 is failing. 2 instances are still live.", "1 failing, tidings", /^http:\S+ every 5 s$/],
+  seed: ["No seed is replying. api-4 has no peers.", "no peers, tidings", /^The seed setting comes from/],
+  alone: ["This cluster has only one node.", "api-1, tidings", /^To add a second node/],
+  split: [
+    "All nodes in rack 2 are unreachable. 5 of 12 nodes are still live.",
+    "7 unreachable, tidings",
+    /this agent may be on the isolated side of a network partition/,
+  ],
+  zone: [
+    "All nodes in eu-1c are unreachable. Service “search” has no live instance.",
+    "20 unreachable, tidings",
+    /^20 of 60 nodes became unreachable at/,
+  ],
   suspected: ["api-3 is suspected. The other 2 nodes are live.", "1 suspected, tidings", /^Last contact/],
-  behind: ["api-4 is 214 writes behind.", "1 behind, tidings", /^It lacks 198 writes of api-2/],
-  thousand: ["25 of 999 nodes are unreachable.", "25 unreachable, tidings", /24 of them are in fra-2\./],
+  behind: ["api-4 is 214 writes behind.", "1 behind, tidings", /^api-4 has not yet received 198 writes from api-2/],
+  thousand: ["25 of 999 nodes are unreachable.", "25 unreachable, tidings", /24 of the unreachable nodes are in fra-2\./],
 };
 
 for (const [name, [headline, title, detail]] of Object.entries(EXPECTED_OVERVIEWS)) {
@@ -134,8 +142,8 @@ test("the timeline has a row for each zone and service that links to its screen"
     "3 of 5 live",
     "10 of 10 live",
   ]);
-  await page.getByRole("link", { name: "As a list" }).click();
-  await waitForText(page, "web on api-7 fails: connection refused");
+  await page.getByRole("link", { name: "List changes" }).click();
+  await waitForText(page, "“web” on api-7 is failing: connection refused");
   await rows.nth(2).click();
   await waitForHeadline(page, /pay/);
 });
@@ -146,7 +154,7 @@ test("hovering over the timeline shows the changes at that time", async () => {
   await page.mouse.move(box.x + 6, box.y + 6);
   await page.locator("footer").getByText("api-7 restarted").waitFor();
   await page.mouse.move(10, 10);
-  await page.locator("footer").getByText("One circle is one write").waitFor();
+  await page.locator("footer").getByText("Each ring is one write").waitFor();
 });
 
 test("a node that is behind is reported on the Overview and on the Lag screen", async () => {
@@ -161,16 +169,16 @@ test("the page works with an agent of the first release, and claims no agreement
   const page = await openScenario({ nodes: 5, isFirstRelease: true });
   await waitForHeadline(page, "All 5 nodes are live.");
   await waitForText(page, "Since the page was opened");
-  assert.equal(await page.getByText(/agree|keep up/).count(), 0);
+  assert.equal(await page.getByText(/agree|in sync/).count(), 0);
   await page.getByRole("link", { name: "Lag" }).click();
-  await waitForHeadline(page, "This agent can't ask who is behind.");
+  await waitForHeadline(page, "This agent cannot measure replication lag.");
 });
 
 test("an unknown route shows the not-found screen", async () => {
   const page = await openScenario({ nodes: 3 }, "nope");
-  await waitForHeadline(page, "There is no such page.");
+  await waitForHeadline(page, "Page not found.");
   await page.getByRole("navigation").getByRole("link", { name: "Overview" }).click();
-  await waitForHeadline(page, "All 3 nodes agree.");
+  await waitForHeadline(page, "All 3 nodes are in sync.");
 });
 
 test("the theme follows the system until the user chooses one", async () => {
@@ -185,13 +193,13 @@ test("the theme follows the system until the user chooses one", async () => {
     lightColour,
   );
   await page.reload();
-  await waitForHeadline(page, "All 3 nodes agree.");
+  await waitForHeadline(page, "All 3 nodes are in sync.");
   assert.notEqual(await backgroundColour(), lightColour);
 });
 
 test("the circle is not redrawn while nothing changes", async () => {
   const page = await openScenario({ nodes: 60 }, "", { reducedMotion: "reduce" });
-  await waitForHeadline(page, "All 60 nodes agree.");
+  await waitForHeadline(page, "All 60 nodes are in sync.");
   await page.waitForTimeout(1_500);
   const mutationCount = await page.evaluate(async () => {
     let mutationCount = 0;

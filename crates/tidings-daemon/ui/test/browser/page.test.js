@@ -32,8 +32,8 @@ test("each screen has a URL that survives a reload", async () => {
   await waitForHeadline(page, /^All 3 nodes/);
   for (const [name, headline] of /** @type {[string, RegExp][]} */ ([
     ["Nodes", /^All 3 nodes are live/],
-    ["Keys", /^\d+ keys? of/],
-    ["Services", /^web is live/],
+    ["Keys", /^\d+ keys? on/],
+    ["Services", /^Service “web” is live/],
   ])) {
     await page.getByRole("link", { name, exact: true }).click();
     await waitForHeadline(page, headline);
@@ -78,13 +78,13 @@ test("the agent's own keys can be written and deleted", async () => {
   await page.getByRole("textbox", { name: "Value" }).fill("by hand");
   await page.getByLabel(/Time to live/).fill("1h");
   await page.getByRole("button", { name: "Write", exact: true }).click();
-  await waitForText(page, /^written\/here is written/);
+  await waitForText(page, /^Wrote “written\/here”/);
   await page.getByRole("searchbox").fill("by hand");
   await waitForHeadline(page, /^1 of/);
   await waitForText(page, /59 min|1 h/);
   await page.getByRole("button", { name: "written/here" }).click();
   await page.getByRole("button", { name: "Delete…" }).dblclick();
-  await waitForText(page, /^All nodes delete this key/);
+  await waitForText(page, /will be deleted on all nodes/);
   await waitForHeadline(page, /^1 of/);
   await page.getByRole("button", { name: "Delete", exact: true }).click();
   await waitForHeadline(page, /^0 of/);
@@ -98,7 +98,7 @@ test("messages can be published to a topic and read from it", async () => {
   const page = await openAgentScreen(agents[0], "messages");
   await page.getByLabel("Topic", { exact: true }).fill("releases/api");
   await page.getByRole("button", { name: "Subscribe" }).click();
-  await waitForText(page, /^None in the last minute/);
+  await waitForText(page, /^No messages in the last minute/);
   await page.getByRole("textbox", { name: "Message" }).fill("api <b>7</b>");
   await page.getByRole("button", { name: "Publish" }).click();
   await waitForText(page, "api <b>7</b>");
@@ -117,7 +117,7 @@ test("typed text survives a redraw caused by new data", async () => {
   await Promise.all([page.waitForResponse(/v1\/services/), agents[1].request("PUT", "/v1/services/db/1", '{"port": 81}')]);
   await page.keyboard.type("ases");
   await page.getByRole("button", { name: "Subscribe" }).click();
-  await waitForHeadline(page, "Messages on releases");
+  await waitForHeadline(page, "Messages on “releases”");
 });
 
 test("seven tabs share one connection to the event stream", async () => {
@@ -154,7 +154,7 @@ test("a hidden tab closes the event stream, and catches up when it becomes visib
 test("a phone shows all screens without scrolling sideways", async () => {
   const page = await openAgentScreen(agents[0], "", { viewport: { width: 390, height: 844 }, hasTouch: true });
   for (const [screen, headline] of /** @type {[string, RegExp][]} */ ([
-    ["", /^All 3 nodes agree\. /],
+    ["", /^All 3 nodes are in sync\. /],
     ["nodes", /nodes/],
     ["nodes/api-2", /^api-2 is/],
     ["lag", /./],

@@ -47,7 +47,7 @@ async function buttonDistance(page, a, b) {
 test("services are sorted by health, with the reasons why instances are not live", async () => {
   const scenario = { ...SCENARIOS.zone, unchecked: ["vault"], maintenance: ["auth api-1"] };
   const page = await openScreen(chromium, await servePage(createMockAgent(scenario).handleRequest), "services");
-  await waitForHeadline(page, "search has no live instance. 4 other services have lost some.");
+  await waitForHeadline(page, "Service “search” has no live instance. 4 other services are only partly live.");
   const names = page.locator("#services .name");
   assert.equal(await names.first().textContent(), "search");
   await page.getByRole("row", { name: /^search 0 of 4 live 4 nodes unreachable eu-1c/ }).waitFor();
@@ -58,15 +58,15 @@ test("services are sorted by health, with the reasons why instances are not live
   await page.getByRole("link", { name: "search", exact: true }).waitFor({ state: "detached" });
   assert.deepEqual(await names.allTextContents(), ["cache"]);
   await page.getByRole("link", { name: "cache", exact: true }).click();
-  await waitForHeadline(page, "16 of 24 instances of cache are live.");
+  await waitForHeadline(page, "16 of 24 instances of “cache” are live.");
 });
 
 test("a failing instance starts expanded and shows the full output of its check", async () => {
   const page = await openScreen(chromium, await servePage(createMockAgent(SCENARIOS.service).handleRequest), "services/pay");
-  await waitForHeadline(page, "1 of 3 instances of pay fails.");
+  await waitForHeadline(page, "1 of 3 instances of “pay” is failing.");
   await page.locator("pre", { hasText: "db: too many connections (100 of 100)" }).waitFor();
-  await waitForText(page, "Every 5 s. 204 failures in a row.");
-  assert.equal(await page.locator("pre").count(), 1);
+  await waitForText(page, "Checked every 5 s. 204 failures in a row.");
+  assert.equal(await page.getByRole("group", { name: "Last check" }).count(), 1);
   assert.equal(await page.getByRole("button", { name: "Deregister…" }).count(), 0, "it is another node's");
   await page.getByRole("button", { name: "api-5" }).click();
   await page.locator("pre", { hasText: "200 OK" }).waitFor();
@@ -76,14 +76,13 @@ test("an instance can be put into maintenance, and is deregistered after confirm
   const soloAgent = await startAgent("lone");
   for (const id of ["1", "2"]) await soloAgent.request("PUT", `/v1/services/web/${id}`, '{"port": 80}');
   const page = await openScreen(chromium, soloAgent.pageUrl, "services/web");
-  await waitForHeadline(page, /^(Both instances of web|web has 2 instances)/);
-  await page.getByRole("button", { name: "lone 1" }).click();
-  await page.getByRole("button", { name: "Use maintenance" }).click();
-  await waitForHeadline(page, "1 of 2 instances of web is live, the rest in maintenance.");
+  await waitForHeadline(page, /^(Both instances of “web”|Service “web” has 2 instances)/);
+  await page.getByRole("button", { name: "Start maintenance" }).first().click();
+  await waitForHeadline(page, "1 of 2 instances of “web” is live. The rest are in maintenance.");
   await page.getByRole("button", { name: "End maintenance" }).click();
-  await waitForHeadline(page, /^(Both instances of web|web has 2 instances)/);
-  await page.getByRole("button", { name: "Deregister…" }).click();
-  await waitForText(page, /^All nodes forget 1 of 2 instances at once\. It comes back if its program registers again\./);
+  await waitForHeadline(page, /^(Both instances of “web”|Service “web” has 2 instances)/);
+  await page.getByRole("button", { name: "Deregister…" }).first().click();
+  await waitForText(page, /^1 of 2 instances will be removed immediately\. Its program can register it again\./);
   await page.getByRole("button", { name: "Deregister", exact: true }).click();
   await waitForHeadline(page, /lone|1 instance/);
 });
@@ -98,12 +97,13 @@ test("the confirm button never appears under the pointer, and a held key or a do
       ["keys", "color", "Delete…", "Delete"],
     ]) {
       const page = await openScreen(chromium, soloAgent.pageUrl, screen, { viewport: { width, height: 800 } });
-      await page.locator("table").getByRole("button", { name: rowName, exact: true }).click();
+      // The agent's own instance is expanded from the start, but a key is not.
+      if (screen === "keys") await page.locator("table").getByRole("button", { name: rowName, exact: true }).click();
       const openButton = page.getByRole("button", { name });
       const box = (await openButton.boundingBox()) ?? assert.fail();
       for (const x of [4, box.width - 5]) {
         await openButton.dblclick({ position: { x, y: box.height / 2 } });
-        const keepButton = page.getByRole("button", { name: "Keep it" });
+        const keepButton = page.getByRole("button", { name: "Cancel" });
         const keepBox = (await keepButton.boundingBox()) ?? assert.fail();
         assert.ok(
           keepBox.x <= box.x + x &&
@@ -113,7 +113,7 @@ test("the confirm button never appears under the pointer, and a held key or a do
           `${screen} at ${width}: the pointer is on it`,
         );
         assert.ok(
-          (await buttonDistance(page, "Keep it", confirmLabel)) >= MIN_BUTTON_DISTANCE_PX,
+          (await buttonDistance(page, "Cancel", confirmLabel)) >= MIN_BUTTON_DISTANCE_PX,
           `${screen} at ${width}: the other one is far`,
         );
         await keepButton.click();
@@ -123,7 +123,7 @@ test("the confirm button never appears under the pointer, and a held key or a do
       // A held key repeats.
       for (let i = 0; i < 20; i++) await page.keyboard.down("Enter");
       await page.keyboard.up("Enter");
-      await page.waitForFunction(() => document.activeElement?.textContent === "Keep it");
+      await page.waitForFunction(() => document.activeElement?.textContent === "Cancel");
       await page.keyboard.press("Escape");
       await page.waitForFunction((name) => document.activeElement?.textContent === name, name);
       await page.close();
@@ -162,11 +162,11 @@ test("an unreachable node can be removed, but a live one cannot", async () => {
   assert.equal(await page.getByRole("button", { name: /Remove/ }).count(), 0);
   await secondAgent.kill();
   await waitForHeadline(page, "api-2 is unreachable.");
-  await page.getByRole("button", { name: "Gone for good? Remove it…" }).click();
-  await waitForText(page, /^All nodes forget it, with its 1 key and 1 service\./);
-  assert.ok((await buttonDistance(page, "Keep it", "Remove")) >= MIN_BUTTON_DISTANCE_PX);
+  await page.getByRole("button", { name: "Remove this node…" }).click();
+  await waitForText(page, /^The cluster will forget this node and its 1 key and 1 service\./);
+  assert.ok((await buttonDistance(page, "Cancel", "Remove")) >= MIN_BUTTON_DISTANCE_PX);
   await page.getByRole("button", { name: "Remove", exact: true }).click();
-  await waitForHeadline(page, "There is no node api-2.");
+  await waitForHeadline(page, "There is no node named “api-2”.");
 });
 
 test("while the agent is down, the screen shows the age of its data and disables destructive buttons", async () => {
@@ -176,8 +176,23 @@ test("while the agent is down, the screen shows the age of its data and disables
   await page.getByRole("button", { name: "color" }).click();
   await page.getByRole("button", { name: "Delete…" }).click();
   await soloAgent.kill();
-  await waitForText(page, /No answer from lone\. What you see is from \d\d:/);
+  await waitForText(page, /No response from lone\. This page was last updated at \d\d:/);
   assert.ok(await page.getByRole("button", { name: "Delete", exact: true }).isDisabled());
-  await page.getByRole("button", { name: "Keep it" }).click();
+  await page.getByRole("button", { name: "Cancel" }).click();
   assert.ok(await page.getByRole("button", { name: "Delete…" }).isDisabled());
+});
+
+test("an instance on another machine comes with the command that starts its maintenance", async () => {
+  const page = await openScreen(chromium, await servePage(createMockAgent(SCENARIOS.service).handleRequest), "services/pay");
+  const command = page.getByRole("group", { name: "Maintenance command" });
+  await command.filter({ hasText: /^ssh 10\.[\d.]+ 'tidings service maintenance pay on --id \S+ --api \S+'$/ }).waitFor();
+  assert.match(
+    (await page.getByRole("link", { name: "Open the page of api-6" }).getAttribute("href")) ?? "",
+    /#\/services\/pay$/,
+  );
+});
+
+test("the timeline column is titled with the period that it shows", async () => {
+  const page = await openScreen(chromium, (await startAgent("young")).pageUrl, "nodes");
+  await page.getByRole("columnheader", { name: "Last minute" }).waitFor();
 });

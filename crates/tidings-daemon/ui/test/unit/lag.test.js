@@ -66,7 +66,7 @@ test("a node is behind only if it lacks writes older than the grace period, and 
     ],
   );
   assert.equal(formatOldestMissingWriteAge(worstNode), "5 s ago");
-  assert.equal(formatOldestMissingWriteAge({ ...worstNode, oldest: null }), "not known");
+  assert.equal(formatOldestMissingWriteAge({ ...worstNode, oldest: null }), "unknown");
 });
 
 test("nodes that did not answer are listed and not counted as agreeing", () => {
@@ -90,8 +90,8 @@ test("nodes that did not answer are listed and not counted as agreeing", () => {
     unanswered.map(({ name, state }) => `${name} ${state}`),
     ["c unreachable", "d older", "e silent"],
   );
-  assert.equal(headlineText(lagHeadline([], unanswered, 2)), "2 nodes agree, 3 could not be asked.");
-  assert.equal(headlineText(lagHeadline([], [], 7)), "All 7 nodes agree.");
+  assert.equal(headlineText(lagHeadline([], unanswered, 2)), "2 nodes are in sync, 3 could not be queried.");
+  assert.equal(headlineText(lagHeadline([], [], 7)), "All 7 nodes are in sync.");
 });
 
 test("a node is disputed if some nodes see it as live and others as unreachable", () => {
@@ -120,10 +120,10 @@ test("this agent is named once in a disagreement, although its own view is among
 });
 
 test("agreement on who is live is claimed only for the nodes that answered", () => {
-  assert.equal(describeLivenessAgreement(3, 4), "The 3 nodes that answered agree on who is live.");
-  assert.match(describeLivenessAgreement(1, 6), /^No other node answered/);
-  assert.equal(describeLivenessAgreement(7, 0), "All 7 nodes agree on who is live.");
-  assert.equal(describeLivenessAgreement(2, 0), "Both nodes agree on who is live.");
+  assert.equal(describeLivenessAgreement(3, 4), "The 3 nodes that replied agree on which nodes are live.");
+  assert.match(describeLivenessAgreement(1, 6), /^No other node replied/);
+  assert.equal(describeLivenessAgreement(7, 0), "All 7 nodes agree on which nodes are live.");
+  assert.equal(describeLivenessAgreement(2, 0), "Both nodes agree on which nodes are live.");
 });
 
 test("the headline of the Nodes screen counts the affected nodes and names their zone", () => {
@@ -133,19 +133,19 @@ test("the headline of the Nodes screen counts the affected nodes and names their
   assert.equal(headlineText(nodesHeadline([a, b, asUnreachable(c)])), "n2 is unreachable. The other 2 nodes are live.");
   assert.equal(
     headlineText(nodesHeadline([asUnreachable(a), asUnreachable(b), c])),
-    "2 of 3 nodes are unreachable. They are all of x.",
+    "2 of 3 nodes are unreachable. That is every node in x.",
   );
   assert.equal(
     headlineText(nodesHeadline([asUnreachable(a), b, asUnreachable(c)])),
-    "2 of 3 nodes are unreachable. The other one is live.",
+    "2 of 3 nodes are unreachable. The other node is live.",
   );
   assert.equal(
     headlineText(nodesHeadline([a, { ...b, state: "suspected" }, { ...c, state: "departed" }])),
-    "n1 is suspected. The other one is live.",
+    "n1 is suspected. The other node is live.",
   );
   assert.equal(
     describeFailedProbes(4_000, { phi: 1, threshold: 8, quiet_ms: 4_000, accusers: [{ name: "b", failed: 1 }] }),
-    "Last contact 4 s ago. Since then, b has tried it once without an answer.",
+    "Last contact 4 s ago. Since then, b has probed the node once without a reply.",
   );
   assert.equal(describeFailedProbes(null, undefined), "");
 });

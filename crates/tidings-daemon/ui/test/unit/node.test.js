@@ -9,9 +9,12 @@ import { nodeTransitions, summariseTransitions, transitionReasons } from "../../
 test("the reasons for a state change are worded as in `tidings why`", () => {
   const accusers = ["ann", "bob"].map((name) => ({ name, failed: 2 }));
   const transition = { cause: "unanswered attempts", accusers, quiet_ms: 2_100 };
-  assert.deepEqual(transitionReasons("cid", transition), ["failed probes: 2 of ann and 2 of bob", "last contact 2 s before"]);
-  assert.deepEqual(transitionReasons("cid", { heard_through: "ann" }), ["ann had contact with it"]);
-  assert.deepEqual(transitionReasons("cid", { heard_through: "cid" }), ["it answered"]);
+  assert.deepEqual(transitionReasons("cid", transition), [
+    "failed probes: 2 from ann and 2 from bob",
+    "last contact 2 s earlier",
+  ]);
+  assert.deepEqual(transitionReasons("cid", { heard_through: "ann" }), ["ann reported contact with the node"]);
+  assert.deepEqual(transitionReasons("cid", { heard_through: "cid" }), ["the node replied"]);
   assert.deepEqual(
     ["silence", "unanswered attempts"].map((cause) => transitionReasons("cid", { cause })),
     [["silence"], ["failed probes"]],
@@ -40,7 +43,7 @@ test("the history summary omits the ongoing fault and gives the duration of past
   );
 });
 
-test("nodes that could not be asked are not counted as agreeing", () => {
+test("nodes that could not be queried are not counted as agreeing", () => {
   const buildNode = (/** @type {string} */ name, state = "live") =>
     /** @type {any} */ ({ name, state, zone: "", since: 0, missingWrites: 0, severity: "" });
   const allNodes = [buildNode("a"), buildNode("b"), buildNode("c"), buildNode("d", "unreachable")];
@@ -51,15 +54,15 @@ test("nodes that could not be asked are not counted as agreeing", () => {
     ]);
     return describeStateAgreement(/** @type {any} */ ({ self: "a", views: { nodes } }), allNodes[3], allNodes);
   };
-  assert.equal(agreementTextFor({ d: "unreachable" }), "All 3 live nodes see it so.");
-  assert.equal(agreementTextFor({}), "c sees it as live or suspected.");
+  assert.equal(agreementTextFor({ d: "unreachable" }), "All 3 live nodes see the same state.");
+  assert.equal(agreementTextFor({}), "c sees this node as live or suspected.");
   const viewsWithSilentNode = new Map([
     ["b", { name: "b", state: "answered", not_live: { d: "unreachable" } }],
     ["c", { name: "c", state: "silent" }],
   ]);
   assert.equal(
     describeStateAgreement(/** @type {any} */ ({ self: "a", views: { nodes: viewsWithSilentNode } }), allNodes[3], allNodes),
-    "All 2 nodes that answered see it so.",
+    "All 2 nodes that replied see the same state.",
   );
 });
 
@@ -68,6 +71,6 @@ test("other nodes are not said to share a suspicion, which their views cannot sh
   const views = { nodes: new Map([["b", { name: "b", state: "answered", not_live: {} }]]) };
   assert.equal(
     describeStateAgreement(/** @type {any} */ ({ self: "a", views }), nodes[2], nodes),
-    "None of the 2 nodes that answered has marked it unreachable yet.",
+    "None of the 2 nodes that replied has marked this node as unreachable yet.",
   );
 });

@@ -84,7 +84,7 @@ test("recoveries of failing instances and suspected nodes are reported too", () 
     payChange(40, name, "passing", "failing"),
     payChange(10, name, "failing", "passing"),
   ];
-  assert.equal(recoveryText(failureChanges("b")), "Recovered 10 s ago. pay on b was failing for 30 s.");
+  assert.equal(recoveryText(failureChanges("b")), "Recovered 10 s ago. Service “pay” on b was failing for 30 s.");
   assert.equal(
     recoveryText([...failureChanges("b"), ...failureChanges("c"), ...outageChanges("c", 20, 5)]),
     "Recovered 5 s ago. c was unreachable for 15 s. 2 instances were failing for 30 s.",
@@ -104,16 +104,16 @@ test("removing a failed node or instance is not reported as a recovery", () => {
   const removed = nodeChange(10, "d", "unreachable", "forgotten");
   assert.equal(
     recoveryText([nodeChange(40, "d", "live", "unreachable"), removed]),
-    "The last failure ended 10 s ago. d was unreachable for 30 s, and then was removed.",
+    "The last failure ended 10 s ago. d was unreachable for 30 s, and then was forgotten.",
   );
   const failing = payChange(40, "d", "passing", "failing");
   assert.equal(
     recoveryText([failing, payChange(10, "d", "failing", "deregistered")]),
-    "The last failure ended 10 s ago. pay on d was failing for 30 s, and then was deregistered.",
+    "The last failure ended 10 s ago. Service “pay” on d was failing for 30 s, and then was deregistered.",
   );
   assert.match(
     recoveryText([failing, nodeChange(10, "d", "live", "departed")]),
-    /^The last failure ended 10 s ago\. pay on d was failing for 30 s/,
+    /^The last failure ended 10 s ago\. Service “pay” on d was failing for 30 s/,
   );
 });
 
@@ -145,7 +145,7 @@ test("waiting for a first check is no failure, and dropped changes may have been
   assert.equal(recoveryText([unchecked, payChange(19.9, "b", "failing", "passing")]), "Nothing has failed in the last hour.");
   assert.equal(
     recoveryText([unchecked, payChange(5, "b", "failing", "passing")]),
-    "Recovered 5 s ago. pay on b was failing for 15 s.",
+    "Recovered 5 s ago. Service “pay” on b was failing for 15 s.",
   );
   assert.equal(recoveryText([], { omitted: 3 }), "");
 });

@@ -1,10 +1,16 @@
 /** Tests the headlines and table texts of the service screens. */
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 
 import { describeOwnedData } from "../../page/confirmation.js";
-import { describeCheckSchedule, formatCheckOutput, summariseHealthCheck } from "../../page/tables/instance-columns.js";
+import {
+  describeCheckSchedule,
+  formatCheckOutput,
+  maintenanceCommand,
+  summariseHealthCheck,
+} from "../../page/tables/instance-columns.js";
 import {
   abbreviateCommonPrefix,
   describeProblems,
@@ -55,10 +61,10 @@ test("the headline names the worst service, and does not treat maintenance as a 
     headlineFor(buildInstance("web a"), buildInstance("web b", IN_MAINTENANCE)),
     "1 of 2 instances is live. 1 is in maintenance.",
   );
-  assert.equal(headlineFor(buildInstance("web a"), buildInstance("web b", FAILING)), "1 of 2 instances of web is live.");
+  assert.equal(headlineFor(buildInstance("web a"), buildInstance("web b", FAILING)), "1 of 2 instances of “web” is live.");
   assert.equal(
     headlineFor(buildInstance("web lost", { live: false }), buildInstance("pay a", FAILING), buildInstance("pay b")),
-    "web has no live instance. pay has lost some.",
+    "Service “web” has no live instance. Service “pay” is only partly live.",
   );
 });
 
@@ -66,14 +72,14 @@ test("a service's headline counts failing instances, and never says that an unch
   const headlineFor = (/** @type {any[]} */ ...instances) => serviceHeadline("web", instances, nodeStates).text;
   assert.equal(
     headlineFor(buildInstance("web a"), buildInstance("web b", FAILING), buildInstance("web c")),
-    "1 of 3 instances of web fails.",
+    "1 of 3 instances of “web” is failing.",
   );
-  assert.equal(headlineFor(buildInstance("web a"), buildInstance("web b")), "Both instances of web pass.");
+  assert.equal(headlineFor(buildInstance("web a"), buildInstance("web b")), "Both instances of “web” are passing.");
   assert.equal(
     headlineFor(buildInstance("web a"), buildInstance("web b", { checked: false })),
-    "Both instances of web are live.",
+    "Both instances of “web” are live.",
   );
-  assert.equal(headlineFor(buildInstance("web a", { checked: false })), "web has 1 instance, and no check.");
+  assert.equal(headlineFor(buildInstance("web a", { checked: false })), "Service “web” has 1 instance and no health check.");
   const [row] = serviceRows([buildInstance("web a", { checked: false })], nodeStates);
   assert.equal(formatLiveCount(row), "1 instance");
 });
@@ -87,15 +93,15 @@ test("the problem summary lists every reason why instances are not live", () => 
   ];
   assert.equal(
     describeProblems(instances, nodeStates),
-    "1 node unreachable, 1 fails: connection refused, 1 in maintenance, 1 without a check",
+    "1 node unreachable, 1 failing: connection refused, 1 in maintenance, 1 without a check",
   );
   assert.equal(describeProblems([buildInstance("web a", { checked: false })], nodeStates), "no check");
 });
 
 test("an instance that its node can't observe is doubtful, not passing", () => {
   const doubtful = buildInstance("db a", { live: false, doubtful: true, reason: "no Cassandra node answers" });
-  assert.equal(displayHealth(doubtful, nodeStates).label, "doubtful");
-  assert.equal(describeProblems([doubtful], nodeStates), "1 doubtful: no Cassandra node answers");
+  assert.equal(displayHealth(doubtful, nodeStates).label, "doubtful (health uncertain)");
+  assert.equal(describeProblems([doubtful], nodeStates), "1 doubtful (health uncertain): no Cassandra node answers");
 });
 
 test("a common prefix is omitted from names without splitting a word", () => {
@@ -116,9 +122,9 @@ test("the check summary shows whatever the instance's node reported", () => {
     "3 s ago: 503 Service Unavailable",
   );
   assert.equal(summaryFor({ state: "answered", at, passed: true, output: "" }), "3 s ago: passed");
-  assert.equal(summaryFor({ state: "answered", at, output: "no free files" }), "3 s ago: could not be checked: no free files");
-  assert.equal(summaryFor({ state: "silent" }), "its node did not answer");
-  assert.equal(summaryFor({ state: "older" }), "its release can't be asked");
+  assert.equal(summaryFor({ state: "answered", at, output: "no free files" }), "3 s ago: the check could not run: no free files");
+  assert.equal(summaryFor({ state: "silent" }), "the node did not reply");
+  assert.equal(summaryFor({ state: "older" }), "the node runs an older release");
   assert.equal(summaryFor({ state: "none" }), "no check");
   assert.equal(summaryFor(undefined, FAILING), "connection refused");
   assert.equal(summaryFor(undefined), "");
@@ -131,11 +137,34 @@ test("the check summary shows whatever the instance's node reported", () => {
     formatCheckOutput({ state: "answered", what: "http://a/x", passed: false, output: "too many" }, "it answers with status 503"),
     "GET http://a/x\nit answers with status 503\ntoo many",
   );
-  assert.equal(describeCheckSchedule({ state: "answered", every_ms: 5_000, failures: 1 }), "Every 5 s. 1 failure in a row.");
+  assert.equal(
+    describeCheckSchedule({ state: "answered", every_ms: 5_000, failures: 1 }),
+    "Checked every 5 s. 1 failure in a row.",
+  );
 });
 
 test("the data that a node owns is described as counts of keys and services", () => {
   assert.equal(describeOwnedData({ keys: 3, services: 2 }), "3 keys and 2 services");
   assert.equal(describeOwnedData({ keys: 1, services: 0 }), "1 key");
   assert.equal(describeOwnedData({ keys: 0, services: 0 }), "");
+});
+
+test("the maintenance command uses ssh only for a node on another machine", () => {
+  const instance = /** @type {const} */ ({ service: "pay", id: "9000", health: "passing" });
+  const command = "tidings service maintenance pay on --id 9000";
+  assert.equal(maintenanceCommand(instance, { address: "10.0.0.8:8434" }), `ssh 10.0.0.8 '${command}'`);
+  assert.equal(maintenanceCommand(instance, { address: "[fd00::8]:8434" }), `ssh fd00::8 '${command}'`);
+  assert.equal(maintenanceCommand(instance, { address: "127.0.0.1:1", api: "127.0.0.1:2" }), `${command} --api 127.0.0.1:2`);
+  assert.equal(maintenanceCommand({ ...instance, health: "maintenance" }, undefined), command.replace(" on ", " off "));
+});
+
+test("the maintenance command passes its arguments unchanged through the local and the remote shell", () => {
+  const api = "[fd00::8]:8435 it's $HOME; `echo x`";
+  const command = maintenanceCommand({ service: "pay", id: "1", health: "passing" }, { address: "10.0.0.8:8434", api });
+  // These shell functions stand in for the two programs.
+  const stubs = `ssh() { eval "$2"; }; tidings() { printf '%s\\n' "$@"; }`;
+  const args = execFileSync("sh", ["-c", `${stubs}; ${command}`], { encoding: "utf8" })
+    .trimEnd()
+    .split("\n");
+  assert.deepEqual(args, ["service", "maintenance", "pay", "on", "--id", "1", "--api", api]);
 });

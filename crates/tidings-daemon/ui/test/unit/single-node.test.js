@@ -7,7 +7,7 @@ import { loopbackNotice } from "../../page/single-node.js";
 import { computeVerdict } from "../../page/verdict.js";
 import { buildKnowledge, textContent } from "../fixtures.js";
 
-const LOOPBACK_QUESTION = "Can other machines join it?";
+const LOOPBACK_QUESTION = "Does the seed listen on the network?";
 
 /**
  * Returns the advice shown for a node whose seeds are silent, keyed by question.
@@ -31,7 +31,7 @@ test("a silent seed on another machine may listen on loopback only", () => {
   assert.match(adviceByQuestion([{ address: "[fd00::11]:9000" }])[LOOPBACK_QUESTION], / --listen '\[fd00::11\]:9000'$/);
   assert.match(
     adviceByQuestion([{ address: "10.0.0.11:8434" }, { address: "10.0.0.13:8434" }])[LOOPBACK_QUESTION],
-    / --listen ITS_ADDRESS$/,
+    / --listen SEED_ADDRESS$/,
   );
   assert.equal(adviceByQuestion([{ address: "127.0.0.1:9" }])[LOOPBACK_QUESTION], undefined);
   assert.equal(adviceByQuestion([{ address: "misspelled:8434", found: [] }])[LOOPBACK_QUESTION], undefined);
@@ -40,7 +40,7 @@ test("a silent seed on another machine may listen on loopback only", () => {
 test("the first node is told to be its own seed, which keeps it off loopback", () => {
   assert.equal(
     adviceByQuestion([{ address: "10.0.0.11:8434" }])["Is a the first node?"],
-    "Then restart it with its own address as the seed: --seed 10.0.0.12:8434",
+    "If so, restart this agent with its own address as the seed: --seed 10.0.0.12:8434",
   );
 });
 

@@ -124,7 +124,7 @@ test("an instance is down while its node is unreachable, and maintenance is not 
   ];
   assert.deepEqual(blocksInMinutes(buildTrack(timeWindow, histories, summariseInstances)), [
     [50, 40, "maintenance", "1 in maintenance"],
-    [30, 25, "warn", "a fails: timeout"],
+    [30, 25, "warn", "a is failing: timeout"],
     [10, 0, "warn", "1 of 2 live"],
   ]);
   assert.deepEqual(blocksInMinutes(buildTrack(timeWindow, histories.slice(0, 1), summariseInstances)).slice(1), [

@@ -92,7 +92,7 @@ function renderOpenPrompt(app, id, confirmation) {
     { key: "keep", type: "button", class: "main", focus: true, style: { "min-width": `${width}px` }, onclick: onKeepClick },
     "Cancel",
   );
-  const confirmButton = button(isConfirmDelayed ? `${confirmLabel} (wait 1 s)` : confirmLabel, () => closeAndRun(app, id, run), {
+  const confirmButton = button(isConfirmDelayed ? `${confirmLabel} (1 s)` : confirmLabel, () => closeAndRun(app, id, run), {
     disabled: areButtonsDisabled(app) || isConfirmDelayed,
   });
   return h(

@@ -66,10 +66,11 @@ test("a failing instance starts expanded and shows the full output of its check"
   await waitForHeadline(page, "1 of 3 instances of “pay” is failing.");
   await page.locator("pre", { hasText: "db: too many connections (100 of 100)" }).waitFor();
   await waitForText(page, "Checked every 5 s. 204 failures in a row.");
-  assert.equal(await page.getByRole("group", { name: "Last check" }).count(), 1);
-  assert.equal(await page.getByRole("button", { name: "Deregister…" }).count(), 0, "it is another node's");
+  const lastChecks = page.getByRole("group", { name: "Last check" });
+  assert.equal(await lastChecks.count(), 2, "the failing instance and the agent's own instance");
+  assert.equal(await page.getByRole("button", { name: "Deregister…" }).count(), 1, "only for the agent's own instance");
   await page.getByRole("button", { name: "api-5" }).click();
-  await page.locator("pre", { hasText: "200 OK" }).waitFor();
+  await lastChecks.filter({ hasText: "200 OK" }).nth(1).waitFor();
 });
 
 test("an instance can be put into maintenance, and is deregistered after confirmation", async () => {

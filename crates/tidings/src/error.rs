@@ -230,6 +230,7 @@ impl fmt::Debug for Error {
 impl Error {
     /// Returns one sentence on how to fix the error, or `None` if the error message already says that.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "this is a flat table with one arm for each error")]
     pub fn suggested_fix(&self) -> Option<String> {
         let fix = match self {
             Self::Name(_)

@@ -61,10 +61,10 @@ impl Guarantee {
 impl fmt::Display for Guarantee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::DeadNotReportedLive => "1. Dead is not reported as live",
-            Self::LiveNotReportedDead => "2. Live is not reported as dead",
-            Self::ReadyAgentHasFullState => "3. Ready means informed",
-            Self::HealthyInstanceRecovers => "4. Healthy comes back by itself",
+            Self::DeadNotReportedLive => "1. A failed instance is not reported as live",
+            Self::LiveNotReportedDead => "2. A healthy instance is not reported as failed",
+            Self::ReadyAgentHasFullState => "3. A ready agent has the cluster's state",
+            Self::HealthyInstanceRecovers => "4. A recovered instance becomes live again automatically",
             Self::AcknowledgedWritesSurvive => "5. Acknowledged changes survive",
             Self::UpdatesPropagate => "6. Updates keep flowing",
             Self::BoundedResources => "7. Memory stays bounded",

@@ -4,10 +4,10 @@
 //! The test knows nothing about the agent's internals. It runs any `tidings` binary in network namespaces,
 //! and uses only signals, files, HTTP, DNS and the Consul API.
 //!
-//! `plan` turns a random seed into a schedule of faults. `run` starts the cluster, `workload` runs the
-//! clients, and `fault_injection` applies the faults. All of them write to the `history`, which records both
-//! the truth and the agents' answers. `check` is a pure function of that history. Read it to see exactly what
-//! is demanded of an agent.
+//! `fault_plan` turns a random seed into a schedule of faults. `test_run` starts the cluster, `workload` runs
+//! the clients, and `fault_injection` applies the faults. All of them write to the `run_history`, which
+//! records both the truth and the agents' answers. `guarantee_checker` is a pure function of that history.
+//! Read it to see exactly what is demanded of an agent.
 
 use std::fs;
 use std::io::Read as _;

@@ -78,7 +78,7 @@ fn writes_require_a_token() {
         assert_eq!(request_with_token(&agent, &format!("GET {path}"), None).status, 200, "{path}");
     }
 
-    agent.run_cli(&["set", "a", "1"]).assert_failed(1, "this agent requires a token");
+    agent.run_cli(&["set", "a", "1"]).assert_failed(1, "this agent requires an API token");
     agent.run_cli(&["set", "a", "1"]).assert_failed(1, "--api-token-file or TIDINGS_API_TOKEN_FILE");
     agent.run_cli_ok(&["set", "a", "1", "--api-token-file", &token_file]);
     let mut command_with_env = tidings_command();
@@ -94,7 +94,7 @@ fn writes_require_a_token() {
     let wrong_token_file = dir.write_private_file("wrong", WRONG_TOKEN);
     agent
         .run_cli(&["delete", "a", "--api-token-file", &wrong_token_file])
-        .assert_failed(1, "the token is not valid for this agent");
+        .assert_failed(1, "the API token is not valid for this agent");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn token_can_protect_all_routes_except_health_probes() {
     }
     assert_eq!(request_with_token(&agent, "GET /v1/status", Some(OLD_TOKEN)).status, 200);
     agent.run_cli_ok(&["wait", "--ready"]);
-    agent.run_cli(&["members"]).assert_failed(1, "this agent requires a token");
+    agent.run_cli(&["members"]).assert_failed(1, "this agent requires an API token");
     agent.run_cli_ok(&["members", "--api-token-file", &token_file]);
 }
 
@@ -126,14 +126,14 @@ fn sighup_reloads_tokens_and_logs_no_secrets() {
 
     dir.write_private_file("tokens", &format!("{NEW_TOKEN}\n{OLD_TOKEN}"));
     agent.signal("HUP");
-    wait_for_log(log_path, &["the configuration was read again: api_token_file changed"]);
+    wait_for_log(log_path, &["reloaded the configuration: api_token_file changed"]);
     assert_eq!((put_key(OLD_TOKEN), put_key(NEW_TOKEN)), (200, 200));
 
     dir.write_private_file("tokens", "# none");
     agent.signal("HUP");
     let rejection_message =
-        "the configuration is not valid, and the agent keeps its former one: the token file";
-    let log = wait_for_log(log_path, &[rejection_message, "has no token"]);
+        "cannot reload the configuration, so the agent keeps its previous settings: the token file";
+    let log = wait_for_log(log_path, &[rejection_message, "contains no token"]);
     assert_eq!((put_key(OLD_TOKEN), put_key(NEW_TOKEN), put_key(WRONG_TOKEN)), (200, 200, 401));
     let config_output =
         tidings_command().args(["config", "show", "--name", "a", "--api-token-file", &token_file]).output();
@@ -147,10 +147,10 @@ fn sighup_reloads_tokens_and_logs_no_secrets() {
 fn invalid_token_file_prevents_startup() {
     let dir = TestDir::new();
     let try_start = |token_file: &str| run_failing_agent(&["--name", "a", "--api-token-file", token_file]);
-    try_start(&dir.path("missing")).assert_failed(1, "missing can't be read: ");
-    try_start(&dir.write_private_file("empty", "\n")).assert_failed(1, "empty has no token");
+    try_start(&dir.path("missing")).assert_failed(1, "missing cannot be read: ");
+    try_start(&dir.write_private_file("empty", "\n")).assert_failed(1, "empty contains no token");
     try_start(&dir.write_private_file("short", "secret"))
-        .assert_failed(1, "line 1: the token has 6 characters, and has to have 16 to 4096");
+        .assert_failed(1, "line 1: the token has 6 characters, but must have 16 to 4096");
     let output = try_start(&dir.write_private_file("short", "secret"));
     assert!(!output.stderr.contains("secret"), "{}", output.stderr);
 }
@@ -164,9 +164,11 @@ fn cli_warns_before_sending_a_token_over_plain_http() {
         |api: &str| run_tidings(&["status", "--api", api, "--api-token-file", &missing_file]);
     for api in ["192.0.2.1:1", "api.example:1"] {
         let output = run_status_against(api);
-        output.assert_failed(1, "missing can't be read");
+        output.assert_failed(1, "missing cannot be read");
         assert!(
-            output.stderr.starts_with(&format!("warning: the token goes to http://{api} unencrypted: ")),
+            output
+                .stderr
+                .starts_with(&format!("warning: the API token is sent to http://{api} unencrypted: ")),
             "{}",
             output.stderr
         );
@@ -184,7 +186,7 @@ fn warns_if_the_token_file_is_world_readable() {
         Agent::start_with_log_file("api-1", &["--api-token-file", &token_file], Path::new(&log_path));
     wait_for_log(
         Path::new(&log_path),
-        &["other users of this machine may read", &format!("chmod 600 {token_file}")],
+        &["other users of this machine can access it", &format!("chmod 600 {token_file}")],
     );
 }
 
@@ -234,17 +236,17 @@ fn https_clients_must_trust_the_ca() {
     assert_eq!(run_over_https("localhost", &ca, &["set", "k", "v"]).exit_code, Some(0));
     assert_eq!(run_over_https("https://localhost", &ca, &["get", "@self", "k"]).stdout, "v");
     run_over_https("localhost", &other_ca, &["status"])
-        .assert_failed(1, "is from an authority that is not trusted here");
-    run_over_https("127.0.0.1", &ca, &["status"]).assert_failed(1, "is not for 127.0.0.1, but for ");
-    agent.run_cli(&["status"]).assert_failed(1, "this agent serves HTTPS, and got a request in plain HTTP");
+        .assert_failed(1, "a certificate authority that this command does not trust");
+    run_over_https("127.0.0.1", &ca, &["status"]).assert_failed(1, "is not valid for 127.0.0.1: it covers ");
+    agent.run_cli(&["status"]).assert_failed(1, "this agent requires HTTPS, but the request used plain HTTP");
     agent.run_cli(&["status"]).assert_failed(1, "--api-ca");
 
     other_authority.issue_certificate(&dir, &["127.0.0.1", "localhost"], 4_000);
     agent.signal("HUP");
-    wait_for_log(Path::new(&log_path), &["the configuration was read again: api_cert changed"]);
+    wait_for_log(Path::new(&log_path), &["reloaded the configuration: api_cert changed"]);
     assert_eq!(run_over_https("127.0.0.1", &other_ca, &["get", "@self", "k"]).stdout, "v");
     run_over_https("127.0.0.1", &ca, &["status"])
-        .assert_failed(1, "is from an authority that is not trusted here");
+        .assert_failed(1, "a certificate authority that this command does not trust");
 
     let plain_http_agent = Agent::start("api-2", &[]);
     plain_http_agent.run_cli(&["status", "--api-ca", &ca]).assert_failed(1, "does not serve HTTPS");
@@ -261,10 +263,10 @@ fn unusable_certificate_or_key_prevents_startup() {
     let try_start =
         |cert: &str, key: &str| run_failing_agent(&["--name", "a", "--api-cert", cert, "--api-key", key]);
     try_start(&cert, &dir.write_private_file("other.pem", &other_key))
-        .assert_failed(1, "other.pem does not fit the certificate");
-    try_start(&cert, &dir.path("missing")).assert_failed(1, "missing can't be read");
-    try_start(&key, &key).assert_failed(1, "key.pem has no certificate in PEM");
-    try_start(&cert, &cert).assert_failed(1, "cert.pem is not a private key");
+        .assert_failed(1, "other.pem does not match the certificate");
+    try_start(&cert, &dir.path("missing")).assert_failed(1, "missing cannot be read");
+    try_start(&key, &key).assert_failed(1, "key.pem contains no PEM certificate");
+    try_start(&cert, &cert).assert_failed(1, "cert.pem contains no valid private key");
 }
 
 #[test]
@@ -281,10 +283,10 @@ fn expired_certificate_is_a_status_note_not_a_problem() {
         &["--api-cert", &cert, "--api-key", &key, "--api", "127.0.0.1:0", "--api", &socket],
     );
     let output = agent.run_cli(&["status", "--api-ca", &ca]);
-    output.assert_failed(1, "has expired at 2020-01-01T00:00:00Z");
+    output.assert_failed(1, "expired at 2020-01-01T00:00:00Z");
     output.assert_failed(
         1,
-        "\nfix: renew the file that the agent's api_cert names, and send the agent SIGHUP\n",
+        "\nfix: renew the certificate in the agent's --api-cert file, and send SIGHUP to the agent to load it\n",
     );
 
     let run_status = |args: &[&str]| {
@@ -301,7 +303,11 @@ fn expired_certificate_is_a_status_note_not_a_problem() {
     assert_eq!(report["notes"].as_array().map(Vec::len), Some(1), "{report}");
     let check_output = run_status(&["--check"]);
     assert_eq!(check_output.exit_code, Some(0), "{}", check_output.stderr);
-    assert!(check_output.stdout.starts_with("all is well\n  - the certificate "), "{}", check_output.stdout);
+    assert!(
+        check_output.stdout.starts_with("this node is healthy\n  - the API's TLS certificate "),
+        "{}",
+        check_output.stdout
+    );
 }
 
 #[test]
@@ -327,11 +333,12 @@ fn unix_socket_is_owner_only_and_needs_no_token() {
     stream.read_to_string(&mut response).expect("the agent answers");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 
-    run_failing_agent(&["--name", "b", "--api", &endpoint]).assert_failed(1, "another process serves it");
+    run_failing_agent(&["--name", "b", "--api", &endpoint])
+        .assert_failed(1, "another process is already listening on this socket");
     agent.run_cli_ok(&["leave"]);
     assert!(agent.wait_for_exit().success());
     assert!(!Path::new(&path).exists());
-    agent.run_cli(&["status"]).assert_failed(3, &format!("no agent answers at {endpoint}"));
+    agent.run_cli(&["status"]).assert_failed(3, &format!("cannot reach an agent at {endpoint}"));
 }
 
 #[test]
@@ -347,6 +354,6 @@ fn replaces_a_stale_unix_socket_but_not_a_regular_file() {
 
     let regular_file = dir.write_private_file("mine", "a file");
     run_failing_agent(&["--name", "b", "--api", &format!("unix:{regular_file}")])
-        .assert_failed(1, "another file has this path");
+        .assert_failed(1, "a file that is not a socket already exists at this path");
     assert_eq!(fs::read_to_string(&regular_file).expect("it is there"), "a file");
 }

@@ -52,7 +52,7 @@ fn fetch_etag(agent: &Agent, path: &str) -> String {
 fn change_request_reaches_the_key_owner_through_an_intermediate_node() {
     let LineTopology { requester, middle, owner } = LineTopology::start(&[]);
     let stdout = requester.run_cli_ok(&["set", "config/color", "green", "--owner", "owner"]);
-    assert!(stdout.starts_with("set config/color of owner: version "), "{stdout}");
+    assert!(stdout.starts_with("set config/color on owner (version "), "{stdout}");
     assert_eq!(owner.run_cli_ok(&["get", "@self", "config/color"]), "green");
     assert_eq!(requester.run_cli_ok(&["get", "owner", "config/color"]), "green", "it comes with the answer");
     middle.wait_for_key("owner/config/color=green");
@@ -62,7 +62,7 @@ fn change_request_reaches_the_key_owner_through_an_intermediate_node() {
         assert_eq!(write_result[field], entry[field], "{field}");
     }
     let stdout = requester.run_cli_ok(&["delete", "mode", "--owner", "owner"]);
-    assert!(stdout.starts_with("deleted mode of owner: version "), "{stdout}");
+    assert!(stdout.starts_with("deleted mode on owner (version "), "{stdout}");
     owner.run_cli(&["get", "@self", "mode"]).assert_failed(1, "has no key");
 }
 
@@ -70,7 +70,7 @@ fn change_request_reaches_the_key_owner_through_an_intermediate_node() {
 fn refused_change_request_gives_exit_1_or_http_403() {
     let LineTopology { requester, middle: _middle, owner } = LineTopology::start(&[]);
     let output = requester.run_cli(&["set", "secret", "x", "--owner", "owner"]);
-    output.assert_failed(1, "owner does not allow other nodes to change \"secret\"");
+    output.assert_failed(1, "owner does not allow other nodes to change its key \"secret\"");
     requester.request("PUT", "/v1/kv/owner/secret", b"x").assert_problem_json(403, "refused");
     requester.request("DELETE", "/v1/kv/owner/config/none", b"").assert_problem_json(404, "no-such-key");
     requester.request("PUT", "/v1/kv/nobody/k", b"x").assert_problem_json(404, "no-such-node");
@@ -97,14 +97,15 @@ fn conditional_write_with_a_stale_etag_reports_the_current_version() {
             let response = request_if_match(agent, method, path, &first_etag);
             response.assert_problem_json(412, "conflict");
             let detail = response.json()["detail"].as_str().expect("text").to_owned();
-            let expected = format!("of {owner_name} is at {}, and not", second_etag.trim_matches('"'));
+            let expected =
+                format!("on node {owner_name} is at version {}, which is not", second_etag.trim_matches('"'));
             assert!(detail.contains(&expected), "{detail}");
         }
         let stale_version = first_etag.trim_matches('"');
         let key = path.rsplit_once("/config/").map(|(_, key)| format!("config/{key}")).expect("a key");
         agent
             .run_cli(&["set", &key, "x", "--owner", owner_name, "--if-version", stale_version])
-            .assert_failed(1, "not at the version");
+            .assert_failed(1, "not the version that the conditional write expected");
         agent.run_cli_ok(&[
             "delete",
             &key,
@@ -167,7 +168,8 @@ fn change_request_timeout_gives_exit_4_or_http_504() {
     let output = requester.run_cli(&["set", "config/color", "red", "--owner", "owner", "--wait", "300ms"]);
     output.assert_failed(
         4,
-        "no answer of owner came within 300 ms: the request is withdrawn, and may still be granted",
+        "owner did not reply to the change request within 300 ms; the request was withdrawn, but the change \
+         may still be applied",
     );
     requester
         .request("PUT", "/v1/kv/owner/config/color?wait=100ms", b"red")

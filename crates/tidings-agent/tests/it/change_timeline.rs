@@ -52,13 +52,13 @@ fn timeline_lists_node_changes_instance_changes_and_write_counts() {
     assert!(latest_counts["writes"].as_u64() >= Some(3), "{latest_counts}");
     assert_eq!((&latest_counts["live"], &latest_counts["unreachable"]), (&json!(1), &json!(1)));
     let table = ann.run_cli_ok(&["timeline", "--since", "5m"]);
-    assert!(table.contains("bob   pay 80    passing, without a check\n"), "{table}");
-    assert!(table.contains("  unreachable: ") && table.contains(" changes; "), "{table}");
+    assert!(table.contains("bob   pay 80    no check\n"), "{table}");
+    assert!(table.contains("  unreachable: ") && table.contains(" changes and "), "{table}");
     for invalid_since in ["soon", "25h", "0s", ""] {
         ann.request("GET", &format!("/v1/timeline?since={invalid_since}"), b"")
             .assert_problem_json(400, "bad-request");
     }
-    ann.run_cli(&["timeline", "--since", "25h"]).assert_failed(1, "since can't be \"1day 1h\"");
+    ann.run_cli(&["timeline", "--since", "25h"]).assert_failed(1, "--since is out of range");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn status_shows_the_reachability_of_each_seed() {
     assert_eq!((&seed["address"], &seed["source"]), (&json!(silent_seed), &json!("the flag --seed")));
     assert!(seed["answered_at"].is_null(), "{seed}");
     let table = bob.run_cli_ok(&["status", "--verbose"]);
-    assert!(table.contains(&format!("{silent_seed}: never answered, ")), "{table}");
+    assert!(table.contains(&format!("{silent_seed}: no reply after ")), "{table}");
     assert_eq!(ann.get_json("/v1/status")["seeds"], json!([]));
 }
 
@@ -173,14 +173,16 @@ fn agent_fetches_health_check_results_from_remote_nodes() {
     );
     assert_eq!(check["what"], format!("tcp://:{port}"));
     assert!(
-        check["output"].as_str().is_some_and(|output| output.contains("it takes no connection")),
+        check["output"].as_str().is_some_and(|output| output.contains("the health check cannot connect")),
         "{check}"
     );
     assert!(check["at"].is_string() && check["took_ms"].is_u64(), "{check}");
     assert_eq!((check_state(&instances, 1), check_state(&instances, 2)), (json!("none"), json!("older")));
     let table = ann.run_cli_ok(&["services", "pay", "--checks"]);
     assert!(
-        table.contains("in a row") && table.contains("no check") && table.contains("its node can't say"),
+        table.contains("in a row")
+            && table.contains("no check")
+            && table.contains("the node's Tidings release is too old"),
         "{table}"
     );
     assert!(bob.get_json("/v1/services/pay")[0]["check"].is_null(), "only who asks for checks gets them");

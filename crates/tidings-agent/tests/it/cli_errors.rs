@@ -34,7 +34,7 @@ fn startup_fails_if_the_api_port_is_in_use() {
     let occupying_socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let occupied_address = occupying_socket.local_addr().expect("an address").to_string();
     let output = run_failing_agent(&["--name", "late", "--api", &occupied_address]);
-    output.assert_failed(1, &format!("the API can't be served on {occupied_address}"));
+    output.assert_failed(1, &format!("cannot serve the API on {occupied_address}"));
     assert_eq!(output.stdout, "");
 }
 
@@ -45,16 +45,16 @@ fn invalid_agent_flags_exit_with_2() {
     run_failing_agent(&["--name", "a", "--seed", "no port"]).assert_failed(2, "no port");
     run_failing_agent(&["--name", "a", "--interval", "soon"]).assert_failed(2, "soon");
     run_failing_agent(&["--name", &"x".repeat(69)])
-        .assert_failed(2, "it has 69 characters, and at most 64 are allowed");
+        .assert_failed(2, "the name is 69 characters long, but the limit is 64");
     run_failing_agent(&["--name", "a", "--listen", "::1:8434"])
-        .assert_failed(2, "brackets before its port: [::1]:8434");
+        .assert_failed(2, "must be in brackets: [::1]:8434");
 }
 
 #[test]
 fn usage_errors_exit_with_2() {
     for (args, expected_message) in [
         (&["members", "--api", "ftp://127.0.0.1:1"][..], "ftp:// is not supported"),
-        (&["members", "--api", "8435"], "neither HOST:PORT, nor an http:// or https:// URL"),
+        (&["members", "--api", "8435"], "expected HOST, HOST:PORT, an http:// or https:// URL"),
         (&["wait"], "required"),
         (&["wait", "--key", "no-key"], "OWNER/KEY=VALUE"),
         (&["wait", "--members", "1", "--timeout", "long"], "long"),
@@ -84,7 +84,7 @@ fn commands_exit_with_3_if_no_agent_listens() {
         &["wait", "--members", "1", "--timeout", "100ms"],
     ] {
         run_tidings(&[command, &["--api", &unused_address]].concat())
-            .assert_failed(3, &format!("no agent answers at http://{unused_address}"));
+            .assert_failed(3, &format!("cannot reach an agent at http://{unused_address}"));
     }
 }
 
@@ -94,7 +94,7 @@ fn response_timeout_exits_with_4() {
     let mute_listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = mute_listener.local_addr().expect("an address").to_string();
     run_tidings(&["wait", "--members", "1", "--timeout", "300ms", "--api", &address])
-        .assert_failed(4, "did not answer");
+        .assert_failed(4, "did not respond");
 }
 
 #[test]
@@ -104,22 +104,22 @@ fn wait_timeout_lists_unmet_conditions_and_exits_with_4() {
     let wait_args =
         ["wait", "--members", "2", "--key", "api-1/k=new", "--key", "api-1/x=1", "--timeout", "200ms"];
     let output = agent.run_cli(&wait_args);
-    output.assert_failed(4, "timed out after 200ms: 1 live (asked: 2 live)");
-    output.assert_failed(4, "api-1/k = old (asked: api-1/k = new)");
-    output.assert_failed(4, "api-1/x does not exist (asked: api-1/x = 1)");
+    output.assert_failed(4, "timed out after 200ms: 1 live (expected: 2 live)");
+    output.assert_failed(4, "api-1/k = old (expected: api-1/k = new)");
+    output.assert_failed(4, "api-1/x does not exist (expected: api-1/x = 1)");
     assert_eq!(output.stdout, "");
 }
 
 #[test]
 fn rejected_writes_exit_with_1() {
     let agent = Agent::start("api-1", &[]);
-    agent.run_cli(&["set", "", "v"]).assert_failed(1, "the key is empty");
+    agent.run_cli(&["set", "", "v"]).assert_failed(1, "the key name is empty");
     agent.run_cli(&["set", &"k".repeat(257), "v"]).assert_failed(1, "257");
     agent.run_cli(&["set", "a\nb", "v"]).assert_failed(1, "control character");
     agent.run_cli(&["set", "tidings/departed", "v"]).assert_failed(1, "tidings/");
     agent.run_cli(&["set", "k", &"v".repeat(65_537)]).assert_failed(1, "65536");
     agent.run_cli(&["delete", "never-set"]).assert_failed(1, "never-set");
-    set_key_from_stdin(&agent, &vec![b'v'; 1 << 20]).assert_failed(1, "more than 65536 bytes");
+    set_key_from_stdin(&agent, &vec![b'v'; 1 << 20]).assert_failed(1, "too large: the limit is 65536 bytes");
     set_key_from_stdin(&agent, &vec![b'v'; 900]).assert_succeeded();
 }
 
@@ -127,9 +127,11 @@ fn rejected_writes_exit_with_1() {
 fn unknown_key_or_node_exits_with_1() {
     let agent = Agent::start("api-1", &[]);
     agent.run_cli(&["get", "@self", "nix"]).assert_failed(1, "api-1 has no key \"nix\"");
-    agent.run_cli(&["get", "nix"]).assert_failed(1, "fix: see what there is with `tidings state api-1`");
-    agent.run_cli(&["get", "nobody", "k"]).assert_failed(1, "no node \"nobody\" is known");
-    agent.run_cli(&["state", "nobody"]).assert_failed(1, "no node \"nobody\" is known");
+    agent
+        .run_cli(&["get", "nix"])
+        .assert_failed(1, "fix: run `tidings state api-1` to list the existing names");
+    agent.run_cli(&["get", "nobody", "k"]).assert_failed(1, "unknown node \"nobody\"");
+    agent.run_cli(&["state", "nobody"]).assert_failed(1, "unknown node \"nobody\"");
 }
 
 /// For a misspelt key, node or service, the error suggests the likely name and the command that lists all
@@ -140,20 +142,23 @@ fn errors_suggest_the_closest_existing_name() {
     agent.run_cli_ok(&["set", "color", "green"]);
     agent.run_cli_ok(&["service", "register", "web", "--address", ":8080"]);
     for (command, expected_fix) in [
-        (&["get", "colour"][..], "did you mean color? `tidings state node-7.eu.example.org` lists all"),
+        (
+            &["get", "colour"][..],
+            "did you mean color? Run `tidings state node-7.eu.example.org` for the full list",
+        ),
         (&["delete", "colour"], "did you mean color? "),
         (
             &["set", "k", "v", "--owner", "node-7"],
-            "did you mean node-7.eu.example.org? `tidings members` lists all",
+            "did you mean node-7.eu.example.org? Run `tidings members` for the full list",
         ),
         (&["remove", "node-7"], "did you mean node-7.eu.example.org? "),
-        (&["pick", "wbe"], "did you mean web? `tidings services` lists all"),
+        (&["pick", "wbe"], "did you mean web? Run `tidings services` for the full list"),
         (&["views", "node-7.eu.example.com"], "did you mean node-7.eu.example.org? "),
     ] {
         agent.run_cli(command).assert_failed(1, expected_fix);
     }
     let stdout = agent.run_cli_ok(&["services", "wbe"]);
-    assert_eq!(stdout, "no service wbe is registered: did you mean web?\n");
+    assert_eq!(stdout, "no service named wbe is registered: did you mean web?\n");
     assert_eq!(agent.run_cli_ok(&["services", "wbe", "-o", "json"]), "[]\n");
 }
 
@@ -171,9 +176,9 @@ fn read_only_commands_accept_unqualified_node_names() {
 #[test]
 fn second_leave_fails_because_the_agent_has_exited() {
     let mut agent = Agent::start("api-1", &[]);
-    assert_eq!(agent.run_cli_ok(&["leave"]), "api-1 has left the cluster\n");
+    assert_eq!(agent.run_cli_ok(&["leave"]), "api-1 departed from the cluster\n");
     assert_eq!(agent.wait_for_exit().code(), Some(0));
-    agent.run_cli(&["leave"]).assert_failed(3, "no agent answers");
+    agent.run_cli(&["leave"]).assert_failed(3, "cannot reach an agent");
 }
 
 fn set_key_from_stdin(agent: &Agent, value: &[u8]) -> CommandOutput {

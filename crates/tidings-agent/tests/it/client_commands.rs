@@ -70,7 +70,7 @@ fn a_key_can_be_set_read_listed_and_deleted() {
         ["entries", "generation", "max_version", "name", "state", "suspected"]
     );
     assert_eq!(state[0]["entries"], json!([expected]));
-    assert!(agent.run_cli_ok(&["state"]).ends_with("\n1 key of 1 node, as seen by api-1\n"));
+    assert!(agent.run_cli_ok(&["state"]).ends_with("\n1 key from 1 node, as seen by api-1\n"));
     assert_eq!(agent.run_cli_ok(&["get", "api-1", "a/b c"]), "é");
     assert_eq!(agent.run_cli_ok(&["get", "a/b c"]), "é", "the agent's own node is the usual one");
 
@@ -244,7 +244,7 @@ fn wait_command_accepts_member_minimums_and_equals_signs_in_keys() {
     peer.run_cli_ok(&["wait", "--at-least", "1", "--members", "2"]);
     agent
         .run_cli(&["wait", "--at-least", "3", "--timeout", "10ms"])
-        .assert_failed(4, "live (asked: at least 3 live)");
+        .assert_failed(4, "live (expected: at least 3 live)");
 }
 
 #[test]
@@ -258,11 +258,11 @@ fn unreachable_node_makes_status_check_fail() {
     drop(peer);
     agent.wait_for_live_members(2);
     let output = agent.run_cli(&["status", "--check", "-o", "json"]);
-    output.assert_failed(1, "1 problem found");
+    output.assert_failed(1, "this node has 1 problem");
     let status: Value = serde_json::from_str(&output.stdout).expect("JSON");
     assert_eq!((&status["ok"], &status["warnings"]), (&json!(false), &json!([])));
     let reason = status["reasons"][0].as_str().expect("text");
-    assert_eq!(reason, "1 node unreachable: api-2; see why with `tidings why api-2`");
+    assert_eq!(reason, "1 node unreachable (api-2): run `tidings why api-2` to find out why");
     assert_eq!(agent.run_cli(&["status"]).exit_code, Some(0), "it tells, and does not judge");
 }
 

@@ -119,13 +119,13 @@ fn leaving_agent_ignores_repeated_signals_and_logs_missing_acks() {
     crashed_agent.wait_for_exit();
     leaving_agent.signal("INT");
     let log_contains = |text: &str| std::fs::read_to_string(&log_path).expect("a log").contains(text);
-    while !log_contains("asked to stop") {
+    while !log_contains("received a stop signal") {
         sleep_between_polls();
     }
     leaving_agent.signal("INT");
     leaving_agent.signal("TERM");
     assert_eq!(leaving_agent.wait_for_exit().code(), Some(0));
-    assert!(log_contains("nobody confirmed the departure") && log_contains("left"));
+    assert!(log_contains("no other node confirmed that this node is leaving") && log_contains("left"));
 }
 
 /// In a new cluster, the agents see each other at once. However, an agent becomes ready only after it has

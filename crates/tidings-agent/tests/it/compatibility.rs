@@ -131,7 +131,7 @@ fn values_over_http_may_be_any_bytes() {
 fn wait_exits_with_4_on_timeout() {
     let agent = Agent::start("api-1", &["--seed", "127.0.0.1:1"]);
     for (conditions, expected_message) in [
-        (&["--members", "2"][..], "1 live (asked: 2 live)"),
+        (&["--members", "2"][..], "1 live (expected: 2 live)"),
         (&["--key", "nobody/k=v"], "nobody/k does not exist"),
         (&["--members", "1", "--key", "api-1/k=v"], "api-1/k does not exist"),
     ] {
@@ -161,10 +161,10 @@ fn unusable_data_directory_exits_with_1() {
     let path = dir.path().to_str().expect("a path in UTF-8");
     let owning_agent = Agent::start("holder", &["--data-dir", path]);
     let try_start = |name: &str| run_failing_agent(&["--name", name, "--data-dir", path]);
-    try_start("holder").assert_failed(1, "another process uses the data directory");
+    try_start("holder").assert_failed(1, &format!("the data directory {path} is in use by another process"));
     owning_agent.run_cli_ok(&["leave"]);
     drop(owning_agent);
-    try_start("other").assert_failed(1, "belongs to the node holder");
+    try_start("other").assert_failed(1, "belongs to a different node, holder");
     let file = dir.path().join("file");
     std::fs::write(&file, "").expect("the directory takes a file");
     run_failing_agent(&["--name", "a", "--data-dir", file.to_str().expect("a path in UTF-8")])

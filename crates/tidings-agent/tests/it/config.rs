@@ -247,7 +247,7 @@ fn config_table_shows_the_origin_of_each_value() {
         max_keys               16384               default
         max_bytes              8MiB                default
         grace                  1h                  default
-        forget_after           1day                default
+        forget_after           24h                 default
         ready_alone_after      30s                 default
         log_level              info                default
         log_format             text                default
@@ -334,12 +334,16 @@ fn log_level_comes_from_a_flag_or_environment_variables() {
     assert_eq!(log_level(&[], &[("TIDINGS_LOG", ""), ("TIDINGS_LOG_LEVEL", "trace")]), "trace");
     assert_eq!(log_level(&[], &[("TIDINGS_LOG", " ")]), "info");
     for (args, variable, expected_message) in [
-        (&["--log-level", "loud"][..], "info", "log_level can't be \"loud\" (flag --log-level)"),
-        (&[], "tidings=loud", "log_level can't be \"tidings=loud\" (environment TIDINGS_LOG)"),
+        (&["--log-level", "loud"][..], "info", "invalid value \"loud\" for log_level (flag --log-level)"),
+        (&[], "tidings=loud", "invalid value \"tidings=loud\" for log_level (environment TIDINGS_LOG)"),
     ] {
         let output = show_config(&[&["--name", "a"], args].concat(), &[("TIDINGS_LOG", variable)]);
         output.assert_failed(2, expected_message);
-        output.assert_failed(2, "\nfix: give a level (error, warn, info, debug, trace), or module=level\n");
+        output.assert_failed(
+            2,
+            "\nfix: use a log level (error, warn, info, debug or trace), \
+         or module=level pairs separated by commas\n",
+        );
     }
 }
 
@@ -348,20 +352,24 @@ fn rejects_an_unknown_key_and_suggests_the_closest_match() {
     for (key, suggestion) in [("intervall", "interval"), ("data-dir", "data_dir"), ("seeds", "seed")] {
         let file = ConfigFile::new(&format!("# mine\nname = \"a\"\n{key} = \"x\"\n"));
         for output in [file.show_config(&[], &[]), run_failing_agent(&["--config", &file.path])] {
-            output.assert_failed(2, &format!("{}:3 has the unknown key {key:?}", file.path));
+            output.assert_failed(2, &format!("unknown setting {key:?} at {}:3", file.path));
             output.assert_failed(
                 2,
-                &format!("fix: did you mean {suggestion}? `tidings config show` lists all keys"),
+                &format!("fix: did you mean {suggestion}? `tidings config show` lists all settings"),
             );
             assert_eq!(output.stdout, "");
         }
     }
-    ConfigFile::new("name = \"a\"\n[requests]\nallows = [\"*\"]\n")
-        .show_config(&[], &[])
-        .assert_failed(2, ":2 has the unknown key \"requests.allows\"\nfix: did you mean requests.allow? ");
-    ConfigFile::new("[agent]\nname = \"a\"\n")
-        .show_config(&[], &[])
-        .assert_failed(2, ":1 has the unknown key \"agent\"");
+    let file = ConfigFile::new("name = \"a\"\n[requests]\nallows = [\"*\"]\n");
+    file.show_config(&[], &[]).assert_failed(
+        2,
+        &format!(
+            "unknown setting \"requests.allows\" at {}:2\nfix: did you mean requests.allow? ",
+            file.path
+        ),
+    );
+    let file = ConfigFile::new("[agent]\nname = \"a\"\n");
+    file.show_config(&[], &[]).assert_failed(2, &format!("unknown setting \"agent\" at {}:1", file.path));
 }
 
 #[test]
@@ -369,8 +377,8 @@ fn warns_about_an_unknown_environment_variable() {
     let show_with_variable = |name| show_config(&["--name", "a"], &[(name, "x")]);
     let output = show_with_variable("TIDINGS_INTERVALL");
     assert_eq!(output.exit_code, Some(0));
-    let warning =
-        "warning: TIDINGS_INTERVALL is not a setting, and has no effect; did you mean TIDINGS_INTERVAL?\n";
+    let warning = "warning: ignoring the environment variable TIDINGS_INTERVALL, because \
+         it is not a Tidings setting; did you mean TIDINGS_INTERVAL?\n";
     assert_eq!(output.stderr, warning);
     assert_eq!(
         show_with_variable("TIDINGS_SERVICE_HOST").stderr,
@@ -388,34 +396,41 @@ fn warns_about_an_unknown_environment_variable() {
 #[test]
 fn invalid_setting_error_shows_origin_and_accepted_values() {
     let file = ConfigFile::new("name = \"a\"\n\nmax_bytes = 8_388_608\n");
-    let expected_message = format!("max_bytes can't be 8_388_608 ({})", file.origin_for_line(3));
+    let expected_message = format!("invalid value 8_388_608 for max_bytes ({})", file.origin_for_line(3));
     file.show_config(&[], &[]).assert_failed(2, &expected_message);
     file.show_config(&[], &[])
-        .assert_failed(2, "\nfix: give a size as 1200B, 64KiB or 8MiB, from 1B to 4GiB\n");
+        .assert_failed(2, "\nfix: use a size such as 1200B, 64KiB or 8MiB, from 1B to 4GiB\n");
     assert_eq!(
         file.show_config(&["--max-bytes", "1KiB"], &[]).exit_code,
         Some(0),
         "only what counts is read"
     );
     for (variable, value, expected_message, expected_fix) in [
-        ("TIDINGS_INTERVAL", "5", "interval can't be \"5\"", "a duration as 500ms, 1s or 2m"),
-        ("TIDINGS_FANOUT", "99", "fanout can't be \"99\"", "a number from 1 to 32"),
-        ("TIDINGS_RUMORS", "loud", "rumors can't be \"loud\"", "off, ring, ring+EAGER"),
-        ("TIDINGS_MODE", "both", "mode can't be \"both\"", "push, pull or push-pull"),
-        ("TIDINGS_NEIGHBOUR", "a b", "neighbour can't be \"a b\"", "a list of HOST:PORT"),
-        ("TIDINGS_SEED", "a:1,b:x", "seed can't be \"b:x\"", "a list of HOST:PORT"),
-        ("TIDINGS_API", "https://127.0.0.1:1", "api can't be", "an address as 127.0.0.1:8435 or http://"),
+        ("TIDINGS_INTERVAL", "5", "invalid value \"5\" for interval", "a duration such as 500ms, 1s or 2m"),
+        ("TIDINGS_FANOUT", "99", "invalid value \"99\" for fanout", "a number from 1 to 32"),
+        ("TIDINGS_RUMORS", "loud", "invalid value \"loud\" for rumors", "off, ring, ring+N"),
+        ("TIDINGS_MODE", "both", "invalid value \"both\" for mode", "push, pull or push-pull"),
+        ("TIDINGS_NEIGHBOUR", "a b", "invalid value \"a b\" for neighbour", "a list of HOST:PORT"),
+        ("TIDINGS_SEED", "a:1,b:x", "invalid value \"b:x\" for seed", "a list of HOST:PORT"),
+        (
+            "TIDINGS_API",
+            "https://127.0.0.1:1",
+            "invalid value \"https://127.0.0.1:1\" for api",
+            "an address such as 127.0.0.1:8435 or http://",
+        ),
     ] {
         let output = show_config(&["--name", "a"], &[(variable, value)]);
         output.assert_failed(2, expected_message);
-        output.assert_failed(2, &format!("(environment {variable})\nfix: give {expected_fix}"));
+        output.assert_failed(2, &format!("(environment {variable})\nfix: use {expected_fix}"));
     }
     show_config(&["--name", "a", "--datagram", "1MB"], &[])
-        .assert_failed(2, "datagram can't be \"1MB\" (flag --datagram)");
-    show_config(&["--name", "a", "--seed", "::1", "--seed", "::1:8434", "--seed", "[::1]"], &[]).assert_failed(
-        2,
-        "seed can't be \"::1\", \"::1:8434\" (flag --seed): an IPv6 address needs brackets before its port: [::1]:8434\n",
-    );
+        .assert_failed(2, "invalid value \"1MB\" for datagram (flag --datagram)");
+    show_config(&["--name", "a", "--seed", "::1", "--seed", "::1:8434", "--seed", "[::1]"], &[])
+        .assert_failed(
+            2,
+            "invalid value \"::1\", \"::1:8434\" for seed (flag --seed): \
+         an IPv6 address with a port must be in brackets: [::1]:8434\n",
+        );
 }
 
 #[test]
@@ -424,17 +439,17 @@ fn invalid_service_error_shows_line_number_and_fix() {
     for (table, expected_message, expected_fix) in [
         (
             "name = \"db\"\nport = 1\ncheck = \"htp://:1\"",
-            "(db): \"htp://:1\" is no check",
-            "give http://HOST:PORT/PATH",
+            "(db): invalid health check \"htp://:1\"",
+            "use http://HOST:PORT/PATH",
         ),
         (
             "name = \"db\"\nport = 1\nchek = \"tcp://:1\"",
-            "(db): \"chek\" is an unknown field",
+            "(db): unknown field \"chek\" in the service definition",
             "did you mean check?",
         ),
         (
             "name = \"web\"\nport = 8080",
-            "(web): the ID 8080 is there twice",
+            "(web): the instance ID 8080 is used twice for this service",
             "give each instance its own `id`",
         ),
     ] {
@@ -443,14 +458,15 @@ fn invalid_service_error_shows_line_number_and_fix() {
         output.assert_failed(
             2,
             &format!(
-                "{} is wrong: [[service]] number 2 {expected_message}\nfix: {expected_fix}",
+                "invalid service definition ({}): [[service]] number 2 {expected_message}\nfix: {expected_fix}",
                 file.origin_for_line(6)
             ),
         );
     }
-    ConfigFile::new("service = 5\n")
-        .show_config(&[], &[])
-        .assert_failed(2, "services are tables\nfix: begin each with [[service]]\n");
+    ConfigFile::new("service = 5\n").show_config(&[], &[]).assert_failed(
+        2,
+        "each service must be a TOML table\nfix: start each service with a [[service]] line\n",
+    );
 }
 
 /// The table abbreviates services so that the `FROM` column stays readable.
@@ -469,12 +485,11 @@ fn services_are_abbreviated_in_the_table_and_complete_in_json() {
 #[test]
 fn rejects_a_missing_or_malformed_config_file() {
     let file = ConfigFile::new("name = \"a\"\ninterval = 1s\n");
-    file.show_config(&[], &[]).assert_failed(2, &format!("{}:2 is not valid TOML: ", file.path));
-    ConfigFile::new("name = \"a\"\nname = \"b\"\n")
-        .show_config(&[], &[])
-        .assert_failed(2, ":2 is not valid TOML: ");
+    file.show_config(&[], &[]).assert_failed(2, &format!("invalid TOML at {}:2: ", file.path));
+    let file = ConfigFile::new("name = \"a\"\nname = \"b\"\n");
+    file.show_config(&[], &[]).assert_failed(2, &format!("invalid TOML at {}:2: ", file.path));
     show_config(&["--config", "/nowhere/tidings.toml"], &[])
-        .assert_failed(2, "/nowhere/tidings.toml can't be read");
+        .assert_failed(2, "cannot read the configuration file /nowhere/tidings.toml");
 }
 
 /// If the hostname is not a valid node name, `config show` prints no name and exits with code 2.
@@ -511,13 +526,13 @@ fn strips_quotes_and_carriage_returns_from_environment_variables() {
     ] {
         assert_eq!(value_and_origin(&output, key).0, value, "{key}");
     }
-    show_config(&["--name", "a", "--data-dir", ""], &[]).assert_failed(2, "data_dir can't be \"\"");
+    show_config(&["--name", "a", "--data-dir", ""], &[]).assert_failed(2, "invalid value \"\" for data_dir");
 }
 
 #[test]
 fn wildcard_listen_address_requires_an_advertise_address() {
     show_config(&["--name", "a", "--listen", "0.0.0.0:0"], &[])
-        .assert_failed(2, "no other node can reach this one at 0.0.0.0:0");
+        .assert_failed(2, "cannot advertise 0.0.0.0:0: other nodes cannot connect");
     let advertise_flags = ["--name", "a", "--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:0"];
     assert_eq!(show_config(&advertise_flags, &[]).exit_code, Some(0));
 }
@@ -525,15 +540,23 @@ fn wildcard_listen_address_requires_an_advertise_address() {
 #[test]
 fn rejects_incomplete_tls_and_token_settings() {
     for (args, expected_message, expected_fix) in [
-        (&["--api-cert", "c"][..], "api_cert is given without api_key", "name the file with the private key"),
-        (&["--api-key", "k"], "api_key is given without api_cert", "name the file with the certificate"),
+        (
+            &["--api-cert", "c"][..],
+            "api_cert is set, but api_key is not",
+            "set api_key to the file that contains the certificate's private key",
+        ),
+        (
+            &["--api-key", "k"],
+            "api_key is set, but api_cert is not",
+            "set api_cert to the file that contains the HTTPS certificate",
+        ),
         (
             &["--api-token-for", "all"],
-            "api_token_for is all, and there is no api_token_file",
-            "name a file with a token",
+            "api_token_for is set to \"all\", but api_token_file is not set",
+            "set api_token_file to a file that contains a token",
         ),
-        (&["--api-token-for", "reads"], "api_token_for can't be \"reads\"", "give writes or all"),
-        (&["--api", "127.0.0.1:1", "--api", "127.0.0.1:2"], "api can't be", "give an address as"),
+        (&["--api-token-for", "reads"], "invalid value \"reads\" for api_token_for", "use writes or all"),
+        (&["--api", "127.0.0.1:1", "--api", "127.0.0.1:2"], "for api (flag --api)", "use an address such as"),
     ] {
         let args = [&["--name", "a"], args].concat();
         for output in [show_config(&args, &[]), run_failing_agent(&args)] {
@@ -552,13 +575,13 @@ fn rejects_incomplete_tls_and_token_settings() {
 
 #[test]
 fn rejects_seeds_together_with_neighbours() {
-    let expected_fix =
-        "fix: give neighbours alone if this node may gossip with nobody else, and seeds alone if it may\n";
+    let expected_fix = "fix: configure only seeds if this node may gossip with any node, or \
+         only neighbours to restrict gossip to those addresses\n";
     let conflicting_flags = ["--name", "a", "--seed", "a:1", "--neighbour", "b:2"];
     for output in [show_config(&conflicting_flags, &[]), run_failing_agent(&conflicting_flags)] {
-        output.assert_failed(2, "a node has seeds or neighbours, and not both");
+        output.assert_failed(2, "seeds and neighbours cannot both be configured");
         assert!(output.stderr.ends_with(expected_fix), "{}", output.stderr);
     }
     let mixed_layers_output = show_config(&["--name", "a", "--seed", "a:1"], &[("TIDINGS_NEIGHBOUR", "b:2")]);
-    mixed_layers_output.assert_failed(2, "a node has seeds or neighbours, and not both");
+    mixed_layers_output.assert_failed(2, "seeds and neighbours cannot both be configured");
 }

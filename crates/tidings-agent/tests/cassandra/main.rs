@@ -105,7 +105,7 @@ fn status_command_leaves_the_ring_unchanged_and_explains_misconfiguration() {
 
     for (args, exit_code, advice) in [
         (["--cluster", "test cluster"], 1, "--cluster"),
-        (["--partitioner", "RandomPartitioner"], 1, "give Murmur3Partitioner with --partitioner"),
+        (["--partitioner", "RandomPartitioner"], 1, "set --partitioner to Murmur3Partitioner"),
         (["--advertise", "127.0.0.9"], 4, "--advertise"),
     ] {
         let output = run_cassandra_status(&args);
@@ -135,7 +135,7 @@ fn status_watch_and_dns_report_ring_changes() {
     assert_eventually_eq("the instances become doubtful", 3, || agent.doubtful_instance_count());
     assert_eq!(agent.node_numbers_in_dns(), [1, 2, 3]);
     assert_eventually_eq("the agent warns", true, || {
-        agent.status_problems().concat().contains("no Cassandra node answers")
+        agent.status_problems().concat().contains("no Cassandra node is replying")
     });
     ring.signal_nodes(&[1, 2, 3], "CONT");
     assert_eq!(watch.wait_for_events(&["reconnected"]), [""; 0]);
@@ -166,7 +166,7 @@ fn status_watch_and_dns_report_ring_changes() {
     let report: Value = serde_json::from_slice(&run_cassandra_status(&["-o", "json"]).stdout).expect("JSON");
     assert_eq!(
         report["reasons"],
-        Value::from(["127.0.0.4 does not answer, and has been down since the other nodes started"])
+        Value::from(["127.0.0.4 does not respond, and has been down since the other nodes started"])
     );
     assert_eq!(report["notes"], Value::from([""; 0]));
     assert_eq!(agent.status_problems(), [""; 0]);
@@ -181,7 +181,8 @@ fn status_watch_and_dns_report_ring_changes() {
     ring.stop_nodes(&[1], "TERM");
     assert_eq!(watch.wait_for_events(&["stopped 1"]), [""; 0]);
     assert_eventually_eq("the agent warns", true, || {
-        agent.status_problems().concat().contains("every Cassandra seed is down")
+        let problems = agent.status_problems().concat();
+        problems.contains("every Cassandra seed (") && problems.contains(") is down")
     });
     assert_eq!((agent.node_numbers_in_dns(), agent.doubtful_instance_count()), (vec![2], 0));
 }

@@ -139,12 +139,12 @@ fn ipv4_ipv6_and_nat_hosts_form_one_cluster() {
         hosts.wait_for_output(host, &["get", owner, "from"], owner);
     }
     for host in cluster_hosts {
-        hosts.wait_for_output(host, &["status"], "all is well");
+        hosts.wait_for_output(host, &["status"], "this node is healthy\n");
     }
     // The seed is a load balancer, which sends d's first connection back to d itself.
     hosts.start_agent("d", &["--seed", "10.9.0.5"]);
     hosts.wait_for_output("d", &["members"], "4 live · 0 unreachable");
-    hosts.wait_for_output("d", &["status"], "all is well");
+    hosts.wait_for_output("d", &["status"], "this node is healthy\n");
     assert!(hosts.run("d", &["leave"]).status.success());
     assert!(hosts.run("c", &["leave"]).status.success());
     for host in ["a", "b"] {
@@ -168,7 +168,7 @@ fn doctor_diagnoses_packet_filtering() {
         ",
     );
     hosts.start_agent("b", &["--listen", "[::]", "--advertise", "10.9.2.1"]);
-    hosts.wait_for_output("b", &["status"], "all is well");
+    hosts.wait_for_output("b", &["status"], "this node is healthy\n");
     let run_doctor = |host: &str, seed: &str| {
         let output = hosts.run(host, &["doctor", "--name", "ann", "--seed", seed]);
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -177,17 +177,17 @@ fn doctor_diagnoses_packet_filtering() {
     for seed in [v4, v6] {
         let (exit_code, report) = run_doctor("a", seed);
         assert!(
-            exit_code == Some(0) && report.contains(&format!("{seed} answers by UDP and TCP; ")),
+            exit_code == Some(0) && report.contains(&format!("{seed} is reachable over UDP and TCP; ")),
             "{report}"
         );
     }
     for (drop_rule, expected_message) in [
-        ("meta l4proto udp drop", "TCP gets through to SEED, and UDP does not: "),
-        ("meta l4proto tcp drop", "UDP gets through to SEED, and TCP does not: "),
-        ("meta l4proto { tcp, udp } drop", "nothing comes back from SEED, by UDP or by TCP: "),
+        ("meta l4proto udp drop", "the seed SEED is reachable over TCP but not over UDP: "),
+        ("meta l4proto tcp drop", "the seed SEED is reachable over UDP but not over TCP: "),
+        ("meta l4proto { tcp, udp } drop", "no reply from the seed SEED over UDP or TCP: "),
         (
             "meta l4proto udp meta length > 1050 drop",
-            "datagrams of more than 1000 bytes do not get to SEED and back, ",
+            "datagrams larger than 1000 bytes are lost between this node and the seed SEED, ",
         ),
     ] {
         let rule =
@@ -209,12 +209,14 @@ fn doctor_diagnoses_packet_filtering() {
     );
     let (exit_code, report) = run_doctor("a", v4);
     assert!(
-        exit_code == Some(1) && report.contains("  ! datagrams of more than 900 bytes do not get to "),
+        exit_code == Some(1) && report.contains("  ! datagrams larger than 900 bytes are lost between "),
         "{report}"
     );
     let (exit_code, report) = run_doctor("c", v4);
-    let expected_message =
-        format!("  ! {v4} sees this node at 10.9.2.254, but the node advertises 10.9.3.1:8434: ");
+    let expected_message = format!(
+        "  ! the seed {v4} sees this node's traffic coming from 10.9.2.254, probably because of NAT, \
+         but this node advertises 10.9.3.1:8434: "
+    );
     assert!(exit_code == Some(1) && report.contains(&expected_message), "{report}");
 }
 
@@ -259,7 +261,7 @@ fn cluster_tracks_ip_address_changes_of_a_node() {
         ]);
         hosts.spawn_piped(&mut web_server);
         hosts.wait_for_output("y", &["members"], "2 live");
-        hosts.wait_for_output("y", &["status"], "all is well");
+        hosts.wait_for_output("y", &["status"], "this node is healthy\n");
         let check_flags = ["--address", ":8080", "--check", "http://:8080/livez", "--every", "1s"];
         assert!(
             hosts.run("y", &[&["service", "register", "web"], &check_flags[..]].concat()).status.success()
@@ -273,7 +275,7 @@ fn cluster_tracks_ip_address_changes_of_a_node() {
         for host_number in 3..=5 {
             hosts.run_script("ip -n @y addr flush dev eth0 scope global");
             if host_number == 5 {
-                hosts.wait_for_output("y", &["status"], "this machine no longer has the address");
+                hosts.wait_for_output("y", &["status"], "this machine no longer has the IP address");
             }
             hosts.run_script(&format!(
                 "ip -n @y addr add {network_prefix}{host_number}/{prefix_suffix} dev eth0"
@@ -299,7 +301,7 @@ fn cluster_tracks_ip_address_changes_of_a_node() {
             );
         }
         hosts.wait_for_output("x", &["get", "y", "color"], "green");
-        hosts.wait_for_output("y", &["status"], "all is well");
+        hosts.wait_for_output("y", &["status"], "this node is healthy\n");
         assert!(hosts.run("x", &["publish", "news", "moved"]).status.success());
         let mut received = String::new();
         subscriber_stdout.read_to_string(&mut received).expect("the subscriber ends");
@@ -327,7 +329,7 @@ fn cluster_tracks_a_node_switching_between_ipv4_and_ipv6() {
         let network_flags = ["--seed", "10.9.0.1", "--seed", "[fd09::1]", "--dns", "10.9.0.2:5353"];
         hosts.start_agent("y", &[&network_flags[..], flags].concat());
         hosts.wait_for_output("y", &["members"], "2 live");
-        hosts.wait_for_output("y", &["status"], "all is well");
+        hosts.wait_for_output("y", &["status"], "this node is healthy\n");
         for (id, address) in [("own", ":80"), ("written", "10.9.0.2:81"), ("other", "10.9.0.9:82")] {
             let register_args = ["service", "register", "web", "--id", id, "--address", address];
             assert!(hosts.run("y", &register_args).status.success());
@@ -340,7 +342,11 @@ fn cluster_tracks_a_node_switching_between_ipv4_and_ipv6() {
         wait_for_instances_at("10.9.0.2");
         hosts.run_script("ip -n @y addr del 10.9.0.2/24 dev eth0");
         wait_for_instances_at("[fd09::2]");
-        hosts.wait_for_output("y", &["status"], "no longer has the address 10.9.0.2, which `dns` names");
+        hosts.wait_for_output(
+            "y",
+            &["status"],
+            "no longer has the IP address 10.9.0.2 from the `dns` setting",
+        );
         assert!(hosts.run("y", &["set", "color", "green"]).status.success());
         hosts.wait_for_output("x", &["get", "y", "color"], "green");
         hosts.run_script(

@@ -22,13 +22,13 @@ fn duplicate_name_stops_only_the_new_agent() {
     for seed in [&original, &peer] {
         let duplicate_output =
             run_failing_agent(&["--name", "twin", "--seed", &seed.gossip_address.to_string()]);
-        duplicate_output.assert_failed(1, "the name twin is taken: ");
+        duplicate_output.assert_failed(1, "the node name twin is already in use ");
         duplicate_output.assert_failed(
             1,
-            &format!("a process at {} has it, and this one is at 127.0.0.1:", original.gossip_address),
+            &format!("a process at {} (this process is at 127.0.0.1:", original.gossip_address),
         );
         let expected_fix = format!(
-            "\nfix: give this node another name with --name (the default is the hostname), or stop the process at {}\n",
+            "\nfix: choose a different node name with --name (the default is the hostname), or stop the process at {}\n",
             original.gossip_address
         );
         assert!(duplicate_output.stderr.ends_with(&expected_fix), "{}", duplicate_output.stderr);
@@ -58,8 +58,8 @@ fn name_conflict_soon_after_startup_stops_the_younger_agent() {
     assert_eq!(younger.wait_for_exit().code(), Some(1));
     let log = fs::read_to_string(&log_path).expect("the agent wrote it");
     let expected_error = format!(
-        "\nerror: the name twin is taken: a process at {} has it, and this one is at {}\nfix: give this node another \
-         name with --name (the default is the hostname), or stop the process at {}\n",
+        "\nerror: the node name twin is already in use by a process at {} (this process is at {})\n\
+         fix: choose a different node name with --name (the default is the hostname), or stop the process at {}\n",
         older.gossip_address, younger.gossip_address, older.gossip_address
     );
     assert!(log.ends_with(&expected_error), "{log}");

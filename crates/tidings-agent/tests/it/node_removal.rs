@@ -12,9 +12,10 @@ fn removed_node_is_forgotten_everywhere_and_can_rejoin() {
     }
     victim.run_cli_ok(&["set", "color", "green"]);
     peer.wait_for_key("api-3/color=green");
-    seed.run_cli(&["remove", "api-3"]).assert_failed(1, "api-3 is live");
-    seed.run_cli(&["remove", "api-1"]).assert_failed(1, "api-1 is the node that was asked");
-    seed.run_cli(&["remove", "nobody"]).assert_failed(1, "no node \"nobody\" is known");
+    seed.run_cli(&["remove", "api-3"]).assert_failed(1, "cannot remove api-3, because it is live");
+    seed.run_cli(&["remove", "api-1"])
+        .assert_failed(1, "cannot remove api-1, because it is this agent's own node");
+    seed.run_cli(&["remove", "nobody"]).assert_failed(1, "unknown node \"nobody\"");
     seed.request("DELETE", "/v1/members/api-3", b"").assert_problem_json(409, "still-live");
     seed.request("DELETE", "/v1/members/nobody", b"").assert_problem_json(404, "no-such-node");
     seed.request("DELETE", "/v1/members/no%20name", b"").assert_problem_json(404, "no-such-node");
@@ -46,7 +47,7 @@ fn removed_node_is_forgotten_everywhere_and_can_rejoin() {
                 .run_cli_ok(&["members", "--all"])
                 .contains("2 live · 0 unreachable · 0 departed · 1 forgotten")
         );
-        agent.run_cli(&["get", "api-3", "color"]).assert_failed(1, "no node");
+        agent.run_cli(&["get", "api-3", "color"]).assert_failed(1, "unknown node");
     }
     seed.request("GET", "/v1/members?all=perhaps", b"").assert_problem_json(400, "bad-request");
 
@@ -71,11 +72,12 @@ fn restarted_agent_reports_missing_members_until_removal() {
     peer.signal("KILL");
     drop(peer);
     let survivor = Agent::start("keeper", &data_dir_flags);
-    let reports_missing_peer =
-        |status: &serde_json::Value| status["warnings"].to_string().contains("other was there before");
+    let reports_missing_peer = |status: &serde_json::Value| {
+        status["warnings"].to_string().contains("other was in the cluster before")
+    };
     survivor.poll_json_until("/v1/status", reports_missing_peer);
     let removal = survivor.run_cli_ok(&["remove", "other"]);
-    assert_eq!(removal.trim(), "other is not known any more: this agent no longer reports it as missing");
+    assert_eq!(removal.trim(), "other was already forgotten; this agent will no longer report it as missing");
     assert!(!reports_missing_peer(&survivor.get_json("/v1/status")));
-    survivor.run_cli(&["remove", "other"]).assert_failed(1, "no node \"other\" is known");
+    survivor.run_cli(&["remove", "other"]).assert_failed(1, "unknown node \"other\"");
 }

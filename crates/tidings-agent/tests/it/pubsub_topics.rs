@@ -77,7 +77,7 @@ fn assert_rejects_invalid_requests(agent: &Agent) {
 #[test]
 fn publish_and_subscribe_commands_exchange_messages() {
     let ann = Agent::start("ann", &["--topic-keys", "5"]);
-    assert!(ann.run_cli_ok(&["publish", "news", "-5"]).starts_with("published on news\n"));
+    assert!(ann.run_cli_ok(&["publish", "news", "-5"]).starts_with("published to topic news\n"));
     let mut jsonl_subscriber = Subscriber::start(&ann, &["news", "--since", "1m", "-o", "jsonl"]);
     let mut table_subscriber = Subscriber::start(&ann, &["news", "--since", "1m"]);
     let message: Value = serde_json::from_str(&jsonl_subscriber.next_line()).expect("JSON");
@@ -91,7 +91,7 @@ fn publish_and_subscribe_commands_exchange_messages() {
     for text in ["", "a", "", "b"].iter().skip(1) {
         assert!(table_subscriber.next_line().ends_with(format!("  ann  {text}").trim_end()));
     }
-    ann.run_cli(&["publish", "news", "more"]).assert_failed(1, "there is room again in");
+    ann.run_cli(&["publish", "news", "more"]).assert_failed(1, "space becomes free in");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn subscribers_answer_queries_via_cli_and_http() {
 
     // The HTTP subscriber is still connected, but no longer answers queries.
     let table = ann.run_cli_ok(&["query", "load", "again", "--wait", "2s"]);
-    assert!(table.contains("again of load for ann") && table.contains("did not answer: 1 at bob"), "{table}");
+    assert!(table.contains("again of load for ann") && table.contains("did not reply: 1 on bob"), "{table}");
     bob.request("POST", "/v1/topics/load/answers/0123456789abcdef-0", b"7")
         .assert_problem_json(410, "query-over");
     ann.request("POST", "/v1/topics/load/query?wait=2h", b"").assert_problem_json(400, "bad-request");

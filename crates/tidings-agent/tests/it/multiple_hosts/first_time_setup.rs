@@ -46,7 +46,7 @@ fn restart_seed_expecting_join(machines: &mut SimulatedMachines, flags: &str) {
         run_ok(machines, machine, "tidings wait --members 2 --timeout 1m");
         let status =
             run_ok(machines, machine, "until tidings status --check >status; do :; done; cat status");
-        assert!(status.starts_with("all is well\n") && !status.contains("loopback"), "{status}");
+        assert!(status.starts_with("this node is healthy\n") && !status.contains("loopback"), "{status}");
     }
     let doctor_report = run_ok(machines, FIRST_MACHINE, "tidings doctor");
     assert!(!doctor_report.contains("loopback") && !doctor_report.contains("127.0.0.1"), "{doctor_report}");
@@ -61,7 +61,11 @@ fn first_agent_recommends_a_working_listen_flag() {
     let flag = recommended_listen_flag(&wait_for_warning(&mut machines, FIRST_MACHINE));
     for command in ["tidings status --check", "tidings doctor"] {
         let output = run_ok(&mut machines, FIRST_MACHINE, command);
-        assert!(output.contains("other machines cannot join") && !output.contains("all is well"), "{output}");
+        assert!(
+            output.contains("other machines cannot join")
+                && output.contains(", but only agents on this machine can join\n"),
+            "{output}"
+        );
         assert_eq!(recommended_listen_flag(&output), flag);
     }
     run_ok(&mut machines, FIRST_MACHINE, "tidings wait --ready");
@@ -122,7 +126,8 @@ fn duplicate_hostname_error_recommends_the_name_flag() {
     let duplicate_result =
         machines.run(SECOND_MACHINE, "hostname api-1 && tidings agent --seed 10.0.0.7", None);
     assert!(
-        duplicate_result.exit_code == "1" && duplicate_result.stderr.contains("another name with --name"),
+        duplicate_result.exit_code == "1"
+            && duplicate_result.stderr.contains("a different node name with --name"),
         "{}",
         duplicate_result.stderr
     );

@@ -31,20 +31,20 @@ fn hosts_with_ip_nonlocal_bind_notice_a_lost_address() {
             "
         ));
         hosts.start_agent("y", &["--listen", listen, "--dns", &format!("{listen}:5353")]);
-        hosts.wait_for_output("y", &["status"], "all is well");
+        hosts.wait_for_output("y", &["status"], "this node is healthy\n");
         hosts.run_script(&format!("ip -n @y addr del dev eth0 {agent_ip}{suffix}"));
         hosts.wait_for_output(
             "y",
             &["status"],
-            &format!("no longer has the address {agent_ip}, on which this node listens"),
+            &format!("no longer has the IP address {agent_ip}, on which this node listens"),
         );
         hosts.wait_for_output(
             "y",
             &["status"],
-            &format!("no longer has the address {agent_ip}, which `dns` names"),
+            &format!("no longer has the IP address {agent_ip} from the `dns` setting"),
         );
         hosts.run_script(&format!("ip -n @y addr add dev eth0 {agent_ip}{suffix}"));
-        hosts.wait_for_output("y", &["status"], "all is well");
+        hosts.wait_for_output("y", &["status"], "this node is healthy\n");
     }
 }
 

@@ -34,7 +34,7 @@ fn agent_as_pid_1_reaps_orphaned_processes() {
     agent.poll_json_until("/v1/services/slow/1", |_| check_count() > 30);
     assert_eq!(agent.get_json("/v1/services/clean/2")["live"], true);
     let error = agent.get_json("/v1/services/bad/3")["error"].to_string();
-    assert!(error.contains("exit status: 7"), "{error}");
+    assert!(error.contains("exited with status 7"), "{error}");
 
     let pid = fs::read_to_string(&pid_file).expect("it is written");
     let kill_status = Command::new("pkill").args(["-TERM", "-P", pid.trim()]).status();
@@ -60,10 +60,13 @@ fn doctor_warns_about_a_bind_mounted_key_file() {
     };
     assert!(!run_doctor("true").contains("the key file"));
     for (mount, reason) in [
-        ("mount --bind keys keys", "it is mounted by itself"),
+        ("mount --bind keys keys", "the file is a mount point"),
         ("mount --bind -o ro . . && cd \"$PWD\"", "read-only filesystem or storage medium"),
     ] {
         let report = run_doctor(mount);
-        assert!(report.contains(&format!("  - the key file keys can't be replaced ({reason}")), "{report}");
+        assert!(
+            report.contains(&format!("  - the agent cannot rewrite the key file keys ({reason}")),
+            "{report}"
+        );
     }
 }

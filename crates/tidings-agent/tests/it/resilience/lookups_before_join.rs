@@ -33,7 +33,7 @@ fn lookups_return_503_instead_of_an_empty_result_before_joining() {
     agent.run_cli_ok(&["service", "maintenance", "web", "on"]);
     agent.request("GET", "/v1/kv/@self/key", b"").assert_problem_json(404, "no-such-key");
     assert_eq!(agent.get_json("/v1/members")[0]["name"], "a");
-    wait_for_log(&log_path, &["the node has not joined its cluster", "127.0.0.1:9 never answered"]);
+    wait_for_log(&log_path, &["this node has not joined its cluster", "127.0.0.1:9 never answered"]);
     // `tidings wait --service` keeps waiting until the node has joined and knows the service.
     std::thread::scope(|scope| {
         let wait_command = scope.spawn(|| agent.run_cli_ok(&["wait", "--service", "db"]));

@@ -40,9 +40,9 @@ fn blocked_log_drops_lines_instead_of_stalling_the_agent() {
     let peer = Agent::start_with_seed("b", &agent, &[]);
     peer.wait_for_live_members(2);
     let mut lines = BufReader::new(&pipe_reader).lines().map(|line| line.expect("text"));
-    assert!(lines.any(|line| line.contains("lines of the log were lost")));
+    assert!(lines.any(|line| line.contains("log lines, because the program that reads the log")));
     let notes = try_get(&agent, "/v1/status").expect("it answers").json()["notes"].to_string();
-    assert!(notes.contains("lines of the log were lost"), "{notes}");
+    assert!(notes.contains("log lines were dropped"), "{notes}");
     overflow_log_buffer(&agent, lost_lines);
     assert_exits_on_sigterm(agent);
 }

@@ -74,7 +74,9 @@ fn initial_state_transfer_delays_readiness_beyond_the_join_timeout() {
         "edge",
         &[&address_flags[..], &DNS_AND_CONSUL_FLAGS, &["--ready-alone-after", "0s"]].concat(),
     );
-    edge.poll_json_until("/v1/status", |status| status.to_string().contains("still fetching the state"));
+    edge.poll_json_until("/v1/status", |status| {
+        status.to_string().contains("still downloading the cluster's state")
+    });
 
     edge.request("GET", "/readyz", b"").assert_problem_json(503, "alone");
     assert_eq!(edge.run_cli(&["status", "--check"]).exit_code, Some(1));
@@ -140,7 +142,7 @@ fn oversized_node_state_makes_instance_health_unconfirmed() {
     limited_agent
         .poll_json_until("/v1/services/web", |instances| is_live(&instances[0]) && is_live(&instances[1]));
     assert!(!limited_agent.run_cli_ok(&["status"]).contains("rejected"));
-    wait_for_log(&log_path, &["no longer rejected"]);
+    wait_for_log(&log_path, &["accepting updates from a node whose updates were previously rejected"]);
 }
 
 #[test]
